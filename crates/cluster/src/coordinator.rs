@@ -58,8 +58,8 @@ use crate::timeline::TimelineHistory;
 
 pub use demotion::HealthTotals;
 pub use durable_state::{
-    DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, ReportedDeparture,
-    SlotRecord, StoredMember, TopologyRank, record_departure,
+    DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,
+    StoreState, StoredMember, TopologyRank, record_departure,
 };
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 pub use node_losses::{LossTotals, NodeLoss};
@@ -69,6 +69,7 @@ pub use replicas::ReplicationStatus;
 pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};
 
 use demotion::RelapseHistory;
+use empty_store::Rebuild;
 use failure_detector::PendingProbes;
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
@@ -76,7 +77,7 @@ use plan::{BootstrapState, MigrationPlan};
 use registration::IdTakeover;
 use settings::PendingSettingsChange;
 use slot_table::SlotTable;
-use stale_store::StoreRecovery;
+use stale_store::Startup;
 use status::PendingStatusRequest;
 use step_output::StepOutput;
 
@@ -119,9 +120,8 @@ pub const SILENCE_MS: u64 = 1000;
 pub const RECHECK_MS: u64 = 1000;
 /// Time for members to connect to a NameNode that has started or was suspended, before any is suspected.
 pub const GRACE_MS: u64 = 1500;
-/// After a start the NameNode waits for its members at most this long. If one of them shows that the store is an old
-/// copy, members have at least this long to report what they know. Nodes find a NameNode that was unreachable in less
-/// time.
+/// After a start the NameNode waits for its members at most this long. When it rebuilds its store, members have at least this long to
+/// report what they know. Nodes find a NameNode that was unreachable in less time.
 pub const RECOVERY_WAIT_MS: u64 = 5000;
 /// A longer pause between two ticks means that the NameNode itself was suspended.
 pub const PROCESS_STALL_MS: u64 = 1000;
@@ -146,6 +146,8 @@ pub struct Options {
     pub heartbeat_ms: u64,
     /// The number of replicas and their mode, unless CONFIG SET has changed them.
     pub replication: ReplicationPolicy,
+    /// How an operator deletes the store, as an instruction for messages.
+    pub store_deletion_step: String,
 }
 
 impl Default for Options {
@@ -155,6 +157,7 @@ impl Default for Options {
             bootstrap_nodes: 0,
             heartbeat_ms: 200,
             replication: ReplicationPolicy::default(),
+            store_deletion_step: "delete the NameNode's store".to_owned(),
         }
     }
 }
@@ -195,7 +198,11 @@ pub struct Coordinator {
     losses: LossHistory,
     relapses: RelapseHistory,
     status_requests: Vec<PendingStatusRequest>,
-    recovery: StoreRecovery,
+    store_state: StoreState,
+    startup: Startup,
+    rebuild: Rebuild,
+    /// The highest topology whose members a rebuild has adopted.
+    members_rank: TopologyRank,
     /// The settings of the whole cluster.
     settings: Settings,
     /// Requested changes of settings that wait until decisions are allowed.
@@ -215,9 +222,9 @@ pub struct Coordinator {
 impl Coordinator {
     /// Creates the machine for a start. `stored.generation` is that of this start, and durable; `instance` is random.
     pub fn new(stored: DurableState, options: Options, instance: u64, now_ms: u64) -> Self {
-        let is_new =
-            !stored.is_stale && stored.slots.iter().all(|record| record.epoch == Epoch::default());
-        let recovery = StoreRecovery::new(now_ms, &stored);
+        let is_current = stored.store_state == StoreState::Current;
+        let is_new = is_current && stored.slots.iter().all(|it| it.epoch == Epoch::default());
+        let awaits_members = is_current && !stored.members.is_empty();
         let member = |stored| Member::new(stored, now_ms + GRACE_MS);
         let mut coordinator = Self {
             options,
@@ -243,7 +250,10 @@ impl Coordinator {
             losses: LossHistory::default(),
             relapses: RelapseHistory::default(),
             status_requests: Vec::new(),
-            recovery,
+            store_state: stored.store_state,
+            startup: Startup { started_ms: now_ms, awaits_members, obeyed: false },
+            rebuild: Rebuild::new(now_ms),
+            members_rank: stored.members_rank,
             settings: stored.settings,
             pending_settings: Vec::new(),
             survivors_until_ms: None,
@@ -253,6 +263,9 @@ impl Coordinator {
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };
+        if let Some(reason) = coordinator.pause_reason() {
+            coordinator.log_warning(reason);
+        }
         coordinator.plan_migrations();
         coordinator
     }
@@ -277,7 +290,7 @@ impl Coordinator {
             Event::Status { request } => self.status_requested(request),
         }
         self.end_startup_wait(now_ms);
-        self.finish_recovery(now_ms);
+        self.finish_rebuild(now_ms);
         if !self.are_decisions_paused() {
             self.declare_failed_members_dead(now_ms);
             self.conclude_takeovers(now_ms);

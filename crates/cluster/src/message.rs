@@ -480,6 +480,8 @@ pub enum Refusal {
     DeclaredDead,
     /// The node lacks slots whose last copy is in the data directory that its id had before, or has diverged (R21).
     DataLoss,
+    /// The NameNode cannot accept the node now. The node keeps serving, and registers again.
+    TryAgain,
     /// The node has not proved to know the cluster secret.
     NoProof,
     /// The registration is not valid, for example an empty address or a weight of 0. Also stands for the codes of later releases.

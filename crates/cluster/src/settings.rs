@@ -42,7 +42,7 @@ pub fn watcher_line(user: &str, hash: &str) -> String {
     format!("{user} {hash}\n")
 }
 
-/// A setting whose version is that at which the users were last recovered from the nodes, because the store was stale. Its value is
+/// A setting whose version is that at which the users were last recovered from the nodes, when the store was rebuilt. Its value is
 /// always [`DEFAULT`].
 pub const ACL_RECOVERED: &str = "acl-recovered";
 
@@ -173,7 +173,7 @@ impl Settings {
         Self(later.map(|(name, setting)| (name.clone(), setting.clone())).collect())
     }
 
-    /// Marks all settings as decided at `version`, after the recovery of a stale store.
+    /// Marks all settings as decided at `version`, after the rebuild of a store.
     pub fn decide_anew(&mut self, version: u64) {
         if self.0.contains_key(ACL) {
             self.0.insert(ACL_RECOVERED.to_owned(), Setting { value: DEFAULT.to_owned(), version });

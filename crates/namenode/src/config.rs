@@ -132,6 +132,7 @@ impl Config {
                 mode: self.replication.parse().unwrap_or_default(),
                 node_timeout_ms: self.cluster_node_timeout,
             },
+            ..Options::default()
         }
     }
 }

@@ -46,6 +46,7 @@ impl Leader {
         let dispatcher = EffectDispatcher::new(inbox.clone(), stopped, tls);
         let event_loop = task::blocking(move || {
             let stored = next_generation(store.as_mut())?;
+            let options = Options { store_deletion_step: store.deletion_step(), ..options };
             let mut coordinator = Coordinator::new(stored, options, random::u64(), clock::boot_millis());
             if store.was_emptied() {
                 tracing::warn!("the store exists but is empty: waiting for nodes that know the cluster; a new one begins if none comes");

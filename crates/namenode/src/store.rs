@@ -30,7 +30,7 @@ pub enum StoreError {
         path: PathBuf,
     },
     /// The file's content is not valid.
-    #[error("{} is corrupt: {reason}; restore it from a backup, or move it away and start again: the NameNode finds its cluster by the DataNodes that run", path.display())]
+    #[error("{} is corrupt: {reason}; move it away and start again: the NameNode finds its cluster by the DataNodes that run", path.display())]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -104,6 +104,11 @@ pub trait MetaStore: Send {
     /// # Errors
     /// When it cannot be read.
     fn load(&mut self) -> Result<Option<DurableState>, StoreError>;
+
+    /// Returns how an operator deletes the store, as an instruction for messages.
+    fn deletion_step(&self) -> String {
+        "restart the NameNode without its store".to_owned()
+    }
 
     /// Whether the store existed before it was opened but was empty: its cluster may still run.
     fn was_emptied(&self) -> bool {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord};
+use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord, StoreState};
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::replication::ReplicationPolicy;
 use annulet_namenode::{MetaStore, StoreError};
@@ -142,6 +142,12 @@ impl DiskContent {
         attempts.len() + failovers.filter(|it| *it > epoch).collect::<BTreeSet<_>>().len()
     }
 
+    /// Whether the store was rolled back, and the NameNode has found that out. Only an operator ends that state.
+    pub(crate) fn is_known_stale(&self) -> bool {
+        self.restores > 0
+            && self.stored.as_ref().is_some_and(|it| it.store_state == StoreState::Stale)
+    }
+
     /// Replaces the content by an earlier state, or by nothing.
     pub(crate) fn restore_backup(&mut self, copy: Option<DurableState>) {
         self.stored = copy;
@@ -202,7 +208,7 @@ impl DiskContent {
         }
         // The record of a reset may be replaced before it is stored, so `began` can be below the epoch.
         let is_reset = after.began == after.epoch || last.is_some_and(|it| after.began > it.life);
-        // A NameNode with a stale store repeats a commit, whose owner may have restarted since.
+        // A NameNode that rebuilds its store repeats a commit, whose owner may have restarted since.
         let is_repeated =
             after.owner.is_none() && history.values().any(|it| it.attempt == after.attempt);
         history.insert(after.epoch, decision);
@@ -233,6 +239,11 @@ impl MetaStore for Disk {
         let before = content.stored.clone().unwrap_or_default();
         let mut stored = before.clone();
         for decision in decisions {
+            if before.store_state == StoreState::Stale
+                && !matches!(decision, Decision::Generation(_))
+            {
+                content.violations.push(format!("R10: a stale store is changed by {decision:?}"));
+            }
             if let Decision::Slots { slots, record, .. } = decision {
                 for slot in slots.iter() {
                     let before = stored.slots[slot].clone();

@@ -150,6 +150,9 @@ impl Simulation<'_> {
         }
         self.work();
         self.settle();
+        if self.world.disk.content().is_known_stale() {
+            return;
+        }
         self.world.settled.set(Some(self.sim.elapsed()));
         self.world.stop.set(true);
         self.until(CLIENTS_END_MAX, "I25: every client call has returned", |run| {
@@ -178,9 +181,11 @@ impl Simulation<'_> {
         }
     }
 
-    /// Runs until the cluster is settled (I25). False after a violation.
+    /// Runs until the cluster is settled (I25), or waits for an operator with a stale store. False after a violation.
     fn settle(&mut self) -> bool {
-        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| check::is_settled(&run.world))
+        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| {
+            check::is_settled(&run.world) || run.world.disk.content().is_known_stale()
+        })
     }
 
     /// Checks that all replicas have the content of their owners (I14).

@@ -377,6 +377,40 @@ fn a_namenode_waits_for_an_unreachable_etcd_and_finds_its_cluster_when_etcd_has_
 }
 
 #[test]
+fn an_etcd_that_was_restored_from_a_backup_is_repaired_by_deleting_its_keys() {
+    let mut cluster = EtcdCluster::start(1, 2, &[]);
+    let member = cluster.members[0];
+    let files = cluster.directory.path().join(format!("etcd-{member}.etcd"));
+    cluster.take(member).kill();
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(files)
+        .arg(cluster.directory.path().join("backup"))
+        .status();
+    assert!(copied.expect("cp runs").success());
+    cluster.start_member(member, &[]);
+    let newcomer = cluster.add_node();
+    cluster.settle();
+    fill(newcomer, "k", 1000);
+
+    cluster.take(member).kill();
+    wait::until("no NameNode leads", ELECTION_TIMEOUT, || {
+        !cluster.namenodes.into_iter().any(is_leader)
+    });
+    cluster.start_member(member, &["--data-dir", "backup"]);
+    wait::until("the status names the step", ELECTION_TIMEOUT, || {
+        text(&cluster.annulet(&["status"])).contains("run \"etcdctl del --prefix /annulet/\"")
+    });
+    assert_holds(newcomer, "k", 1000);
+
+    // What that command sends: the range from "/annulet/" to "/annulet0", in Base64.
+    cluster.post("kv/deleterange", &json!({"key": "L2FubnVsZXQv", "range_end": "L2FubnVsZXQw"}));
+    cluster.settle();
+    assert_eq!(cluster.ask("STATUS")["members"], 3);
+    assert_holds(newcomer, "k", 1000);
+}
+
+#[test]
 fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
     let mut cluster = EtcdCluster::start_etcd(1, &[]);
     let (member, namenode) = (cluster.members[0], cluster.namenodes[0]);

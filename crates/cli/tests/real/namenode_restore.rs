@@ -2,12 +2,14 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use crate::support::cluster::{Cluster, address, assert_holds, fill, text};
+use crate::support::cluster::{Cluster, DATA_DIRS, address, assert_holds, fill, text};
 use crate::support::load::ClusterChange;
-use crate::support::{Client, Load};
+use crate::support::{Client, Load, wait};
 
 const KEYS: usize = 20_000;
+const WITHIN: Duration = Duration::from_secs(30);
 
 /// Copies the files of a directory that is not being written.
 fn copy(from: &Path, to: &Path) {
@@ -39,19 +41,38 @@ impl Fixture {
         Self { cluster, data, copy: copied }
     }
 
-    /// Starts the NameNode with the backup, and waits until it has detected that and recovered.
+    /// Starts the NameNode with the backup.
     fn restore(&mut self) {
         self.cluster.namenode().kill();
         fs::remove_dir_all(&self.data).expect("the data");
         copy(&self.copy, &self.data);
         self.cluster.restart_namenode();
-        self.cluster.settle();
-        assert!(self.cluster.namenode().log().contains("the store is stale"));
     }
 }
 
+/// Waits until the status and the NameNode's log name the step that repairs a stale store, and returns the file to delete.
+fn wait_for_advice(cluster: &mut Cluster) -> PathBuf {
+    let file = cluster.directory.path().join("data/namenode.redb");
+    let step =
+        format!("stop the NameNode, delete {}, and start the NameNode again", file.display());
+    wait::until("the status and the log name the step", WITHIN, || {
+        text(&cluster.annulet(&["status"])).contains(&step)
+            && cluster.namenode().log().contains(&step)
+    });
+    file
+}
+
+/// Takes the step that repairs a stale store, and waits until the cluster is settled.
+fn repair(cluster: &mut Cluster) {
+    let file = wait_for_advice(cluster);
+    cluster.namenode().kill();
+    fs::remove_file(file).expect("the store");
+    cluster.restart_namenode();
+    cluster.settle();
+}
+
 #[test]
-fn a_namenode_on_a_backup_learns_of_later_joins_and_drains_and_no_client_notices() {
+fn a_namenode_on_a_backup_changes_nothing_until_its_store_is_deleted_and_no_client_notices() {
     let mut story = Fixture::begin();
     let leaver = story.cluster.ports()[0];
     let newcomer = story.cluster.add_node();
@@ -65,6 +86,14 @@ fn a_namenode_on_a_backup_learns_of_later_joins_and_drains_and_no_client_notices
     let load = Load::start(&ports, ClusterChange::Resize);
 
     story.restore();
+    wait_for_advice(&mut story.cluster);
+    let stale = story.cluster.ask("TOPOLOGY");
+    assert!(!story.cluster.annulet(&["drain", &address(ports[0])]).status.success());
+    load.wait_for_more(1000);
+    assert_holds(newcomer, "k", KEYS);
+    assert_eq!(story.cluster.ask("TOPOLOGY"), stale);
+
+    repair(&mut story.cluster);
     let after = story.cluster.ask("TOPOLOGY");
     for counter in ["version", "generation"] {
         assert!(after[counter].as_u64() > before[counter].as_u64(), "{counter}: {before} {after}");
@@ -84,7 +113,7 @@ fn a_namenode_on_a_backup_learns_of_later_joins_and_drains_and_no_client_notices
 }
 
 #[test]
-fn a_namenode_on_a_backup_does_not_wait_for_ever_for_a_node_that_died_since() {
+fn a_rebuild_does_not_wait_for_ever_for_a_node_that_died_since_the_backup() {
     let mut story = Fixture::begin();
     let victim = story.cluster.ports()[2];
     story.cluster.node(victim).kill();
@@ -95,13 +124,36 @@ fn a_namenode_on_a_backup_does_not_wait_for_ever_for_a_node_that_died_since() {
     assert!((1..KEYS as i64).contains(&left), "{left} keys are left");
 
     story.restore();
+    repair(&mut story.cluster);
     assert_eq!(story.cluster.owners(), owners);
     story.cluster.assert_fair();
     story.cluster.assert_keys(left as usize);
 }
 
 #[test]
-fn a_client_that_came_in_with_the_users_of_a_backup_is_closed_at_the_recovery() {
+fn nodes_that_start_from_their_disks_wait_until_a_stale_store_is_deleted() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
+    let (data, backup) =
+        (cluster.directory.path().join("data"), cluster.directory.path().join("copy"));
+    cluster.namenode().kill();
+    copy(&data, &backup);
+    cluster.restart_namenode();
+    let newcomer = cluster.add_node();
+    cluster.settle();
+    fill(newcomer, "k", KEYS);
+    let ports = cluster.kill_all();
+    copy(&backup, &data);
+    cluster.restart_namenode();
+    for port in ports {
+        cluster.put_node(port, cluster.start_process(port, &[]));
+    }
+    repair(&mut cluster);
+    cluster.wait_until_loaded();
+    assert_holds(newcomer, "k", KEYS);
+}
+
+#[test]
+fn a_client_that_came_in_with_the_users_of_a_backup_is_closed_at_the_rebuild() {
     let mut cluster = Cluster::start(1);
     let (data, backup) =
         (cluster.directory.path().join("data"), cluster.directory.path().join("copy"));
@@ -116,5 +168,6 @@ fn a_client_that_came_in_with_the_users_of_a_backup_is_closed_at_the_recovery() 
     let mut anonymous = Client::connect(cluster.add_node());
     assert!(!anonymous.call(&["PING"]).is_error());
     cluster.node(old).signal(rustix::process::Signal::CONT);
+    repair(&mut cluster);
     assert_eq!(anonymous.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }

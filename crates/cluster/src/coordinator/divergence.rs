@@ -6,8 +6,9 @@
 
 use annulet_ring::{Epoch, NodeRef, Slot};
 
+use super::empty_store::Rebuild;
 use super::node_reports::{is_reporter, reported_slots};
-use super::{Coordinator, Decision, SlotRecord, StoreRecovery};
+use super::{Coordinator, Decision, SlotRecord};
 use crate::message::{Registration, find};
 use crate::timeline::Timeline;
 
@@ -25,24 +26,21 @@ impl Coordinator {
         }
         // Each slot counts its own epochs, so those that lag behind have to catch up.
         self.skip_epochs(0);
-        let (epoch, version) = (self.epoch_floor, self.version_floor());
+        let (epoch, version) = (self.epoch_floor, self.version);
         self.timelines.insert(Timeline { epoch, version, instance });
         self.persist(Decision::Timelines(self.timelines.clone()));
     }
 
     /// Returns why a node must not be accepted: it knows another history of slots that have gone on without it.
     pub(super) fn divergence_reason(&self, registration: &Registration) -> Option<String> {
-        let is_ahead = self.stale_store_evidence(registration).is_some();
-        let mut slots = self
-            .slots_diverged_from_store(registration, is_ahead)
-            .or_else(|| self.slots_overridden_by_store(registration));
-        if is_ahead {
-            slots = slots
-                .or_else(|| self.slots_emptied_for_absent_members(registration))
-                .or_else(|| self.slots_diverged_from_reports(registration))
-                .or_else(|| self.slots_with_excluded_holders(registration));
-        }
-        let slots = slots?;
+        let slots = match self.is_rebuilding() {
+            true => self
+                .slots_diverged_from_reports(registration)
+                .or_else(|| self.slots_with_excluded_holders(registration)),
+            false => self
+                .slots_diverged_from_store(registration)
+                .or_else(|| self.slots_overridden_by_store(registration)),
+        }?;
         let (subject, advice) = match registration.disk {
             Some(_) => ("data directory", "give this node an empty directory"),
             None => ("node", "restart this node"),
@@ -53,18 +51,15 @@ impl Coordinator {
     }
 
     /// Counts the slots that were promoted or emptied in a stored timeline which the report lacks, and in which the report would override
-    /// that, or cost a node its copy. Returns `None` if there are none. `is_ahead`: the report shows that the store is stale.
-    fn slots_diverged_from_store(
-        &self,
-        registration: &Registration,
-        is_ahead: bool,
-    ) -> Option<usize> {
+    /// that, or cost a node its copy. Returns `None` if there are none.
+    fn slots_diverged_from_store(&self, registration: &Registration) -> Option<usize> {
         let branch = self.timelines.first_not_in(&registration.timelines)?;
+        let is_ahead = self.stale_store_evidence(registration).is_some();
         // The node is only behind. The version still shows a fork when the store's numbers have passed those of the other history.
         if !is_ahead && registration.version <= branch.version {
             return None;
         }
-        // The recovery that the report begins would wait for such a node, and refuse it.
+        // A rebuild would wait for such a node, and refuse it.
         let is_unknown = |node: &NodeRef| {
             is_ahead
                 && find(&registration.members, &node.id).is_some_and(|it| it.is_persistent)
@@ -102,48 +97,30 @@ impl Coordinator {
         })
     }
 
-    /// Counts the slots that were emptied for a member without a data directory while that was absent, and that a data directory's report
-    /// would take from it. The member may have returned and served them, which their records do not show. Returns `None` if there are none.
-    fn slots_emptied_for_absent_members(&self, registration: &Registration) -> Option<usize> {
-        registration.disk.as_ref()?;
-        let is_member =
-            |node: &NodeRef| self.members.get(&node.id).is_some_and(|it| it.node() == node);
-        count_slots(registration, |slot, reported| {
-            // If an earlier report has taken the slot already, a refusal would protect nothing.
-            let latest = self.latest_record(slot);
-            latest.began > latest.effective_epoch()
-                && latest.owner.as_ref().is_some_and(is_member)
-                && overrides(reported, latest)
-        })
-    }
-
-    /// Counts the slots that would start empty after a recovery: their holders by the report cannot become members, since they have
-    /// departed here without a successor, or other incarnations of the same nodes keep slots. Returns `None` if there are none.
+    /// Counts the slots that would start empty after a rebuild: their holders by the report cannot become members, since other
+    /// incarnations of the same nodes keep slots. Returns `None` if there are none.
     fn slots_with_excluded_holders(&self, registration: &Registration) -> Option<usize> {
         let remaining = self.holders_not_overridden_by(registration);
         let is_excluded = |node: &NodeRef| {
             let member = self.members.get(&node.id).filter(|it| it.info.is_persistent);
             member.is_some_and(|it| it.node() != node && remaining.contains(it.node()))
-                || self.departed.iter().any(|it| it.is_persistent && it.node == *node)
         };
         count_slots(registration, |slot, reported| {
             reported.supersedes(self.latest_record(slot))
                 && reported.holders().next().is_some()
-                && reported
-                    .holders()
-                    .all(|it| is_excluded(it) && self.successor_with_copy(slot, it).is_none())
+                && reported.holders().all(is_excluded)
         })
     }
 
     /// Counts the slots that were promoted or emptied in a timeline that only the report has, or only the earlier reports of this
-    /// recovery, and in which the other side conflicts with that. Returns `None` if there are none.
+    /// rebuild, and in which the other side conflicts with that. Returns `None` if there are none.
     fn slots_diverged_from_reports(&self, registration: &Registration) -> Option<usize> {
-        let StoreRecovery { timelines, known, reporters, version_ahead, .. } = &self.recovery;
+        let Rebuild { timelines, known, reporters, version, .. } = &self.rebuild;
         let ours = timelines.first_not_in(&registration.timelines);
         let theirs = registration.timelines.first_not_in(timelines);
         // A side that lacks a timeline of the other is only behind, unless it has a later version.
         let is_fork = ours.is_some_and(|it| registration.version > it.version)
-            || theirs.is_some_and(|it| *version_ahead > it.version);
+            || theirs.is_some_and(|it| *version > it.version);
         if !is_fork {
             return None;
         }

@@ -32,7 +32,7 @@ impl Coordinator {
 
     /// Starts a drain; `false` when it is in progress or finished already.
     fn drain(&mut self, id: &NodeId, stay: bool) -> Result<bool, String> {
-        if let Some(reason) = self.stale_store_reason() {
+        if let Some(reason) = self.pause_reason() {
             return Err(reason);
         }
         let others = self.members.iter().any(|(other, member)| other != id && member.has_share());

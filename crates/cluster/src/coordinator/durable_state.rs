@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 
-use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
+use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use crate::message::{AttemptId, ClusterId, MemberInfo, SlotsConfig};
@@ -44,7 +44,7 @@ impl SlotRecord {
         self.waiting_since.unwrap_or(self.epoch)
     }
 
-    /// Returns whether this record counts instead of `other` in a recovery (R10). A NameNode on a stale store gives high epochs to slots
+    /// Returns whether this record counts instead of `other` in a rebuild (R10). A NameNode on a stale store gives high epochs to slots
     /// that only wait, and these must not hide the decisions under which the slots were served.
     pub fn supersedes(&self, other: &Self) -> bool {
         (self.effective_epoch(), self.epoch) > (other.effective_epoch(), other.epoch)
@@ -93,9 +93,6 @@ pub struct DepartedNode {
     /// Whether the node had a data directory.
     #[serde(default)]
     pub is_persistent: bool,
-    /// The process that has replaced the node, if it has inherited the copies in the node's data directory.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub successor: Option<Incarnation>,
 }
 
 impl DepartedNode {
@@ -107,18 +104,21 @@ impl DepartedNode {
     /// Returns the record of a member that was declared dead.
     pub(super) fn dead(info: &MemberInfo) -> Self {
         let (node, is_persistent) = (info.node.clone(), info.is_persistent);
-        Self { node, dead: true, is_persistent, successor: None }
+        Self { node, dead: true, is_persistent }
     }
 }
 
-/// What a reported topology shows of a member that a stale store still has.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+/// Whether the NameNode may decide on the basis of its store (R10).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum ReportedDeparture {
-    /// The topology lacks the member.
-    Left,
-    /// The member drains, and has no in-sync copy. It may have left before the others had synced the topology without it.
-    Draining,
+pub enum StoreState {
+    /// The store has all decisions, as far as the NameNode knows.
+    #[default]
+    Current,
+    /// The store was empty, and the NameNode collects the decisions from the nodes.
+    Rebuilding,
+    /// A node knows decisions that the store lacks. The operator has to delete the store.
+    Stale,
 }
 
 /// Orders the topologies that nodes report. The epoch comes first, as it does for their slots: a NameNode that has not noticed that its
@@ -167,12 +167,10 @@ pub enum Decision {
     Ring(Ring),
     /// Epochs up to this one may not be issued any more.
     EpochFloor(Epoch),
-    /// The members are those that a node has reported for the topology of this rank, or later ones.
+    /// The store was rebuilt with the members of the topology of this rank.
     MembersRank(TopologyRank),
-    /// During a recovery: the members that have left by the topology of that rank, or were about to.
-    FormerMembers(BTreeMap<NodeId, ReportedDeparture>),
-    /// Whether the store is known to be stale, in a cluster with data directories.
-    StoreStale(bool),
+    /// Whether the NameNode may decide.
+    StoreState(StoreState),
     /// The whole timeline history.
     Timelines(TimelineHistory),
     /// All settings of the whole cluster.
@@ -215,12 +213,10 @@ pub struct DurableState {
     pub version: u64,
     /// Epochs up to this one may not be issued.
     pub epoch_floor: Epoch,
-    /// The highest topology whose members were adopted from a node's report.
+    /// The highest topology from which the store was rebuilt.
     pub members_rank: TopologyRank,
-    /// During a recovery: the members that have left by that topology, or were about to.
-    pub former_members: BTreeMap<NodeId, ReportedDeparture>,
-    /// Whether a recovery with data directories has begun and not ended: the next NameNode has to wait for the reports again.
-    pub is_stale: bool,
+    /// Whether the NameNode may decide.
+    pub store_state: StoreState,
     /// The timeline history.
     pub timelines: TimelineHistory,
     /// The target of the plan.
@@ -245,8 +241,7 @@ impl Default for DurableState {
             version: 0,
             epoch_floor: Epoch::default(),
             members_rank: TopologyRank::default(),
-            former_members: BTreeMap::new(),
-            is_stale: false,
+            store_state: StoreState::default(),
             timelines: TimelineHistory::default(),
             ring: Ring::new(),
             members: BTreeMap::new(),
@@ -268,8 +263,7 @@ impl DurableState {
             version,
             epoch_floor,
             members_rank,
-            former_members,
-            is_stale,
+            store_state,
             timelines,
             ring,
             members,
@@ -283,8 +277,7 @@ impl DurableState {
             Decision::Version(*version),
             Decision::EpochFloor(*epoch_floor),
             Decision::MembersRank(*members_rank),
-            Decision::FormerMembers(former_members.clone()),
-            Decision::StoreStale(*is_stale),
+            Decision::StoreState(store_state.clone()),
             Decision::Timelines(timelines.clone()),
             Decision::Ring(ring.clone()),
             Decision::Settings(settings.clone()),
@@ -336,8 +329,7 @@ impl DurableState {
             Decision::Ring(ring) => self.ring = ring.clone(),
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
-            Decision::FormerMembers(members) => self.former_members.clone_from(members),
-            Decision::StoreStale(is_stale) => self.is_stale = *is_stale,
+            Decision::StoreState(state) => self.store_state.clone_from(state),
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }

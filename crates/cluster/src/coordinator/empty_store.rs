@@ -1,11 +1,75 @@
-//! A NameNode whose store was emptied or deleted takes its cluster over from the nodes that are still running.
+//! Rebuilds an empty store from the nodes of its cluster (R10).
 //!
-//! It adopts the identity of the first node that belongs to a cluster, as long as none has registered. Everything else
-//! is then missing as in a stale store, and is restored in the same way (see [`super::stale_store`]).
+//! A NameNode without a cluster adopts the cluster of the first node that has one. Then it decides nothing and sends no configuration,
+//! and the nodes serve as before. When enough members have reported what they know ([`super::node_reports`]), the latest decision about
+//! each slot holds again, under an epoch, a version and a generation above all that were reported. Members with a data directory are all
+//! waited for: one that is down may have the only record of a decision, and the newest copy of a slot.
+//!
+//! Until the rebuild ends, only the identity of the cluster is stored. So a NameNode that restarts begins the rebuild again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::{Incarnation, NodeId, NodeRef, Slot};
 
 use super::plan::BootstrapState;
-use super::{Coordinator, Decision, RECOVERY_WAIT_MS};
+use super::stale_store::EPOCHS_SKIPPED;
+use super::{Coordinator, Decision, GRACE_MS, Member, RECOVERY_WAIT_MS, SlotRecord, StoreState};
 use crate::message::Registration;
+use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
+
+/// The epochs that a rebuild skips. The lost store may have skipped [`EPOCHS_SKIPPED`] at several starts that no reporter has logged.
+const EPOCHS_SKIPPED_BY_REBUILD: u64 = EPOCHS_SKIPPED << 6;
+
+/// What the nodes have reported during a rebuild.
+#[derive(Debug, Clone, Default, Hash)]
+pub(super) struct Rebuild {
+    /// When the rebuild began.
+    began_ms: u64,
+    /// The members that have reported.
+    pub(super) reporters: BTreeSet<NodeId>,
+    /// The processes that have used the data directory of each node, by its latest report.
+    pub(super) directories: BTreeMap<NodeId, Vec<Incarnation>>,
+    /// The latest reported decisions.
+    pub(super) known: BTreeMap<Slot, SlotRecord>,
+    /// The latest reported settings.
+    pub(super) settings: Settings,
+    /// All reported timelines.
+    pub(super) timelines: TimelineHistory,
+    /// The owners in `known`. Updated with each report, since every heartbeat needs them.
+    pub(super) owners: BTreeSet<NodeRef>,
+    /// The highest topology version of a merged report.
+    pub(super) version: u64,
+    /// The members that have left by the highest reported topology, or were about to.
+    pub(super) former_members: BTreeMap<NodeId, ReportedDeparture>,
+    /// The members that an administrator has given up.
+    pub(super) forgotten: BTreeSet<NodeId>,
+}
+
+impl Rebuild {
+    pub(super) fn new(began_ms: u64) -> Self {
+        Self { began_ms, ..Self::default() }
+    }
+}
+
+/// What the highest reported topology shows of a member that another report has named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum ReportedDeparture {
+    /// The topology lacks the member.
+    Left,
+    /// The member drains, and has no in-sync copy. It may have left before the others had synced the topology without it.
+    Draining,
+}
+
+/// Counts of the reports during a rebuild.
+struct ReportCounts {
+    /// Members and known owners.
+    expected: usize,
+    /// Members and known owners that have not reported and may still do so.
+    absent: usize,
+    /// Whether all absent nodes have failed their health checks.
+    all_lost: bool,
+}
 
 impl Coordinator {
     /// Notes that the store existed before this start and is empty: nodes of its cluster may still be running. Until
@@ -35,8 +99,13 @@ impl Coordinator {
         self.bootstrap == BootstrapState::Empty && self.members.is_empty()
     }
 
-    /// Adopts the identity of the node's cluster, unless this NameNode already has one that other nodes know.
-    pub(super) fn adopt_cluster(&mut self, registration: &Registration) {
+    /// Whether the store is being rebuilt.
+    pub(super) fn is_rebuilding(&self) -> bool {
+        self.store_state == StoreState::Rebuilding
+    }
+
+    /// Adopts the node's cluster and begins the rebuild, unless this NameNode already has a cluster that other nodes know.
+    pub(super) fn adopt_cluster(&mut self, now_ms: u64, registration: &Registration) {
         let Registration { node, cluster_id: Some(cluster_id), hash_seed: Some(seed), .. } =
             registration
         else {
@@ -53,8 +122,137 @@ impl Coordinator {
         self.bootstrap = BootstrapState::Done;
         self.survivors_until_ms = None;
         self.persist(Decision::Identity { cluster_id: cluster_id.clone(), hash_seed: *seed });
+        self.set_store_state(StoreState::Rebuilding);
+        self.rebuild = Rebuild::new(now_ms);
         self.log_info(format!(
             "{node} belongs to cluster {cluster_id}, and this NameNode's store is empty: it takes that cluster over from its nodes"
         ));
+    }
+
+    /// Returns what the rebuild waits for.
+    pub(super) fn rebuild_reason(&self) -> String {
+        let awaited = match self.awaited_disks().next() {
+            Some(id) => format!(
+                "{id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\", which discards the writes that only it has"
+            ),
+            None => format!(
+                "enough of {} members have reported their state, and {} have",
+                self.report_counts().expected,
+                self.rebuild.reporters.len()
+            ),
+        };
+        format!("the NameNode rebuilds its store; topology changes are paused until {awaited}")
+    }
+
+    /// Returns the latest decision about a slot: a reported one during a rebuild, else the stored one.
+    pub(super) fn latest_record(&self, slot: Slot) -> &SlotRecord {
+        self.rebuild.known.get(&slot).unwrap_or_else(|| self.slots.get(slot))
+    }
+
+    /// Returns the members with a data directory that have not reported.
+    fn awaited_disks(&self) -> impl Iterator<Item = &NodeId> {
+        let Rebuild { reporters, former_members, owners, forgotten, .. } = &self.rebuild;
+        let persistent = self.members.values().filter(|it| it.info.is_persistent).map(Member::node);
+        let has_left = |node: &NodeRef| match former_members.get(&node.id) {
+            None => false,
+            // It may have the last stale copy of a slot of a forgotten member.
+            Some(ReportedDeparture::Draining) if !forgotten.is_empty() => false,
+            Some(ReportedDeparture::Left | ReportedDeparture::Draining) => !owners.contains(node),
+        };
+        persistent.filter(move |it| !reporters.contains(&it.id) && !has_left(it)).map(|it| &it.id)
+    }
+
+    /// Gives up a failed member whose disk the rebuild waits for, and returns the number of slots that have no other copy as far as
+    /// is known. Returns `None` if it is no such member.
+    pub(super) fn forget_during_rebuild(&mut self, id: &NodeId) -> Option<usize> {
+        if !self.is_rebuilding() || !self.is_lost(id) || !self.awaited_disks().any(|it| it == id) {
+            return None;
+        }
+        self.rebuild.reporters.insert(id.clone());
+        self.rebuild.forgotten.insert(id.clone());
+        let outcome = self.forget_outcome(id);
+        Some(outcome.stale_slots + outcome.empty_slots)
+    }
+
+    /// Removes the members that were given up during the rebuild, once the restarted nodes are members: they may have stale copies.
+    pub(super) fn remove_forgotten_members(&mut self) {
+        if !self.takeovers.is_empty() {
+            return;
+        }
+        for id in std::mem::take(&mut self.rebuild.forgotten) {
+            // It may have come back after all.
+            if self.is_lost(&id) {
+                self.forget(&id);
+            }
+        }
+    }
+
+    /// Counts the members that have reported, and those that still have to.
+    fn report_counts(&self) -> ReportCounts {
+        let owning: BTreeSet<&NodeId> = self.rebuild.owners.iter().map(|it| &it.id).collect();
+        // A member that does not answer and owns no slots may have left since the report that names it.
+        let has_left = |id: &NodeId| self.is_lost(id) && !owning.contains(id);
+        let members = self.members.keys().filter(|id| !has_left(id));
+        let expected: BTreeSet<&NodeId> = members.chain(owning.iter().copied()).collect();
+        let is_absent = |id: &&&NodeId| !self.rebuild.reporters.contains(**id) && !self.is_gone(id);
+        let absent = || expected.iter().filter(is_absent);
+        ReportCounts {
+            expected: expected.len(),
+            absent: absent().count(),
+            all_lost: absent().all(|id| self.is_lost(id)),
+        }
+    }
+
+    /// Ends the rebuild when all members have reported, or, after [`RECOVERY_WAIT_MS`], more than half. Exactly half
+    /// are enough when the others have failed their health checks, as for declaring a death: the NameNode must not be
+    /// cut off from most of the members.
+    pub(super) fn finish_rebuild(&mut self, now_ms: u64) {
+        // A running node that no report names yet has time to register. Later it might show the rebuilt store to be stale.
+        if !self.is_rebuilding() || now_ms < self.rebuild.began_ms + GRACE_MS {
+            return;
+        }
+        let ReportCounts { expected, absent, all_lost } = self.report_counts();
+        let is_partitioned = absent * 2 > expected || (absent * 2 == expected && !all_lost);
+        let had_time = now_ms >= self.rebuild.began_ms + RECOVERY_WAIT_MS;
+        let enough = absent == 0 || (had_time && !is_partitioned);
+        let reported = self.rebuild.reporters.len();
+        if reported == 0 || !enough || self.awaited_disks().next().is_some() {
+            return;
+        }
+        self.log_info(format!(
+            "{reported} of {} members have reported their state: the store is rebuilt",
+            expected.max(reported)
+        ));
+        let Rebuild { known, settings, timelines, forgotten, .. } =
+            std::mem::take(&mut self.rebuild);
+        self.rebuild.forgotten = forgotten;
+        self.startup.obeyed = true;
+        self.set_store_state(StoreState::Current);
+        self.persist(Decision::Generation(self.identity.generation));
+        self.persist(Decision::MembersRank(self.members_rank));
+        for departed in self.departed.clone() {
+            self.persist(Decision::Departed(departed));
+        }
+        for member in self.members.clone().into_values() {
+            self.put_member(&member.info, member.stay);
+        }
+        self.skip_epochs(EPOCHS_SKIPPED_BY_REBUILD);
+        for (slot, mut record) in known {
+            let lives = |owner: &NodeRef| {
+                self.members.get(&owner.id).is_some_and(|member| member.node() == owner)
+            };
+            record.owner.take_if(|owner| !lives(owner));
+            record.replicas.retain(lives);
+            let has_copy = record.holders().next().is_some();
+            match has_copy {
+                true => self.decide(slot, record),
+                false => self.assign_empty(slot, None),
+            }
+        }
+        self.timelines.merge(&timelines);
+        self.persist(Decision::Timelines(self.timelines.clone()));
+        self.recover_settings(&settings);
+        self.publish_all();
+        self.replan();
     }
 }

@@ -151,12 +151,12 @@ impl Coordinator {
     pub(super) fn forget_requested(&mut self, request: RequestId, id: &NodeId) {
         let answer = if !self.members.contains_key(id) {
             Err(format!("there is no node {id}; \"annulet nodes\" lists them"))
-        } else if let Some(slots) = self.forget_during_recovery(id) {
+        } else if let Some(slots) = self.forget_during_rebuild(id) {
             Ok(slots)
         } else if self.are_decisions_paused() {
             let starting =
                 || "the NameNode has just started and waits for its members; try again".to_owned();
-            Err(self.stale_store_reason().unwrap_or_else(starting))
+            Err(self.pause_reason().unwrap_or_else(starting))
         } else if !self.is_lost(id)
             && self.members[id].failure_checked_ms.is_none()
             && !self.members[id].health.has_outage()

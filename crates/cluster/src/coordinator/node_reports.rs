@@ -1,87 +1,71 @@
-//! Compares registrations with the store, and learns from them if the store is stale (R10).
+//! Merges what the nodes report while an empty store is rebuilt (R10).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
+use annulet_ring::{Generation, NodeRef, Slot, SlotSet};
 
+use super::empty_store::ReportedDeparture;
 use super::{
-    Coordinator, DEPARTED_NODES_MAX, Decision, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member,
-    ReportedDeparture, SlotRecord, StoredMember, TopologyRank,
+    Coordinator, DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, Member, SlotRecord, StoredMember,
+    TopologyRank,
 };
 use crate::message::{MemberInfo, MemberState, Registration, find};
 
+/// Higher generations in a registration are not valid, as with epochs.
+const GENERATION_REPORTED_MAX: u64 = 1 << 62;
+
 impl Coordinator {
-    /// Returns a part of the registration that this store's NameNode has never decided, if there is one.
-    pub(super) fn stale_store_evidence(&self, registration: &Registration) -> Option<String> {
-        let Registration { generation_max, version, epoch_max, settings, .. } = registration;
+    /// Merges a node's report into the rebuild. Returns whether the node may be accepted.
+    pub(super) fn take_report(&mut self, now_ms: u64, registration: &Registration) -> bool {
+        self.version = self.version.max(registration.version);
+        self.epoch_floor = self.epoch_floor.max(registration.epoch_max);
         if self.is_outranked_by(registration) {
-            return Some(format!("has followed generation {generation_max} of another NameNode"));
+            let above = registration.generation_max.0.min(GENERATION_REPORTED_MAX) + 1;
+            self.identity.generation = Generation(above);
         }
-        if *version > self.version_floor() {
-            return Some(format!("has applied version {version}"));
+        self.adopt_members(now_ms, registration);
+        let is_welcome = self.is_known_process(now_ms, registration);
+        if is_welcome {
+            self.merge_report(registration);
+            // `adopt_holders` reads this.
+            self.rebuild.reporters.insert(registration.node.id.clone());
         }
-        if *epoch_max > self.slots.epoch_max().max(self.epoch_floor) {
-            return Some(format!("has seen epoch {epoch_max}"));
-        }
-        if let Some(timeline) = registration.timelines.first_not_in(&self.timelines) {
-            return Some(format!("has followed a timeline from version {}", timeline.version));
-        }
-        if let Some(name) = self.settings.later_in(settings) {
-            return Some(format!("has a newer value of the setting {name}"));
-        }
-        if let Some(member) = self.unknown_member(registration) {
-            return Some(format!("knows the member {}", member.node));
-        }
-        let is_later = |slot, reported: &SlotRecord| {
-            let stored = self.slots.get(slot);
-            reported.epoch > stored.epoch || reported.supersedes(stored)
-        };
-        let slot = reported_slots(registration, is_later).iter().next()?;
-        Some(format!("knows a later decision about slot {slot}"))
-    }
-
-    /// Returns a reported persistent member of which this store has no record, and to which slots may have migrated. Versions alone miss
-    /// this case: a restored store reuses version numbers when nodes join.
-    fn unknown_member<'r>(&self, registration: &'r Registration) -> Option<&'r MemberInfo> {
-        // Absence proves nothing if `departed` has been truncated, or if the report is no newer than the topology from which the store was
-        // recovered.
-        if self.departed.len() >= DEPARTED_NODES_MAX
-            || topology_rank(registration) <= self.recovery.members_rank
+        let owners: BTreeSet<&NodeRef> =
+            self.rebuild.known.values().filter_map(|it| it.owner.as_ref()).collect();
+        self.rebuild.owners = owners.into_iter().cloned().collect();
+        let id = &registration.node.id;
+        if let Some(disk) = &registration.disk
+            && (is_welcome || self.members.contains_key(id))
         {
-            return None;
+            self.rebuild.directories.insert(id.clone(), disk.incarnations.clone());
         }
-        let unknown = registration.members.iter().filter(|it| it.is_persistent).find(|member| {
-            !self.members.contains_key(&member.node.id)
-                && self.departed.iter().all(|it| it.node != member.node)
-        })?;
-        // Only the source of a migration counts, and only until the slot has gone on from the reported decision.
-        let may_have_migrated = |slot, reported: &SlotRecord| {
-            reported.owner.as_ref().is_some_and(|it| is_reporter(registration, it))
-                && !self.slots.get(slot).supersedes(reported)
-        };
-        (!reported_slots(registration, may_have_migrated).is_empty()).then_some(unknown)
+        self.adopt_holders(now_ms, registration);
+        // A holder may have replaced the member. Then this report counts only if it is from the holder's data directory.
+        let is_welcome = is_welcome && self.is_known_process(now_ms, registration);
+        if is_welcome {
+            // Replacing the member has removed it from the reporters.
+            self.rebuild.reporters.insert(id.clone());
+        }
+        is_welcome
     }
 
-    /// Adopts the members of a report that is ahead of the store and of earlier reports, so that they are waited for and probed. Members that
+    /// Adopts the members of a report that is ahead of earlier reports, so that they are waited for and probed. Members that
     /// are missing there stay: they answer, or fail their health checks.
-    pub(super) fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
+    fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
         let (Registration { members, known, .. }, rank) =
             (registration, topology_rank(registration));
-        if rank <= self.recovery.members_rank {
+        if rank <= self.members_rank {
             return;
         }
-        self.recovery.members_rank = rank;
-        self.persist(Decision::MembersRank(rank));
+        self.members_rank = rank;
         let remaining = self.holders_not_overridden_by(registration);
         for info in members {
             let member = self.members.get(&info.node.id);
             let is_member = member.is_some_and(|it| *it.node() == info.node);
             let has_departed = self.departed.iter().any(|left| left.node == info.node);
-            // If it were replaced, its slots would name a node that is no member. With timelines, the report may be from a fork.
-            let keeps_slots = member.is_some_and(|it| {
-                (it.info.is_persistent || !self.timelines.is_empty())
-                    && remaining.contains(it.node())
-            });
+            // If it were replaced, its slots would name a node that is no member.
+            let keeps_slots =
+                member.is_some_and(|it| it.info.is_persistent && remaining.contains(it.node()));
             if is_member || has_departed || keeps_slots || self.members.len() >= MEMBERS_MAX {
                 continue;
             }
@@ -99,12 +83,7 @@ impl Coordinator {
         };
         let former =
             self.members.iter().filter_map(|(id, it)| Some((id.clone(), departure(it.node())?)));
-        self.set_former_members(former.collect());
-    }
-
-    pub(super) fn set_former_members(&mut self, members: BTreeMap<NodeId, ReportedDeparture>) {
-        self.persist(Decision::FormerMembers(members.clone()));
-        self.recovery.former_members = members;
+        self.rebuild.former_members = former.collect();
     }
 
     /// Returns the holders of the slots about which a report has no later decision.
@@ -123,16 +102,13 @@ impl Coordinator {
     /// Makes the holders of the latest decisions members, or their slots would start empty. They may be missing in the highest topology:
     /// after a store was put back, the nodes may know different histories. A holder replaces another incarnation only if that holds
     /// nothing by the decisions merged so far, and either the holder's data directory has been reported, or the other's report is among them.
-    pub(super) fn adopt_holders(&mut self, now_ms: u64, registration: &Registration) {
+    fn adopt_holders(&mut self, now_ms: u64, registration: &Registration) {
         let holders = self.holders_not_overridden_by(registration);
         for holder in &holders {
             let reported = find(&registration.members, &holder.id).filter(|it| it.node == *holder);
-            let has_directory = self
-                .recovery
-                .directories
-                .get(&holder.id)
-                .is_some_and(|it| it.contains(&holder.inc));
-            let has_reported = self.recovery.reporters.contains(&holder.id);
+            let has_directory =
+                self.rebuild.directories.get(&holder.id).is_some_and(|it| it.contains(&holder.inc));
+            let has_reported = self.rebuild.reporters.contains(&holder.id);
             let info = match self.members.get(&holder.id) {
                 None => reported.filter(|_| self.members.len() < MEMBERS_MAX).cloned(),
                 Some(member) if holders.contains(member.node()) => None,
@@ -155,7 +131,7 @@ impl Coordinator {
         }
     }
 
-    /// Adds a member that is not in the store, and replaces one with the same id.
+    /// Adds a member that a report names, and replaces one with the same id.
     fn insert_reported_member(&mut self, info: &MemberInfo, trusted_until_ms: u64) {
         if let Some(old) = self.members.get(&info.node.id) {
             let (old, link) = (old.info.clone(), old.link);
@@ -163,19 +139,18 @@ impl Coordinator {
             if !old.is_persistent {
                 self.remove_member(&DepartedNode::dead(&old));
             }
-            self.recovery.reporters.remove(&old.node.id);
+            self.rebuild.reporters.remove(&old.node.id);
             if let Some(link) = link {
                 self.links.remove(&link);
                 self.then(Effect::CloseLink(link));
             }
         }
-        self.put_member(info, false);
         let stored = StoredMember { info: info.clone(), stay: false, synced_position: 0 };
         self.members.insert(info.node.id.clone(), Member::new(stored, trusted_until_ms));
     }
 
-    /// While decisions are missing: whether this process is, or has become, the member with its id, or has that member's disk.
-    pub(super) fn is_known_process(&mut self, now_ms: u64, registration: &Registration) -> bool {
+    /// Returns whether this process is, or has become, the member with its id, or has that member's disk.
+    fn is_known_process(&mut self, now_ms: u64, registration: &Registration) -> bool {
         let Registration { node, addresses, version, .. } = registration;
         let Some(member) = self.members.get(&node.id) else { return *version > 0 };
         // A successor replaces the member when decisions are allowed again.
@@ -186,7 +161,7 @@ impl Coordinator {
             return false;
         }
         // Another process uses its address, so the known one is gone and has no data.
-        self.recovery.reporters.insert(node.id.clone());
+        self.rebuild.reporters.insert(node.id.clone());
         if *version == 0 {
             return false;
         }
@@ -194,12 +169,10 @@ impl Coordinator {
         true
     }
 
-    pub(super) fn merge_report(&mut self, registration: &Registration) {
-        self.recovery.settings.learn(&registration.settings);
-        self.recovery.timelines.merge(&registration.timelines);
-        if registration.version > self.version {
-            self.recovery.version_ahead = self.recovery.version_ahead.max(registration.version);
-        }
+    fn merge_report(&mut self, registration: &Registration) {
+        self.rebuild.settings.learn(&registration.settings);
+        self.rebuild.timelines.merge(&registration.timelines);
+        self.rebuild.version = self.rebuild.version.max(registration.version);
         for part in &registration.known {
             let speaks_for_itself = part.owner.as_ref() == Some(&registration.node);
             let reported = SlotRecord::from(part);
@@ -207,10 +180,7 @@ impl Coordinator {
                 let known = self.latest_record(slot);
                 if reported.supersedes(known) || (speaks_for_itself && !known.supersedes(&reported))
                 {
-                    self.recovery.known.insert(slot, reported.clone());
-                } else if reported.epoch > known.epoch {
-                    // The node follows the known decision only under a new epoch.
-                    self.recovery.known.insert(slot, known.clone());
+                    self.rebuild.known.insert(slot, reported.clone());
                 }
             }
         }
@@ -223,7 +193,7 @@ pub(super) fn is_reporter(registration: &Registration, node: &NodeRef) -> bool {
 }
 
 /// Returns the rank of the topology in a registration.
-fn topology_rank(registration: &Registration) -> TopologyRank {
+pub(super) fn topology_rank(registration: &Registration) -> TopologyRank {
     let epoch = registration.known.iter().map(|part| part.epoch).max().unwrap_or_default();
     TopologyRank { epoch, version: registration.version }
 }

@@ -59,7 +59,7 @@ impl Coordinator {
         weights: &BTreeMap<NodeId, u32>,
         dry_run: bool,
     ) -> Result<RebalancePlan, String> {
-        if let Some(reason) = self.stale_store_reason() {
+        if let Some(reason) = self.pause_reason() {
             return Err(reason);
         }
         if self.bootstrap != BootstrapState::Done {

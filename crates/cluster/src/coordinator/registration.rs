@@ -5,10 +5,9 @@ use std::net::IpAddr;
 use annulet_ring::{NodeId, NodeRef};
 
 use super::failure_detector::ProbePurpose;
-use super::restored_copies::has_current_directory;
 use super::{
-    Coordinator, Decision, DepartedNode, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member,
-    ProbeOutcome, StoredMember, WEIGHT_MAX,
+    Coordinator, DepartedNode, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member, ProbeOutcome,
+    StoredMember, WEIGHT_MAX,
 };
 use crate::message::{MemberInfo, MemberState, Refusal, Registration, ToNode};
 
@@ -18,7 +17,7 @@ const EPOCH_REPORTED_MAX: u64 = 1 << 62;
 /// A new process of a member, which waits until it is known whether the old one is running.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct IdTakeover {
-    link: LinkId,
+    pub(super) link: LinkId,
     pub(super) registration: Registration,
     /// The incarnation that the new process would replace.
     old: NodeRef,
@@ -34,7 +33,7 @@ impl IdTakeover {
 
 impl Coordinator {
     pub(super) fn register(&mut self, now_ms: u64, link: LinkId, registration: Registration) {
-        self.adopt_cluster(&registration);
+        self.adopt_cluster(now_ms, &registration);
         if self.lacks_topology(&registration) {
             self.log_info(format!(
                     "{}: waits for another node of its cluster, since its data directory has no topology; if there is none, empty that directory",
@@ -48,12 +47,16 @@ impl Coordinator {
         if self.is_too_early(now_ms, &registration) {
             return self.then(Effect::CloseLink(link));
         }
-        if let Some(reason) = self.divergence_reason(&registration) {
+        if self.halt_refusal().is_none()
+            && let Some(reason) = self.divergence_reason(&registration)
+        {
             return self.refuse(link, &registration.node, Refusal::DataLoss, reason);
         }
-        let is_welcome = self.take_report(now_ms, link, &registration);
-        self.raise_epoch_floor(&registration);
-        if !is_welcome {
+        self.detect_stale_store(&registration);
+        if let Some((refusal, reason)) = self.halt_refusal() {
+            return self.send_refusal(link, refusal, reason);
+        }
+        if self.is_rebuilding() && !self.take_report(now_ms, &registration) {
             // It registers again later, when it may be known which process has the id.
             return self.then(Effect::CloseLink(link));
         }
@@ -144,21 +147,13 @@ impl Coordinator {
 
     fn refuse(&mut self, link: LinkId, node: &NodeRef, refusal: Refusal, reason: String) {
         self.log_info(format!("{node}: refused: {reason}"));
-        self.send(link, ToNode::Refused { refusal, reason });
-        self.then(Effect::CloseLink(link));
+        self.send_refusal(link, refusal, reason);
     }
 
-    /// Notes a reported epoch above all known ones: it was issued by a NameNode whose decisions are missing here (R10).
-    fn raise_epoch_floor(&mut self, registration: &Registration) {
-        let reported = registration.epoch_max;
-        if reported > self.slots.epoch_max().max(self.epoch_floor) {
-            self.epoch_floor = reported;
-            self.persist(Decision::EpochFloor(reported));
-            self.log_info(format!(
-                "{} has seen epoch {reported}, which this NameNode's store does not know: the store is stale; new epochs start above it",
-                registration.node
-            ));
-        }
+    /// Refuses a node without a line in the log, and closes its link.
+    pub(super) fn send_refusal(&mut self, link: LinkId, refusal: Refusal, reason: String) {
+        self.send(link, ToNode::Refused { refusal, reason });
+        self.then(Effect::CloseLink(link));
     }
 
     /// Repeats DRAINED to a node that has left and may not have received it.
@@ -214,7 +209,7 @@ impl Coordinator {
     fn attach(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let node = &registration.node;
         self.bootstrap.start(now_ms + self.options.bootstrap_ms);
-        self.recovery.obeyed |= !self.is_store_stale();
+        self.startup.obeyed |= !self.is_rebuilding();
         let Some(member) = self.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
         member.release.clone_from(&registration.release);
@@ -330,9 +325,7 @@ impl Coordinator {
             self.links.remove(&old_link);
             self.then(Effect::CloseLink(old_link));
         }
-        let successor =
-            has_current_directory(registration, &member).then_some(registration.node.inc);
-        self.remove_member(&DepartedNode { successor, ..DepartedNode::dead(&member.info) });
+        self.remove_member(&DepartedNode::dead(&member.info));
         self.abort_migrations_of(&old);
         let inherited = self.inherit_copies(&member, registration);
         let mut slots = self.release_copies(&old);

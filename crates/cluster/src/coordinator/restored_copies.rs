@@ -35,7 +35,7 @@ pub(super) struct ForgetOutcome {
 }
 
 /// Returns whether a new process has the data directory of a member, with all that the member is known to have synced.
-pub(super) fn has_current_directory(registration: &Registration, old: &Member) -> bool {
+fn has_current_directory(registration: &Registration, old: &Member) -> bool {
     let position = registration.disk.as_ref().and_then(|disk| disk.log_position);
     registration.has_directory_of(old.node()) && position.is_none_or(|it| it >= old.synced_position)
 }
@@ -109,10 +109,10 @@ impl Coordinator {
         let mut outcome = ForgetOutcome::default();
         for slot in Slot::all() {
             let record = self.latest_record(slot);
-            let remains = |it: &&NodeId| *it == id || !self.recovery.forgotten.contains(*it);
+            let remains = |it: &&NodeId| *it == id || !self.rebuild.forgotten.contains(*it);
             let holders = || record.holders().map(|it| &it.id).filter(remains);
             if holders().eq([id]) {
-                // During the recovery of a store, restarted nodes are not members yet.
+                // During the rebuild of a store, restarted nodes are not members yet.
                 let mut restarted = self.takeovers.values().map(|it| &it.registration);
                 match self.stale_copies(slot).next().is_some()
                     || restarted.any(|it| reported_copy(it, slot, record).is_some())
@@ -188,20 +188,6 @@ impl Coordinator {
             self.decide_holders(slot, record);
         }
         inherited.len()
-    }
-
-    /// Returns the member that has inherited the copy of a slot from a departed process, also over several restarts, if the slot still waits.
-    pub(super) fn successor_with_copy(&self, slot: Slot, departed: &NodeRef) -> Option<&NodeRef> {
-        let record = self.slots.get(slot);
-        let replica = record.replicas.iter().find(|it| it.id == departed.id && *it != departed)?;
-        let mut incarnation = departed.inc;
-        // The list is in the order of the departures.
-        for it in self.departed.iter().filter(|it| it.node.id == departed.id) {
-            if it.node.inc == incarnation {
-                incarnation = it.successor?;
-            }
-        }
-        (replica.inc == incarnation && record.waiting_since.is_some()).then_some(replica)
     }
 
     /// Asks the selected members which of their reported copies from disk are unchanged. One without a link reports when it returns.

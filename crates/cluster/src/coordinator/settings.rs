@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
-use crate::settings::{ACL, ACL_WATCHERS, DEFAULT, FUNCTIONS, VERSION_CONFLICT, is_sensitive};
+use crate::settings::{
+    ACL, ACL_WATCHERS, DEFAULT, FUNCTIONS, Settings, VERSION_CONFLICT, is_sensitive,
+};
 
 /// The largest number of changes that may wait until decisions are allowed.
 const PENDING_SETTINGS_MAX: usize = 256;
@@ -40,12 +42,12 @@ impl Coordinator {
         self.send(link, ToNode::Changed { number, refused });
     }
 
-    /// Decides about requested changes. After a start they wait until it is known whether the store is stale; if
-    /// it is, they are refused.
+    /// Decides about requested changes. After a start they wait until it is known whether the store is stale.
+    /// During a rebuild they are refused.
     pub(super) fn apply_pending_settings(&mut self) {
-        let stale_store_reason = self.stale_store_reason();
+        let pause_reason = self.pause_reason();
         if self.pending_settings.is_empty()
-            || (self.are_decisions_paused() && stale_store_reason.is_none())
+            || (self.are_decisions_paused() && pause_reason.is_none())
         {
             return;
         }
@@ -58,7 +60,7 @@ impl Coordinator {
             }
             let is_outdated =
                 |name| settings.contains_key(name) && base_version < self.settings.version_of(name);
-            let refused = match &stale_store_reason {
+            let refused = match &pause_reason {
                 Some(reason) => Some(reason.clone()),
                 None if [ACL, FUNCTIONS].into_iter().any(is_outdated) => {
                     Some(VERSION_CONFLICT.to_owned())
@@ -77,7 +79,7 @@ impl Coordinator {
 
     /// Makes every node return to the users of its own settings.
     pub(super) fn reset_users_requested(&mut self, request: RequestId) {
-        let result = match self.stale_store_reason() {
+        let result = match self.pause_reason() {
             Some(reason) => Err(reason),
             None if self.are_decisions_paused() => {
                 Err("the NameNode has just started; try again in some seconds".to_owned())
@@ -99,7 +101,7 @@ impl Coordinator {
             .collect();
         let before = self.replication();
         settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
-        self.settings.set(settings, self.version_floor() + 1)?;
+        self.settings.set(settings, self.version + 1)?;
         self.publish_settings();
         self.log_info(format!("cluster settings changed: {}", text.join(", ")));
         if self.replication().replicas != before.replicas {
@@ -108,13 +110,12 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Adopts reported settings that a stale store does not have (R10). All settings count as decided now,
+    /// Adopts the settings that the nodes have reported in a rebuild (R10). All settings count as decided now,
     /// so that every node applies the same ones.
-    pub(super) fn recover_settings(&mut self) {
-        let known = std::mem::take(&mut self.recovery.settings);
-        self.settings.learn(&known);
+    pub(super) fn recover_settings(&mut self, reported: &Settings) {
+        self.settings.learn(reported);
         if !self.settings.is_empty() {
-            self.settings.decide_anew(self.version_floor() + 1);
+            self.settings.decide_anew(self.version + 1);
             self.publish_settings();
         }
     }

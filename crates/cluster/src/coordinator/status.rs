@@ -284,7 +284,11 @@ impl Coordinator {
 
     /// Returns why the cluster is not settled, as far as it is known without probes.
     pub fn unsettled_reasons(&self) -> Vec<String> {
-        let mut reasons: Vec<String> = self.stale_store_reason().into_iter().collect();
+        // The other reasons would follow from a store that does not describe the cluster.
+        if let Some((_, reason)) = self.halt_refusal() {
+            return vec![reason];
+        }
+        let mut reasons: Vec<String> = self.pause_reason().into_iter().collect();
         if self.probes.is_partitioned {
             reasons.push(
                 "most members are unreachable: this NameNode may be partitioned from them"

@@ -194,12 +194,16 @@ impl Coordinator {
     pub(super) fn finish(&mut self, effects: &mut Vec<Effect>) {
         let output = std::mem::take(&mut self.output);
         let from_version = self.version;
-        // While decisions are missing, this NameNode's configuration is not published.
-        let changed = output.is_topology_change() && !self.is_store_stale();
+        // A rebuild publishes and stores its result when it ends.
+        let changed = output.is_topology_change() && !self.is_rebuilding();
         let mut decisions = output.decisions;
+        if self.is_rebuilding() {
+            decisions
+                .retain(|it| matches!(it, Decision::Identity { .. } | Decision::StoreState(_)));
+        }
         decisions.extend(self.slot_decisions(&output.before));
         if changed {
-            self.version = self.version_floor() + 1;
+            self.version += 1;
             decisions.push(Decision::Version(self.version));
         }
         if !decisions.is_empty() {
@@ -209,7 +213,7 @@ impl Coordinator {
             let links =
                 self.links.keys().filter(|link| !output.welcomes.contains(link)).copied().collect();
             let config = match output.publishes_all {
-                // A node that was accepted during the recovery may have no configuration yet.
+                // A node that was accepted during the rebuild may have no configuration yet.
                 true => self.full_config(),
                 false => self.config(Some(from_version), output.before.keys().copied()),
             };
@@ -247,7 +251,7 @@ impl Coordinator {
             generation: self.identity.generation,
             hash_seed: self.identity.hash_seed,
             heartbeat_ms: self.options.heartbeat_ms,
-            config: (!self.is_store_stale()).then(|| self.full_config()),
+            config: (!self.is_rebuilding()).then(|| self.full_config()),
         }
     }
 

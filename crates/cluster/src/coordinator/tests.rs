@@ -6,6 +6,7 @@
 mod bootstrap;
 mod concurrent_resizes;
 mod drain;
+mod empty_store;
 mod failover;
 mod failure_detector;
 mod health;
@@ -258,6 +259,33 @@ impl TestCluster {
         self.probes.clear();
         for process in self.processes.values_mut() {
             process.link = None;
+        }
+    }
+
+    /// Restarts the NameNode with an empty store.
+    fn lose_store(&mut self) {
+        self.stored =
+            DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
+        self.restart_name_node();
+    }
+
+    /// Checks that the NameNode has found its store to be stale, and takes the operator's step. All running nodes register again.
+    #[track_caller]
+    fn delete_stale_store(&mut self) {
+        assert_eq!(self.stored.store_state, StoreState::Stale);
+        self.processes.values_mut().for_each(|process| process.inbox.clear());
+        self.lose_store();
+        self.reconnect_all();
+        self.run(GRACE_MS);
+    }
+
+    /// Connects all running nodes without a link. A node that is turned away tries once more.
+    fn reconnect_all(&mut self) {
+        let names: Vec<&str> = self.processes.keys().copied().collect();
+        for name in names.repeat(2) {
+            if self.processes[name].running && self.processes[name].link.is_none() {
+                self.connect(name);
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 use super::explore::TransitionSystem;
 use super::migration_stream::MigrationStream;
 use super::world::ModelCluster;
-use crate::coordinator::{LinkId, ProbeId};
+use crate::coordinator::{LinkId, ProbeId, StoreState};
 use crate::message::AttemptId;
 use crate::migration::MigrationPhase;
 use crate::mutant::{self, Mutant};
@@ -122,7 +122,8 @@ impl ModelCluster {
             if self.budget.writes > 0 && node.slot.access(true) == Access::Run {
                 actions.push(Action::Write(n));
             }
-            if up && node.link.is_none() {
+            // A NameNode with a stale store refuses each attempt, and the attempts would never end.
+            if up && node.link.is_none() && self.stored.store_state != StoreState::Stale {
                 actions.push(Action::Connect(n));
             }
         }

@@ -85,6 +85,7 @@ impl ModelDataNode {
         Registration {
             disk: None,
             cluster_id: known.then(ModelCluster::cluster_id),
+            hash_seed: known.then_some(0),
             epoch_max: self.view.epoch_max(),
             generation_max: self.view.generation(),
             instance: self.view.instance(),

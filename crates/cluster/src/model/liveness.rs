@@ -1,8 +1,10 @@
 //! Liveness: after the last fault the slot is served again, by one node, with all data that must not be lost.
 
 use super::action::Action;
+use super::control_link::HashedRc;
 use super::explore::TransitionSystem;
 use super::world::ModelCluster;
+use crate::coordinator::{DurableState, StoreState};
 use crate::slot::SlotState;
 
 /// The largest number of actions until no work is pending.
@@ -23,11 +25,22 @@ impl ModelCluster {
             if self.is_healed() || self.fault().is_some() {
                 return Ok(());
             }
+            if self.restored && self.stored.store_state == StoreState::Stale {
+                self.delete_store();
+            }
             self.tick_all();
             self.wait();
         }
         let states: Vec<_> = self.nodes.iter().map(|node| node.slot.state().clone()).collect();
         Err(format!("I25: it never heals: {states:?}"))
+    }
+
+    /// Takes the operator's step that repairs a stale store.
+    fn delete_store(&mut self) {
+        self.name_node_crash();
+        self.stored = HashedRc::new(DurableState::default());
+        self.forget();
+        self.name_node_start();
     }
 
     /// Does all pending work.

@@ -164,7 +164,7 @@ fn every_mutant_is_found() {
         (Mutant::M1, QUIET, "I1"),
         (Mutant::M2, one(FaultBudget { queries: 1, ..NOTHING }), "I"),
         (Mutant::M5, one(FaultBudget { cuts: 1, ..NOTHING }), "I"),
-        // A decision that was published and lost is reported by the nodes that know it: they have to stay away.
+        // A decision that was published and lost makes the store stale, or is made a second time.
         (
             Mutant::M10,
             FaultBudget { faults: 3, name_node_crashes: 1, waits: 1, queries: 1, ..NOTHING },
@@ -173,7 +173,8 @@ fn every_mutant_is_found() {
         (Mutant::M11, one(FaultBudget { crashes: 1, ..NOTHING }), "I"),
         (Mutant::M12, one(FaultBudget { crashes: 1, ..NOTHING }), "I"),
         (Mutant::M13, QUIET, "I8"),
-        (Mutant::M19, FaultBudget { faults: 2, takeovers: 1, cuts: 1, ..NOTHING }, "R1"),
+        // The former leader publishes a decision that the new one has not loaded, and the new one finds its store stale.
+        (Mutant::M19, FaultBudget { faults: 2, takeovers: 1, cuts: 1, ..NOTHING }, "I25"),
     ];
     for (mutant, budget, invariant) in mutants {
         mutant::choose(Some(mutant));

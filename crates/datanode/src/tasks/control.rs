@@ -210,6 +210,7 @@ impl ControlLink<'_> {
                 Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
             }
             ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => Err(DisconnectReason::Rejoin),
+            ToNode::Refused { refusal: Refusal::TryAgain, reason } => Err(broken(&reason)),
             ToNode::Refused { reason, .. } => Err(DisconnectReason::Refused(reason)),
             other => {
                 Err(broken(&format!("it answered the registration with {}", other.encode().0)))

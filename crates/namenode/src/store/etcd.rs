@@ -239,6 +239,10 @@ impl MetaStore for EtcdStore {
         Ok(self.state.clone())
     }
 
+    fn deletion_step(&self) -> String {
+        format!("run \"etcdctl del --prefix {}\"", self.keys.prefix)
+    }
+
     fn was_emptied(&self) -> bool {
         self.was_emptied
     }

@@ -138,8 +138,7 @@ impl RedbStore {
             version: value(&path, &meta, "version")?.unwrap_or_default(),
             epoch_floor: value(&path, &meta, "epoch_floor")?.unwrap_or_default(),
             members_rank: value(&path, &meta, "members_rank")?.unwrap_or_default(),
-            former_members: value(&path, &meta, "former_members")?.unwrap_or_default(),
-            is_stale: value(&path, &meta, "is_stale")?.unwrap_or_default(),
+            store_state: value(&path, &meta, "store_state")?.unwrap_or_default(),
             timelines: value(&path, &meta, "timelines")?.unwrap_or_default(),
             ring: value(&path, &meta, "ring")?.unwrap_or_default(),
             departed: value(&path, &meta, "departed")?.unwrap_or_default(),
@@ -175,6 +174,11 @@ impl MetaStore for RedbStore {
         self.read()
     }
 
+    fn deletion_step(&self) -> String {
+        let path = std::path::absolute(&self.path).unwrap_or_else(|_| self.path.clone());
+        format!("stop the NameNode, delete {}, and start the NameNode again", path.display())
+    }
+
     fn was_emptied(&self) -> bool {
         self.was_emptied
     }
@@ -208,8 +212,7 @@ fn write_all(
             Decision::Version(version) => put(path, &mut meta, "version", version)?,
             Decision::EpochFloor(epoch) => put(path, &mut meta, "epoch_floor", epoch)?,
             Decision::MembersRank(rank) => put(path, &mut meta, "members_rank", rank)?,
-            Decision::FormerMembers(members) => put(path, &mut meta, "former_members", members)?,
-            Decision::StoreStale(is_stale) => put(path, &mut meta, "is_stale", is_stale)?,
+            Decision::StoreState(state) => put(path, &mut meta, "store_state", state)?,
             Decision::Timelines(timelines) => put(path, &mut meta, "timelines", timelines)?,
             Decision::Settings(settings) => put(path, &mut meta, "settings", settings)?,
             Decision::Ring(ring) => put(path, &mut meta, "ring", ring)?,

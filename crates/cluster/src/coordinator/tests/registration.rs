@@ -225,23 +225,14 @@ fn a_name_node_that_is_obeyed_refuses_a_node_that_obeys_a_later_one() {
 #[test]
 fn no_epoch_is_issued_at_or_below_one_that_a_node_has_seen() {
     let mut world = TestCluster::of(&["a"]);
-    let mut registration = world.registration("a");
-    registration.node = NodeRef { id: NodeId::new("b").unwrap(), inc: Incarnation(9) };
-    registration.epoch_max = Epoch(40);
-    world.step(Event::Registered { link: LinkId(900), registration });
-    assert!(world.has_note("the store is stale"));
-    assert_eq!(world.process("a").link, None, "it is asked again for what it knows");
-    world.connect("a");
-    world.run(200);
-    assert!(world.stored.slots.iter().any(|record| record.epoch > Epoch(1)), "something has moved");
-    assert!(
-        world
-            .stored
-            .slots
-            .iter()
-            .all(|record| record.epoch == Epoch(1) || record.epoch > Epoch(40))
-    );
-    assert!(world.stored.epoch_floor >= Epoch(40), "and it is remembered");
+    let registration = Registration { epoch_max: Epoch(1 << 40), ..world.registration("a") };
+    world.connect_as("a", registration.clone());
+    assert_eq!(world.stored.store_state, StoreState::Stale);
+    world.lose_store();
+    world.connect_as("a", registration);
+    world.run(GRACE_MS);
+    assert!(world.stored.slots.iter().all(|record| record.epoch > Epoch(1 << 40)));
+    assert!(world.stored.epoch_floor >= Epoch(1 << 40), "and it is remembered");
 }
 
 #[test]

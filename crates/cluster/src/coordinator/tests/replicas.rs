@@ -314,13 +314,12 @@ fn full_syncs_go_on_after_a_restart_of_the_name_node() {
 }
 
 #[test]
-fn a_stale_store_learns_the_replicas_and_their_number_from_the_nodes() {
+fn a_rebuild_learns_the_replicas_and_their_number_from_the_nodes() {
     let mut world = TestCluster::of(&THREE);
-    let backup = world.stored.clone();
     change(&mut world, "a", &[("replicas", "1")]);
     world.settle();
     let before = world.stored.slots.clone();
-    restore(&mut world, backup, 0);
+    world.lose_store();
     THREE.into_iter().for_each(|name| world.connect(name));
     world.settle();
     assert!(Slot::all().all(|slot| world.stored.slots[slot].holders().eq(before[slot].holders())));
@@ -334,6 +333,7 @@ fn a_stale_store_does_not_promote_a_replica_that_was_removed_since() {
     world.kill("a");
     restore(&mut world, backup, 0);
     ["b", "c"].into_iter().for_each(|name| world.connect(name));
+    world.delete_stale_store();
     world.run(2 * RECOVERY_WAIT_MS);
     assert_eq!(world.owned("a"), slots, "they wait for their only copy");
     assert!(world.emptied().is_empty());

@@ -55,13 +55,6 @@ fn stop(world: &mut TestCluster, name: &'static str, sequence: u64) -> DataDirec
     DataDirectory { report: DiskReport { copies, ..disk.clone().unwrap() }, view: view.clone() }
 }
 
-/// Restarts the NameNode with an empty store.
-fn lose_store(world: &mut TestCluster) {
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    world.restart_name_node();
-}
-
 fn discarded(world: &TestCluster, name: &str) -> usize {
     let slots =
         |message: &ToNode| if let ToNode::Discard { slots } = message { slots.len() } else { 0 };

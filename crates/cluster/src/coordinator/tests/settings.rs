@@ -73,8 +73,11 @@ fn what_nodes_obey_counts_and_not_a_backup_of_the_store() {
     world.stored = copy;
     world.restart_name_node();
     world.connect("a");
+    assert_eq!(world.stored.store_state, StoreState::Stale);
+    world.lose_store();
+    world.connect("a");
     let refused = change(&mut world, "a", &[("x", "2")]).flatten();
-    assert!(refused.expect("a reason").contains("is stale"));
+    assert!(refused.expect("a reason").contains("rebuilds its store"));
     world.connect("b");
     world.settle();
     assert_obeyed(&world, "maxclients", "6");

@@ -1,6 +1,5 @@
 //! Tests of a NameNode whose store is stale, or beside which another one runs (R10).
 
-use super::failure_detector::silence;
 use super::*;
 
 /// Creates a cluster of three in which `c` joined after a backup of the store was made; returns the backup too.
@@ -12,34 +11,6 @@ fn with_backup() -> (TestCluster, DurableState) {
     (world, copy)
 }
 
-#[test]
-fn a_namenode_whose_store_was_emptied_takes_its_cluster_over_from_the_nodes() {
-    for emptied_file in [true, false] {
-        let mut world = TestCluster::of(&["a", "b", "c"]);
-        let (before, identity) = (owners(&world), world.coordinator.cluster_id().to_owned());
-        let new =
-            DurableState { cluster_id: "n".repeat(32), hash_seed: 9, ..DurableState::default() };
-        let first = world.registration("a");
-        restore(&mut world, new, 1);
-        if emptied_file {
-            // A new process on the NameNode's machine registers first.
-            world.coordinator.await_running_nodes(world.now_ms);
-            world.start("d");
-            assert!(world.process("d").link.is_none(), "it waits for the others");
-        }
-        world.connect_as("a", first);
-        for name in ["b", "c"] {
-            world.connect(name);
-        }
-        world.settle();
-        assert_eq!(
-            (world.coordinator.cluster_id(), world.stored.hash_seed),
-            (identity.as_str(), 7)
-        );
-        assert_nothing_is_lost(&world, &before);
-    }
-}
-
 /// Starts the NameNode with a backup, which was started `starts` times before.
 pub(super) fn restore(world: &mut TestCluster, copy: DurableState, starts: u64) {
     world.stored = copy;
@@ -47,17 +18,45 @@ pub(super) fn restore(world: &mut TestCluster, copy: DurableState, starts: u64) 
     world.restart_name_node();
 }
 
-fn owners(world: &TestCluster) -> Vec<Option<NodeRef>> {
+pub(super) fn owners(world: &TestCluster) -> Vec<Option<NodeRef>> {
     world.stored.slots.iter().map(|record| record.owner.clone()).collect()
 }
 
 /// Checks that the nodes still hold all their slots.
-fn assert_nothing_is_lost(world: &TestCluster, before: &[Option<NodeRef>]) {
+pub(super) fn assert_nothing_is_lost(world: &TestCluster, before: &[Option<NodeRef>]) {
     assert_eq!(owners(world), before);
     for process in world.processes.values() {
         let holds = |&slot: &Slot| before[slot.index()].as_ref() == Some(&process.node);
         assert_eq!(process.held(), Slot::all().filter(holds).collect(), "{}", process.node);
     }
+}
+
+#[test]
+fn a_stale_store_stays_as_it_is_and_names_the_step_that_repairs_it() {
+    let (mut world, copy) = with_backup();
+    let before = owners(&world);
+    restore(&mut world, copy.clone(), 0);
+    world.connect("c");
+    world.kill("c");
+    // The second NameNode meets no node that shows the store to be stale.
+    for names in [["a", "b", "d"], ["d", "e", "f"]] {
+        names.iter().filter(|it| **it >= "d").for_each(|name| world.add_process(name));
+        for name in names {
+            world.connect(name);
+            assert_eq!(world.process(name).refusal(), Some(Refusal::TryAgain));
+        }
+        world.run(2 * RECOVERY_WAIT_MS);
+        assert!(world.drain("a", false).is_err() && world.rebalance(&[], false).is_err());
+        assert!(super::failover::forget(&mut world, "a").is_err());
+        let step = &world.options.store_deletion_step.clone();
+        assert!(world.status().reasons[0].contains(step) && world.has_note(step));
+        let (generation, store_state) = (world.stored.generation, StoreState::Stale);
+        assert!(world.stored == DurableState { generation, store_state, ..copy.clone() });
+        world.restart_name_node();
+    }
+    let node = world.node("a");
+    let held = Slot::all().filter(|slot| before[slot.index()].as_ref() == Some(&node));
+    assert_eq!(world.process("a").held(), held.collect());
 }
 
 #[test]
@@ -69,8 +68,8 @@ fn what_the_nodes_hold_counts_and_not_the_backup_however_often_it_was_started() 
         for name in ["a", "b", "c"] {
             world.connect(name);
         }
+        world.delete_stale_store();
         world.settle();
-        assert!(world.has_note("the store is stale"), "{starts}");
         assert_nothing_is_lost(&world, &before);
         world.assert_balanced(&["a", "b", "c"]);
         for slot in world.owned("c").iter() {
@@ -78,182 +77,6 @@ fn what_the_nodes_hold_counts_and_not_the_backup_however_often_it_was_started() 
         }
         assert!(world.process("a").view.generation() >= world.coordinator.generation());
     }
-}
-
-#[test]
-fn nothing_is_decided_before_more_than_half_of_the_members_have_said_what_they_know() {
-    let (mut world, copy) = with_backup();
-    let before = owners(&world);
-    restore(&mut world, copy.clone(), 0);
-    world.connect("c");
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert_eq!(world.stored.slots, copy.slots, "one of three members is not enough");
-    assert!(world.process("c").view.owner(Slot::FIRST).is_some(), "it serves as before");
-    assert!(world.status().reasons[0].contains("is stale"));
-    assert!(world.drain("a", false).is_err());
-    world.connect("a");
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert_eq!(
-        world.owned("c"),
-        world.process("c").held(),
-        "two of three are, after the others had time"
-    );
-    world.connect("b");
-    world.settle();
-    assert_nothing_is_lost(&world, &before);
-}
-
-#[test]
-fn what_no_node_holds_starts_again_empty_when_its_owner_says_so() {
-    let (mut world, copy) = with_backup();
-    let lost = world.owned("c");
-    world.kill("c");
-    restore(&mut world, copy, 0);
-    for name in ["a", "b"] {
-        world.connect(name);
-    }
-    world.settle();
-    world.assert_balanced(&["a", "b"]);
-    assert!(lost.iter().all(|slot| world.stored.slots[slot].attempt.is_none()), "and empty");
-}
-
-#[test]
-fn members_that_left_since_the_backup_was_made_are_not_waited_for_even_if_their_machines_are_gone()
-{
-    let mut world = TestCluster::of(&["a", "b", "c", "d"]);
-    let copy = world.stored.clone();
-    for name in ["b", "c", "d"] {
-        world.drain(name, false).unwrap();
-        world.settle();
-        silence(&mut world, &[name], true);
-    }
-    let before = owners(&world);
-    restore(&mut world, copy, 0);
-    world.connect("a");
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.has_note("1 of 1 members have reported their state"));
-    world.settle();
-    assert_nothing_is_lost(&world, &before);
-    world.assert_balanced(&["a"]);
-}
-
-#[test]
-fn half_of_the_owners_are_enough_when_the_others_have_failed_their_trials() {
-    let mut world = TestCluster::of(&["a", "b", "c", "d"]);
-    let copy = world.stored.clone();
-    world.rebalance(&[("d", 200)], false).unwrap();
-    world.settle();
-    silence(&mut world, &["b", "c"], true);
-    restore(&mut world, copy, 0);
-    for name in ["a", "d"] {
-        world.connect(name);
-    }
-    world.run(2 * RECOVERY_WAIT_MS);
-    assert!(world.has_note("2 of 4 members have reported their state"));
-    world.settle();
-    world.assert_balanced(&["a", "d"]);
-}
-
-#[test]
-fn a_process_that_took_the_place_of_another_meanwhile_speaks_for_it() {
-    let (mut world, copy) = with_backup();
-    restore(&mut world, copy, 0);
-    world.kill("b");
-    world.connect("a");
-    world.start("b");
-    assert!(world.process("b").link.is_none(), "its place is not decided about yet");
-    world.connect("c");
-    assert!(world.has_note("3 of 3 members have reported their state"));
-    world.start("b");
-    world.settle();
-    world.assert_balanced(&["a", "b", "c"]);
-}
-
-#[test]
-fn the_process_that_took_the_place_of_another_since_is_waited_for_though_the_other_is_gone() {
-    let mut world = TestCluster::of(&["a", "b"]);
-    let copy = world.stored.clone();
-    world.kill("b");
-    world.start("b");
-    world.settle();
-    let before = owners(&world);
-    restore(&mut world, copy, 0);
-    world.connect("a");
-    world.run(RECOVERY_WAIT_MS - 500);
-    assert!(world.status().reasons[0].contains("is stale"));
-    world.connect("b");
-    world.settle();
-    assert_nothing_is_lost(&world, &before);
-}
-
-#[test]
-fn an_owner_that_the_backup_does_not_name_is_probed_like_a_member_when_it_does_not_register() {
-    let mut world = TestCluster::of(&["a", "b"]);
-    let copy = world.stored.clone();
-    world.kill("b");
-    world.start("b");
-    world.settle();
-    world.start("c");
-    world.settle();
-    // The successor of `b`, and `c`, which the backup does not know, die as well.
-    silence(&mut world, &["b"], true);
-    world.kill("c");
-    restore(&mut world, copy, 0);
-    world.connect("a");
-    world.run(2 * RECOVERY_WAIT_MS);
-    world.settle();
-    world.assert_balanced(&["a"]);
-}
-
-#[test]
-fn a_successor_with_another_address_is_let_in_and_keeps_its_slots() {
-    let mut world = TestCluster::of(&["a", "b"]);
-    let copy = world.stored.clone();
-    world.kill("b");
-    world.add_process("b");
-    let moved = |world: &TestCluster| {
-        let mut registration = world.registration("b");
-        registration.addresses.peer = "elsewhere:7201".to_owned();
-        registration
-    };
-    let registration = moved(&world);
-    world.connect_as("b", registration);
-    world.run(1000);
-    world.settle();
-    let before = owners(&world);
-    restore(&mut world, copy, 0);
-    world.connect("a");
-    let registration = moved(&world);
-    world.connect_as("b", registration);
-    assert!(world.has_note("2 of 2 members have reported their state"));
-    world.settle();
-    assert_nothing_is_lost(&world, &before);
-}
-
-#[test]
-fn a_newcomer_is_waited_for_even_if_no_other_node_knows_that_it_owns_something() {
-    let mut world = TestCluster::of(&["a", "c"]);
-    let copy = world.stored.clone();
-    for name in ["a", "c"] {
-        world.process(name).obedient = false;
-    }
-    world.start("b");
-    let (attempt, target, slots) = world.process("a").migrations()[0].clone();
-    let at_epoch = world.process("a").at_epoch(&slots);
-    let views = ["a", "c"].map(|name| (name, world.process(name).view.clone()));
-    world.send("a", ToNameNode::Commit { attempt, target, slots: at_epoch });
-    let before = owners(&world);
-    for (name, view) in views {
-        world.process(name).view = view;
-    }
-    restore(&mut world, copy, 0);
-    for name in ["a", "c"] {
-        world.connect(name);
-    }
-    world.run(RECOVERY_WAIT_MS - 500);
-    assert!(world.status().reasons[0].contains("is stale"));
-    world.connect("b");
-    assert_eq!(owners(&world), before);
 }
 
 #[test]
@@ -273,6 +96,8 @@ fn two_name_nodes_on_copies_of_one_store_are_never_obeyed_at_the_same_time() {
     for name in ["a", "b", "c"] {
         world.connect(name);
     }
+    assert!(world.processes.values().all(|it| it.refusal() == Some(Refusal::TryAgain)));
+    world.delete_stale_store();
     world.settle();
     assert!(
         world.coordinator.generation() > first,
@@ -311,8 +136,7 @@ fn nothing_is_decided_after_a_start_before_all_members_are_back() {
     world.run(2 * GRACE_MS);
     assert_eq!(world.epoch(slot), Epoch(1), "it knows nothing that shows the backup to be old");
     world.connect("b");
-    assert!(world.has_note("the store is stale"));
-    world.connect("a");
+    world.delete_stale_store();
     world.run(200);
     assert!(world.owned("b").contains(slot), "what the target has heard counts");
     assert_eq!(world.processes["a"].view.owner(slot), Some(&world.node("b")));
@@ -331,7 +155,7 @@ fn a_member_that_lives_but_is_absent_is_waited_for_so_long_and_its_epochs_are_ne
     for name in ["b", "a"] {
         world.connect(name);
     }
-    world.run(200);
+    world.delete_stale_store();
     assert_eq!(
         world.processes["b"].view.owner(slot),
         Some(&world.node("a")),

@@ -65,15 +65,7 @@ fn groups() -> Vec<Vec<Decision>> {
         vec![slots("5,7-9", 1, 2, Some("b")), slots("7", 2, 3, None), Decision::Version(2)],
         vec![
             Decision::MemberGone(NodeId::new("b").unwrap()),
-            Decision::Departed(DepartedNode {
-                node: node("b"),
-                dead: true,
-                is_persistent: true,
-                successor: Some(node("c").inc),
-            }),
-            Decision::FormerMembers(
-                [(node("b").id, annulet_cluster::coordinator::ReportedDeparture::Draining)].into(),
-            ),
+            Decision::Departed(DepartedNode { node: node("b"), dead: true, is_persistent: true }),
             Decision::EpochFloor(Epoch(40)),
             Decision::MembersRank(annulet_cluster::coordinator::TopologyRank {
                 epoch: Epoch(3),
@@ -82,7 +74,7 @@ fn groups() -> Vec<Vec<Decision>> {
             Decision::Timelines(
                 serde_json::from_str(r#"[{"epoch":40,"version":2,"instance":7}]"#).unwrap(),
             ),
-            Decision::StoreStale(true),
+            Decision::StoreState(annulet_cluster::coordinator::StoreState::Stale),
             Decision::Settings(settings()),
             Decision::Generation(Generation(2)),
         ],
@@ -175,7 +167,6 @@ fn only_the_latest_departed_are_remembered() {
     let many = annulet_cluster::coordinator::DEPARTED_NODES_MAX + 3;
     let departed = |n| {
         Decision::Departed(DepartedNode {
-            successor: None,
             node: node(&format!("n{n}")),
             dead: false,
             is_persistent: false,

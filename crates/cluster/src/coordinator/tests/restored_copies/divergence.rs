@@ -61,6 +61,18 @@ fn assert_nothing_is_lost(world: &mut TestCluster) {
     assert_eq!((world.process("b").refusal(), discarded(world, "b")), (Some(Refusal::DataLoss), 0));
 }
 
+/// Deletes a stale store under which only `a` has restarted. That node has diverged: if it reports first, the others are refused and
+/// nothing changes. Then follows the advice of the refusal, and lets the others report first.
+fn rebuild_without_a(world: &mut TestCluster) {
+    world.delete_stale_store();
+    world.run(LONG_WAIT_MS);
+    assert_eq!((world.process("b").refusal(), discarded(world, "b")), (Some(Refusal::DataLoss), 0));
+    assert!(world.coordinator.are_decisions_paused());
+    world.kill("a");
+    world.lose_store();
+    world.reconnect_all();
+}
+
 #[test]
 fn nodes_of_an_abandoned_history_change_nothing_whenever_they_register() {
     for (starts, is_early) in (0..3).flat_map(|starts| [(starts, true), (starts, false)]) {
@@ -84,7 +96,7 @@ fn nodes_of_an_abandoned_history_change_nothing_whenever_they_register() {
 #[test]
 fn two_histories_are_not_merged_by_a_name_node_without_its_store() {
     let (mut world, AbandonedHistory { b, c }) = restored_from_backups(2);
-    lose_store(&mut world);
+    world.lose_store();
     world.connect("a");
     start(&mut world, "c", c);
     start(&mut world, "b", b);
@@ -95,7 +107,7 @@ fn two_histories_are_not_merged_by_a_name_node_without_its_store() {
 #[test]
 fn the_history_that_reports_first_to_an_empty_store_does_not_erase_the_other() {
     let (mut world, AbandonedHistory { c, .. }) = restored_from_backups(2);
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "c", c);
     world.connect("a");
     world.run(LONG_WAIT_MS);
@@ -105,7 +117,7 @@ fn the_history_that_reports_first_to_an_empty_store_does_not_erase_the_other() {
     );
     assert!(world.emptied().is_empty());
     world.kill("c");
-    lose_store(&mut world);
+    world.lose_store();
     world.connect("a");
     world.settle();
     assert!(world.owned("a").len() == SLOT_COUNT && world.emptied().is_empty());
@@ -127,10 +139,13 @@ fn two_histories_are_merged_when_each_has_only_restored_its_own_slots() {
         world.run(LONG_WAIT_MS);
         let a = stop(&mut world, "a", 9);
         if later_order.is_some() {
-            lose_store(&mut world);
+            world.lose_store();
         }
         for name in later_order.unwrap_or(["b", "a"]) {
             start(&mut world, name, if name == "a" { a.clone() } else { b.clone() });
+        }
+        if later_order.is_none() {
+            world.delete_stale_store();
         }
         world.run(LONG_WAIT_MS);
         assert!(world.owned("b") == slots && world.emptied().is_empty(), "{later_order:?}");
@@ -154,7 +169,7 @@ fn a_late_node_gets_the_slots_that_have_waited_for_it() {
     world.run(LONG_WAIT_MS);
     world.hold_after(0);
     start(&mut world, "b", b);
-    world.connect("a");
+    rebuild_without_a(&mut world);
     world.run(LONG_WAIT_MS);
     assert_eq!((world.owned("b").len(), discarded(&world, "b")), (SLOT_COUNT, 0));
     assert!(world.emptied().is_empty());
@@ -186,7 +201,7 @@ fn later_incarnations_keep_their_slots_although_the_store_has_named_their_predec
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
     start(&mut world, "c", c);
-    world.connect("a");
+    rebuild_without_a(&mut world);
     world.run(LONG_WAIT_MS);
     assert!(world.emptied().is_empty());
     assert_eq!(world.owned("b").len() + world.owned("c").len(), SLOT_COUNT);
@@ -200,7 +215,7 @@ fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory()
     start(&mut world, "b", empty());
     world.settle();
     let [_, b] = ["a", "b"].map(|name| stop(&mut world, name, 9));
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", older);
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
@@ -234,7 +249,7 @@ fn a_node_is_still_refused_when_the_cluster_has_issued_more_versions_than_it_kno
 
     // Without the store, the side that reports second is refused.
     for refused in ["b", "a"] {
-        lose_store(&mut world);
+        world.lose_store();
         if refused == "b" {
             world.connect("a");
         }
@@ -266,6 +281,7 @@ fn a_name_node_on_a_backup_that_has_only_waited_for_its_nodes_has_forked_nothing
     world.run(LONG_WAIT_MS);
     assert!(world.stored.timelines.is_empty());
     start(&mut world, "a", a);
+    world.delete_stale_store();
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
     world.settle();
@@ -293,8 +309,8 @@ fn a_node_that_had_no_slots_in_the_backup_and_was_declared_dead_keeps_its_disk()
         world.run(LONG_WAIT_MS);
         assert!(world.emptied().is_empty() && discarded(&world, "b") == 0);
         if has_store {
-            assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
-            lose_store(&mut world);
+            assert_eq!(world.stored.store_state, StoreState::Stale);
+            world.lose_store();
         }
     }
     assert_eq!(world.owned("b"), slots);
@@ -346,6 +362,7 @@ fn a_report_is_refused_rather_than_emptying_the_slots_of_incarnations_that_canno
     start(&mut world, "a", a);
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
+    world.delete_stale_store();
     assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
     assert!(world.emptied().is_empty());
 }
@@ -365,56 +382,19 @@ fn a_node_is_refused_when_slots_on_its_disk_were_emptied_for_it_while_it_was_abs
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b.clone());
     assert_eq!(world.process("b").refusal(), Some(Refusal::DataLoss));
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "b", b);
     world.settle();
     assert!(world.owned("b").len() == SLOT_COUNT && world.emptied().is_empty());
 }
 
-/// Returns a cluster in which a restored store has emptied the slots of a drained node for `b`, and the directory of `c`, which knows
-/// of the drain. `b` has no data directory, is cut off from the NameNode, and answers probes.
-fn emptied_for_an_absent_node() -> (TestCluster, DataDirectory) {
-    let mut world = TestCluster::of(&["a"]);
-    start(&mut world, "c", empty());
-    world.settle();
-    world.start("b");
-    world.settle();
-    let (backup, view) = (world.stored.clone(), world.process("b").view.clone());
-    let own_slots = world.owned("b");
-    world.drain("a", false).unwrap();
-    world.settle();
-    world.kill("a");
-    let c = stop(&mut world, "c", 5);
-    world.process("b").view = view;
-    world.stored = backup;
-    world.restart_name_node();
-    world.run(LONG_WAIT_MS);
-    assert!(world.owned("b").len() > own_slots.len());
-    (world, c)
-}
-
 #[test]
-fn a_report_does_not_override_emptied_slots_after_their_owner_without_a_disk_has_returned() {
-    let (mut world, c) = emptied_for_an_absent_node();
-    let slots = world.owned("b");
-    world.connect("b");
-    world.hold_after(0);
-    // The second time, c is the first to reach a new NameNode process.
-    for _ in 0..2 {
-        start(&mut world, "c", c.clone());
-        assert_eq!(world.process("c").refusal(), Some(Refusal::DataLoss));
-        assert_eq!(world.owned("b"), slots);
-        world.restart_name_node();
-    }
-}
-
-#[test]
-fn a_promoted_replica_that_was_forgotten_in_a_recovery_takes_no_slot_back() {
+fn a_promoted_replica_that_was_forgotten_in_a_rebuild_takes_no_slot_back() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     let a = stop(&mut world, "a", 5);
     world.run(LONG_WAIT_MS);
     let b = stop(&mut world, "b", 9);
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", a);
     world.run(LONG_WAIT_MS);
     forget(&mut world, "b").unwrap();
@@ -450,7 +430,9 @@ fn a_promotion_that_a_backup_lacks_is_not_undone_although_the_node_is_a_replica_
         world.run(if is_late { LONG_WAIT_MS } else { 0 });
         world.hold_after(0);
         world.connect("c");
-        world.connect("b");
+        if !is_late {
+            world.delete_stale_store();
+        }
         world.run(LONG_WAIT_MS);
         match is_late {
             true => assert_eq!(world.process("c").refusal(), Some(Refusal::DataLoss)),
@@ -459,49 +441,23 @@ fn a_promotion_that_a_backup_lacks_is_not_undone_although_the_node_is_a_replica_
     }
 }
 
-/// Returns a cluster on a backup of its store, and the directories of `a` and `b`. In the lost history `b` was the only holder of the
-/// slots that it owns, and was down before it could learn that.
-fn last_holder_in_a_lost_history() -> (TestCluster, [DataDirectory; 2], SlotSet) {
+#[test]
+fn no_slot_is_emptied_when_its_reported_holder_has_restarted_under_a_stale_store() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     let (backup, slots) = (world.stored.clone(), world.owned("b"));
     let view = world.process("b").view.clone();
     world.hold_after(0);
     world.remove_replica("b", "a", &slots);
+    // b is down before it learns that it is the only holder.
     world.process("b").view = view;
-    let directories = ["a", "b"].map(|name| stop(&mut world, name, 5));
+    let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
     world.stored = backup;
     world.restart_name_node();
-    (world, directories, slots)
-}
-
-#[test]
-fn a_slot_goes_to_the_process_that_has_inherited_the_copy_of_its_reported_holder() {
-    for restarts in 1..=2 {
-        let (mut world, [a, mut b], slots) = last_holder_in_a_lost_history();
-        for restart in 1..=restarts {
-            start(&mut world, "b", b.clone());
-            world.run(LONG_WAIT_MS);
-            if restart < restarts {
-                b = stop(&mut world, "b", 5);
-            }
-        }
-        world.restart_name_node();
-        start(&mut world, "a", a);
-        world.connect("b");
-        world.run(LONG_WAIT_MS);
-        assert_eq!((world.process("a").refusal(), world.owned("b")), (None, slots));
-        assert!(world.emptied().is_empty());
-    }
-}
-
-#[test]
-fn a_replica_that_has_not_inherited_its_copy_does_not_stand_in_for_a_reported_holder() {
-    let (mut world, [a, b], _) = last_holder_in_a_lost_history();
     start(&mut world, "b", b);
     world.run(LONG_WAIT_MS);
-    // As if it had become a replica by replication.
-    world.stored.departed.iter_mut().for_each(|it| it.successor = None);
-    world.restart_name_node();
     start(&mut world, "a", a);
-    assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
+    world.delete_stale_store();
+    world.run(LONG_WAIT_MS);
+    assert!(world.emptied().is_empty());
+    assert_eq!(world.owned("b"), slots);
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::message::{Config, SlotsConfig};
 
 #[test]
-fn a_stale_store_learns_of_a_restart_although_it_has_issued_the_same_versions() {
+fn a_store_is_found_to_be_stale_although_it_has_issued_the_same_versions() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
     let (backup, slots, disk) = (world.stored.clone(), world.owned("a"), stop(&mut world, "a", 5));
     start(&mut world, "a", disk);
@@ -14,6 +14,7 @@ fn a_stale_store_learns_of_a_restart_although_it_has_issued_the_same_versions() 
     world.restart_name_node();
     start(&mut world, "a", a);
     start(&mut world, "b", b);
+    world.delete_stale_store();
     world.run(2 * RECOVERY_WAIT_MS);
     assert!(world.owned("a") == slots && world.emptied().is_empty());
 }
@@ -24,7 +25,7 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
         let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
         let slots = world.owned("a");
         let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
-        lose_store(&mut world);
+        world.lose_store();
         start(&mut world, "a", a);
         world.run(2 * RECOVERY_WAIT_MS);
         let cost = format!("forget b\": {} slots would start empty", SLOT_COUNT - slots.len());
@@ -43,7 +44,7 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
 }
 
 #[test]
-fn a_node_that_is_forgotten_during_the_recovery_leaves_its_slots_to_stale_copies() {
+fn a_node_that_is_forgotten_during_the_rebuild_leaves_its_slots_to_stale_copies() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     world.hold_after(0);
     let slots = world.owned("a");
@@ -54,7 +55,7 @@ fn a_node_that_is_forgotten_during_the_recovery_leaves_its_slots_to_stale_copies
     world.remove_replica("a", "b", &slots);
     stale.view = stop(&mut world, "b", 5).view;
     world.kill("a");
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "b", stale);
     world.run(2 * RECOVERY_WAIT_MS);
     let reasons = world.coordinator.unsettled_reasons().join("\n");
@@ -83,7 +84,7 @@ fn an_owner_that_only_a_lower_topology_has_is_waited_for() {
             Config { version, from_version, slots: vec![later], ..world.coordinator.full_config() };
         let config = Config { members: before_join.members().to_vec(), ..config };
         a.view = before_join.apply(&config).unwrap();
-        lose_store(&mut world);
+        world.lose_store();
         for name in names {
             start(&mut world, name, if name == "a" { a.clone() } else { b.clone() });
         }
@@ -98,7 +99,7 @@ fn an_owner_that_only_a_lower_topology_has_is_waited_for() {
 fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
     let a = stop(&mut world, "a", 5);
-    lose_store(&mut world);
+    world.lose_store();
     world.add_process("b");
     world.process("b").disk = Some(DiskReport::default());
     let registration = Registration { cluster_id: Some("c".repeat(32)), ..world.registration("b") };
@@ -109,27 +110,6 @@ fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
     world.connect_as("b", registration);
     world.settle();
     assert!(!world.owned("b").is_empty() && world.emptied().is_empty());
-}
-
-#[test]
-fn an_older_report_does_not_replace_members_after_a_restart_during_the_recovery() {
-    let mut world = persistent(&["a", "b", "c"], 0, ReplicationMode::Sync);
-    let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
-    start(&mut world, "b", b);
-    world.run(1000);
-    let (b, c) = (stop(&mut world, "b", 9), stop(&mut world, "c", 9));
-    let newest = world.node("b");
-    world.stored =
-        DurableState { cluster_id: "new".to_owned(), hash_seed: 7, ..DurableState::default() };
-    for (name, disk) in [("c", c), ("a", a)] {
-        world.restart_name_node();
-        start(&mut world, name, disk);
-        assert_eq!(world.stored.members[&newest.id].info.node, newest);
-    }
-    start(&mut world, "b", b);
-    world.connect("c");
-    world.settle();
-    assert!(world.emptied().is_empty());
 }
 
 #[test]
@@ -156,6 +136,7 @@ fn the_members_of_the_later_history_count_when_a_store_was_put_back_twice() {
     world.restart_name_node();
     start(&mut world, "b", b);
     start(&mut world, "a", a);
+    world.delete_stale_store();
     world.run(LONG_WAIT_MS);
     assert!(world.owned("a").len() == SLOT_COUNT && world.emptied().is_empty());
 }
@@ -172,11 +153,9 @@ fn a_late_report_of_its_predecessor_does_not_cost_a_restarted_node_its_slots() {
     let second = DataDirectory { view: first.view, ..stop(&mut world, "a", 5) };
     start(&mut world, "b", empty());
     world.run(500);
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", second);
-    // Later, b would be refused as the follower of another NameNode.
     world.run(500);
-    world.process("a").disk.as_mut().unwrap().copies.clear();
     world.hold_after(0);
     world.connect("b");
     world.connect("a");
@@ -187,11 +166,11 @@ fn a_late_report_of_its_predecessor_does_not_cost_a_restarted_node_its_slots() {
 }
 
 #[test]
-fn a_second_forget_during_the_recovery_counts_the_slots_that_both_nodes_had() {
+fn a_second_forget_during_the_rebuild_counts_the_slots_that_both_nodes_had() {
     let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
     let shared = world.shared("b", "c").len() + world.shared("c", "b").len();
     let [a, ..] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", a);
     world.run(2 * RECOVERY_WAIT_MS);
     assert_eq!(["b", "c"].map(|name| forget(&mut world, name)), [Ok(0), Ok(shared)]);
@@ -199,11 +178,11 @@ fn a_second_forget_during_the_recovery_counts_the_slots_that_both_nodes_had() {
 }
 
 #[test]
-fn a_recovery_begins_again_after_a_restart_of_the_name_node() {
+fn a_rebuild_begins_again_after_a_restart_of_the_name_node() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
     let slots = world.owned("a");
     let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", a.clone());
     world.kill("a");
     world.restart_name_node();
@@ -212,21 +191,21 @@ fn a_recovery_begins_again_after_a_restart_of_the_name_node() {
     world.run(LONG_WAIT_MS);
     start(&mut world, "b", b);
     world.settle();
-    assert!(world.owned("a") == slots && world.emptied().is_empty() && !world.stored.is_stale);
+    assert!(world.owned("a") == slots && world.emptied().is_empty());
+    assert_eq!(world.stored.store_state, StoreState::Current);
 }
 
 #[test]
-fn a_node_without_a_configuration_can_apply_the_one_that_ends_the_recovery() {
+fn a_node_without_a_configuration_can_apply_the_one_that_ends_the_rebuild() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let backup = world.stored.clone();
     let a = stop(&mut world, "a", 5);
     start(&mut world, "a", a);
     world.settle();
-    world.stored = backup;
-    world.restart_name_node();
+    world.lose_store();
     world.connect("a");
     world.process("a").view = View::default();
     world.connect("b");
+    world.run(GRACE_MS);
     assert_eq!(world.process("a").view.version(), world.coordinator.version());
 }
 
@@ -248,15 +227,18 @@ fn a_stale_disk_that_returns_first_to_a_stale_store_does_not_outrank_later_decis
         if is_store_lost_later {
             c.view = world.process("c").view.clone();
             c.report.incarnations.push(world.node("c").inc);
-            lose_store(&mut world);
+            world.lose_store();
             start(&mut world, "c", c);
             // Its versions are from another history than theirs, so the others are refused if it reports first.
             start(&mut world, "a", disks[0].1.clone());
             assert_eq!(world.process("a").refusal(), Some(Refusal::DataLoss));
-            lose_store(&mut world);
+            world.lose_store();
         }
         disks.into_iter().for_each(|(name, disk)| start(&mut world, name, disk));
-        world.connect("c");
+        match is_store_lost_later {
+            true => world.connect("c"),
+            false => world.delete_stale_store(),
+        }
         world.run(LONG_WAIT_MS);
         assert!(["a", "b", "d"].map(|name| world.owned(name)) == owned, "{is_store_lost_later}");
         assert!(world.emptied().is_empty());
@@ -275,15 +257,14 @@ fn a_backup_from_before_the_nodes_had_disks_does_not_empty_their_slots() {
     world.restart_name_node();
     world.run(LONG_WAIT_MS);
     start(&mut world, "a", a);
+    world.delete_stale_store();
     world.settle();
     assert_eq!((world.stored.slots[Slot::FIRST].began, discarded(&world, "a")), (began, 0));
 }
 
-/// Returns a cluster from which `c` has been drained, a backup of its store from before, and the directories of `a` and `b` by the last
-/// topology in which `c` was a member.
-fn drained_after_a_backup() -> (TestCluster, DurableState, [DataDirectory; 2]) {
+#[test]
+fn a_drained_node_is_not_waited_for_although_a_power_loss_has_cut_its_departure_from_the_logs() {
     let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
-    let backup = world.stored.clone();
     // That holds the drain at its last step.
     world.process("c").load.serves_clients = true;
     world.run(1000);
@@ -295,28 +276,15 @@ fn drained_after_a_backup() -> (TestCluster, DurableState, [DataDirectory; 2]) {
     world.settle();
     assert_eq!(world.state("c"), None);
     world.kill("c");
-    let directories = ["a", "b"].map(|name| stop(&mut world, name, 5));
-    let mut views = views.into_iter();
-    (world, backup, directories.map(|it| DataDirectory { view: views.next().unwrap(), ..it }))
-}
-
-#[test]
-fn a_drained_node_is_not_waited_for_although_a_power_loss_has_cut_its_departure_from_the_logs() {
-    for has_backup in [true, false] {
-        let (mut world, backup, [a, b]) = drained_after_a_backup();
-        world.stored = backup;
-        if has_backup {
-            world.restart_name_node()
-        } else {
-            lose_store(&mut world)
-        }
-        start(&mut world, "a", a);
-        start(&mut world, "b", b);
-        world.run(LONG_WAIT_MS);
-        world.settle();
-        world.assert_replicated(&["a", "b"], 1);
-        assert!(world.emptied().is_empty());
+    let directories = ["a", "b"].map(|name| (name, stop(&mut world, name, 5)));
+    world.lose_store();
+    for ((name, directory), view) in directories.into_iter().zip(views) {
+        start(&mut world, name, DataDirectory { view, ..directory });
     }
+    world.run(LONG_WAIT_MS);
+    world.settle();
+    world.assert_replicated(&["a", "b"], 1);
+    assert!(world.emptied().is_empty());
 }
 
 #[test]
@@ -331,29 +299,11 @@ fn a_draining_node_that_is_still_a_replica_is_waited_for() {
     }
     let [a, b, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
     assert!(!c.report.copies.is_empty());
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", a);
     start(&mut world, "b", b);
     world.run(LONG_WAIT_MS);
     assert!(world.coordinator.are_decisions_paused());
-}
-
-#[test]
-fn a_drained_node_is_not_waited_for_when_only_an_earlier_name_node_has_heard_of_its_departure() {
-    let (mut world, backup, [a, b]) = drained_after_a_backup();
-    world.stored = backup;
-    world.restart_name_node();
-    // The process still has the last topology in memory.
-    world.process("a").running = true;
-    world.connect("a");
-    world.kill("a");
-    world.restart_name_node();
-    start(&mut world, "a", a);
-    start(&mut world, "b", b);
-    world.run(LONG_WAIT_MS);
-    world.settle();
-    world.assert_replicated(&["a", "b"], 1);
-    assert!(world.emptied().is_empty() && world.stored.former_members.is_empty());
 }
 
 #[test]
@@ -369,7 +319,7 @@ fn a_draining_node_with_a_stale_copy_is_waited_for_once_the_last_holder_is_forgo
     world.run(1000);
     let [mut a, c] = ["a", "c"].map(|name| stop(&mut world, name, 5));
     a.report.copies = stale.report.copies;
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "c", c);
     world.run(LONG_WAIT_MS);
     forget(&mut world, "b").unwrap();
@@ -412,65 +362,27 @@ fn a_node_with_a_data_directory_does_not_leave_while_no_other_is_connected() {
 }
 
 #[test]
-fn a_reported_holder_becomes_the_member_again_after_a_restart_during_the_recovery() {
-    for is_highest_topology_lost in [false, true] {
-        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-        let (slots, before) = (world.owned("b"), stop(&mut world, "b", 5));
-        start(&mut world, "b", before.clone());
-        world.settle();
-        // A power loss cuts the topologies that name the second process of b from its log.
-        let b = DataDirectory { view: before.view, ..stop(&mut world, "b", 5) };
-        let a = stop(&mut world, "a", 5);
-        lose_store(&mut world);
-        start(&mut world, "a", a.clone());
-        world.kill("a");
-        world.stored.members_rank.version += 2 * u64::from(is_highest_topology_lost);
-        world.restart_name_node();
-        start(&mut world, "b", b);
-        start(&mut world, "a", a);
-        world.connect("b");
-        world.settle();
-        assert!(world.owned("b") == slots && world.emptied().is_empty());
-    }
+fn a_reported_holder_becomes_the_member_again_after_a_restart_during_the_rebuild() {
+    let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
+    let (slots, before) = (world.owned("b"), stop(&mut world, "b", 5));
+    start(&mut world, "b", before.clone());
+    world.settle();
+    // A power loss cuts the topologies that name the second process of b from its log.
+    let b = DataDirectory { view: before.view, ..stop(&mut world, "b", 5) };
+    let a = stop(&mut world, "a", 5);
+    world.lose_store();
+    start(&mut world, "a", a.clone());
+    world.kill("a");
+    world.restart_name_node();
+    start(&mut world, "b", b);
+    start(&mut world, "a", a);
+    world.connect("b");
+    world.settle();
+    assert!(world.owned("b") == slots && world.emptied().is_empty());
 }
 
 #[test]
-fn an_old_directory_does_not_displace_a_holder_after_a_restart_during_the_recovery() {
-    for is_old_directory_last in [false, true] {
-        let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-        let (backup, slots, old) =
-            (world.stored.clone(), world.owned("b"), stop(&mut world, "b", 5));
-        start(&mut world, "b", old.clone());
-        world.settle();
-        let (a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
-        world.stored = backup;
-        world.restart_name_node();
-        start(&mut world, "b", b.clone());
-        world.kill("b");
-        // No later report has the highest topology.
-        world.stored.members_rank.version += 2;
-        world.restart_name_node();
-        start(&mut world, "b", old.clone());
-        world.connect("b");
-        if is_old_directory_last {
-            world.kill("b");
-            world.restart_name_node();
-        }
-        start(&mut world, "a", a);
-        if is_old_directory_last {
-            start(&mut world, "b", old);
-        }
-        world.run(2 * RECOVERY_WAIT_MS);
-        assert!(world.emptied().is_empty());
-        world.kill("b");
-        start(&mut world, "b", b);
-        world.settle();
-        assert!(world.owned("b") == slots && world.emptied().is_empty());
-    }
-}
-
-#[test]
-fn a_stale_store_waits_for_a_member_that_only_a_report_names() {
+fn a_member_that_only_a_report_names_shows_that_the_store_is_stale() {
     for reuses_id in [false, true] {
         let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
         if reuses_id {
@@ -495,6 +407,7 @@ fn a_stale_store_waits_for_a_member_that_only_a_report_names() {
         world.stored = DurableState { version, ..backup };
         world.restart_name_node();
         start(&mut world, "a", a);
+        world.delete_stale_store();
         world.run(2 * RECOVERY_WAIT_MS);
         assert!(world.coordinator.are_decisions_paused());
         start(&mut world, "c", c);
@@ -504,14 +417,14 @@ fn a_stale_store_waits_for_a_member_that_only_a_report_names() {
 }
 
 #[test]
-fn an_old_directory_that_names_an_unknown_member_does_not_make_a_recovered_store_stale() {
+fn an_old_directory_that_names_an_unknown_member_does_not_make_a_rebuilt_store_stale() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
     let a = stop(&mut world, "a", 5);
     // They get no slots, since those wait for the first node.
     ["x", "y"].into_iter().for_each(|name| start(&mut world, name, empty()));
     world.run(LONG_WAIT_MS);
     let (x, _) = (stop(&mut world, "x", 0), stop(&mut world, "y", 0));
-    lose_store(&mut world);
+    world.lose_store();
     start(&mut world, "a", a);
     world.settle();
     // The cluster runs on, beyond the version of the old directory.
