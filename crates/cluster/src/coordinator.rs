@@ -146,6 +146,8 @@ pub struct Options {
     pub heartbeat_ms: u64,
     /// The number of replicas and their mode, unless CONFIG SET has changed them.
     pub replication: ReplicationPolicy,
+    /// Whether other machines can reach the NameNode. Then an empty store may be that of a machine that was set up again.
+    pub is_on_network: bool,
     /// How an operator deletes the store, as an instruction for messages.
     pub store_deletion_step: String,
 }
@@ -157,6 +159,7 @@ impl Default for Options {
             bootstrap_nodes: 0,
             heartbeat_ms: 200,
             replication: ReplicationPolicy::default(),
+            is_on_network: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),
         }
     }
@@ -207,7 +210,7 @@ pub struct Coordinator {
     settings: Settings,
     /// Requested changes of settings that wait until decisions are allowed.
     pending_settings: Vec<PendingSettingsChange>,
-    /// The store was found empty: until this time it waits for nodes of its former cluster.
+    /// The store is empty: until this time it waits for nodes of its former cluster.
     survivors_until_ms: Option<u64>,
     /// When the copies that members have loaded from disk are looked at next.
     restored_check_ms: u64,
@@ -265,6 +268,9 @@ impl Coordinator {
         };
         if let Some(reason) = coordinator.pause_reason() {
             coordinator.log_warning(reason);
+        }
+        if coordinator.options.is_on_network {
+            coordinator.await_running_nodes(now_ms);
         }
         coordinator.plan_migrations();
         coordinator

@@ -171,6 +171,13 @@ pub struct MemberInfo {
     pub is_persistent: bool,
 }
 
+impl MemberInfo {
+    /// Returns whether the member has this id or the same peer address.
+    pub fn shares_id_or_address(&self, id: &NodeId, addresses: &Addresses) -> bool {
+        self.node.id == *id || self.addresses.peer == addresses.peer
+    }
+}
+
 /// Slots with one epoch, one owner and the same replicas.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct SlotsConfig {

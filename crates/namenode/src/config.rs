@@ -132,6 +132,7 @@ impl Config {
                 mode: self.replication.parse().unwrap_or_default(),
                 node_timeout_ms: self.cluster_node_timeout,
             },
+            is_on_network: !tcp::is_loopback(&self.listen).unwrap_or(false),
             ..Options::default()
         }
     }

@@ -47,13 +47,22 @@ impl Leader {
         let event_loop = task::blocking(move || {
             let stored = next_generation(store.as_mut())?;
             let options = Options { store_deletion_step: store.deletion_step(), ..options };
-            let mut coordinator = Coordinator::new(stored, options, random::u64(), clock::boot_millis());
+            let mut coordinator =
+                Coordinator::new(stored, options, random::u64(), clock::boot_millis());
             if store.was_emptied() {
-                tracing::warn!("the store exists but is empty: waiting for nodes that know the cluster; a new one begins if none comes");
                 coordinator.await_running_nodes(clock::boot_millis());
             }
-            let publisher = Arc::new(TopologyPublisher::new(coordinator.cluster_id().to_owned(), &coordinator.full_config()));
-            Ok::<_, StoreError>(EventLoop { coordinator, store, replication_counted_at: None, publisher, dispatcher })
+            let publisher = Arc::new(TopologyPublisher::new(
+                coordinator.cluster_id().to_owned(),
+                &coordinator.full_config(),
+            ));
+            Ok::<_, StoreError>(EventLoop {
+                coordinator,
+                store,
+                replication_counted_at: None,
+                publisher,
+                dispatcher,
+            })
         })
         .await
         .map_err(io::Error::other)??;

@@ -3,7 +3,8 @@
 //! A NameNode without a cluster adopts the cluster of the first node that has one. Then it decides nothing and sends no configuration,
 //! and the nodes serve as before. When enough members have reported what they know ([`super::node_reports`]), the latest decision about
 //! each slot holds again, under an epoch, a version and a generation above all that were reported. Members with a data directory are all
-//! waited for: one that is down may have the only record of a decision, and the newest copy of a slot.
+//! waited for: one that is down may have the only record of a decision, and the newest copy of a slot. The exception is a member
+//! whose machine was set up again, if other nodes have all its slots.
 //!
 //! Until the rebuild ends, only the identity of the cluster is stored. So a NameNode that restarts begins the rebuild again.
 
@@ -20,6 +21,9 @@ use crate::timeline::TimelineHistory;
 
 /// The epochs that a rebuild skips. The lost store may have skipped [`EPOCHS_SKIPPED`] at several starts that no reporter has logged.
 const EPOCHS_SKIPPED_BY_REBUILD: u64 = EPOCHS_SKIPPED << 6;
+
+/// Why a NameNode with an empty store accepts no new node yet.
+pub(super) const SURVIVOR_WAIT_REASON: &str = "the NameNode's store is empty: it waits 5 s for the nodes of an earlier cluster, and begins a new cluster if none comes";
 
 /// What the nodes have reported during a rebuild.
 #[derive(Debug, Clone, Default, Hash)]
@@ -42,6 +46,8 @@ pub(super) struct Rebuild {
     pub(super) version: u64,
     /// The members that have left by the highest reported topology, or were about to.
     pub(super) former_members: BTreeMap<NodeId, ReportedDeparture>,
+    /// The members whose id or address a new process without data has taken.
+    pub(super) replaced: BTreeSet<NodeId>,
     /// The members that an administrator has given up.
     pub(super) forgotten: BTreeSet<NodeId>,
 }
@@ -72,17 +78,18 @@ struct ReportCounts {
 }
 
 impl Coordinator {
-    /// Notes that the store existed before this start and is empty: nodes of its cluster may still be running. Until
-    /// one of them registers, but for [`RECOVERY_WAIT_MS`] at most, nodes without a cluster are refused, since they
-    /// would begin a new one.
+    /// Waits for the nodes of an earlier cluster if the store is empty. Until one of them registers, but for [`RECOVERY_WAIT_MS`] at
+    /// most, nodes without a cluster are refused, since they would begin a second one.
     pub fn await_running_nodes(&mut self, now_ms: u64) {
-        self.survivors_until_ms = Some(now_ms + RECOVERY_WAIT_MS);
+        if self.has_no_cluster() {
+            self.survivors_until_ms = Some(now_ms + RECOVERY_WAIT_MS);
+            self.log_info(SURVIVOR_WAIT_REASON.to_owned());
+        }
     }
 
-    /// Whether a node without a cluster has to register again later.
-    pub(super) fn is_too_early(&self, now_ms: u64, registration: &Registration) -> bool {
-        registration.cluster_id.is_none()
-            && self.survivors_until_ms.is_some_and(|until_ms| now_ms < until_ms)
+    /// Whether the NameNode still [waits](Self::await_running_nodes) for the nodes of an earlier cluster.
+    pub(super) fn awaits_survivors(&self, now_ms: u64) -> bool {
+        self.survivors_until_ms.is_some_and(|until_ms| now_ms < until_ms)
     }
 
     /// Whether a node has to register again when another one has brought its cluster: it has joined one just before a power loss, and
@@ -159,7 +166,25 @@ impl Coordinator {
             Some(ReportedDeparture::Draining) if !forgotten.is_empty() => false,
             Some(ReportedDeparture::Left | ReportedDeparture::Draining) => !owners.contains(node),
         };
-        persistent.filter(move |it| !reporters.contains(&it.id) && !has_left(it)).map(|it| &it.id)
+        let is_awaited = move |it: &&NodeRef| {
+            !reporters.contains(&it.id) && !has_left(it) && !self.is_replaced_without_loss(&it.id)
+        };
+        persistent.filter(is_awaited).map(|it| &it.id)
+    }
+
+    /// Whether a member's machine was set up again, and each of its slots has an in-sync copy on a node that has reported.
+    fn is_replaced_without_loss(&self, id: &NodeId) -> bool {
+        let is_present = |node: &NodeRef| {
+            node.id != *id
+                && (self.takeovers.contains_key(&node.id)
+                    || self.members.get(&node.id).is_some_and(|it| it.link.is_some()))
+        };
+        let is_safe = |record: &SlotRecord| {
+            record.holders().all(|it| it.id != *id) || record.holders().any(is_present)
+        };
+        self.rebuild.replaced.contains(id)
+            && self.is_lost(id)
+            && self.rebuild.known.values().all(is_safe)
     }
 
     /// Gives up a failed member whose disk the rebuild waits for, and returns the number of slots that have no other copy as far as

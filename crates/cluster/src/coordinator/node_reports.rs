@@ -24,6 +24,7 @@ impl Coordinator {
             self.identity.generation = Generation(above);
         }
         self.adopt_members(now_ms, registration);
+        self.note_replaced_members(registration);
         let is_welcome = self.is_known_process(now_ms, registration);
         if is_welcome {
             self.merge_report(registration);
@@ -47,6 +48,16 @@ impl Coordinator {
             self.rebuild.reporters.insert(id.clone());
         }
         is_welcome
+    }
+
+    /// Notes the members whose id or address a new process without data has taken.
+    fn note_replaced_members(&mut self, registration: &Registration) {
+        if registration.cluster_id.is_none() {
+            let replaced = self.members.iter().filter(|(_, it)| {
+                it.info.shares_id_or_address(&registration.node.id, &registration.addresses)
+            });
+            self.rebuild.replaced.extend(replaced.map(|(id, _)| id.clone()));
+        }
     }
 
     /// Adopts the members of a report that is ahead of earlier reports, so that they are waited for and probed. Members that

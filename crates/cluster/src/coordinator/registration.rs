@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use annulet_ring::{NodeId, NodeRef};
 
+use super::empty_store::SURVIVOR_WAIT_REASON;
 use super::failure_detector::ProbePurpose;
 use super::{
     Coordinator, DepartedNode, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member, ProbeOutcome,
@@ -35,17 +36,14 @@ impl Coordinator {
     pub(super) fn register(&mut self, now_ms: u64, link: LinkId, registration: Registration) {
         self.adopt_cluster(now_ms, &registration);
         if self.lacks_topology(&registration) {
-            self.log_info(format!(
-                    "{}: waits for another node of its cluster, since its data directory has no topology; if there is none, empty that directory",
-                    registration.node
-                ));
-            return self.then(Effect::CloseLink(link));
+            let reason = "the node's data directory has no topology, so it waits for another node of its cluster; if there is none, start the node with another --data-dir";
+            return self.refuse(link, &registration.node, Refusal::TryAgain, reason.to_owned());
         }
         if let Some((refusal, reason)) = self.rejection_reason(now_ms, &registration) {
             return self.refuse(link, &registration.node, refusal, reason);
         }
-        if self.is_too_early(now_ms, &registration) {
-            return self.then(Effect::CloseLink(link));
+        if registration.cluster_id.is_none() && self.awaits_survivors(now_ms) {
+            return self.send_refusal(link, Refusal::TryAgain, SURVIVOR_WAIT_REASON.to_owned());
         }
         if self.halt_refusal().is_none()
             && let Some(reason) = self.divergence_reason(&registration)
@@ -58,7 +56,7 @@ impl Coordinator {
         }
         if self.is_rebuilding() && !self.take_report(now_ms, &registration) {
             // It registers again later, when it may be known which process has the id.
-            return self.then(Effect::CloseLink(link));
+            return self.send_refusal(link, Refusal::TryAgain, self.rebuild_reason());
         }
         let node = &registration.node;
         let left = self.departed.iter().find(|departed| departed.node == *node);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use annulet_ring::{Generation, NodeId, NodeRef, SLOT_COUNT};
 use serde::{Deserialize, Serialize};
 
+use super::empty_store::SURVIVOR_WAIT_REASON;
 use super::failure_detector::ProbePurpose;
 use super::plan::BootstrapState;
 use super::{
@@ -298,6 +299,9 @@ impl Coordinator {
         match self.bootstrap {
             BootstrapState::Done if self.members.is_empty() => {
                 reasons.push("no DataNode is left".to_owned())
+            }
+            BootstrapState::Empty if self.awaits_survivors(self.last_tick_ms) => {
+                reasons.push(SURVIVOR_WAIT_REASON.to_owned());
             }
             BootstrapState::Empty => {
                 reasons.push(

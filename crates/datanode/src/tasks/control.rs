@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::{
     Config, DiskReport, Load, PROTOCOL_VERSION, RELEASE, Refusal, Registration, SlotsAtEpoch,
     ToNameNode, ToNode,
@@ -36,11 +37,13 @@ use crate::util::job_thread::JobThread;
 use crate::util::lazy_free::free;
 use crate::util::rate_meter::RateMeter;
 
-/// First and longest pause between attempts to reach the NameNode.
+/// First and longest pause between attempts to reach the NameNode. A NameNode with an empty store waits 5 s for this node, which must
+/// cover an attempt that times out and the pause after it.
 const RETRY_FIRST_MS: u64 = 100;
-const RETRY_MAX_MS: u64 = 2_000;
+const RETRY_MAX_MS: u64 = 1_000;
 /// How long the search for the leading NameNode may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_000);
+const _: () = assert!(CONNECT_TIMEOUT.as_millis() as u64 + RETRY_MAX_MS < RECOVERY_WAIT_MS);
 /// How long the NameNode may take to answer a registration: it may have to probe an earlier holder of the id.
 const REGISTER_TIMEOUT: Duration = Duration::from_millis(5_000);
 /// A link that takes no message for this long is closed.

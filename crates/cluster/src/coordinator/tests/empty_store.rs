@@ -123,3 +123,19 @@ fn a_newcomer_is_waited_for_even_if_no_other_node_knows_that_it_owns_something()
     world.connect("b");
     assert_eq!(owners(&world), before);
 }
+
+#[test]
+fn a_new_cluster_on_a_network_begins_after_the_wait_for_survivors() {
+    let mut world = TestCluster::with(Options { is_on_network: true, ..Options::default() });
+    world.run(RECOVERY_WAIT_MS - TICK_MS);
+    world.start("a");
+    assert_eq!(world.process("a").refusal(), Some(Refusal::TryAgain));
+    assert!(world.status().reasons[0].contains("waits 5 s"));
+    world.run(TICK_MS);
+    world.connect("a");
+    world.settle();
+
+    world.restart_name_node();
+    world.start("b");
+    assert_eq!(world.process("b").refusal(), None, "a NameNode with a cluster does not wait");
+}

@@ -104,7 +104,7 @@ fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
     world.process("b").disk = Some(DiskReport::default());
     let registration = Registration { cluster_id: Some("c".repeat(32)), ..world.registration("b") };
     world.connect_as("b", registration.clone());
-    assert_eq!(world.process("b").refusal(), None);
+    assert_eq!(world.process("b").refusal(), Some(Refusal::TryAgain));
     start(&mut world, "a", a);
     world.run(LONG_WAIT_MS);
     world.connect_as("b", registration);
@@ -452,4 +452,27 @@ fn a_node_without_slots_that_has_joined_a_restored_backup_does_not_make_the_curr
     start(&mut world, "x", x);
     world.run(LONG_WAIT_MS);
     assert!(!world.coordinator.are_decisions_paused());
+}
+
+#[test]
+fn a_machine_that_was_set_up_again_joins_by_itself_if_other_nodes_have_all_its_slots() {
+    for replicas in [0, 1] {
+        let mut world = persistent(&["a", "b", "c"], replicas, ReplicationMode::Sync);
+        world.options.is_on_network = true;
+        world.kill("a");
+        world.lose_store();
+        start(&mut world, "a", empty());
+        world.run(RECOVERY_WAIT_MS - TICK_MS);
+        for _ in 0..10 {
+            world.reconnect_all();
+            world.run(1000);
+        }
+        assert!(world.emptied().is_empty());
+        if replicas == 0 {
+            assert!(world.status().reasons[0].contains("annulet forget a"));
+            continue;
+        }
+        world.settle();
+        world.assert_replicated(&["a", "b", "c"], 1);
+    }
 }
