@@ -38,9 +38,11 @@ mod overview;
 mod placement;
 mod plan;
 mod rebalance;
+mod refusals;
 mod registration;
 mod replicas;
 mod restored_copies;
+mod second_cluster;
 mod settings;
 mod slot_table;
 mod stale_store;
@@ -74,6 +76,7 @@ use failure_detector::PendingProbes;
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
 use plan::{BootstrapState, MigrationPlan};
+use refusals::RecentRefusals;
 use registration::IdTakeover;
 use settings::PendingSettingsChange;
 use slot_table::SlotTable;
@@ -202,6 +205,11 @@ pub struct Coordinator {
     relapses: RelapseHistory,
     status_requests: Vec<PendingStatusRequest>,
     store_state: StoreState,
+    /// Whether no node of another cluster can stop this cluster any more (R26).
+    is_established: bool,
+    /// Since when this process leads the cluster.
+    led_since_ms: u64,
+    refusals: RecentRefusals,
     startup: Startup,
     rebuild: Rebuild,
     /// The highest topology whose members a rebuild has adopted.
@@ -254,6 +262,9 @@ impl Coordinator {
             relapses: RelapseHistory::default(),
             status_requests: Vec::new(),
             store_state: stored.store_state,
+            is_established: stored.is_established,
+            led_since_ms: now_ms,
+            refusals: RecentRefusals::new(),
             startup: Startup { started_ms: now_ms, awaits_members, obeyed: false },
             rebuild: Rebuild::new(now_ms),
             members_rank: stored.members_rank,
@@ -325,6 +336,7 @@ impl Coordinator {
         self.resume_trimming();
         self.store_synced_positions(now_ms);
         self.log_overdue_migrations(now_ms);
+        self.establish_if_due(now_ms);
     }
 
     fn receive(&mut self, now_ms: u64, link: LinkId, message: ToNameNode) {

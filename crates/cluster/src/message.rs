@@ -84,6 +84,12 @@ pub struct Registration {
     /// Instance number of that NameNode; 0 if none.
     #[serde(default)]
     pub instance: u64,
+    /// Whether this process has been linked to a NameNode at the same address before (R26).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_reconnect: bool,
+    /// Whether a NameNode has suspended the node. An empty store does not adopt the cluster of such a node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_suspended: bool,
     /// Topology version that the node has applied; 0 for a fresh process.
     pub version: u64,
     /// The latest decisions that the node knows of, for all slots; empty for a fresh process (R10).
@@ -489,6 +495,8 @@ pub enum Refusal {
     DataLoss,
     /// The NameNode cannot accept the node now. The node keeps serving, and registers again.
     TryAgain,
+    /// The node's keys are not those of the cluster. The node keeps them, stops serving, and registers again.
+    Suspended,
     /// The node has not proved to know the cluster secret.
     NoProof,
     /// The registration is not valid, for example an empty address or a weight of 0. Also stands for the codes of later releases.

@@ -16,7 +16,7 @@ pub(crate) async fn run(args: &ForgetArgs) -> CliResult {
         true => serde_json::json!({ "node": args.node, "lost_slots": lost }).to_string(),
         false if lost == 0 => {
             format!(
-                "{} is forgotten; as far as the NameNode knows, each of its slots has another in-sync copy",
+                "{} is forgotten; as far as the NameNode knows, no slot of this cluster loses its last in-sync copy",
                 args.node
             )
         }

@@ -58,6 +58,7 @@ mod replicas;
 mod request_parsing;
 mod ring_wraparound;
 mod scan;
+mod second_cluster;
 mod secret_rotation;
 mod server_commands;
 mod settings;

@@ -119,6 +119,13 @@ pub enum StoreState {
     Rebuilding,
     /// A node knows decisions that the store lacks. The operator has to delete the store.
     Stale,
+    /// The cluster was begun beside an earlier one, and has stopped serving (R26).
+    SecondCluster {
+        /// The earlier cluster.
+        cluster_id: ClusterId,
+        /// The first node of the earlier cluster that has registered.
+        survivor: NodeId,
+    },
 }
 
 /// Orders the topologies that nodes report. The epoch comes first, as it does for their slots: a NameNode that has not noticed that its
@@ -171,6 +178,8 @@ pub enum Decision {
     MembersRank(TopologyRank),
     /// Whether the NameNode may decide.
     StoreState(StoreState),
+    /// Whether no node of another cluster can stop this cluster any more.
+    Established(bool),
     /// The whole timeline history.
     Timelines(TimelineHistory),
     /// All settings of the whole cluster.
@@ -217,6 +226,8 @@ pub struct DurableState {
     pub members_rank: TopologyRank,
     /// Whether the NameNode may decide.
     pub store_state: StoreState,
+    /// Whether no node of another cluster can stop this cluster any more (R26).
+    pub is_established: bool,
     /// The timeline history.
     pub timelines: TimelineHistory,
     /// The target of the plan.
@@ -242,6 +253,7 @@ impl Default for DurableState {
             epoch_floor: Epoch::default(),
             members_rank: TopologyRank::default(),
             store_state: StoreState::default(),
+            is_established: false,
             timelines: TimelineHistory::default(),
             ring: Ring::new(),
             members: BTreeMap::new(),
@@ -264,6 +276,7 @@ impl DurableState {
             epoch_floor,
             members_rank,
             store_state,
+            is_established,
             timelines,
             ring,
             members,
@@ -278,6 +291,7 @@ impl DurableState {
             Decision::EpochFloor(*epoch_floor),
             Decision::MembersRank(*members_rank),
             Decision::StoreState(store_state.clone()),
+            Decision::Established(*is_established),
             Decision::Timelines(timelines.clone()),
             Decision::Ring(ring.clone()),
             Decision::Settings(settings.clone()),
@@ -330,6 +344,7 @@ impl DurableState {
             Decision::EpochFloor(epoch) => self.epoch_floor = *epoch,
             Decision::MembersRank(rank) => self.members_rank = *rank,
             Decision::StoreState(state) => self.store_state.clone_from(state),
+            Decision::Established(is_established) => self.is_established = *is_established,
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),
         }

@@ -120,6 +120,7 @@ impl Coordinator {
         };
         if !self.has_no_cluster()
             || registration.version == 0
+            || registration.is_suspended
             || *cluster_id == self.identity.cluster_id
         {
             return;
@@ -253,6 +254,7 @@ impl Coordinator {
         self.rebuild.forgotten = forgotten;
         self.startup.obeyed = true;
         self.set_store_state(StoreState::Current);
+        self.establish();
         self.persist(Decision::Generation(self.identity.generation));
         self.persist(Decision::MembersRank(self.members_rank));
         for departed in self.departed.clone() {

@@ -149,7 +149,9 @@ impl Coordinator {
 
     /// Handles an administrator's request to give a failed member up.
     pub(super) fn forget_requested(&mut self, request: RequestId, id: &NodeId) {
-        let answer = if !self.members.contains_key(id) {
+        let answer = if self.forget_survivor(id) {
+            Ok(0)
+        } else if !self.members.contains_key(id) {
             Err(format!("there is no node {id}; \"annulet nodes\" lists them"))
         } else if let Some(slots) = self.forget_during_rebuild(id) {
             Ok(slots)

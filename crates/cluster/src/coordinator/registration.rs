@@ -6,9 +6,10 @@ use annulet_ring::{NodeId, NodeRef};
 
 use super::empty_store::SURVIVOR_WAIT_REASON;
 use super::failure_detector::ProbePurpose;
+use super::plan::BootstrapState;
 use super::{
     Coordinator, DepartedNode, Effect, HealthCheck, LinkId, MEMBERS_MAX, Member, ProbeOutcome,
-    StoredMember, WEIGHT_MAX,
+    StoreState, StoredMember, WEIGHT_MAX,
 };
 use crate::message::{MemberInfo, MemberState, Refusal, Registration, ToNode};
 
@@ -39,8 +40,12 @@ impl Coordinator {
             let reason = "the node's data directory has no topology, so it waits for another node of its cluster; if there is none, start the node with another --data-dir";
             return self.refuse(link, &registration.node, Refusal::TryAgain, reason.to_owned());
         }
-        if let Some((refusal, reason)) = self.rejection_reason(now_ms, &registration) {
-            return self.refuse(link, &registration.node, refusal, reason);
+        self.detect_second_cluster(&registration);
+        if let Some(theirs) = self.other_cluster(&registration) {
+            return self.refuse_other_cluster(link, &registration, theirs);
+        }
+        if let Some(reason) = self.rejection_reason(now_ms, &registration) {
+            return self.refuse(link, &registration.node, Refusal::Invalid, reason);
         }
         if registration.cluster_id.is_none() && self.awaits_survivors(now_ms) {
             return self.send_refusal(link, Refusal::TryAgain, SURVIVOR_WAIT_REASON.to_owned());
@@ -48,7 +53,7 @@ impl Coordinator {
         if self.halt_refusal().is_none()
             && let Some(reason) = self.divergence_reason(&registration)
         {
-            return self.refuse(link, &registration.node, Refusal::DataLoss, reason);
+            return self.refuse_with_warning(link, &registration.node, Refusal::DataLoss, reason);
         }
         self.detect_stale_store(&registration);
         if let Some((refusal, reason)) = self.halt_refusal() {
@@ -84,26 +89,30 @@ impl Coordinator {
         }
     }
 
-    /// Returns why the registration is not valid, whichever node sends it.
-    fn rejection_reason(
-        &self,
-        now_ms: u64,
-        registration: &Registration,
-    ) -> Option<(Refusal, String)> {
-        let Registration { cluster_id, addresses, weight, generation_max, .. } = registration;
-        if let Some(theirs) =
-            cluster_id.as_ref().filter(|&theirs| *theirs != self.identity.cluster_id)
+    /// Refuses a node of the cluster `theirs`.
+    fn refuse_other_cluster(&mut self, link: LinkId, registration: &Registration, theirs: &str) {
+        if matches!(&self.store_state, StoreState::SecondCluster { cluster_id, .. } if cluster_id == theirs)
         {
-            let (subject, advice) = match registration.disk {
-                Some(_) => ("the node's data directory", "give the node an empty one"),
-                None => ("the node", "restart the node"),
-            };
-            let reason = format!(
-                "{subject} belongs to cluster {theirs} and this NameNode serves cluster {}; check the NameNode's address, or {advice} to join this one",
-                self.identity.cluster_id
-            );
-            return Some((Refusal::OtherCluster, reason));
+            let reason = "the NameNode has lost its store and begun a second cluster; this node keeps its data, and \"annulet status\" says what to do";
+            return self.send_refusal(link, Refusal::TryAgain, reason.to_owned());
         }
+        let (subject, advice) = match registration.disk {
+            Some(_) => (
+                "the node's data directory",
+                "keep that directory: it may have the last copy of its keys",
+            ),
+            None => ("the node", "keep the node running: it may have the last copy of its keys"),
+        };
+        let reason = format!(
+            "{subject} belongs to cluster {theirs} and this NameNode serves cluster {}; check the NameNode's address and store, and {advice}",
+            self.identity.cluster_id
+        );
+        self.refuse_with_warning(link, &registration.node, Refusal::OtherCluster, reason);
+    }
+
+    /// Returns why the registration is not valid, whichever node sends it.
+    fn rejection_reason(&self, now_ms: u64, registration: &Registration) -> Option<String> {
+        let Registration { addresses, weight, generation_max, .. } = registration;
         let ours = self.identity.generation;
         let invalid = if self.is_superseded_by(now_ms, registration) {
             format!(
@@ -125,7 +134,9 @@ impl Coordinator {
             format!("a weight of {weight} is out of range; choose 1 to {WEIGHT_MAX}, 100 is usual")
         } else if let Some(epoch) = registration.epochs().find(|epoch| epoch.0 > EPOCH_REPORTED_MAX)
         {
-            format!("epoch {epoch} was never issued; restart the node")
+            format!(
+                "epoch {epoch} was never issued; check that the node runs an unmodified release"
+            )
         } else if self.members.len() >= MEMBERS_MAX
             && !self.members.contains_key(&registration.node.id)
         {
@@ -133,7 +144,7 @@ impl Coordinator {
         } else {
             return None;
         };
-        Some((Refusal::Invalid, invalid))
+        Some(invalid)
     }
 
     /// Returns the address of a member that does not use loopback, if `peer` is a loopback address.
@@ -141,17 +152,6 @@ impl Coordinator {
         let addresses = self.members.values().map(|member| member.info.addresses.peer.as_str());
         let mut beyond = addresses.filter(|address| is_loopback(address) == Some(false));
         beyond.next().filter(|_| is_loopback(peer) == Some(true))
-    }
-
-    fn refuse(&mut self, link: LinkId, node: &NodeRef, refusal: Refusal, reason: String) {
-        self.log_info(format!("{node}: refused: {reason}"));
-        self.send_refusal(link, refusal, reason);
-    }
-
-    /// Refuses a node without a line in the log, and closes its link.
-    pub(super) fn send_refusal(&mut self, link: LinkId, refusal: Refusal, reason: String) {
-        self.send(link, ToNode::Refused { refusal, reason });
-        self.then(Effect::CloseLink(link));
     }
 
     /// Repeats DRAINED to a node that has left and may not have received it.
@@ -206,6 +206,10 @@ impl Coordinator {
     /// Makes `link` the link of a member and welcomes the node on it.
     fn attach(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let node = &registration.node;
+        if self.bootstrap == BootstrapState::Empty {
+            self.led_since_ms = now_ms;
+        }
+        self.refusals.remove(&node.id);
         self.bootstrap.start(now_ms + self.options.bootstrap_ms);
         self.startup.obeyed |= !self.is_rebuilding();
         let Some(member) = self.members.get_mut(&node.id) else { return };

@@ -40,6 +40,9 @@ impl Coordinator {
         match &self.store_state {
             StoreState::Current => None,
             StoreState::Rebuilding => Some(self.rebuild_reason()),
+            StoreState::SecondCluster { cluster_id, survivor } => {
+                Some(self.second_cluster_reason(cluster_id, survivor))
+            }
             StoreState::Stale => Some(format!(
                 "the NameNode's store is stale: it is older than the cluster, so nothing fails over, joins or drains, and running DataNodes keep serving; unless another NameNode leads this cluster, {}; the NameNode then rebuilds its store from the DataNodes",
                 self.options.store_deletion_step
@@ -114,7 +117,7 @@ impl Coordinator {
         self.startup.awaits_members = false;
         self.plan.clear_migrations();
         let Some((refusal, reason)) = self.halt_refusal() else { return };
-        self.log_warning(format!("{cause}; {reason}"));
+        self.log_warning(format!("{cause}; {}", self.pause_reason().unwrap_or_default()));
         self.members.values_mut().for_each(|member| member.link = None);
         let takeovers = std::mem::take(&mut self.takeovers).into_values().map(|it| it.link);
         for link in std::mem::take(&mut self.links).into_keys().chain(takeovers) {
@@ -124,11 +127,16 @@ impl Coordinator {
 
     /// Returns the answer to all nodes if the NameNode has [halted](Self::halt).
     pub(super) fn halt_refusal(&self) -> Option<(Refusal, String)> {
-        let refusal = match self.store_state {
-            StoreState::Current | StoreState::Rebuilding => return None,
-            StoreState::Stale => Refusal::TryAgain,
-        };
-        Some((refusal, self.pause_reason()?))
+        match &self.store_state {
+            StoreState::Current | StoreState::Rebuilding => None,
+            StoreState::Stale => Some((Refusal::TryAgain, self.pause_reason()?)),
+            StoreState::SecondCluster { cluster_id, .. } => Some((
+                Refusal::Suspended,
+                format!(
+                    "this node is in a second cluster, which a NameNode with an empty store has begun beside cluster {cluster_id}; \"annulet status\" says what to do"
+                ),
+            )),
+        }
     }
 
     /// Returns a part of the registration that this store's NameNode has never decided, if there is one.

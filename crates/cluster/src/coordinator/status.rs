@@ -10,7 +10,7 @@ use super::failure_detector::ProbePurpose;
 use super::plan::BootstrapState;
 use super::{
     AdminReply, Coordinator, DepartedNode, Effect, NodeLoss, ProbeId, ReplicationStatus, RequestId,
-    STATUS_REQUESTS_MAX,
+    STATUS_REQUESTS_MAX, StoreState,
 };
 use crate::message::{
     Addresses, ClusterId, DatabaseLoad, HealthProblem, Load, MemberState, RecentErrors,
@@ -219,7 +219,7 @@ impl Coordinator {
             version: self.version,
             generation: self.identity.generation,
             members: self.members.len(),
-            slots_assigned: self.slots.assigned(),
+            slots_assigned: self.slots_assigned(),
             moves: self.migration_progress(),
             replication: self.replication_status(),
             databases: self.databases(),
@@ -253,6 +253,7 @@ impl Coordinator {
         let mut warnings = self.replication_warnings();
         warnings.extend(self.disk_warnings());
         warnings.extend(self.health_warnings());
+        warnings.extend(self.refusal_warnings());
         let releases = self.members.values().map(|member| member.release.as_str());
         let releases: BTreeSet<&str> = releases.filter(|it| !it.is_empty()).collect();
         if releases.len() > 1 {
@@ -285,11 +286,11 @@ impl Coordinator {
 
     /// Returns why the cluster is not settled, as far as it is known without probes.
     pub fn unsettled_reasons(&self) -> Vec<String> {
-        // The other reasons would follow from a store that does not describe the cluster.
-        if let Some((_, reason)) = self.halt_refusal() {
-            return vec![reason];
-        }
         let mut reasons: Vec<String> = self.pause_reason().into_iter().collect();
+        // The other reasons would follow from a store that does not describe the cluster.
+        if self.halt_refusal().is_some() {
+            return reasons;
+        }
         if self.probes.is_partitioned {
             reasons.push(
                 "most members are unreachable: this NameNode may be partitioned from them"
@@ -426,9 +427,14 @@ impl Coordinator {
         self.departed.iter().map(row).collect()
     }
 
-    /// Returns the number of slots with an owner.
+    /// Returns the number of slots with an owner. A second cluster that has stopped serving has none.
     pub fn slots_assigned(&self) -> usize {
-        self.slots.assigned()
+        match self.store_state {
+            StoreState::SecondCluster { .. } => 0,
+            StoreState::Current | StoreState::Rebuilding | StoreState::Stale => {
+                self.slots.assigned()
+            }
+        }
     }
 }
 

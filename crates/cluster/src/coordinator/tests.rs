@@ -18,6 +18,7 @@ mod registration;
 mod replicas;
 mod restart;
 mod restored_copies;
+mod second_cluster;
 mod settings;
 mod stale_store;
 mod status;
@@ -199,6 +200,8 @@ impl TestCluster {
         Registration {
             disk: process.disk.clone(),
             protocol: PROTOCOL_VERSION,
+            is_reconnect: false,
+            is_suspended: false,
             cluster_id: known.then(|| "c".repeat(32)),
             node: process.node.clone(),
             addresses: Addresses {

@@ -179,6 +179,8 @@ impl ModelCluster {
         Registration {
             disk: None,
             protocol: PROTOCOL_VERSION,
+            is_reconnect: false,
+            is_suspended: false,
             cluster_id: None,
             node: node.clone(),
             addresses: addresses(node),

@@ -30,8 +30,10 @@ impl Connection {
     ) -> BatchFlow {
         let spec = request.spec;
         self.session.command = spec.name;
-        if node.is_loading() && !runs_while_loading(node, spec) {
-            self.reject(Some(spec), &loading_error());
+        if (node.is_loading() || node.suspension.is_active())
+            && let Some(error) = not_serving_error(node, spec)
+        {
+            self.reject(Some(spec), &error);
             return BatchFlow::Continue;
         }
         if spec.is_write() {
@@ -270,6 +272,19 @@ impl Connection {
         } else {
             replies.push_with(|out| write(&mut Reply::new(out, version)));
         }
+    }
+}
+
+/// Returns the reply of a node that is suspended or loading, unless the command runs all the same.
+#[cold]
+fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
+    let runs = runs_while_loading(node, spec);
+    match node.suspension.reason() {
+        // The commands of a transaction may have been queued before the suspension.
+        Some(reason) if !runs || matches!(spec.run, Run::Transaction(Transaction::Exec)) => {
+            Some(Error::ClusterDown { reason })
+        }
+        Some(_) | None => (!runs && node.is_loading()).then(loading_error),
     }
 }
 

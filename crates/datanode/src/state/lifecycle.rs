@@ -1,6 +1,10 @@
 //! The states of a node between its start and its stop: link to the NameNode, drain, client ports.
 
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
+
 use annulet_cluster::message::ToNameNode::{self, Leave};
+use parking_lot::Mutex;
 
 /// The state of the link to the NameNode.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -15,6 +19,34 @@ pub(crate) enum ControlLinkState {
     Refused(String),
     /// The data directory cannot be loaded or written: the node cannot start.
     DiskFailed(String),
+}
+
+/// Whether the NameNode has told the node to stop serving clients, and why.
+#[derive(Debug, Default)]
+pub(crate) struct Suspension {
+    /// Whether there is a reason. Each command reads it.
+    is_active: AtomicBool,
+    reason: Mutex<Option<String>>,
+}
+
+impl Suspension {
+    /// Suspends the node for a reason, or with `None` lets it serve again.
+    pub(crate) fn set(&self, reason: Option<String>) {
+        let mut current = self.reason.lock();
+        self.is_active.store(reason.is_some(), Relaxed);
+        *current = reason;
+    }
+
+    /// Returns whether the node is suspended.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.is_active.load(Relaxed)
+    }
+
+    /// Returns why the node is suspended, if it is.
+    pub(crate) fn reason(&self) -> Option<String> {
+        self.reason.lock().clone()
+    }
 }
 
 /// The state of a drain.

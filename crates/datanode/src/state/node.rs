@@ -28,7 +28,7 @@ use super::clients::Clients;
 use super::fence::OwnershipFence;
 use super::health::Health;
 use super::key_events::KeyEvents;
-use super::lifecycle::{ClientPortState, ControlLinkState, DrainState};
+use super::lifecycle::{ClientPortState, ControlLinkState, DrainState, Suspension};
 use super::memory::MemoryLimit;
 use super::memory::capacity::ImportCapacity;
 use super::memory::spill::{self, Spill};
@@ -132,6 +132,7 @@ pub(crate) struct Node {
     pub(crate) persistence: Option<Persistence>,
     /// Whether the node has a data directory of an earlier process, and does not serve clients yet.
     pub(crate) is_loading: AtomicBool,
+    pub(crate) suspension: Suspension,
     /// Notified when a client has sent SHUTDOWN.
     pub(crate) shutdown_requested: Notify,
     /// The last measurement of unevictable keys, for heartbeats.
@@ -190,6 +191,7 @@ impl Node {
             replication: Arc::default(),
             persistence: None,
             is_loading: AtomicBool::new(false),
+            suspension: Suspension::default(),
             shutdown_requested: Notify::new(),
             unevictable: Mutex::default(),
             is_stopping: AtomicBool::new(false),

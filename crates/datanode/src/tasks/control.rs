@@ -1,6 +1,7 @@
 //! The control link: this node's connection to the NameNode, which is opened again whenever it breaks.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -78,6 +79,7 @@ pub(crate) async fn run(
     let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
     let mut stop = node.stop.subscribe();
     let mut told = String::new();
+    let mut linked_address = None;
     if let Err(reason) = persistence::load(&node).await {
         control_link.send_replace(ControlLinkState::DiskFailed(reason));
         return;
@@ -91,6 +93,7 @@ pub(crate) async fn run(
             control_link,
             backoff,
             command_rate,
+            linked_address: &mut linked_address,
         };
         let ended = tokio::select! {
             ended = link.run() => ended,
@@ -146,6 +149,8 @@ struct ControlLink<'a> {
     control_link: &'a watch::Sender<ControlLinkState>,
     backoff: &'a mut Backoff,
     command_rate: &'a mut RateMeter,
+    /// The address of the NameNode that has last accepted this process.
+    linked_address: &'a mut Option<SocketAddr>,
 }
 
 /// The result of a configuration that is being applied.
@@ -176,6 +181,11 @@ impl ControlLink<'_> {
         if let Some(reason) = self.unreachable_address_reason(stream.tcp()) {
             return Err(DisconnectReason::Refused(reason));
         }
+        let address = stream.tcp().peer_addr().ok();
+        // The address behind a single name may change. In a list, another address may be that of an unrelated NameNode.
+        let has_single_name = leader::split(&self.node.config.namenode).count() == 1;
+        let is_reconnect =
+            self.linked_address.is_some_and(|it| has_single_name || Some(it) == address);
         let (read, write) = tokio::io::split(stream);
         let (mut reader, mut writer) =
             (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
@@ -191,7 +201,7 @@ impl ControlLink<'_> {
                 ended => ended,
             })?;
         }
-        send(&mut writer, &ToNameNode::Register(self.registration(disk)))
+        send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect)))
             .await
             .map_err(|error| broken(&error))?;
         let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
@@ -209,15 +219,37 @@ impl ControlLink<'_> {
                 if let Some(config) = config {
                     let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
                     free(applied.map_err(|error| broken(&error))?);
+                    self.node.suspension.set(None);
                 }
+                *self.linked_address = address;
                 Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
             }
-            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => Err(DisconnectReason::Rejoin),
-            ToNode::Refused { refusal: Refusal::TryAgain, reason } => Err(broken(&reason)),
-            ToNode::Refused { reason, .. } => Err(DisconnectReason::Refused(reason)),
+            ToNode::Refused { refusal, reason } => Err(self.refused(refusal, reason)),
             other => {
                 Err(broken(&format!("it answered the registration with {}", other.encode().0)))
             }
+        }
+    }
+
+    /// Carries out a refusal, and returns how the link ends.
+    fn refused(&self, refusal: Refusal, reason: String) -> DisconnectReason {
+        match refusal {
+            Refusal::DeclaredDead => DisconnectReason::Rejoin,
+            Refusal::TryAgain => DisconnectReason::Broken(reason),
+            Refusal::Suspended => {
+                let is_new = !self.node.suspension.is_active();
+                self.node.suspension.set(Some(reason.clone()));
+                if is_new {
+                    self.node.channels.invalidate_caches();
+                }
+                DisconnectReason::Broken(format!("this node has stopped serving: {reason}"))
+            }
+            Refusal::OtherCluster
+            | Refusal::OtherProtocol
+            | Refusal::IdTaken
+            | Refusal::DataLoss
+            | Refusal::NoProof
+            | Refusal::Invalid => DisconnectReason::Refused(reason),
         }
     }
 
@@ -260,7 +292,7 @@ impl ControlLink<'_> {
         Ok(report.await?.flatten())
     }
 
-    fn registration(&self, disk: Option<DiskReport>) -> Registration {
+    fn registration(&self, disk: Option<DiskReport>, is_reconnect: bool) -> Registration {
         let (node, view) = (self.node, self.node.latest_known_view());
         let terms = disk.iter().flat_map(|disk| disk.copies.values().map(|copy| copy.term));
         Registration {
@@ -276,6 +308,8 @@ impl ControlLink<'_> {
             epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),
             instance: view.instance(),
+            is_reconnect,
+            is_suspended: node.suspension.is_active(),
             version: view.version(),
             known: view.decisions(),
             members: view.members().to_vec(),
@@ -488,10 +522,7 @@ impl ControlLink<'_> {
             | ToNode::ListRestored
             | ToNode::Grant { .. }
             | ToNode::Welcome { .. } => {}
-            ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => {
-                return Err(DisconnectReason::Rejoin);
-            }
-            ToNode::Refused { reason, .. } => return Err(DisconnectReason::Refused(reason)),
+            ToNode::Refused { refusal, reason } => return Err(self.refused(refusal, reason)),
         }
         Ok(())
     }

@@ -258,6 +258,8 @@ impl Link {
             disk: None,
             domain: Default::default(),
             protocol: PROTOCOL_VERSION,
+            is_reconnect: false,
+            is_suspended: false,
             cluster_id: None,
             node: self.node.clone(),
             addresses: Addresses {

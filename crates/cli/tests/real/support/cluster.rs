@@ -71,7 +71,8 @@ impl Cluster {
 
     /// Starts a cluster whose processes, also later ones, have these environment variables.
     pub(crate) fn start_with(nodes: u16, variables: &[Variable]) -> Self {
-        Self::start_on(PortRange::take(), nodes, None, variables)
+        let secret = variables.iter().find(|(name, _)| *name == SECRET).map(|(_, secret)| *secret);
+        Self::start_on(PortRange::take(), nodes, secret, variables)
     }
 
     /// Starts a cluster with a cluster secret.

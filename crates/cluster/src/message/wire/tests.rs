@@ -88,6 +88,8 @@ fn all_to_name_node() -> Vec<ToNameNode> {
         ToNameNode::Register(Registration {
             disk: None,
             protocol: super::super::PROTOCOL_VERSION,
+            is_reconnect: false,
+            is_suspended: false,
             cluster_id: Some("0".repeat(32)),
             node: node("a:1", 0),
             addresses: addresses(),

@@ -50,6 +50,9 @@ fn metrics(node: &Arc<Node>) -> String {
 
 /// Returns why clients should use another node; `None`: they should not.
 fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
+    if let Some(reason) = node.suspension.reason() {
+        return Some(reason);
+    }
     match &*opened.borrow() {
         None if node.is_loading() => {
             return Some("loading the data directory, or waiting for the NameNode".to_owned());

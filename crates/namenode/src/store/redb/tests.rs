@@ -74,6 +74,7 @@ fn groups() -> Vec<Vec<Decision>> {
             Decision::Timelines(
                 serde_json::from_str(r#"[{"epoch":40,"version":2,"instance":7}]"#).unwrap(),
             ),
+            Decision::Established(true),
             Decision::StoreState(annulet_cluster::coordinator::StoreState::Stale),
             Decision::Settings(settings()),
             Decision::Generation(Generation(2)),
