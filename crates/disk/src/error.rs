@@ -23,7 +23,7 @@ pub enum DiskError {
         path: PathBuf,
     },
     /// Data that was durable is missing or has changed.
-    #[error("{}: the data directory is damaged: {reason}; nothing was changed. Restore it from a copy, or move it away and start with an empty one, which takes the keys from replicas if there are any", path.display())]
+    #[error("{}: the data directory is damaged: {reason}; nothing was changed. Keep it: it may have the last copy of its keys. Restore it from a copy, or move it away and start with an empty one, which takes the keys from replicas if there are any", path.display())]
     Damaged {
         /// The file, or the directory if a file is missing.
         path: PathBuf,

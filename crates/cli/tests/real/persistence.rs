@@ -423,3 +423,27 @@ fn lastsave_gives_the_oldest_snapshot_and_bgrewriteaof_renews_all() {
     assert_eq!(run(a, "BGREWRITEAOF").text(), "Background append only file rewriting started");
     wait::until("both have a later snapshot", WITHIN, || last_save(a) > oldest);
 }
+
+#[test]
+fn a_node_that_was_declared_dead_does_not_erase_the_last_copy() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
+    let (stale, lost) = (cluster.ports()[0], cluster.ports()[1]);
+    fill(stale, "k", KEYS);
+    cluster.node(stale).pause();
+    wait::until("it is declared dead", WITHIN, || cluster.ask("STATUS")["members"] == 1);
+    cluster.take_node(lost).kill();
+    cluster.node(stale).signal(Signal::CONT);
+    wait::until("it keeps its directory", WITHIN, || {
+        cluster.node(stale).log().contains("may have the last copy")
+    });
+    assert!(Client::connect(stale).call(&["GET", "k:1"]).text().starts_with("CLUSTERDOWN"));
+
+    cluster.take_node(stale).kill();
+    cluster.start_node(stale);
+    wait::until("the status offers its copies", WITHIN, || {
+        cluster.ask("STATUS")["reasons"].to_string().contains("16384 go back to a stale copy")
+    });
+    assert!(cluster.annulet(&["forget", &address(lost)]).status.success());
+    cluster.wait_until_loaded();
+    assert_holds(stale, "k", KEYS);
+}

@@ -42,11 +42,13 @@ impl Coordinator {
                 .or_else(|| self.slots_overridden_by_store(registration)),
         }?;
         let (subject, advice) = match registration.disk {
-            Some(_) => ("data directory", "give this node an empty directory"),
-            None => ("node", "restart this node"),
+            Some(_) => {
+                ("data directory", "move this directory aside, and start the node without it")
+            }
+            None => ("node", "copy the keys that you need from this node, and then restart it"),
         };
         Some(format!(
-            "this {subject} and the cluster have diverged in {slots} slots, after the NameNode's directory was lost or restored from a backup. The NameNode cannot tell which state is wanted, and either choice discards the writes of the other. To keep this node's state: stop the other nodes and the NameNode, empty the NameNode's directory, start this node and those that ran with it last, and then the others with empty directories. To keep the state of the members in \"annulet status\": {advice}. Either way, \"annulet forget\" the nodes that the status then waits for in vain"
+            "this {subject} and the cluster have diverged in {slots} slots, after the NameNode's directory was lost or restored from a backup. The NameNode cannot tell which state is wanted, and either choice goes on without the writes of the other, so keep all directories. To keep this node's state: stop the other nodes and the NameNode, delete the NameNode's store, start this node and those that ran with it last, and then the others, with their directories moved aside. To keep the state of the members in \"annulet status\": {advice}. Either way, \"annulet forget\" the nodes that the status then waits for in vain"
         ))
     }
 

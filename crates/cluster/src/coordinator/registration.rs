@@ -67,8 +67,11 @@ impl Coordinator {
         let left = self.departed.iter().find(|departed| departed.node == *node);
         match (self.members.get(&node.id), left) {
             (_, Some(departed)) if departed.dead => {
+                if let Some(reason) = self.last_copy_reason(now_ms, &registration) {
+                    return self.refuse_with_warning(link, node, Refusal::Suspended, reason);
+                }
                 let reason = format!(
-                    "{node} was declared dead and its slots were given away; restart the process, it then joins as a new one"
+                    "{node} was declared dead and its slots were given away; it joins again as a new node"
                 );
                 self.refuse(link, &registration.node, Refusal::DeclaredDead, reason);
             }

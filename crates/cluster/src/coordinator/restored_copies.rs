@@ -7,11 +7,13 @@
 //! - An owner may attach an in-sync copy from disk at any time, and write to it. So when a member is gone, the others are asked which of
 //!   the copies that they have reported are unchanged, before any versions are compared. The changed ones are copies in memory.
 //! - A copy that is not in sync is *stale*. It is kept while the slot waits, and only `annulet forget` or `--accept-data-loss` promotes it.
+//! - A running node that was declared dead erases its copies only when a holder of each of those slots is heard.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
+use super::node_reports::reported_slots;
 use super::{Coordinator, Decision, Member, SlotRecord, StoredMember};
 use crate::message::{CopyVersion, Load, MemberState, Registration, ToNode};
 
@@ -77,9 +79,10 @@ impl Coordinator {
         };
         let slots = Slot::all().filter(is_lost).count();
         let (found, advice) = match registration.disk {
-            None => {
-                ("has no data directory", format!("run \"annulet forget {id}\" to discard them"))
-            }
+            None => (
+                "has no data directory",
+                format!("if that is gone for good, run \"annulet forget {id}\" to discard them"),
+            ),
             Some(_) => (
                 "has one that is empty, outdated or truncated",
                 format!(
@@ -91,6 +94,36 @@ impl Coordinator {
         (slots > 0).then(|| {
             format!(
                 "the data directory of {id} has the last copy of {slots} slots, and this process {found}; start it with the right --data-dir, or {advice}"
+            )
+        })
+    }
+
+    /// Returns why a node that was declared dead must not erase its data directory yet: it has stale copies of slots whose holders are
+    /// all silent, and may be gone for good.
+    pub(super) fn last_copy_reason(
+        &self,
+        now_ms: u64,
+        registration: &Registration,
+    ) -> Option<String> {
+        registration.disk.as_ref()?;
+        let held = reported_slots(registration, |slot, reported| {
+            reported.began >= self.slots.get(slot).began
+                && reported.holders().any(|it| *it == registration.node)
+        });
+        // A holder that has failed a moment ago is not suspected yet.
+        let is_heard = |node: &NodeRef| {
+            let heard_ms = self.members.get(&node.id).and_then(|it| it.link.and(it.heard_ms));
+            heard_ms.is_some_and(|it| now_ms <= it + 2 * self.options.heartbeat_ms)
+        };
+        let may_be_last = |&slot: &Slot| {
+            let record = self.slots.get(slot);
+            (held.contains(slot) || reported_copy(registration, slot, record).is_some())
+                && !record.holders().any(is_heard)
+        };
+        let slots = Slot::all().filter(may_be_last).count();
+        (slots > 0).then(|| {
+            format!(
+                "this node was declared dead, and its data directory may have the last copy of {slots} slots, whose other nodes are silent; it joins again when they are back; if they are gone for good, restart this node with the same directory before \"annulet forget\", so that the slots go on from its stale copies"
             )
         })
     }

@@ -122,9 +122,9 @@ impl Connections {
             for request in &requests[..requests.len() - 1] {
                 let reply = connection.receive().await?;
                 // A queued command that is refused aborts its transaction.
-                let is_loading = matches!(&reply, RawReply::Error(it) if it.starts_with("LOADING"))
+                let is_refused = matches!(&reply, RawReply::Error(it) if it.starts_with("LOADING") || it.starts_with("CLUSTERDOWN"))
                     && !matches!(request[0].as_str(), "SELECT" | "MULTI");
-                if !matches!(reply, RawReply::Simple(_)) && !is_loading {
+                if !matches!(reply, RawReply::Simple(_)) && !is_refused {
                     world.report_violation(format!("I18: {request:?} is answered {reply}"));
                 }
             }

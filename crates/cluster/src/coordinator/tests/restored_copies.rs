@@ -201,6 +201,33 @@ fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
 }
 
 #[test]
+fn a_node_that_was_declared_dead_keeps_its_disk_while_the_other_copy_is_down() {
+    for returns in [true, false] {
+        let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
+        let a = stop(&mut world, "a", 5);
+        world.run(LONG_WAIT_MS);
+        let b = stop(&mut world, "b", 9);
+        // a was only cut off.
+        world.process("a").running = true;
+        world.connect("a");
+        assert_eq!(world.process("a").refusal(), Some(Refusal::Suspended));
+        assert!(world.status().warnings.iter().any(|it| it.contains("may have the last copy")));
+        world.process("a").inbox.clear();
+        if returns {
+            start(&mut world, "b", b);
+            world.run(LONG_WAIT_MS);
+            world.connect("a");
+            assert_eq!(world.process("a").refusal(), Some(Refusal::DeclaredDead));
+        } else {
+            start(&mut world, "a", a);
+            world.run(LONG_WAIT_MS);
+            forget(&mut world, "b").unwrap();
+            assert!(world.owned("a").len() == SLOT_COUNT && world.emptied().is_empty());
+        }
+    }
+}
+
+#[test]
 fn a_drain_does_not_take_a_stale_copy_away_from_a_slot_that_waits() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
     let stale = stop(&mut world, "a", 5);
