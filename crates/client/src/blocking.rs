@@ -58,8 +58,8 @@ impl Client {
         }
     }
 
-    /// Waits until the node at `address` has left the cluster, and returns the error for that. While the node drains, asks it
-    /// to unblock the connection `id`, and sets `is_unblocking`.
+    /// Waits until the node at `address` has left the cluster or is out of service, and returns the error for that. While the node
+    /// drains, asks it to unblock the connection `id`, and sets `is_unblocking`.
     async fn await_departure(
         &self,
         address: &str,
@@ -68,7 +68,12 @@ impl Client {
     ) -> Error {
         let mut changes = self.shared.topology.subscribe();
         let mut backoff = Backoff::new(UNBLOCK_FIRST_MS, UNBLOCK_MS_MAX);
-        while self.topology().members().iter().any(|it| self.forwarding_port(it) == address) {
+        while self
+            .topology()
+            .members()
+            .iter()
+            .any(|it| self.forwarding_port(it) == address && !it.is_out_of_service)
+        {
             let stays = self.forwarding_ports(None).iter().any(|port| port == address);
             let Some(id) = id.filter(|_| !stays) else {
                 // The sender lives as long as `self`.

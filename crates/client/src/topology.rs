@@ -36,12 +36,15 @@ pub struct Member {
     /// The node's share of the slots relative to other members, 100 by default.
     #[serde(default)]
     pub weight: u32,
+    /// Whether the node is cut off from the other nodes or stuck. It has no slots, and serves no client.
+    #[serde(default)]
+    pub is_out_of_service: bool,
 }
 
 impl Member {
-    /// Returns whether the node drains or has drained, and so may close its connections soon.
+    /// Returns whether new requests should avoid the node: it drains, has drained, or is out of service.
     pub(crate) fn is_leaving(&self) -> bool {
-        matches!(self.state, MemberState::Draining | MemberState::Drained)
+        matches!(self.state, MemberState::Draining | MemberState::Drained) || self.is_out_of_service
     }
 }
 

@@ -175,6 +175,9 @@ pub struct MemberInfo {
     /// Whether the node has a data directory, so that its slots wait for it when it fails.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_persistent: bool,
+    /// Whether the node has no slots and cannot answer other nodes. These do not wait for it, and it refuses the commands of its clients.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_out_of_service: bool,
 }
 
 impl MemberInfo {

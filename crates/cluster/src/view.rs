@@ -226,6 +226,16 @@ impl View {
         self.members.iter().any(|member| member.node == *node)
     }
 
+    /// Returns the members that take part in messages and in commands on all nodes.
+    pub fn members_in_service(&self) -> impl Iterator<Item = &MemberInfo> {
+        self.members.iter().filter(|member| !member.is_out_of_service)
+    }
+
+    /// Whether this incarnation is a member, and not [out of service](MemberInfo::is_out_of_service).
+    pub fn is_in_service(&self, node: &NodeRef) -> bool {
+        self.members_in_service().any(|member| member.node == *node)
+    }
+
     /// Returns the owner of a slot.
     pub fn owner(&self, slot: Slot) -> Option<&NodeRef> {
         self.owner_indices[slot].map(|index| &self.owners[usize::from(index)])

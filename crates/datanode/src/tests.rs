@@ -113,6 +113,7 @@ impl Member {
             slots: vec![slots],
             members: vec![MemberInfo {
                 is_persistent: false,
+                is_out_of_service: false,
                 domain: Default::default(),
                 node,
                 addresses,

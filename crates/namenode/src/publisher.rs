@@ -198,6 +198,8 @@ struct MemberJson<'a> {
     state: MemberState,
     weight: u32,
     pid: u32,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    is_out_of_service: bool,
 }
 
 impl<'a> From<&'a MemberInfo> for MemberJson<'a> {
@@ -213,6 +215,7 @@ impl<'a> From<&'a MemberInfo> for MemberJson<'a> {
             state: info.state,
             weight: info.weight,
             pid: info.pid,
+            is_out_of_service: info.is_out_of_service,
         }
     }
 }

@@ -1,9 +1,11 @@
 """The processes of a cluster, each on a host of its own."""
 import contextlib
+import ctypes
 import dataclasses
 import itertools
 import json
 import os
+import pathlib
 import re
 import secrets
 import shutil
@@ -11,7 +13,7 @@ import signal
 import ssl
 import threading
 
-from .. import ROOT, Failed, programs
+from .. import ROOT, Failed, programs, require
 from ..processes import run
 from ..resp import Connection, slot_of
 from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, UNSHARDED_OFFSET, create_certificates
@@ -30,6 +32,11 @@ ADMIN_TIMEOUT_S = 10
 TLS_SERVER_NAME = "localhost"
 # The smallest value that is allowed, so that snapshots happen within a run.
 COMPACTION_MIN_BYTES = 1 << 20
+# From ptrace(2) and waitpid(2).
+PTRACE_DETACH = 17
+PTRACE_SEIZE = 0x4206
+PTRACE_INTERRUPT = 0x4207
+WAIT_FOR_THREADS = 0x40000000
 
 
 @dataclasses.dataclass(frozen=True)
@@ -112,6 +119,16 @@ class Service:
         thread = threading.Thread(target=alternate, daemon=True)
         thread.start()
         return end
+
+    def stop_worker(self):
+        """Stops one worker thread of a DataNode. Returns the function that ends that, which the same thread has to call."""
+        threads = pathlib.Path(f"/proc/{self.process.pid}/task").iterdir()
+        worker = next(int(thread.name) for thread in threads if (thread / "comm").read_text().startswith("annulet-worker"))
+        ptrace = ctypes.CDLL(None).ptrace
+        for request in (PTRACE_SEIZE, PTRACE_INTERRUPT):
+            require(ptrace(request, worker, None, None) == 0, f"cannot stop a thread of {self} with ptrace")
+        os.waitpid(worker, WAIT_FOR_THREADS)
+        return lambda: ptrace(PTRACE_DETACH, worker, None, None)
 
     def log(self):
         return self.last_process.output() if self.last_process else ""

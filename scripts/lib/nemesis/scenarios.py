@@ -177,6 +177,30 @@ def hung_disk_forget(experiment):
     hang_disk_and_remove_node(experiment, "forget")
 
 
+def expect_commands_on_all_nodes(experiment, node):
+    """Expects that commands which involve every member succeed through a DataNode."""
+    commands = (["ACL", "SETUSER", "reader"], ["SCRIPT", "LOAD", "return 1"], ["PUBLISH", "news", "text"], ["DBSIZE"], ["LASTSAVE"])
+    with contextlib.closing(experiment.cluster.connect(node)) as connection:
+        for command in commands:
+            try:
+                connection.query(*command)
+            except Failed as error:
+                experiment.expect(False, f"{command[0]} through {node} has failed: {error}")
+
+
+@scenario(threads=2)
+def stuck_worker(experiment):
+    """One of the worker threads of a node is stuck. The other nodes serve all keys within 10 s, and do not wait for that node."""
+    cluster = experiment.cluster
+    sick, healthy, _ = cluster.nodes
+    probe = Probe(cluster, healthy, cluster.nodes)
+    with fault(experiment, f"stop a worker of {sick}", sick.stop_worker):
+        watch(experiment, [probe], allows_errors=True)
+        expect_status(experiment, f"{sick} and its worker", lambda status: mentions(status, sick.name, "worker"), timeout_s=2)
+        experiment.expect(readiness(cluster, sick) != 200, f"/readyz of {sick} is 200 although a worker is stuck")
+        expect_commands_on_all_nodes(experiment, healthy)
+
+
 @scenario()
 def owner_cut_from_peers(experiment):
     """A node reaches only the NameNode. The other nodes serve all keys within 10 s."""
@@ -186,6 +210,10 @@ def owner_cut_from_peers(experiment):
     with partition(experiment, both_ways([owner.host], [peer.host for peer in peers]), f"cut {owner} from all DataNodes"):
         watch(experiment, probes, allows_errors=True)
         expect_status(experiment, owner.name, lambda status: mentions(status, owner.name), timeout_s=2)
+        expect_commands_on_all_nodes(experiment, peers[0])
+        with contextlib.closing(cluster.connect(owner)) as connection:
+            reply = connection.call("PUBLISH", "news", "text")
+        experiment.expect("CLUSTERDOWN" in str(reply), f"{owner} answers PUBLISH with {reply}, although it reaches no subscriber")
 
 
 def cut_link_and_expect_no_demotion(experiment, expected_status, is_expected):

@@ -105,6 +105,7 @@ pub(super) fn read_slots(reply: &Value) -> Option<Topology> {
                 client: String::new(),
                 cluster: address(host, port),
                 unsharded: String::new(),
+                is_out_of_service: false,
                 state: MemberState::Unknown,
                 weight: 0,
             });

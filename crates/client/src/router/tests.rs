@@ -13,6 +13,7 @@ use model::Model;
 fn topology(addresses: &[&str], owner: u16, epoch: u64) -> Topology {
     let member = |address: &&str| Member {
         unsharded: String::new(),
+        is_out_of_service: false,
         id: (*address).to_owned(),
         incarnation: "1".to_owned(),
         client: format!("sharded.{address}"),

@@ -3,6 +3,9 @@
 //! A *demoted* member stays a member and has no share of the slots. If it cannot serve, its healthy in-sync replicas are promoted at once.
 //! If it only stalls, its slots migrate away as in a drain, which loses nothing in async mode either.
 //!
+//! A member without slots that does not answer other nodes is published as *out of service*. Otherwise it would delay every command that
+//! involves all nodes.
+//!
 //! Invariants (R25)
 //! - At most one member is demoted.
 //! - A member is demoted only while slots have replicas and at least half of the other members are healthy.
@@ -13,7 +16,7 @@ use std::collections::BTreeMap;
 use annulet_ring::{NodeId, NodeRef, SlotSet};
 
 use super::{Coordinator, Member};
-use crate::message::HealthProblem;
+use crate::message::{HealthProblem, HealthReport, MemberState};
 
 /// How long a member stays demoted after its first problem has ended, in milliseconds. The delay doubles with each relapse.
 const DELAY_FIRST_MS: u64 = 5_000;
@@ -74,7 +77,10 @@ impl Coordinator {
         if let Some(id) = self.demoted().map(|member| member.node().id.clone()) {
             self.continue_demotion(now_ms, &id);
         }
-        let unhealthy = self.members.values().filter(|it| it.demotion.is_none());
+        let unhealthy = self
+            .members
+            .values()
+            .filter(|it| it.demotion.is_none() && it.info.state != MemberState::Drained);
         let candidate = unhealthy
             .filter_map(|member| Some((member.node().clone(), member.health.problem()?)))
             .filter(|(node, problem)| self.demotion_obstacle(now_ms, &node.id, *problem).is_none())
@@ -84,6 +90,40 @@ impl Coordinator {
             self.demote(now_ms, &node, problem, relapses);
             self.replace_if_unable_to_serve(&node.id);
             self.replan();
+        }
+        self.update_service_states();
+    }
+
+    /// Publishes which members are out of service.
+    fn update_service_states(&mut self) {
+        let stuck_ms = HealthReport::stall_ms_max(self.replication()) / 2;
+        let has_changed = |member: &&Member| {
+            let id = &member.node().id;
+            // A node whose disk hangs still answers other nodes, unless a worker waits for that disk.
+            let is_unresponsive = member.health.problem() == Some(HealthProblem::Partitioned)
+                || member.health.has_outage() && member.load.health.worker_stall_ms >= stuck_ms;
+            let is_out_of_service = is_unresponsive
+                && !member.has_share()
+                && self.slots.owned(id) + self.slots.replicated(id) == 0;
+            is_out_of_service != member.info.is_out_of_service
+        };
+        let changed: Vec<NodeId> =
+            self.members.values().filter(has_changed).map(|it| it.node().id.clone()).collect();
+        for id in changed {
+            let Some(member) = self.members.get_mut(&id) else { continue };
+            member.info.is_out_of_service = !member.info.is_out_of_service;
+            let (info, stay) = (member.info.clone(), member.stay);
+            self.put_member(&info, stay);
+        }
+    }
+
+    /// Ends the demotion of a member that can serve, because the node `leaving` has no other node to give its slots to.
+    pub(super) fn end_demotion_for_drain(&mut self, leaving: &NodeId) {
+        let has_target =
+            self.members.iter().any(|(id, member)| id != leaving && member.has_share());
+        let demoted = self.demoted().filter(|it| it.node().id != *leaving && !it.is_impaired());
+        if let Some(id) = demoted.filter(|_| !has_target).map(|it| it.node().id.clone()) {
+            self.end_demotion(self.last_tick_ms, &id);
         }
     }
 
@@ -111,8 +151,12 @@ impl Coordinator {
         if self.replication().replicas == 0 {
             return Some("slots have no replicas".to_owned());
         }
-        // A member that only waits for the end of its delay gives way.
-        if let Some(other) = self.demoted().filter(|it| !self.is_healthy(it)) {
+        // A member that only waits for the end of its delay gives way. One that stalls gives way to one that cannot serve.
+        let keeps_place = |other: &&Member| match problem {
+            HealthProblem::Stalling => !self.is_healthy(other),
+            _ => other.is_impaired(),
+        };
+        if let Some(other) = self.demoted().filter(keeps_place) {
             return Some(format!("{} is demoted already", other.node().id));
         }
         // When the whole cluster is overloaded, some node is the first to cross the limit.
@@ -158,7 +202,7 @@ impl Coordinator {
     }
 
     fn continue_demotion(&mut self, now_ms: u64, id: &NodeId) {
-        let is_needed =
+        let must_end =
             self.replication().replicas == 0 || !self.members.values().any(Member::has_share);
         let Some(member) = self.members.get_mut(id) else { return };
         let problem = member.health.problem();
@@ -168,7 +212,7 @@ impl Coordinator {
         if !is_well {
             demotion.until_ms = now_ms + demotion.delay_ms;
         }
-        if now_ms >= demotion.until_ms || is_needed {
+        if now_ms >= demotion.until_ms || must_end || member.info.state == MemberState::Drained {
             self.end_demotion(now_ms, id);
             self.replan();
         } else if self.replace_if_unable_to_serve(id) {

@@ -35,6 +35,7 @@ impl Coordinator {
         if let Some(reason) = self.pause_reason() {
             return Err(reason);
         }
+        self.end_demotion_for_drain(id);
         let others = self.members.iter().any(|(other, member)| other != id && member.has_share());
         let Some(member) = self.members.get_mut(id) else {
             return Err(format!("there is no node {id}; \"annulet nodes\" lists them"));

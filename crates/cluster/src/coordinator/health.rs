@@ -37,7 +37,7 @@ const SUSPECTS_MAX: usize = 16;
 pub(super) struct MemberHealth {
     /// The member's present problem, and when it was found.
     problem: Option<(HealthProblem, u64)>,
-    /// The number of connected members with which the member has a broken connection.
+    /// The number of [witnesses](Member::is_witness) with which the member has a broken connection.
     broken_links: usize,
     /// Since when the member has had a broken connection.
     suspect_since_ms: Option<u64>,
@@ -92,6 +92,13 @@ impl MemberHealth {
     }
 }
 
+impl Member {
+    /// Returns whether a broken connection with this member says something about its other end.
+    fn is_witness(&self) -> bool {
+        self.can_migrate() && !self.info.is_out_of_service
+    }
+}
+
 impl Coordinator {
     /// Keeps a pause of this NameNode from counting as a stall of its members. Must be called before an event is handled.
     pub(super) fn excuse_late_heartbeats(&mut self, now_ms: u64) {
@@ -125,14 +132,15 @@ impl Coordinator {
         let policy = self.replication();
         let limit_ms = HealthReport::stall_ms_max(policy);
         let broken_links = self.broken_links();
-        let connected = self.members.values().filter(|member| member.can_migrate()).count();
+        let witnesses = self.members.values().filter(|member| member.is_witness()).count();
         let mut changes = Vec::new();
         for (id, member) in &mut self.members {
             let is_connected = member.can_migrate();
+            let others = witnesses - usize::from(member.is_witness());
             let health = &mut member.health;
             health.broken_links = broken_links.get(id).copied().unwrap_or(0);
             // One broken connection does not say which of its ends is at fault.
-            let is_isolated = health.broken_links >= 2 && 2 * health.broken_links >= connected;
+            let is_isolated = health.broken_links >= 2 && 2 * health.broken_links > others;
             let since = |since_ms: Option<u64>| since_ms.unwrap_or(now_ms);
             health.suspect_since_ms =
                 (health.broken_links > 0).then(|| since(health.suspect_since_ms));
@@ -161,7 +169,7 @@ impl Coordinator {
         }
     }
 
-    /// Counts for each connected member the connected members that it cannot reach, or that cannot reach it.
+    /// Counts for each connected member the [witnesses](Member::is_witness) that it cannot reach, or that cannot reach it.
     fn broken_links(&self) -> BTreeMap<NodeId, usize> {
         let is_connected = |id: &NodeId| self.members.get(id).is_some_and(Member::can_migrate);
         let mut pairs = BTreeSet::new();
@@ -171,8 +179,10 @@ impl Coordinator {
             pairs.extend(others.map(|to| (from.min(to), from.max(to))));
         }
         let mut counts = BTreeMap::new();
-        for id in pairs.into_iter().flat_map(|(one, other)| [one, other]) {
-            *counts.entry(id.clone()).or_default() += 1;
+        for (id, other) in pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]) {
+            if self.members.get(other).is_some_and(Member::is_witness) {
+                *counts.entry(id.clone()).or_default() += 1;
+            }
         }
         counts
     }
@@ -214,7 +224,11 @@ impl Coordinator {
     /// Returns the answer to a member's heartbeat.
     pub(super) fn grant(&self, id: &NodeId, sequence: u64) -> ToNode {
         let member = self.members.get(id);
-        let outage = member.and_then(|it| it.health.problem()).filter(|it| it.is_outage());
+        // If the cluster is split in halves, each node serves half of the slots, and clients have no better one.
+        let has_alternative = || self.members.values().any(|it| self.is_healthy(it));
+        let outage = member
+            .and_then(|it| it.health.problem())
+            .filter(|it| it.is_outage() && has_alternative());
         let problem = outage.or(member.and_then(|it| it.demotion).map(|it| it.cause));
         // A suspect tries all others, since a firewall may block only the connections that it opens.
         let is_suspect = member.is_some_and(|it| it.health.broken_links > 0);

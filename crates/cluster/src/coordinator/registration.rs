@@ -181,8 +181,8 @@ impl Coordinator {
         let node = &registration.node;
         let Some(member) = self.members.get_mut(&node.id) else { return };
         // The weight may have changed since the process started.
-        let MemberInfo { state, weight, .. } = member.info;
-        let fresh = MemberInfo { state, weight, ..member_info(registration) };
+        let MemberInfo { state, weight, is_out_of_service, .. } = member.info;
+        let fresh = MemberInfo { state, weight, is_out_of_service, ..member_info(registration) };
         if member.info != fresh {
             member.info = fresh.clone();
             let stay = member.stay;
@@ -366,6 +366,7 @@ pub(super) fn member_info(registration: &Registration) -> MemberInfo {
         domain: registration.domain.clone(),
         pid: registration.pid,
         is_persistent: registration.disk.is_some(),
+        is_out_of_service: false,
     }
 }
 

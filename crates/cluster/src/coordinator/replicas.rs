@@ -250,7 +250,11 @@ impl Coordinator {
     /// Returns warnings about too few nodes, and about copies that fail together.
     pub(super) fn replication_warnings(&self) -> Vec<String> {
         let (replicas, mut warnings) = (self.replication().replicas, Vec::new());
-        let nodes = self.members.values().filter(|member| member.has_share()).count();
+        let nodes = self
+            .members
+            .values()
+            .filter(|member| member.has_share() || member.demotion.is_some())
+            .count();
         if (1..=replicas).contains(&nodes) {
             warnings.push(format!(
                 "replicas = {replicas} needs {} DataNodes, and the cluster has {nodes}; start more",

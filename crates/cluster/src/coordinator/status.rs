@@ -271,7 +271,12 @@ impl Coordinator {
                     "the cluster port of {from} is off: cluster clients cannot reach its keys"
                 ));
             }
-            for to in member.load.unreachable.iter().filter(|to| self.members.contains_key(*to)) {
+            // The reasons name a member that is out of service.
+            let is_in_service =
+                |id: &NodeId| self.members.get(id).is_some_and(|it| !it.info.is_out_of_service);
+            for to in
+                member.load.unreachable.iter().filter(|to| is_in_service(from) && is_in_service(to))
+            {
                 match lost(to, from) {
                     true if from < to => {
                         warnings.push(format!("{from} and {to} cannot reach each other, so their clients get errors for the slots of the other; check the network between them"));

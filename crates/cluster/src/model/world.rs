@@ -104,6 +104,7 @@ impl ModelCluster {
         let members = (0..NAMES.len()).map(|n| {
             let info = MemberInfo {
                 is_persistent: false,
+                is_out_of_service: false,
                 node: node(n),
                 addresses: addresses(&node(n)),
                 state: MemberState::Active,

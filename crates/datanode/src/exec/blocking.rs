@@ -389,9 +389,9 @@ fn predates_replica(node: &Node, slot: Slot, request: &BlockedRequest) -> bool {
         && sent_at < node.replication.attached_at(slot)
 }
 
-/// Returns whether the node of the client has left the cluster or was declared dead.
+/// Returns whether the node of the client has left the cluster, was declared dead, or is out of service.
 fn is_orphaned(node: &Node, request: &BlockedRequest) -> bool {
-    request.origin.as_ref().is_some_and(|origin| !node.view().knows(origin))
+    request.origin.as_ref().is_some_and(|origin| !node.view().is_in_service(origin))
 }
 
 /// Removes a request from the queues when its wait ends, also if its task is dropped.

@@ -76,7 +76,7 @@ impl<'n> LockedSlots<'_, 'n> {
             PriorOutcome::Unknown => {
                 let error = outcome_unknown(
                     call.spec,
-                    "its owner has failed, and the new one has no record of it",
+                    "its slot has another owner, which has no record of it",
                 );
                 Some(Completion::error(&error, CallReport::default()).reply)
             }

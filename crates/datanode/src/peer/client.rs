@@ -152,7 +152,9 @@ impl PeerLinks {
             let reason = match reachability::open(&node, &member, LinkPurpose::Link).await {
                 Err(reason) => reason,
                 Ok(socket) => match running.run(&node, socket).await {
-                    Ok(()) => format!("{} has left the cluster", member.node.id),
+                    Ok(()) => {
+                        format!("{} has left the cluster or is out of service", member.node.id)
+                    }
                     Err(error) => format!(
                         "the connection to {} at {} broke: {error}",
                         member.node.id, member.addresses.peer
@@ -285,11 +287,11 @@ impl PeerLink {
         written.map_err(|error| error.to_string())
     }
 
-    /// Waits until the other node has left the cluster, or this node stops or starts over, and then for the last
-    /// answers.
+    /// Waits until the other node has left the cluster or is out of service, or this node stops or starts over, and then for the
+    /// last answers.
     async fn retired(&self, node: &Node) {
         let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
-        while !*stop.borrow() && node.me() == self.from && node.view().knows(&self.to) {
+        while !*stop.borrow() && node.me() == self.from && node.view().is_in_service(&self.to) {
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = stop.changed() => {}

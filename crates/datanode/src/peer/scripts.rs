@@ -181,7 +181,9 @@ pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
     let mut peers = peers(&node);
     while !peers.is_empty() && !*node.stop.borrow() {
         for peer in std::mem::take(&mut peers) {
-            if node.view().knows(&peer.node) && copy_from(&node, &worker, &peer).await.is_none() {
+            if node.view().is_in_service(&peer.node)
+                && copy_from(&node, &worker, &peer).await.is_none()
+            {
                 peers.push(peer);
             }
         }
@@ -207,7 +209,7 @@ async fn copy_from(node: &Arc<Node>, worker: &Rc<Worker>, peer: &MemberInfo) -> 
 
 fn peers(node: &Node) -> Vec<MemberInfo> {
     let me = node.me();
-    node.view().members().iter().filter(|member| member.node != me).cloned().collect()
+    node.view().members_in_service().filter(|member| member.node != me).cloned().collect()
 }
 
 fn send(

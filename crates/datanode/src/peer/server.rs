@@ -145,7 +145,8 @@ fn take_requests(
             Progress::Request { length, .. } => {
                 let args = parser.args(input);
                 let now_ms = clock::boot_millis();
-                let has_expired = link_clock.has_expired(now_ms);
+                link_clock.note_frame(now_ms);
+                let has_expired = link_clock.has_expired();
                 let taken = match args.name() {
                     b"TIME" => args.get(1).and_then(number).map(|sent_ms| {
                         link_clock.take_time(sent_ms, now_ms, &mut deferred.ready.borrow_mut());
@@ -186,7 +187,8 @@ fn take_whole(
     }
 }
 
-/// Runs a request. One that may change something is declined if it [has expired](super::link_clock) on its way.
+/// Runs a request. A forwarded command, a flush, a batch of messages or a change of scripts is declined if it
+/// [has expired](super::link_clock) on its way.
 fn take_request(
     node: &Arc<Node>,
     args: Args<'_>,
@@ -198,7 +200,9 @@ fn take_request(
             let ForwardRequest { id, count, .. } = ForwardRequest::decode(args)?;
             decline_expired(id, count, deferred);
         }
-        b"BLOCK" if has_expired => decline_expired(number(args.get(1)?)?, 1, deferred),
+        b"BLOCK" | b"MESSAGES" if has_expired => {
+            decline_expired(number(args.get(1)?)?, 1, deferred)
+        }
         b"SCRIPTS" if has_expired && scripts::is_change(args) => {
             decline_expired(number(args.get(1)?)?, 1, deferred)
         }

@@ -27,8 +27,10 @@ pub(super) async fn run(
     mut out: BytesMut,
 ) -> Result<BytesMut, Error> {
     let (view, me) = (shared.node.view(), shared.node.me());
-    let members: Vec<_> =
-        view.members().iter().filter(|it| shared.mode != Mode::Cluster || it.node == me).collect();
+    let members: Vec<_> = view
+        .members_in_service()
+        .filter(|it| shared.mode != Mode::Cluster || it.node == me)
+        .collect();
     let without_disk = members.iter().find(|it| !it.is_persistent);
     if action == SaveAction::LastSave && (without_disk.is_some() || members.is_empty()) {
         return Ok(out);

@@ -39,8 +39,8 @@ async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), E
     let view = shared.node.view();
     let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
     // A node that joins later gets the settings before it serves. One that hangs may be removed before the deadline.
-    for member in view.members() {
-        while shared.node.view().knows(&member.node)
+    for member in view.members_in_service() {
+        while shared.node.view().is_in_service(&member.node)
             && applied_version(shared, member, is_pause).await.is_none_or(|it| it < view.version())
         {
             if clock::boot_millis() >= deadline {

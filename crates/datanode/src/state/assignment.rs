@@ -13,6 +13,7 @@ use annulet_net::{clock, random};
 use annulet_ring::{Incarnation, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 
+use super::lifecycle::SuspensionCause;
 use super::node::{Node, SlotLock};
 use super::replication::{NO_SEQUENCE, TailRecipient};
 use super::{acl, settings, stats};
@@ -132,7 +133,12 @@ impl Node {
         self.persistence.as_ref().inspect(|it| it.log_topology(topology, &view));
         let me = self.me();
         let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
-        self.channels.set_members(&me, &members);
+        let is_out_of_service = view.knows(&me) && !view.is_in_service(&me);
+        let has_changed_service =
+            is_out_of_service != (before.knows(&me) && !before.is_in_service(&me));
+        let peers = view.members_in_service().filter(|_| !is_out_of_service);
+        let peers: Vec<_> = peers.map(|member| &member.node).collect();
+        self.channels.set_members(&me, &peers, has_changed_service);
         let former = before.members().iter().map(|member| &member.node);
         let departed = former.clone().filter(|node| !members.contains(node)).count();
         stats::add(&self.stats.departed_members, departed as u64);
@@ -143,7 +149,8 @@ impl Node {
         let mut effects = Vec::new();
         let mut dropped = Vec::new();
         // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
-        let mut invalidates_caches = departed > 0;
+        let mut invalidates_caches = has_changed_service
+            || before.members_in_service().any(|it| !view.is_in_service(&it.node));
         for change in &topology.slots {
             for slot in change.slots.iter() {
                 invalidates_caches |= change.failover.max(change.began) > before.epoch(slot);
@@ -170,6 +177,8 @@ impl Node {
         settings::apply(self, &changed);
         acl::apply(self, view.settings());
         self.view.store(Arc::new(view));
+        // A configuration also ends a suspension by a refusal: the NameNode has accepted this node again.
+        self.suspension.set(is_out_of_service.then_some(SuspensionCause::OutOfService));
         if invalidates_caches {
             // After the view, so that no later read goes to the former owner.
             self.channels.invalidate_caches();

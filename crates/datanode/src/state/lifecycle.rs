@@ -21,20 +21,29 @@ pub(crate) enum ControlLinkState {
     DiskFailed(String),
 }
 
+/// Why a node has stopped serving clients.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum SuspensionCause {
+    /// The NameNode has refused the node's registration, with this reason.
+    Refused(String),
+    /// The topology says that the node is out of service.
+    OutOfService,
+}
+
 /// Whether the NameNode has told the node to stop serving clients, and why.
 #[derive(Debug, Default)]
 pub(crate) struct Suspension {
-    /// Whether there is a reason. Each command reads it.
+    /// Whether there is a cause. Each command reads it.
     is_active: AtomicBool,
-    reason: Mutex<Option<String>>,
+    cause: Mutex<Option<SuspensionCause>>,
 }
 
 impl Suspension {
-    /// Suspends the node for a reason, or with `None` lets it serve again.
-    pub(crate) fn set(&self, reason: Option<String>) {
-        let mut current = self.reason.lock();
-        self.is_active.store(reason.is_some(), Relaxed);
-        *current = reason;
+    /// Suspends the node, or with `None` lets it serve again.
+    pub(crate) fn set(&self, cause: Option<SuspensionCause>) {
+        let mut current = self.cause.lock();
+        self.is_active.store(cause.is_some(), Relaxed);
+        *current = cause;
     }
 
     /// Returns whether the node is suspended.
@@ -43,9 +52,19 @@ impl Suspension {
         self.is_active.load(Relaxed)
     }
 
+    /// Returns whether the node is suspended because the NameNode has refused it.
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(*self.cause.lock(), Some(SuspensionCause::Refused(_)))
+    }
+
     /// Returns why the node is suspended, if it is.
     pub(crate) fn reason(&self) -> Option<String> {
-        self.reason.lock().clone()
+        self.cause.lock().clone().map(|cause| match cause {
+            SuspensionCause::Refused(reason) => reason,
+            SuspensionCause::OutOfService => {
+                "This node is cut off from the other nodes or stuck; use another one, and see \"annulet status\"".to_owned()
+            }
+        })
     }
 }
 

@@ -314,10 +314,17 @@ impl PubSubBroker {
     }
 
     /// Makes the other members of the cluster the peers. Must be called before this node serves slots by that topology.
-    pub(crate) fn set_members(&self, me: &NodeRef, members: &[&NodeRef]) {
+    /// `has_changed_service` says that this node has gone out of service or come back, so that it misses or has missed messages.
+    pub(crate) fn set_members(
+        &self,
+        me: &NodeRef,
+        members: &[&NodeRef],
+        has_changed_service: bool,
+    ) {
         let state = &mut *self.state.lock();
         // The others have sent this node nothing since they have heard that it is dead.
-        let has_started_over = state.me.replace(me.clone()).is_some_and(|before| before != *me);
+        let has_started_over =
+            state.me.replace(me.clone()).is_some_and(|before| before != *me) || has_changed_service;
         let (mut has_missed, mut owed) = (has_started_over, Vec::new());
         state.peers.retain(|node, peer| {
             let stays = !has_started_over && members.contains(&node);
@@ -363,7 +370,9 @@ impl PubSubBroker {
         if peer.is_repeated(batch) {
             return Some(peer.acknowledgement());
         }
-        if peer.has_new_session(batch) {
+        // The peer has sent nothing while it took this node for gone, and this node may not have heard of that.
+        let has_new_session = peer.has_new_session(batch);
+        if has_new_session {
             peer.queue_snapshot(
                 state.subscribers.counts().chain(state.tracking.counts()),
                 state.version,
@@ -378,7 +387,7 @@ impl PubSubBroker {
             peer.queue_speculative_invalidation(version, state.sequence);
         }
         let acknowledgement = peer.acknowledgement();
-        if peer.has_lost_before(batch) {
+        if has_new_session || peer.has_lost_before(batch) {
             self.close_subscribers(state);
             state.invalidate_caches();
         } else {

@@ -30,7 +30,7 @@ use super::drain::shutdown;
 use super::migration::source::{self, MigrationOrder};
 use super::persistence;
 use crate::config::fsync_policy::FsyncPolicy;
-use crate::state::lifecycle::{ControlLinkState, DrainState};
+use crate::state::lifecycle::{ControlLinkState, DrainState, SuspensionCause};
 use crate::state::node::Node;
 use crate::state::persistence::LogQueue;
 use crate::state::{memory, stats, unsharded_db_sizes};
@@ -219,7 +219,6 @@ impl ControlLink<'_> {
                 if let Some(config) = config {
                     let applied = self.configure(config).await.unwrap_or_else(|_| Ok(Vec::new()));
                     free(applied.map_err(|error| broken(&error))?);
-                    self.node.suspension.set(None);
                 }
                 *self.linked_address = address;
                 Ok((reader, writer, Duration::from_millis(heartbeat_ms.max(1))))
@@ -237,8 +236,8 @@ impl ControlLink<'_> {
             Refusal::DeclaredDead => DisconnectReason::Rejoin,
             Refusal::TryAgain => DisconnectReason::Broken(reason),
             Refusal::Suspended => {
-                let is_new = !self.node.suspension.is_active();
-                self.node.suspension.set(Some(reason.clone()));
+                let is_new = !self.node.suspension.is_refused();
+                self.node.suspension.set(Some(SuspensionCause::Refused(reason.clone())));
                 if is_new {
                     self.node.channels.invalidate_caches();
                 }
@@ -309,7 +308,7 @@ impl ControlLink<'_> {
             generation_max: view.generation(),
             instance: view.instance(),
             is_reconnect,
-            is_suspended: node.suspension.is_active(),
+            is_suspended: node.suspension.is_refused(),
             version: view.version(),
             known: view.decisions(),
             members: view.members().to_vec(),

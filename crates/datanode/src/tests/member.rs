@@ -58,6 +58,7 @@ impl Member {
             weight: 100,
             pid: 1,
             is_persistent: false,
+            is_out_of_service: false,
         };
         (Member { node, said, info }, peer)
     }

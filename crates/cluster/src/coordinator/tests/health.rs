@@ -291,3 +291,58 @@ fn a_demoted_node_gets_its_slots_back_when_no_other_node_is_left() {
     world.stutter(&["a"], 1);
     assert!(world.demoted().is_empty());
 }
+
+#[test]
+fn a_member_without_slots_that_answers_no_node_is_published_as_out_of_service() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    let is_in_service = |world: &mut TestCluster| {
+        let a = world.node("a");
+        world.process("b").view.is_in_service(&a)
+    };
+    world.report("a", HUNG_DISK);
+    world.run(600);
+    assert!(is_in_service(&mut world), "its workers answer");
+    world.report("a", HealthReport { worker_stall_ms: 2900, ..HUNG_DISK });
+    world.run(200);
+    assert!(!is_in_service(&mut world));
+    world.report("a", HEALTHY);
+    world.run(200);
+    assert!(is_in_service(&mut world));
+    world.cannot_reach("a", &["b", "c"]);
+    world.run(2000);
+    assert!(!is_in_service(&mut world));
+    assert!(!world.status().warnings.iter().any(|it| it.contains("cannot reach")));
+}
+
+#[test]
+fn a_drained_or_stalling_member_does_not_keep_a_hung_one_from_being_replaced() {
+    let mut world = TestCluster::replicated(&FIVE, 1);
+    world.report("a", HUNG_DISK);
+    world.run(600);
+    world.drain("a", true).unwrap();
+    world.stutter(&["b"], 10);
+    assert_eq!(world.demoted(), ["b"]);
+    world.report("c", HUNG_DISK);
+    world.stutter(&["b"], 2);
+    assert_eq!((world.demoted(), world.copies("c")), (vec!["c".to_owned()], 0));
+}
+
+#[test]
+fn a_split_in_halves_demotes_no_node_and_leaves_all_ready() {
+    let mut world = TestCluster::replicated(&FIVE[..4], 1);
+    ["a", "b"].into_iter().for_each(|name| world.cannot_reach(name, &["c", "d"]));
+    world.run(5000);
+    assert!(world.demoted().is_empty());
+    assert_eq!(world.last_grant("a").0, None);
+    world.assert_reason(&["not served by a", "too few other nodes are healthy"]);
+}
+
+#[test]
+fn a_drain_ends_the_demotion_of_the_only_other_node() {
+    let mut world = TestCluster::replicated(&THREE[..2], 1);
+    world.stutter(&["a"], 10);
+    assert_eq!(world.demoted(), ["a"]);
+    world.drain("b", false).unwrap();
+    world.stutter(&["a"], 2);
+    assert!(world.process("b").has_drained() && world.emptied().is_empty());
+}

@@ -59,6 +59,7 @@ fn config() -> Config {
         ],
         members: vec![MemberInfo {
             is_persistent: false,
+            is_out_of_service: false,
             node: node("a:1", u128::MAX),
             addresses: addresses(),
             state: MemberState::Draining,

@@ -49,7 +49,7 @@ pub(super) const ANNULET: &[MetricRow] = &[
     // `annulet backup`, `restore` and `import` compare the next six rows. None is a counter, which CONFIG RESETSTAT would reset.
     MetricRow::text("annulet_member_addresses", |it| {
         let view = it.node.view();
-        let members = view.members().iter();
+        let members = view.members_in_service();
         Vec::from_iter(members.map(|it| format!("{}@{}", it.node.inc, it.addresses.client)))
             .join(",")
     }),

@@ -27,7 +27,7 @@ fn unsynced_nodes() -> [TestNode; 2] {
         ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).expect("an id"), inc: Incarnation(1) });
     names.clone().map(|me| {
         let channels = Arc::<PubSubBroker>::default();
-        channels.set_members(&me, &names.each_ref());
+        channels.set_members(&me, &names.each_ref(), false);
         TestNode { me, channels }
     })
 }
@@ -164,7 +164,7 @@ fn subscribers_are_closed_when_a_node_dies_while_it_publishes_or_their_own_start
         if is_idle {
             a.flush(&b);
         }
-        b.channels.set_members(&NodeRef { inc: Incarnation(inc), ..b.me.clone() }, &[]);
+        b.channels.set_members(&NodeRef { inc: Incarnation(inc), ..b.me.clone() }, &[], false);
         assert_eq!(mailbox.is_open(), stays_open);
     }
 }
@@ -180,9 +180,10 @@ fn a_snapshot_replaces_changes_that_pile_up_and_a_replica_that_was_lost() {
     assert!(std::iter::from_fn(|| b.send(&a, 0)).count() < 10);
     assert_eq!(a.channels.names(ChannelKind::Named, None, Mode::Standalone).len(), 1);
     a.flush(&b);
-    a.channels.set_members(&a.me, &[]);
-    a.channels.set_members(&a.me, &[&b.me]);
+    a.channels.set_members(&a.me, &[], false);
+    a.channels.set_members(&a.me, &[&b.me], false);
     a.flush(&b);
+    assert!(!mailbox.is_open(), "it has missed what was published in between");
     b.flush(&a);
     assert_eq!(a.publish(1), 1);
 }
@@ -357,6 +358,6 @@ fn a_node_that_dies_while_sending_invalidations_closes_no_subscriber() {
     b.flush(&a);
     assert!(a.change("key"));
     a.send(&b, 0);
-    b.channels.set_members(&b.me, &[&b.me]);
+    b.channels.set_members(&b.me, &[&b.me], false);
     assert!(mailbox.is_open());
 }

@@ -8,7 +8,7 @@ use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::LEASE_RENEWAL_MS;
 use annulet_net::{clock, task};
 use annulet_resp::{Progress, RequestParser};
-use annulet_ring::{NodeRef, SlotSet};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 use annulet_store::{ClockShift, SpilledValue, UnixMillis};
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -263,11 +263,13 @@ impl Receiver<'_> {
         }
     }
 
-    /// Returns a stream that is applying records of an owner that has left the cluster. Such a stream waits for no other one.
+    /// Returns a stream that is applying records of an owner that has lost all its slots. Such a stream waits for no other one.
     fn busy_stream_of_failed_owner(&self) -> Option<Arc<tokio::sync::Mutex<InboundStream>>> {
         let (view, inbound) = (self.node.view(), self.node.replication.inbound.lock());
-        let mut others = inbound.iter().filter(|_| view.knows(&self.owner));
-        let found = others.find(|(owner, stream)| !view.knows(owner) && stream.try_lock().is_err());
+        // A demoted owner is still a member.
+        let has_slots = |owner| Slot::all().any(|slot| view.owner(slot) == Some(owner));
+        let mut others = inbound.iter().filter(|_| has_slots(&self.owner));
+        let found = others.find(|(owner, stream)| stream.try_lock().is_err() && !has_slots(owner));
         found.map(|(_, stream)| Arc::clone(stream))
     }
 

@@ -17,6 +17,7 @@ fn member(id: &str) -> StoredMember {
     let addresses = Addresses { client, cluster, unsharded: String::new(), peer, drain };
     let info = MemberInfo {
         is_persistent: false,
+        is_out_of_service: false,
         domain: Default::default(),
         node: node(id),
         addresses,
