@@ -50,6 +50,8 @@ pub(super) struct Rebuild {
     pub(super) replaced: BTreeSet<NodeId>,
     /// The members that an administrator has given up.
     pub(super) forgotten: BTreeSet<NodeId>,
+    /// Whether a running node of another cluster has taken this NameNode for its own. Then the adopted cluster may be a second one.
+    pub(super) has_met_survivor: bool,
 }
 
 impl Rebuild {
@@ -102,7 +104,8 @@ impl Coordinator {
             && cluster_id.as_ref().is_some_and(|theirs| *theirs != self.identity.cluster_id)
     }
 
-    fn has_no_cluster(&self) -> bool {
+    /// Whether the store is empty, and no node has registered.
+    pub(super) fn has_no_cluster(&self) -> bool {
         self.bootstrap == BootstrapState::Empty && self.members.is_empty()
     }
 
@@ -143,11 +146,22 @@ impl Coordinator {
             Some(id) => format!(
                 "{id} is back with its data directory; if that is gone for good, run \"annulet forget {id}\", which discards the writes that only it has"
             ),
-            None => format!(
-                "enough of {} members have reported their state, and {} have",
-                self.report_counts().expected,
-                self.rebuild.reporters.len()
+            None if self.members.is_empty() => format!(
+                "a node of cluster {} registers; if that cluster is no longer wanted, {}",
+                self.identity.cluster_id, self.options.store_deletion_step
             ),
+            None => {
+                let advice =
+                    self.members.keys().find(|id| self.is_silent_in_rebuild(id)).map(|id| {
+                        format!("; if {id} is gone for good, run \"annulet forget {id}\"")
+                    });
+                format!(
+                    "enough members have reported their state ({} of {} so far){}",
+                    self.rebuild.reporters.len(),
+                    self.report_counts().expected,
+                    advice.unwrap_or_default()
+                )
+            }
         };
         format!("the NameNode rebuilds its store; topology changes are paused until {awaited}")
     }
@@ -173,12 +187,11 @@ impl Coordinator {
         persistent.filter(is_awaited).map(|it| &it.id)
     }
 
-    /// Whether a member's machine was set up again, and each of its slots has an in-sync copy on a node that has reported.
+    /// Whether a member's machine was set up again, and each of its slots has an in-sync copy on a node that has kept running. A copy from
+    /// disk does not count: it may have left the in-sync replicas by a decision that only the lost machine knew.
     fn is_replaced_without_loss(&self, id: &NodeId) -> bool {
         let is_present = |node: &NodeRef| {
-            node.id != *id
-                && (self.takeovers.contains_key(&node.id)
-                    || self.members.get(&node.id).is_some_and(|it| it.link.is_some()))
+            node.id != *id && self.members.get(&node.id).is_some_and(|it| it.link.is_some())
         };
         let is_safe = |record: &SlotRecord| {
             record.holders().all(|it| it.id != *id) || record.holders().any(is_present)
@@ -188,10 +201,15 @@ impl Coordinator {
             && self.rebuild.known.values().all(is_safe)
     }
 
-    /// Gives up a failed member whose disk the rebuild waits for, and returns the number of slots that have no other copy as far as
+    /// Whether a member has not reported, and has failed its health check.
+    fn is_silent_in_rebuild(&self, id: &NodeId) -> bool {
+        !self.rebuild.reporters.contains(id) && self.is_lost(id)
+    }
+
+    /// Gives up a failed member that has not reported, and returns the number of slots that have no other copy as far as
     /// is known. Returns `None` if it is no such member.
     pub(super) fn forget_during_rebuild(&mut self, id: &NodeId) -> Option<usize> {
-        if !self.is_rebuilding() || !self.is_lost(id) || !self.awaited_disks().any(|it| it == id) {
+        if !self.is_rebuilding() || !self.is_silent_in_rebuild(id) {
             return None;
         }
         self.rebuild.reporters.insert(id.clone());
@@ -220,7 +238,11 @@ impl Coordinator {
         let has_left = |id: &NodeId| self.is_lost(id) && !owning.contains(id);
         let members = self.members.keys().filter(|id| !has_left(id));
         let expected: BTreeSet<&NodeId> = members.chain(owning.iter().copied()).collect();
-        let is_absent = |id: &&&NodeId| !self.rebuild.reporters.contains(**id) && !self.is_gone(id);
+        // A machine that was set up again may have another address, so that its old one stays silent.
+        let is_gone = |id: &NodeId| {
+            self.is_gone(id) || self.rebuild.replaced.contains(id) && self.is_lost(id)
+        };
+        let is_absent = |id: &&&NodeId| !self.rebuild.reporters.contains(**id) && !is_gone(id);
         let absent = || expected.iter().filter(is_absent);
         ReportCounts {
             expected: expected.len(),
@@ -249,12 +271,15 @@ impl Coordinator {
             "{reported} of {} members have reported their state: the store is rebuilt",
             expected.max(reported)
         ));
-        let Rebuild { known, settings, timelines, forgotten, .. } =
+        let Rebuild { known, settings, timelines, forgotten, has_met_survivor, .. } =
             std::mem::take(&mut self.rebuild);
         self.rebuild.forgotten = forgotten;
         self.startup.obeyed = true;
         self.set_store_state(StoreState::Current);
-        self.establish();
+        if !has_met_survivor {
+            self.establish();
+        }
+        self.led_since_ms = now_ms;
         self.persist(Decision::Generation(self.identity.generation));
         self.persist(Decision::MembersRank(self.members_rank));
         for departed in self.departed.clone() {

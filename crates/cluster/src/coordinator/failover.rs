@@ -164,6 +164,10 @@ impl Coordinator {
             && !self.members[id].health.has_outage()
         {
             Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
+        } else if let Some(holder) = self.last_copy_holder() {
+            Err(format!(
+                "{holder} may have the last copy of slots of {id} on its disk, and would erase it; restart {holder} with the same data directory first, or stop it"
+            ))
         } else {
             Ok(self.forget(id))
         };

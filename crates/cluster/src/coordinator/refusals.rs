@@ -12,8 +12,8 @@ const REFUSAL_SHOWN_MS: u64 = 10_000;
 /// The largest number of refusals that the status shows.
 const REFUSALS_MAX: usize = 16;
 
-/// The latest refusal of each node that the status shows: when it was sent, and its reason.
-pub(super) type RecentRefusals = BTreeMap<NodeId, (u64, String)>;
+/// The latest refusal of each node that the status shows: when it was sent, its code, and its reason.
+pub(super) type RecentRefusals = BTreeMap<NodeId, (u64, Refusal, String)>;
 
 impl Coordinator {
     /// Refuses a node, logs that, and closes its link.
@@ -37,12 +37,12 @@ impl Coordinator {
         reason: String,
     ) {
         let now_ms = self.last_tick_ms;
-        self.refusals.retain(|_, (at_ms, _)| now_ms < *at_ms + REFUSAL_SHOWN_MS);
-        if self.refusals.remove(&node.id).is_none_or(|(_, earlier)| earlier != reason) {
+        self.refusals.retain(|_, (at_ms, ..)| now_ms < *at_ms + REFUSAL_SHOWN_MS);
+        if self.refusals.remove(&node.id).is_none_or(|(.., earlier)| earlier != reason) {
             self.log_warning(format!("{node}: refused: {reason}"));
         }
         if self.refusals.len() < REFUSALS_MAX {
-            self.refusals.insert(node.id.clone(), (now_ms, reason.clone()));
+            self.refusals.insert(node.id.clone(), (now_ms, refusal, reason.clone()));
         }
         self.send_refusal(link, refusal, reason);
     }
@@ -53,13 +53,24 @@ impl Coordinator {
         self.then(Effect::CloseLink(link));
     }
 
+    /// Returns a dead node that was recently told to keep its data directory, because that may have the last copy of some slots.
+    pub(super) fn last_copy_holder(&self) -> Option<&NodeId> {
+        let mut refusals = self.refusals.iter();
+        let found = refusals.find(|(id, (at_ms, refusal, _))| {
+            *refusal == Refusal::Suspended
+                && self.last_tick_ms < at_ms + REFUSAL_SHOWN_MS
+                && !self.members.contains_key(*id)
+        });
+        found.map(|(id, _)| id)
+    }
+
     /// Returns a warning for each recent refusal.
     pub(super) fn refusal_warnings(&self) -> impl Iterator<Item = String> {
         let recent = self
             .refusals
             .iter()
-            .filter(|(_, (at_ms, _))| self.last_tick_ms < at_ms + REFUSAL_SHOWN_MS);
-        recent.map(|(id, (_, reason))| {
+            .filter(|(_, (at_ms, ..))| self.last_tick_ms < at_ms + REFUSAL_SHOWN_MS);
+        recent.map(|(id, (.., reason))| {
             format!("{id} is refused: {}", reason.replace(char::is_control, " "))
         })
     }

@@ -10,7 +10,7 @@
 use annulet_ring::NodeId;
 
 use super::{Coordinator, Decision, StoreState};
-use crate::message::{ClusterId, MemberInfo, Registration};
+use crate::message::{ClusterId, Registration};
 
 /// How long one NameNode process has to lead a new cluster until it is established, in milliseconds: one day.
 pub(super) const ESTABLISHED_AFTER_MS: u64 = 24 * 60 * 60 * 1000;
@@ -19,6 +19,12 @@ impl Coordinator {
     /// Stops this cluster if the registration is from a survivor of the cluster that it has replaced.
     pub(super) fn detect_second_cluster(&mut self, registration: &Registration) {
         let Some(cluster_id) = self.other_cluster(registration).cloned() else { return };
+        // A suspended node is from a second cluster itself.
+        if registration.is_suspended && (self.has_no_cluster() || self.is_rebuilding()) {
+            return;
+        }
+        // Its next registration after the rebuild stops the cluster.
+        self.rebuild.has_met_survivor |= self.is_rebuilding() && registration.is_reconnect;
         let may_stop = self.store_state == StoreState::Current && !self.is_established;
         if may_stop && self.is_survivor(registration) {
             let survivor = registration.node.id.clone();
@@ -35,26 +41,29 @@ impl Coordinator {
         registration.cluster_id.as_ref().filter(|it| **it != self.identity.cluster_id)
     }
 
-    /// Returns whether this cluster has taken the place of the node's cluster: it has the address of that cluster's NameNode, or the id or
-    /// address of another member. A node that collides with a member itself has the wrong data directory, or belongs to a cluster that
-    /// uses the same names.
+    /// Returns whether this cluster has taken the place of the node's cluster: it has the address of that cluster's NameNode, or that of
+    /// another member. Equal ids prove nothing, since unrelated clusters may use the same names. A node that collides with a member
+    /// itself has the wrong data directory.
     fn is_survivor(&self, registration: &Registration) -> bool {
-        let is_taken = |id, addresses| {
-            self.members.values().any(|it| it.info.shares_id_or_address(id, addresses))
-        };
-        let has_replaced_member = !is_taken(&registration.node.id, &registration.addresses)
-            && registration
-                .members
-                .iter()
-                .any(|MemberInfo { node, addresses, .. }| is_taken(&node.id, addresses));
+        let Registration { node, addresses, members, .. } = registration;
+        let ours = || self.members.values().map(|member| &member.info);
+        let has_replaced_member = !ours().any(|it| it.shares_id_or_address(&node.id, addresses))
+            && ours()
+                .any(|it| members.iter().any(|theirs| theirs.addresses.peer == it.addresses.peer));
         registration.version > 0 && (registration.is_reconnect || has_replaced_member)
     }
 
     /// Returns why this cluster has stopped, and what to do.
     pub(super) fn second_cluster_reason(&self, earlier: &ClusterId, survivor: &NodeId) -> String {
         let members: Vec<&str> = self.members.keys().map(NodeId::as_str).collect();
+        let memory_only = match self.members.values().all(|member| member.info.is_persistent) {
+            true => "",
+            false => {
+                " A DataNode without a data directory loses those writes when it stops. To save them, first let this cluster serve again with \"annulet forget\", and run \"annulet backup\"."
+            }
+        };
         format!(
-            "this is a second cluster, and it has stopped serving: its NameNode started with an empty store, and {survivor} of the earlier cluster {earlier} came too late. The nodes of that cluster keep serving, and keep their data. To join them, stop the DataNodes of this cluster ({}), and move their data directories aside: they have the writes to this cluster. Then {}. Start those DataNodes when the status shows the earlier cluster. If the earlier cluster is no longer wanted, run \"annulet forget {survivor}\" instead",
+            "this is a second cluster, and it has stopped serving: its NameNode started with an empty store, and {survivor} of the earlier cluster {earlier} reached it only after this cluster had begun. The nodes of that cluster keep serving, and keep their data. To join them, stop the DataNodes of this cluster ({}), and move their data directories aside: they have the writes to this cluster.{memory_only} Then {}. Start those DataNodes when the status shows the earlier cluster. If the earlier cluster is no longer wanted, run \"annulet forget {survivor}\" instead",
             members.join(", "),
             self.options.store_deletion_step
         )

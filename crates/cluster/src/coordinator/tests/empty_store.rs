@@ -139,3 +139,16 @@ fn a_new_cluster_on_a_network_begins_after_the_wait_for_survivors() {
     world.start("b");
     assert_eq!(world.process("b").refusal(), None, "a NameNode with a cluster does not wait");
 }
+
+#[test]
+fn a_rebuild_goes_on_when_an_administrator_gives_up_most_members() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    silence(&mut world, &["a", "b"], true);
+    world.lose_store();
+    world.connect("c");
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert!(world.status().reasons[0].contains("annulet forget a"));
+    assert!(super::failover::forget(&mut world, "a").is_ok());
+    world.run(RECOVERY_WAIT_MS);
+    assert!(world.has_note("the store is rebuilt"));
+}

@@ -219,6 +219,7 @@ fn a_node_that_was_declared_dead_keeps_its_disk_while_the_other_copy_is_down() {
             world.connect("a");
             assert_eq!(world.process("a").refusal(), Some(Refusal::DeclaredDead));
         } else {
+            assert!(forget(&mut world, "b").unwrap_err().contains("restart a"));
             start(&mut world, "a", a);
             world.run(LONG_WAIT_MS);
             forget(&mut world, "b").unwrap();

@@ -79,7 +79,29 @@ fn no_node_stops_a_cluster_that_has_run_for_a_day_or_was_rebuilt_from_its_nodes(
 fn an_empty_store_does_not_adopt_a_second_cluster_whose_node_was_left_running() {
     let mut world = TestCluster::of(&["a"]);
     world.lose_store();
-    let registration = Registration { is_suspended: true, ..world.registration("a") };
+    let registration =
+        Registration { is_suspended: true, is_reconnect: true, ..world.registration("a") };
     world.connect_as("a", registration);
     assert_eq!(world.process("a").refusal(), Some(Refusal::OtherCluster));
+    assert!(!world.has_note("this is a second cluster"));
+}
+
+#[test]
+fn a_second_cluster_that_a_rebuild_has_adopted_is_stopped_by_a_running_survivor() {
+    let (mut world, survivor) = with_foreign_node(&["a", "b"]);
+    let survivor = Registration { is_reconnect: true, ..survivor };
+    world.lose_store();
+    world.connect("a");
+    assert_eq!(register(&mut world, &survivor), Some(Refusal::OtherCluster));
+    world.run(RECOVERY_WAIT_MS);
+    assert_eq!(register(&mut world, &survivor), Some(Refusal::TryAgain));
+    assert_eq!(world.process("a").refusal(), Some(Refusal::Suspended));
+}
+
+#[test]
+fn a_stray_node_whose_cluster_uses_the_same_ids_stops_nothing() {
+    let (mut world, mut stray) = with_foreign_node(&["a", "b"]);
+    stray.members.iter_mut().for_each(|member| member.addresses.peer.insert_str(0, "elsewhere-"));
+    assert_eq!(register(&mut world, &stray), Some(Refusal::OtherCluster));
+    assert!(world.status().settled);
 }
