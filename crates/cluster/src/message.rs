@@ -15,6 +15,7 @@ use crate::timeline::TimelineHistory;
 
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
+pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
 pub use version::{PROTOCOL_VERSION, RELEASE, incompatibility_reason};
 
@@ -482,31 +483,6 @@ pub enum ToNameNode {
     },
 }
 
-/// The reason for refusing a registration.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Refusal {
-    /// The node belongs to another cluster.
-    OtherCluster,
-    /// The node speaks another version of the protocol.
-    OtherProtocol,
-    /// Another running process has this node id.
-    IdTaken,
-    /// This incarnation was declared dead; the node has to start over, empty, under a new one.
-    DeclaredDead,
-    /// The node lacks slots whose last copy is in the data directory that its id had before, or has diverged (R21).
-    DataLoss,
-    /// The NameNode cannot accept the node now. The node keeps serving, and registers again.
-    TryAgain,
-    /// The node's keys are not those of the cluster. The node keeps them, stops serving, and registers again.
-    Suspended,
-    /// The node has not proved to know the cluster secret.
-    NoProof,
-    /// The registration is not valid, for example an empty address or a weight of 0. Also stands for the codes of later releases.
-    #[serde(other)]
-    Invalid,
-}
-
 /// A message from the NameNode to a DataNode.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum ToNode {
@@ -603,6 +579,7 @@ impl std::error::Error for MalformedMessage {}
 
 mod disk_report;
 mod health_report;
+mod refusal;
 mod spill_stats;
 mod version;
 mod wire;
