@@ -86,6 +86,22 @@ fn a_command_whose_reply_died_with_its_owner_gets_that_reply_and_does_not_run_ag
 }
 
 #[test]
+fn a_transaction_with_watch_that_has_run_is_not_called_refused_when_no_failover_follows() {
+    let mut cluster = Cluster::start_with(1, &[ONE_REPLICA]);
+    let mut client = Client::connect(cluster.ports()[0]);
+    let owner = ProxiedNode::start(&mut cluster);
+    cluster.settle();
+    let key = &key_of_each(&cluster)[&owner.port];
+    client.pipeline(&[vec!["WATCH", key], vec!["MULTI"], vec!["SET", key, "written"]]);
+
+    owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Cut, |_| {});
+    let reply = client.call(&["EXEC"]).text();
+    owner.peer.wait_until_fired();
+    assert!(reply.starts_with("INDETERMINATE"), "{reply}");
+    assert_eq!(client.call(&["GET", key]), Value::bulk("written"));
+}
+
+#[test]
 fn wait_never_confirms_a_write_that_an_async_failover_may_have_lost() {
     let mode = ("ANNULET_NAMENODE__REPLICATION", "async");
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, mode]);

@@ -246,7 +246,10 @@ async fn ask(
         }
         PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
             let Some(sent) = sent else { return Err(outcome_unknown(head.spec, &reason)) };
-            shared.note_in_doubt(command.reply_index, InDoubtRequest { slot, owner, sent, reason });
+            shared.note_in_doubt(
+                command.reply_index,
+                InDoubtRequest { spec: head.spec, slot, owner, sent, reason },
+            );
             Ok(WaitOutcome::NotRun)
         }
         PeerResponse::Unsent(_)

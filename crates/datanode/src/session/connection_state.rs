@@ -487,7 +487,7 @@ impl ConnectionState {
     pub(super) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
         // No error may say that a command did not run if an earlier attempt may have.
         let unknown =
-            self.take_in_doubt(reply_index).map(|lost| outcome_unknown(spec, &lost.reason));
+            self.take_in_doubt(reply_index).map(|lost| outcome_unknown(lost.spec, &lost.reason));
         let error = unknown.as_ref().unwrap_or(error);
         let (report, reply) = (
             CallReport { is_rejected: is_rejection(error), ..CallReport::default() },

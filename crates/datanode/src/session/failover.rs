@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use annulet_commands::Spec;
 use annulet_net::clock;
 use annulet_ring::{NodeRef, Slot};
 
@@ -15,8 +16,10 @@ use crate::peer::wire_dedup::{EncodedIds, IdsHeader};
 use crate::state::replication::dedup::{DedupRequest, RequestId, SendTime};
 
 /// An attempt whose answer was lost.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub(super) struct InDoubtRequest {
+    /// The command that was sent. It may differ from that of the client: EXEC does not count as a write, and its request does.
+    pub(super) spec: &'static Spec,
     pub(super) slot: Slot,
     /// The node to which the command was last sent.
     pub(super) owner: NodeRef,

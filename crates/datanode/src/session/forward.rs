@@ -419,6 +419,7 @@ impl ConnectionState {
                     self.note_in_doubt(
                         command.reply_index,
                         InDoubtRequest {
+                            spec: command.spec,
                             slot: command.slot,
                             owner,
                             sent,

@@ -200,7 +200,7 @@ async fn round(
                 };
                 let (slot, owner) = (split.slot(0), owner.peer().clone());
                 wait_reason = WaitReason::Unreachable(reason.clone());
-                shared.note_in_doubt(index, InDoubtRequest { slot, owner, sent, reason });
+                shared.note_in_doubt(index, InDoubtRequest { spec, slot, owner, sent, reason });
                 left.extend(keys);
             }
             PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
