@@ -352,7 +352,10 @@ impl EventLoop {
         }
         let mut pause = Backoff::new(STORE_RETRY_FIRST_MS, STORE_RETRY_MAX_MS);
         loop {
-            match task::on_disk(|| self.store.apply(decisions)).await {
+            self.publisher.set_writing(true);
+            let outcome = task::on_disk(|| self.store.apply(decisions)).await;
+            self.publisher.set_writing(false);
+            match outcome {
                 Ok(()) => break,
                 Err(error @ (StoreError::EpochConflict(_) | StoreError::Fenced)) => {
                     return Err(error);

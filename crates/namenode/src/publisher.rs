@@ -3,7 +3,7 @@
 //! Only durable decisions come here. Documents are serialised once for all readers: a change when it is published, the
 //! whole document at the first request after a change.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::coordinator::{
@@ -11,11 +11,14 @@ use annulet_cluster::coordinator::{
 };
 use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, SlotsConfig};
 use annulet_cluster::view::View;
+use annulet_net::clock;
 use annulet_ring::{Generation, Slot};
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::broadcast;
 
+/// A write to the store that takes this many milliseconds hangs.
+const WRITE_MS_MAX: u64 = 5_000;
 /// A watcher that is this many changes behind gets the whole document instead.
 pub(crate) const WATCHER_CHANGES_MAX: usize = 64;
 
@@ -63,6 +66,8 @@ pub(crate) struct TopologyPublisher {
     changes: broadcast::Sender<Arc<EncodedChange>>,
     /// Whether the store accepts no writes, so that nothing new can be decided.
     degraded: AtomicBool,
+    /// When the present write to the store began, in boot milliseconds; `u64::MAX` if there is none.
+    writing_since_ms: AtomicU64,
 }
 
 impl TopologyPublisher {
@@ -78,6 +83,7 @@ impl TopologyPublisher {
             }),
             changes: broadcast::Sender::new(WATCHER_CHANGES_MAX),
             degraded: AtomicBool::new(false),
+            writing_since_ms: AtomicU64::new(u64::MAX),
         }
     }
 
@@ -106,8 +112,17 @@ impl TopologyPublisher {
         self.degraded.store(degraded, Ordering::Relaxed);
     }
 
+    /// Notes that a write to the store begins or has ended.
+    pub(crate) fn set_writing(&self, is_writing: bool) {
+        let since_ms = if is_writing { clock::boot_millis() } else { u64::MAX };
+        self.writing_since_ms.store(since_ms, Ordering::Relaxed);
+    }
+
+    /// Returns whether writes to the store fail, or the present one hangs.
     pub(crate) fn is_degraded(&self) -> bool {
+        let since_ms = self.writing_since_ms.load(Ordering::Relaxed);
         self.degraded.load(Ordering::Relaxed)
+            || clock::boot_millis().saturating_sub(since_ms) >= WRITE_MS_MAX
     }
 
     /// Subscribes to changes from now on. Subscribe before taking the document, so that no change is missed.
