@@ -143,6 +143,10 @@ impl Node {
         let departed = former.clone().filter(|node| !members.contains(node)).count();
         stats::add(&self.stats.departed_members, departed as u64);
         self.replication.grants.lock().fence_departed(former, &members);
+        if has_changed_service {
+            // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
+            self.scripts.flush();
+        }
         self.replication.set_policy(view.replication());
         // Before any slot opens, because forwarded calls do not wait for the view.
         settings::apply_functions(self, view.settings());

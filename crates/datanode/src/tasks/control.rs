@@ -478,7 +478,7 @@ impl ControlLink<'_> {
         free(dropped);
         let view = self.node.view();
         self.node.migration.sockets.retain(|target| view.knows(target));
-        self.node.migration.scripts_sent.lock().retain(|target, _| view.knows(target));
+        self.node.migration.scripts_sent.lock().retain(|target, _| view.is_in_service(target));
     }
 
     /// Carries out a message other than a configuration.
