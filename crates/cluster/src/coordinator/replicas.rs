@@ -185,10 +185,10 @@ impl Coordinator {
     /// Returns the numbers of copies, and their lag.
     pub fn replication_status(&self) -> ReplicationStatus {
         let ReplicationPolicy { replicas, mode, .. } = self.replication();
+        // While decisions are paused, the stored members and slots may not be those of the cluster.
+        let is_lost = |id| !self.are_decisions_paused() && self.is_lost_without_successor(id);
         let failed = self.members.values().filter(|it| {
-            it.failure_checked_ms.is_some()
-                || it.health.has_outage()
-                || self.is_lost_without_successor(&it.node().id)
+            it.failure_checked_ms.is_some() || it.health.has_outage() || is_lost(&it.node().id)
         });
         let failed: Vec<&NodeRef> = failed.map(Member::node).collect();
         let (mut in_sync_min, mut under_replicated_slots, mut unavailable_slots) = (0, 0, 0);

@@ -323,7 +323,7 @@ impl Coordinator {
             BootstrapState::Done => {}
         }
         let unowned = SLOT_COUNT - self.slots.assigned();
-        if unowned > 0 {
+        if unowned > 0 && !self.is_rebuilding() {
             reasons.push(format!("{unowned} slots have no owner"));
         }
         for member in self.members.values() {
@@ -436,8 +436,19 @@ impl Coordinator {
     pub fn slots_assigned(&self) -> usize {
         match self.store_state {
             StoreState::SecondCluster { .. } => 0,
-            StoreState::Current | StoreState::Rebuilding | StoreState::Stale => {
-                self.slots.assigned()
+            StoreState::Current | StoreState::Stale => self.slots.assigned(),
+            // The owners that have kept running serve as before.
+            StoreState::Rebuilding => {
+                let is_linked = |node: &NodeRef| {
+                    self.members
+                        .get(&node.id)
+                        .is_some_and(|it| it.node() == node && it.link.is_some())
+                };
+                self.rebuild
+                    .known
+                    .values()
+                    .filter(|it| it.owner.as_ref().is_some_and(is_linked))
+                    .count()
             }
         }
     }
