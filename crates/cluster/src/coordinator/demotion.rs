@@ -77,10 +77,7 @@ impl Coordinator {
         if let Some(id) = self.demoted().map(|member| member.node().id.clone()) {
             self.continue_demotion(now_ms, &id);
         }
-        let unhealthy = self
-            .members
-            .values()
-            .filter(|it| it.demotion.is_none() && it.info.state != MemberState::Drained);
+        let unhealthy = self.members.values().filter(|it| it.has_share());
         let candidate = unhealthy
             .filter_map(|member| Some((member.node().clone(), member.health.problem()?)))
             .filter(|(node, problem)| self.demotion_obstacle(now_ms, &node.id, *problem).is_none())
@@ -90,6 +87,12 @@ impl Coordinator {
             self.demote(now_ms, &node, problem, relapses);
             self.replace_if_unable_to_serve(&node.id);
             self.replan();
+        }
+        // An operator has decided to remove these members, so this is no cascade. A switchover would wait for their stuck workers.
+        for id in self.draining() {
+            if self.replace_if_unable_to_serve(&id) {
+                self.replan();
+            }
         }
         self.update_service_states();
     }
@@ -206,13 +209,14 @@ impl Coordinator {
             self.replication().replicas == 0 || !self.members.values().any(Member::has_share);
         let Some(member) = self.members.get_mut(id) else { return };
         let problem = member.health.problem();
+        let is_leaving = matches!(member.info.state, MemberState::Draining | MemberState::Drained);
         let is_well = problem.is_none() && member.can_migrate();
         let Some(demotion) = &mut member.demotion else { return };
         demotion.cause = problem.unwrap_or(demotion.cause);
         if !is_well {
             demotion.until_ms = now_ms + demotion.delay_ms;
         }
-        if now_ms >= demotion.until_ms || must_end || member.info.state == MemberState::Drained {
+        if now_ms >= demotion.until_ms || must_end || is_leaving {
             self.end_demotion(now_ms, id);
             self.replan();
         } else if self.replace_if_unable_to_serve(id) {
@@ -232,7 +236,7 @@ impl Coordinator {
         self.plan.reset_backoffs();
     }
 
-    /// Takes a demoted member that cannot serve out of the slots that have a healthy in-sync copy. Returns whether there were any.
+    /// Takes a member that cannot serve out of the slots that have a healthy in-sync copy. Returns whether there were any.
     fn replace_if_unable_to_serve(&mut self, id: &NodeId) -> bool {
         let Some(member) = self.members.get(id) else { return false };
         let can_serve = member.health.problem().is_none_or(|it| it == HealthProblem::Stalling);
@@ -301,6 +305,9 @@ impl Coordinator {
         };
         let obstacle = obstacle.as_deref().unwrap_or("they have no healthy in-sync replica");
         let remedy = match problem {
+            HealthProblem::Partitioned if self.slots.has_replicas() => {
+                format!("; \"annulet drain {id}\" lets its healthy replicas take over")
+            }
             HealthProblem::Partitioned => String::new(),
             _ => format!("; \"annulet drain {id}\" moves its keys to other nodes"),
         };

@@ -156,8 +156,8 @@ impl Coordinator {
                 changes.push((member.node().clone(), problem, is_connected));
             }
         }
-        if !changes.is_empty() && !self.draining().is_empty() {
-            // The targets of a drain depend on their health.
+        if !changes.is_empty() && self.members.values().any(|member| !member.has_share()) {
+            // Slots that leave a member avoid the targets that have a problem.
             self.replan();
         }
         for (node, problem, is_connected) in changes {

@@ -72,7 +72,7 @@ impl Coordinator {
         (Ring::of_owners(owner), placement)
     }
 
-    /// Returns the ring by the weights, except that the slots of draining members go only to [`Self::drain_targets`].
+    /// Returns the ring by the weights, except that the slots of draining and demoted members go only to [`Self::drain_targets`].
     fn preferred_ring(&self, places: &Ring, weights: &BTreeMap<NodeId, u32>) -> Ring {
         let mut members = self.ring_members(weights);
         let balanced = balance(places, &members);
@@ -81,11 +81,13 @@ impl Coordinator {
             return balanced;
         }
         members.retain(|member| targets.contains(&member.id));
-        let (among_targets, draining) = (balance(&balanced, &members), self.draining());
+        let among_targets = balance(&balanced, &members);
         Ring::of_owners(|slot| {
             // Not by `places`, which expects the batches in flight to succeed.
             let owner = self.slots.get(slot).owner.as_ref();
-            let is_leaving = owner.is_some_and(|owner| draining.contains(&owner.id));
+            let is_leaving = owner
+                .and_then(|it| self.members.get(&it.id))
+                .is_some_and(|it| it.info.state == MemberState::Draining || it.demotion.is_some());
             if is_leaving { &among_targets } else { &balanced }.owner(slot).cloned()
         })
     }

@@ -328,6 +328,19 @@ fn a_drained_or_stalling_member_does_not_keep_a_hung_one_from_being_replaced() {
 }
 
 #[test]
+fn the_drain_of_a_second_node_that_cannot_serve_is_a_failover() {
+    let mut world = TestCluster::replicated(&FIVE, 2);
+    world.hold_after(0);
+    ["a", "b"].into_iter().for_each(|name| world.report(name, HUNG_DISK));
+    world.run(1000);
+    world.assert_reason(&["not served by a", "annulet drain a"]);
+    world.drain("a", false).unwrap();
+    world.run(600);
+    assert_eq!((world.owned("a").len(), world.demoted()), (0, vec!["b".to_owned()]));
+    assert!(world.emptied().is_empty());
+}
+
+#[test]
 fn a_split_in_halves_demotes_no_node_and_leaves_all_ready() {
     let mut world = TestCluster::replicated(&FIVE[..4], 1);
     ["a", "b"].into_iter().for_each(|name| world.cannot_reach(name, &["c", "d"]));
