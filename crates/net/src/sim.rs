@@ -3,8 +3,12 @@
 //! turmoil runs each host in a tokio runtime of its own, and a new one after each crash; so the runtime's id tells which
 //! host is running. Everything here follows from the seed of the run.
 
+pub mod firewall;
+pub mod thread;
+
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, Ipv4Addr};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -24,6 +28,7 @@ const DISK_MICROS_MAX: u64 = 3000;
 struct Host {
     number: u32,
     boot: u32,
+    address: IpAddr,
     random: Random,
     skew_ms: i64,
 }
@@ -103,15 +108,18 @@ pub fn begin(seed: u64) {
     HOSTS.with_borrow_mut(HashMap::clear);
     DRIFTING.with_borrow_mut(BTreeMap::clear);
     PAUSED.with_borrow_mut(BTreeMap::clear);
+    firewall::clear();
     crate::fs::sim::remove_disks();
     OUTSIDE.set(Random::new(seed, u64::MAX));
     NOW.set(Duration::ZERO);
 }
 
-/// Assigns the current runtime to a host. `number` identifies the host in the run, `boot` counts its starts.
-pub fn boot(seed: u64, number: u32, boot: u32, skew_ms: i64) {
+/// Assigns the current runtime to a host. `number` and `name` identify the host in the run, `boot` counts its starts.
+pub fn boot(seed: u64, number: u32, name: &str, boot: u32, skew_ms: i64) {
     let stream = (u64::from(number) << 32) | u64::from(boot);
-    let host = Host { number, boot, random: Random::new(seed, stream), skew_ms };
+    let address = turmoil::lookup(name);
+    let host = Host { number, boot, address, random: Random::new(seed, stream), skew_ms };
+    thread::clear(number);
     HOSTS.with_borrow_mut(|hosts| {
         hosts.retain(|_, other| other.number != number);
         hosts.insert(Handle::current().id(), host);
@@ -181,6 +189,11 @@ pub fn host() -> u32 {
     with_host(|host| host.number).unwrap_or(0)
 }
 
+/// Returns the address of the running host; 0.0.0.0 when none runs.
+fn address() -> IpAddr {
+    with_host(|host| host.address).unwrap_or(Ipv4Addr::UNSPECIFIED.into())
+}
+
 /// Returns the number of starts of the running host's software; 0 when none runs.
 pub fn boot_number() -> u32 {
     with_host(|host| host.boot).unwrap_or(0)
@@ -192,9 +205,10 @@ pub fn elapsed() -> Duration {
     turmoil::sim_elapsed().unwrap_or_else(|| NOW.get())
 }
 
-/// Sets the virtual time for code that runs on no host.
+/// Sets the virtual time for code that runs on no host, and carries out the retransmissions that are due.
 pub fn set_now(elapsed: Duration) {
     NOW.set(elapsed);
+    firewall::retransmit(elapsed);
 }
 
 pub(crate) fn random_u64() -> u64 {

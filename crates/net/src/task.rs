@@ -68,17 +68,17 @@ where
     Ok(())
 }
 
-/// Runs the future that `work` returns as a local task of the simulated host.
+/// Runs the future that `work` returns on a simulated thread.
 ///
 /// # Errors
 /// None.
 #[cfg(annulet_sim)]
-pub fn thread<W, F>(_name: &str, work: W) -> io::Result<()>
+pub fn thread<W, F>(name: &str, work: W) -> io::Result<()>
 where
     W: FnOnce() -> F + Send + 'static,
     F: Future<Output = ()> + 'static,
 {
-    tokio::task::spawn_local(work());
+    crate::sim::thread::spawn(name, work());
     Ok(())
 }
 
@@ -141,8 +141,9 @@ pub async fn on_disk<T>(work: impl FnOnce() -> T) -> T {
 #[cfg(annulet_sim)]
 pub async fn on_disk<T>(work: impl FnOnce() -> T) -> T {
     tokio::time::sleep(crate::sim::disk_latency()).await;
-    let done = work();
-    tokio::time::sleep(crate::sim::disk_latency()).await;
+    let (done, blocked_until) = crate::sim::thread::measure_blocking(work);
+    let blocked = blocked_until.saturating_sub(crate::sim::elapsed());
+    tokio::time::sleep(crate::sim::disk_latency().max(blocked)).await;
     done
 }
 

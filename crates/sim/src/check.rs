@@ -13,6 +13,7 @@ mod ownership;
 mod quiescence;
 mod replicas;
 mod stable_keys;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,6 +34,7 @@ pub(crate) use objects::check as check_objects;
 pub(crate) use quiescence::{is_settled, leftovers};
 pub(crate) use replicas::{check_no_client_errors, replica_differences, watch_leases};
 pub(crate) use stable_keys::check as check_what_stays;
+pub(crate) use takeover::{TakeoverChecker, check_no_failover, takeover_limit};
 
 /// Violations of one invariant that a report shows; one fault often causes a hundred.
 const VIOLATIONS_SHOWN_MAX: usize = 3;
@@ -80,6 +82,7 @@ pub(crate) struct Checkers {
     pub(crate) ownership: ownership::OwnershipChecker,
     commits: commit::CommitChecker,
     closed: freeze::FreezeChecker,
+    pub(crate) takeover: Option<TakeoverChecker>,
     pub(crate) violations: Violations,
 }
 
@@ -128,6 +131,9 @@ impl Checkers {
         self.commits.observe(world, now, &mut self.violations);
         self.closed.observe(world, now, &mut self.violations);
         self.ownership.observe(world, now, &mut self.violations);
+        if let Some(takeover) = &mut self.takeover {
+            takeover.observe(world, now, &mut self.violations);
+        }
         for what in world.client_violations.take() {
             self.violated(what);
         }

@@ -174,8 +174,9 @@ fn all(seeds: &SeedRunner, verbose: bool) -> io::Result<bool> {
         }
     }
     print_summary(&summary, started.elapsed());
-    let has_fired =
-        |kind: &&FaultKind| summary.faults.keys().any(|name| name.starts_with(kind.name()));
+    let has_fired = |kind: &&FaultKind| {
+        summary.faults.keys().any(|name| name.split(' ').next() == Some(kind.name()))
+    };
     let missing: Vec<&str> = seeds
         .options
         .faults

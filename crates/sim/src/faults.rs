@@ -1,5 +1,6 @@
 //! Causes faults and ends them. Every fault is counted, with the state of migrations at that moment.
 
+mod gray;
 mod kind;
 mod migrations;
 mod outage;
@@ -10,9 +11,11 @@ use std::time::Duration;
 use annulet_cluster::coordinator::DurableState;
 use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_net::fs::sim::{Breakpoint, DiskFaults, with_disk};
-use annulet_net::sim::{self, Random};
+use annulet_net::sim::firewall::{self, DropRule};
+use annulet_net::sim::{self, Random, thread};
 use turmoil::Sim;
 
+use gray::Stutter;
 pub use kind::FaultKind;
 use migrations::ActiveMigrations;
 pub(crate) use migrations::MigrationStage;
@@ -83,6 +86,7 @@ impl Fault {
 #[derive(Debug, Clone)]
 enum FaultRepair {
     Link { ends: (String, String), how: FaultKind },
+    Firewall(Vec<DropRule>),
     Start { name: String },
     Resume { host: u32 },
     Disk,
@@ -114,12 +118,16 @@ pub(crate) struct FaultInjector {
     to_come: Vec<Fault>,
     repairs: Vec<(Duration, FaultRepair)>,
     outages: Vec<PendingOutage>,
+    /// The stuttering processes, with the time of their next stop.
+    stutters: Vec<(Duration, Stutter)>,
     /// The node of the latest outage or fault of a disk.
     previous_node: Option<usize>,
     busy: BTreeSet<(String, String)>,
     latency_max: Duration,
     /// Earlier states of the NameNode's disk.
     copies: Vec<StoreBackup>,
+    /// The node that the first fault has affected.
+    pub(crate) first_victim: Option<usize>,
     /// Number of faults by kind and moment.
     pub(crate) fired: BTreeMap<(FaultKind, MigrationStage), u64>,
 }
@@ -132,10 +140,12 @@ impl FaultInjector {
             to_come,
             repairs: Vec::new(),
             outages: Vec::new(),
+            stutters: Vec::new(),
             previous_node: None,
             busy: BTreeSet::new(),
             latency_max,
             copies: Vec::new(),
+            first_victim: None,
             fired: BTreeMap::new(),
         }
     }
@@ -149,6 +159,10 @@ impl FaultInjector {
         since: Duration,
     ) {
         self.repair_due(sim, world);
+        let now = sim.elapsed();
+        for (_, stutter) in self.stutters.extract_if(.., |(at, _)| *at <= now).collect::<Vec<_>>() {
+            self.stutter(world, stutter, now);
+        }
         // A copy may be needed later; any time is suitable.
         if self.random.below(400) == 0 {
             let etcd = world.etcd.as_ref().map(|it| it.state().backup()).unwrap_or_default();
@@ -211,6 +225,7 @@ impl FaultInjector {
             _ => nodes,
         };
         let node = victims[self.random.below(victims.len() as u64) as usize];
+        self.first_victim.get_or_insert(node);
         let lasts = lasts.unwrap_or(self.random_duration());
         let until = sim.elapsed() + lasts;
         tracing::warn!(kind = kind.name(), node = node_name(node), ?until, "a fault");
@@ -236,6 +251,27 @@ impl FaultInjector {
                 is_stopped
             }
             FaultKind::Pause => self.pause(world, node, until),
+            FaultKind::Isolation
+            | FaultKind::PeerIsolation
+            | FaultKind::Partition
+            | FaultKind::OneWayIsolation
+            | FaultKind::OneWayPartition
+            | FaultKind::BlackHole => {
+                self.begin_partition(sim, world, nodes, (kind, node), until);
+                true
+            }
+            FaultKind::Stutter => {
+                self.begin_stutter(world, node, sim.elapsed(), until);
+                true
+            }
+            FaultKind::StuckWorkers => {
+                self.stall_workers(node, until);
+                true
+            }
+            FaultKind::StuckNameNode => {
+                thread::stall(world.leader().number, "naming", until);
+                true
+            }
             FaultKind::Drift => {
                 self.drift(world);
                 true
@@ -249,9 +285,10 @@ impl FaultInjector {
             | FaultKind::ClusterPowerLoss => {
                 self.schedule_outage(sim.elapsed(), fault, node, lasts)
             }
-            FaultKind::DataDiskFull | FaultKind::DiskError | FaultKind::SlowDisk => {
-                self.begin_disk_fault(kind, node, until)
-            }
+            FaultKind::DataDiskFull
+            | FaultKind::DiskError
+            | FaultKind::SlowDisk
+            | FaultKind::HungDisk => self.begin_disk_fault(kind, node, until),
             FaultKind::LostStore => {
                 // A node that has not joined yet would start another cluster with the empty NameNode.
                 let has_joined = |&node: &usize| world.joined.borrow().contains(&node_host(node));
@@ -422,6 +459,7 @@ impl FaultInjector {
                         _ => sim.release(a, b),
                     }
                 }
+                FaultRepair::Firewall(rules) => firewall::remove_rules(&rules),
                 FaultRepair::Start { name } => sim.bounce(name.as_str()),
                 FaultRepair::Resume { host } => sim::resume(host),
                 FaultRepair::Disk => world.disk.content().full = false,

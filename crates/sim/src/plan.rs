@@ -1,6 +1,7 @@
 //! Derives the plan of a run from its seed: network latency, replicas, joins and drains, and faults.
 
 mod etcd;
+mod gray;
 mod persistence;
 
 use std::time::Duration;
@@ -115,8 +116,8 @@ pub(crate) struct RunPlan {
     pub(crate) has_etcd: bool,
     /// Whether the DataNodes spill every value after every command.
     pub(crate) spills: bool,
-    /// Whether the only event is one crash of a settled cluster with synchronous replicas.
-    pub(crate) is_single_crash: bool,
+    /// The kind of the fault, if the only event is one fault of a settled cluster. A single crash has synchronous replicas.
+    pub(crate) single_fault: Option<FaultKind>,
     /// Joins, and the requests of an administrator.
     pub(crate) changes: Vec<(Duration, ClusterChange)>,
     /// Faults.
@@ -146,6 +147,7 @@ impl RunPlan {
         let mut plan = Self::without_persistence(seed, options);
         plan.add_persistence(seed, options);
         plan.add_etcd(seed, options);
+        plan.add_gray_failures(seed, options);
         plan.spills =
             options.spill.unwrap_or(Random::new(seed, SPILL_STREAM).percent(SPILL_PERCENT));
         plan
@@ -157,7 +159,7 @@ impl RunPlan {
             .faults
             .iter()
             .copied()
-            .filter(|kind| !kind.needs_data_dir() && !kind.needs_etcd());
+            .filter(|kind| !kind.needs_data_dir() && !kind.needs_etcd() && !kind.is_gray());
         let mut plan = Self::without_replicas(seed, &kinds.collect::<Vec<_>>());
         let mut random = Random::new(seed, REPLICATION_STREAM);
         let replicas = options.replicas.unwrap_or([0, 0, 1, 1, 2][random.below(5) as usize]);
@@ -189,7 +191,7 @@ impl RunPlan {
         let at = Duration::from_millis(200 + random.below(1_000));
         Self {
             initial_nodes: 2 + random.below(3) as usize,
-            is_single_crash: true,
+            single_fault: Some(FaultKind::Crash),
             changes: Vec::new(),
             faults: vec![Fault::new(at, FaultKind::Crash)],
             work: at + FAILOVER_FAULT,
@@ -243,15 +245,14 @@ impl RunPlan {
         let work = at + Duration::from_millis(2500);
         let faults = Self::faults(&mut random, kinds, at, work);
         let filler_bytes = [0, 20_000, 100_000][random.below(3) as usize];
-        let (replication, is_single_crash) = (ReplicationPolicy::default(), false);
         Self {
             initial_nodes,
             latency_max,
-            replication,
+            replication: ReplicationPolicy::default(),
             persistence: None,
             has_etcd: false,
             spills: false,
-            is_single_crash,
+            single_fault: None,
             changes,
             faults,
             filler_bytes,
@@ -305,4 +306,9 @@ impl RunPlan {
         }
         faults
     }
+}
+
+/// Returns a random one of `choices`.
+fn pick<T: Clone>(random: &mut Random, choices: &[T]) -> T {
+    choices[random.below(choices.len() as u64) as usize].clone()
 }

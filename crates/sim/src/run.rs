@@ -8,17 +8,17 @@ use std::sync::Once;
 use std::time::Duration;
 
 use annulet_cluster::replication::ReplicationPolicy;
-use annulet_net::sim;
+use annulet_net::sim::{self, firewall};
 use turmoil::{Builder, Sim};
 
-use crate::check::{self, Checkers, ExcusedLosses};
-use crate::faults::FaultInjector;
+use crate::check::{self, Checkers, ExcusedLosses, TakeoverChecker};
+use crate::faults::{FaultInjector, FaultKind};
 use crate::object::Completion;
 use crate::plan::{ClusterChange, RunOptions, RunPlan};
 use crate::raw_client::RawClient;
 use crate::report::Report;
 use crate::workload::{self, APPEND_KEYS, COUNTERS, append_key, counter_key};
-use crate::world::{self, LEFT, Process, SimCluster, TICK, node_host, node_name};
+use crate::world::{self, LEFT, Process, SimCluster, TICK, client_name, node_host, node_name};
 
 /// Capacity of a connection in segments.
 const TCP_SEGMENTS_MAX: usize = 64;
@@ -29,6 +29,8 @@ const FORMATION_MAX: Duration = Duration::from_secs(20);
 /// The longest time in which a cluster settles after the last fault (I25). The longest pause between two attempts of a
 /// move is 60 s.
 const SETTLE_MAX: Duration = Duration::from_secs(90);
+/// The longest pause between two retransmissions (`TCP_RTO_MAX`).
+const RETRANSMISSION_MAX: Duration = Duration::from_secs(120);
 /// The longest time in which clients end their requests: no call takes longer than 10 s.
 const CLIENTS_END_MAX: Duration = Duration::from_secs(15);
 /// The longest time in which nodes free the state of interrupted work: a target waits 15 s for a source whose
@@ -129,12 +131,18 @@ impl Simulation<'_> {
         if !self.until(FORMATION_MAX, "I25: the cluster has formed", Self::is_formed) {
             return;
         }
-        if self.plan.is_single_crash {
+        if self.plan.single_fault.is_some() {
             self.settle();
         }
         self.client(workload::by_library);
         self.client(workload::by_library);
-        self.client(workload::by_pipeline);
+        self.client(|world, host| workload::by_pipeline(world, host, 20));
+        if self.plan.faults.iter().any(|fault| fault.kind == FaultKind::Isolation) {
+            // A client stops at its first request for the isolated node. So more late requests need more clients, which may be slow.
+            for _ in 0..3 {
+                self.client(|world, host| workload::by_pipeline(world, host, 400));
+            }
+        }
         if self.plan.filler_bytes > 0 {
             let bytes = self.plan.filler_bytes;
             self.client(move |world, host| workload::fill(world, host, bytes));
@@ -149,6 +157,9 @@ impl Simulation<'_> {
             self.client(move |world, host| workload::request_snapshots(world, host, plan));
         }
         self.work();
+        self.until(RETRANSMISSION_MAX, "I25: all late bytes have arrived", |_| {
+            !firewall::has_late_bytes()
+        });
         self.settle();
         if self.world.disk.content().is_known_stale() {
             return;
@@ -176,8 +187,10 @@ impl Simulation<'_> {
         check::check_what_stays(checks, world, excused);
         check::check_times_to_live(checks, world, excused, self.faults.delay_max());
         check::check_resets(checks, world);
-        if self.plan.is_single_crash {
-            check::check_no_client_errors(checks, world);
+        match self.plan.single_fault {
+            Some(FaultKind::Crash) => check::check_no_client_errors(checks, world),
+            Some(kind) => check::check_no_failover(checks, world, kind),
+            None => {}
         }
     }
 
@@ -225,13 +238,12 @@ impl Simulation<'_> {
     {
         let host = CLIENT_HOST_FIRST + self.clients;
         self.clients += 1;
-        self.sim.client(format!("client{host}"), work(Rc::clone(&self.world), host));
+        self.sim.client(client_name(host), work(Rc::clone(&self.world), host));
     }
 
     fn clients_done(&mut self) -> bool {
-        (0..self.clients).all(|client| {
-            !self.sim.is_host_running(format!("client{}", CLIENT_HOST_FIRST + client))
-        })
+        (0..self.clients)
+            .all(|client| !self.sim.is_host_running(client_name(CLIENT_HOST_FIRST + client)))
     }
 
     /// Runs one step of the simulation and the checkers. False: the run is over, or there was a violation, after which
@@ -321,6 +333,10 @@ impl Simulation<'_> {
             }
             let since = self.sim.elapsed() - started;
             self.faults.act(&mut self.sim, &self.world, &self.nodes, since);
+            if let Some((node, limit)) = self.faults.first_victim.zip(self.plan.takeover_limit()) {
+                let now = self.sim.elapsed();
+                self.checks.takeover.get_or_insert_with(|| TakeoverChecker::new(node, now, limit));
+            }
             if !self.step() {
                 break;
             }

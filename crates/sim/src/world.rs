@@ -173,11 +173,11 @@ impl SimCluster {
     }
 
     /// Registers the start of a process on the current host.
-    fn boot(&self, host: u32) {
+    fn boot(&self, host: u32, name: &str) {
         let mut processes = self.processes.borrow_mut();
         let process = processes.entry(host).or_default();
         *process = Process { boot: process.boot + 1, runs: true, ..Process::default() };
-        sim::boot(self.seed, host, process.boot, self.skew_ms(host));
+        sim::boot(self.seed, host, name, process.boot, self.skew_ms(host));
         with_disk(host, |disk| disk.restart());
         tracing::info!(host, boot = process.boot, "a process starts");
     }
@@ -216,13 +216,18 @@ impl SimCluster {
 
     /// Registers the start of a client on the current host.
     pub(crate) fn boot_client(&self, host: u32) {
-        sim::boot(self.seed, host, 1, 0);
+        sim::boot(self.seed, host, &client_name(host), 1, 0);
     }
 }
 
 /// Returns the name of the host of DataNode `index`.
 pub(crate) fn node_name(index: usize) -> String {
     char::from(b'a' + index as u8).to_string()
+}
+
+/// Returns the name of a client's host.
+pub(crate) fn client_name(host: u32) -> String {
+    format!("client{host}")
 }
 
 /// Returns the name of a node's host.
@@ -242,7 +247,7 @@ pub(crate) fn node_host(index: usize) -> u32 {
 
 /// Runs the software of a NameNode's host.
 pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmoil::Result {
-    world.boot(host.number);
+    world.boot(host.number, host.name);
     let config = annulet_namenode::Config {
         listen: "0.0.0.0:7000".to_owned(),
         announce: Some(host.address()),
@@ -274,7 +279,7 @@ pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmo
 /// Runs the software of a DataNode's host.
 pub(crate) async fn datanode(world: Rc<SimCluster>, index: usize) -> turmoil::Result {
     let host = node_host(index);
-    world.boot(host);
+    world.boot(host, &node_name(index));
     // The node's threads are local tasks. In a set of their own they do not run while the process is paused.
     let threads = LocalSet::new();
     let ended = match sim::pausable(threads.run_until(serve(&world, index))).await {

@@ -1,4 +1,5 @@
 //! The simulated network: hosts, addresses and connections of turmoil. The sockets of a paused process are never ready.
+//! The [firewall](crate::sim::firewall) decides when bytes arrive after a partition.
 
 use std::future::Future;
 use std::io;
@@ -9,6 +10,7 @@ use std::task::{Context, Poll, Waker, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::sim;
+use crate::sim::firewall::{self, Flow};
 
 pub(super) use turmoil::net::lookup_host;
 
@@ -89,7 +91,9 @@ impl TcpListener {
     /// None.
     pub async fn accept(&self) -> io::Result<(TcpStream, SocketAddr)> {
         let (stream, address) = sim::pausable(self.0.accept()).await?;
-        Ok((TcpStream(stream), address))
+        let outbound =
+            Flow { caller: address, callee: stream.local_addr()?, is_from_caller: false };
+        Ok((TcpStream { stream, outbound }, address))
     }
 
     /// Returns the address on which the listener is open.
@@ -103,7 +107,10 @@ impl TcpListener {
 
 /// A connection.
 #[derive(Debug)]
-pub struct TcpStream(turmoil::net::TcpStream);
+pub struct TcpStream {
+    stream: turmoil::net::TcpStream,
+    outbound: Flow,
+}
 
 impl TcpStream {
     /// Connects to `address`.
@@ -111,7 +118,10 @@ impl TcpStream {
     /// # Errors
     /// When the port is not open.
     pub async fn connect(address: SocketAddr) -> io::Result<Self> {
-        sim::pausable(turmoil::net::TcpStream::connect(address)).await.map(Self)
+        firewall::send_syn(address.ip()).await;
+        let stream = sim::pausable(turmoil::net::TcpStream::connect(address)).await?;
+        let outbound = Flow { caller: stream.local_addr()?, callee: address, is_from_caller: true };
+        Ok(Self { stream, outbound })
     }
 
     /// Writes as much as fits.
@@ -122,7 +132,24 @@ impl TcpStream {
         if sim::is_paused(sim::host()) {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        self.0.try_write(segment(bytes))
+        self.sent(bytes, self.stream.try_write(segment(bytes)))
+    }
+
+    /// Passes a write through the firewall. A sender whose packets are dropped does not learn that its peer has closed.
+    fn sent(&self, bytes: &[u8], written: io::Result<usize>) -> io::Result<usize> {
+        let is_late = self.outbound.send();
+        match written {
+            Err(error) if is_late && error.kind() == io::ErrorKind::BrokenPipe => {
+                Ok(segment(bytes).len())
+            }
+            written => written,
+        }
+    }
+
+    /// Is ready when the process runs and no inbound bytes wait for a retransmission.
+    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(sim::poll_running(cx));
+        self.outbound.reversed().poll_delivered(cx)
     }
 
     /// Writes as much as fits of the first part that is not empty. The caller has to repeat the call for the rest.
@@ -138,7 +165,7 @@ impl TcpStream {
     /// # Errors
     /// None.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.stream.local_addr()
     }
 
     /// Returns the address of the other side.
@@ -146,7 +173,7 @@ impl TcpStream {
     /// # Errors
     /// None.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
-        self.0.peer_addr()
+        self.stream.peer_addr()
     }
 
     /// Waits for bytes, and returns them without consuming them.
@@ -154,7 +181,18 @@ impl TcpStream {
     /// # Errors
     /// When the connection is broken.
     pub async fn peek(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        sim::pausable(self.0.peek(bytes)).await
+        std::future::poll_fn(|cx| {
+            ready!(self.poll_readable(cx));
+            self.stream.poll_peek(cx, &mut ReadBuf::new(bytes))
+        })
+        .await
+    }
+}
+
+impl Drop for TcpStream {
+    fn drop(&mut self) {
+        self.outbound.send();
+        self.outbound.reversed().close_receiver();
     }
 }
 
@@ -164,8 +202,8 @@ impl AsyncRead for TcpStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(sim::poll_running(cx));
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        ready!(self.poll_readable(cx));
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
@@ -176,16 +214,18 @@ impl AsyncWrite for TcpStream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         ready!(sim::poll_running(cx));
-        Pin::new(&mut self.0).poll_write(cx, segment(bytes))
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, segment(bytes)));
+        Poll::Ready(self.sent(bytes, written))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(cx)
+        Pin::new(&mut self.stream).poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(sim::poll_running(cx));
-        Pin::new(&mut self.0).poll_shutdown(cx)
+        self.outbound.send();
+        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The kinds of faults.
 
-/// The kinds of faults. Those from `PowerLoss` to `LostStore` need data directories, and the later ones etcd.
+/// The kinds of faults. Those from `Isolation` to `HungDisk` are gray failures. Those from `HungDisk` to `LostStore` need data
+/// directories, and the later ones etcd.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
     /// A link becomes slow.
@@ -28,6 +29,27 @@ pub enum FaultKind {
     Clock,
     /// The boot clock of every host runs up to 1 % too fast or too slowly from now on.
     Drift,
+    /// All packets between a DataNode and the other DataNodes and NameNodes are dropped. As in the next five kinds, their
+    /// senders retransmit them, also after closing the connection. The node goes on serving its clients.
+    Isolation,
+    /// All packets between a DataNode and the other DataNodes are dropped. The node still reaches the NameNode.
+    PeerIsolation,
+    /// All packets between a DataNode and one other DataNode or NameNode are dropped.
+    Partition,
+    /// A firewall blocks the connections that the other DataNodes open to a DataNode, or those that it opens to them.
+    OneWayIsolation,
+    /// A firewall blocks the connections that one host opens to another. Connections in the other direction work.
+    OneWayPartition,
+    /// The packets of some connections of a DataNode are dropped. Its other connections to the same hosts work.
+    BlackHole,
+    /// The process of a DataNode is paused for a part of every second.
+    Stutter,
+    /// One or all workers of a DataNode do not run for a while. Its other threads do.
+    StuckWorkers,
+    /// The thread of the NameNode that decides does not run for a while, as when its disk hangs. Its connections stay open.
+    StuckNameNode,
+    /// The disk of a DataNode hangs for many seconds: in all operations, or only in syncs.
+    HungDisk,
     /// The host of a DataNode loses power, and with it any part of what was not synced.
     PowerLoss,
     /// All or several processes die at once, often the NameNode too, and return in any order.
@@ -54,7 +76,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 33] = [
         Self::Delay,
         Self::Hold,
         Self::Stop,
@@ -67,6 +89,16 @@ impl FaultKind {
         Self::DiskFull,
         Self::Clock,
         Self::Drift,
+        Self::Isolation,
+        Self::PeerIsolation,
+        Self::Partition,
+        Self::OneWayIsolation,
+        Self::OneWayPartition,
+        Self::BlackHole,
+        Self::Stutter,
+        Self::StuckWorkers,
+        Self::StuckNameNode,
+        Self::HungDisk,
         Self::PowerLoss,
         Self::ClusterCrash,
         Self::ClusterPowerLoss,
@@ -82,12 +114,17 @@ impl FaultKind {
 
     /// Whether the fault occurs only in runs with data directories.
     pub fn needs_data_dir(self) -> bool {
-        (Self::PowerLoss..=Self::LostStore).contains(&self)
+        (Self::HungDisk..=Self::LostStore).contains(&self)
     }
 
     /// Whether the fault occurs only in runs with etcd.
     pub fn needs_etcd(self) -> bool {
         self > Self::LostStore
+    }
+
+    /// Whether the fault is a gray failure: a part of the network or of a node fails, and the rest goes on working.
+    pub(crate) fn is_gray(self) -> bool {
+        (Self::Isolation..=Self::HungDisk).contains(&self)
     }
 
     /// Whether the fault ends the processes of DataNodes.
@@ -110,6 +147,16 @@ impl FaultKind {
             Self::DiskFull => "disk-full",
             Self::Clock => "clock",
             Self::Drift => "drift",
+            Self::Isolation => "isolation",
+            Self::PeerIsolation => "peer-isolation",
+            Self::Partition => "partition",
+            Self::OneWayIsolation => "one-way-isolation",
+            Self::OneWayPartition => "one-way-partition",
+            Self::BlackHole => "black-hole",
+            Self::Stutter => "stutter",
+            Self::StuckWorkers => "stuck-workers",
+            Self::StuckNameNode => "stuck-namenode",
+            Self::HungDisk => "hung-disk",
             Self::PowerLoss => "power-loss",
             Self::ClusterCrash => "cluster-crash",
             Self::ClusterPowerLoss => "cluster-power-loss",

@@ -115,7 +115,7 @@ impl FaultInjector {
         }
     }
 
-    /// Makes the disk of a DataNode full, faulty or slow. False if it has a fault already.
+    /// Makes the disk of a DataNode full, faulty, slow or hung. False if it has a fault already.
     pub(super) fn begin_disk_fault(
         &mut self,
         kind: FaultKind,
@@ -136,6 +136,10 @@ impl FaultInjector {
             let (write_error_percent, sync_error_percent) =
                 [(100, 0), (0, 100), (0, 30), (10, 10)][choice];
             DiskFaults { write_error_percent, sync_error_percent, ..present }
+        } else if kind == FaultKind::HungDisk {
+            let others_until = if choice < 2 { until } else { Duration::ZERO };
+            let (stalled_until, writes_hang_until) = (others_until, others_until);
+            DiskFaults { syncs_hang_until: until, stalled_until, writes_hang_until, ..present }
         } else if choice < 2 {
             DiskFaults { stalled_until: until, ..present }
         } else {

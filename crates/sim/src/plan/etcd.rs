@@ -35,7 +35,7 @@ impl RunPlan {
         self.has_etcd = options.etcd.unwrap_or(random.percent(ETCD_PERCENT));
         let kinds: Vec<FaultKind> =
             KINDS.into_iter().filter(|it| options.faults.contains(it)).collect();
-        if !self.has_etcd || self.is_single_crash || kinds.is_empty() {
+        if !self.has_etcd || self.single_fault.is_some() || kinds.is_empty() {
             return;
         }
         let last_change = self.changes.iter().map(|(at, _)| *at).max().unwrap_or_default();

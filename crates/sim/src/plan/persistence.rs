@@ -5,7 +5,7 @@ use std::time::Duration;
 use annulet_net::fs::sim::Breakpoint;
 use annulet_net::sim::Random;
 
-use super::{ClusterChange, RunOptions, RunPlan};
+use super::{ClusterChange, RunOptions, RunPlan, pick};
 use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 
 /// The stream of random numbers for this part of the plan.
@@ -76,7 +76,7 @@ impl RunPlan {
         self.filler_bytes = self.filler_bytes.min(FILLER_BYTES_MAX);
         // `FORGET` gives data up, so it would excuse the losses that these runs look for.
         self.changes.retain(|(_, change)| *change != ClusterChange::ForgetFailedNodes);
-        if self.is_single_crash {
+        if self.single_fault.is_some() {
             return;
         }
         let (work_ms, is_allowed) =
@@ -149,8 +149,4 @@ fn following_outage(random: &mut Random, first: FaultKind, lasts: Duration) -> F
         1 => Fault { stage: MigrationStage::Promoting, victim: FaultTarget::Target, ..fault },
         _ => Fault { at: lasts + Duration::from_millis(random.below(800)), ..fault },
     }
-}
-
-fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
-    choices[random.below(choices.len() as u64) as usize]
 }

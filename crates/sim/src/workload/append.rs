@@ -33,8 +33,12 @@ pub(crate) async fn by_library(world: Rc<SimCluster>, host: u32) -> turmoil::Res
     Ok(())
 }
 
-/// Sends pipelines to the sharded port of one node after another.
-pub(crate) async fn by_pipeline(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
+/// Sends pipelines to the sharded port of one node after another, with pauses of up to `think_ms_max` between them.
+pub(crate) async fn by_pipeline(
+    world: Rc<SimCluster>,
+    host: u32,
+    think_ms_max: u64,
+) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let mut count = 0;
@@ -49,7 +53,7 @@ pub(crate) async fn by_pipeline(world: Rc<SimCluster>, host: u32) -> turmoil::Re
                     {
                         break;
                     }
-                    think(&mut random, 20).await;
+                    think(&mut random, think_ms_max).await;
                 }
             }
             Err(error) => tracing::debug!(%node, %error, "no connection"),

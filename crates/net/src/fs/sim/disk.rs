@@ -46,6 +46,10 @@ pub struct DiskFaults {
     pub added_latency: Duration,
     /// The virtual time until which such work waits.
     pub stalled_until: Duration,
+    /// The virtual time until which a write or a change of a name blocks its thread.
+    pub writes_hang_until: Duration,
+    /// The virtual time until which a sync blocks its thread.
+    pub syncs_hang_until: Duration,
 }
 
 /// A point between two operations on the disk, at which the process [halts](SimDisk::halt).
@@ -128,11 +132,13 @@ impl SimDisk {
         if let (Some(breakpoint), Some(name)) = (&mut self.breakpoint, name) {
             breakpoint.suffix.take_if(|suffix| name.ends_with(*suffix));
         }
+        sim::thread::block(self.faults.writes_hang_until);
         self.begin_operation(self.faults.write_error_percent)
     }
 
     /// Counts a sync, and returns its error if it fails.
     pub(super) fn begin_sync(&mut self) -> io::Result<()> {
+        sim::thread::block(self.faults.syncs_hang_until);
         self.begin_operation(self.faults.sync_error_percent)
     }
 
