@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Progress, Reply, RequestParser, Version};
@@ -81,7 +82,7 @@ async fn answer_link(
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => {}
-            _ = deposed.changed() => {}
+            _ = deposed.changed(), if !mutant::is(Mutant::M30) => {}
         }
     });
     let (mut missing, mut fragments) = (None, FrameAssembler::default());
