@@ -44,11 +44,13 @@ pub enum Mutant {
     M19,
     /// A receiver has no fence against forwarded requests that arrive late, and keeps its inbound links when it is deposed.
     M30,
+    /// The NameNode demotes no node.
+    M31,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -64,6 +66,7 @@ impl Mutant {
         Self::M18,
         Self::M19,
         Self::M30,
+        Self::M31,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

@@ -17,6 +17,7 @@ use annulet_ring::{NodeId, NodeRef, SlotSet};
 
 use super::{Coordinator, Member};
 use crate::message::{HealthProblem, HealthReport, MemberState};
+use crate::mutant::{self, Mutant};
 
 /// How long a member stays demoted after its first problem has ended, in milliseconds. The delay doubles with each relapse.
 const DELAY_FIRST_MS: u64 = 5_000;
@@ -82,7 +83,7 @@ impl Coordinator {
             .filter_map(|member| Some((member.node().clone(), member.health.problem()?)))
             .filter(|(node, problem)| self.demotion_obstacle(now_ms, &node.id, *problem).is_none())
             .max_by_key(|(_, problem)| problem.is_outage());
-        if let Some((node, problem)) = candidate {
+        if let Some((node, problem)) = candidate.filter(|_| !mutant::is(Mutant::M31)) {
             let relapses = self.relapses.add(now_ms, &node);
             self.demote(now_ms, &node, problem, relapses);
             self.replace_if_unable_to_serve(&node.id);
