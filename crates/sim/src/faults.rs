@@ -217,14 +217,7 @@ impl FaultInjector {
         fault: &Fault,
     ) -> bool {
         let Fault { kind, victim, to_namenode, lasts, .. } = *fault;
-        let previous = self.previous_node;
-        let victims = match victim {
-            FaultTarget::Previous if previous.is_some() => previous.as_slice(),
-            FaultTarget::Source if !migrations.sources.is_empty() => &migrations.sources,
-            FaultTarget::Target if !migrations.targets.is_empty() => &migrations.targets,
-            _ => nodes,
-        };
-        let node = victims[self.random.below(victims.len() as u64) as usize];
+        let node = self.choose_victim(victim, nodes, migrations);
         self.first_victim.get_or_insert(node);
         let lasts = lasts.unwrap_or(self.random_duration());
         let until = sim.elapsed() + lasts;
@@ -241,15 +234,7 @@ impl FaultInjector {
                 };
                 self.begin_link(sim, world, ends, kind, until)
             }
-            FaultKind::Stop => {
-                let name = node_name(node);
-                let mut is_stopped = false;
-                for other in hosts(world, nodes).into_iter().filter(|other| *other != name) {
-                    is_stopped |=
-                        self.begin_link(sim, world, (name.clone(), other), FaultKind::Hold, until);
-                }
-                is_stopped
-            }
+            FaultKind::Stop => self.hold_all_links(sim, world, nodes, node, until),
             FaultKind::Pause => self.pause(world, node, until),
             FaultKind::Isolation
             | FaultKind::PeerIsolation
@@ -289,16 +274,7 @@ impl FaultInjector {
             | FaultKind::DiskError
             | FaultKind::SlowDisk
             | FaultKind::HungDisk => self.begin_disk_fault(kind, node, until),
-            FaultKind::LostStore => {
-                // A node that has not joined yet would start another cluster with the empty NameNode.
-                let has_joined = |&node: &usize| world.joined.borrow().contains(&node_host(node));
-                let has_crashed =
-                    nodes.iter().all(has_joined) && self.crash_leader(sim, world, until);
-                if has_crashed {
-                    StoreBackup::default().restore(world);
-                }
-                has_crashed
-            }
+            FaultKind::LostStore => self.lose_store(sim, world, nodes, until),
             FaultKind::NameNodeCrash => self.crash_leader(sim, world, until),
             FaultKind::StaleStore => self.restore_backup(sim, world, until),
             FaultKind::DiskFull => {
@@ -325,6 +301,58 @@ impl FaultInjector {
                 true
             }
         }
+    }
+
+    /// Chooses a node of the kind that `target` asks for, or any node if there is none of that kind.
+    fn choose_victim(
+        &mut self,
+        target: FaultTarget,
+        nodes: &[usize],
+        migrations: &ActiveMigrations,
+    ) -> usize {
+        let previous = self.previous_node;
+        let victims = match target {
+            FaultTarget::Previous if previous.is_some() => previous.as_slice(),
+            FaultTarget::Source if !migrations.sources.is_empty() => &migrations.sources,
+            FaultTarget::Target if !migrations.targets.is_empty() => &migrations.targets,
+            _ => nodes,
+        };
+        victims[self.random.below(victims.len() as u64) as usize]
+    }
+
+    /// Holds back the traffic between a DataNode and every other host.
+    fn hold_all_links(
+        &mut self,
+        sim: &mut Sim<'_>,
+        world: &SimCluster,
+        nodes: &[usize],
+        node: usize,
+        until: Duration,
+    ) -> bool {
+        let name = node_name(node);
+        let mut is_stopped = false;
+        for other in hosts(world, nodes).into_iter().filter(|other| *other != name) {
+            is_stopped |=
+                self.begin_link(sim, world, (name.clone(), other), FaultKind::Hold, until);
+        }
+        is_stopped
+    }
+
+    /// Crashes the leading NameNode and empties its store.
+    fn lose_store(
+        &mut self,
+        sim: &mut Sim<'_>,
+        world: &SimCluster,
+        nodes: &[usize],
+        until: Duration,
+    ) -> bool {
+        // A node that has not joined yet would start another cluster with the empty NameNode.
+        let has_joined = |&node: &usize| world.joined.borrow().contains(&node_host(node));
+        let has_crashed = nodes.iter().all(has_joined) && self.crash_leader(sim, world, until);
+        if has_crashed {
+            StoreBackup::default().restore(world);
+        }
+        has_crashed
     }
 
     /// Returns the duration of a fault, which is short in half of the cases.

@@ -188,25 +188,21 @@ fn take_whole(
     }
 }
 
-/// Runs a request. A forwarded command, a flush, a batch of messages or a change of scripts is declined if it
-/// [has expired](super::link_clock) on its way.
+/// Runs a request, or declines it if it [has expired](super::link_clock) on its way.
 fn take_request(
     node: &Arc<Node>,
     args: Args<'_>,
     has_expired: bool,
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
+    match has_expired.then(|| perishable_requests(args)).flatten() {
+        Some(count) => decline_expired(args, count, deferred),
+        None => run_request(node, args, deferred),
+    }
+}
+
+fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
     match args.name() {
-        b"FWD" if has_expired => {
-            let ForwardRequest { id, count, .. } = ForwardRequest::decode(args)?;
-            decline_expired(id, count, deferred);
-        }
-        b"BLOCK" | b"MESSAGES" if has_expired => {
-            decline_expired(number(args.get(1)?)?, 1, deferred)
-        }
-        b"SCRIPTS" if has_expired && scripts::is_change(args) => {
-            decline_expired(number(args.get(1)?)?, 1, deferred)
-        }
         b"FWD" => {
             let forward = ForwardRequest::decode(args)?;
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
@@ -240,10 +236,6 @@ fn take_request(
             let spec = annulet_commands::resolve(request.as_args()).ok()?;
             if spec.name == "info" {
                 return count_databases(node, id, deferred);
-            }
-            if has_expired && spec.is_write() {
-                decline_expired(id, 1, deferred);
-                return Some(());
             }
             let Run::Slots { check, .. } = spec.run else { return None };
             check(request.as_args()).ok()?;
@@ -306,12 +298,28 @@ fn take_request(
     Some(())
 }
 
+/// Returns the number of requests in a frame that must not run late; `None` for a frame that does no harm then.
+fn perishable_requests(frame: Args<'_>) -> Option<u32> {
+    match frame.name() {
+        b"FWD" => Some(ForwardRequest::decode(frame)?.count),
+        b"BLOCK" | b"MESSAGES" => Some(1),
+        b"SCRIPTS" => scripts::is_change(frame).then_some(1),
+        b"GATHER" => {
+            let request = parse_request(GatherRequest::decode(frame)?.request)?;
+            annulet_commands::resolve(request.as_args()).ok()?.is_write().then_some(1)
+        }
+        _ => None,
+    }
+}
+
 /// Answers that the `count` requests of a frame did not run. A sender that still waits repeats them, as after backpressure.
-fn decline_expired(id: u64, count: u32, deferred: &DeferredReplies) {
+fn decline_expired(frame: Args<'_>, count: u32, deferred: &DeferredReplies) -> Option<()> {
+    let id = number(frame.get(1)?)?;
     deferred.ready.borrow_mut().add(id, |out| {
         let results = ResultWriter::begin(out, id, count);
         (0..count).for_each(|index| results.set(out, index, ForwardStatus::Overloaded));
     });
+    Some(())
 }
 
 /// Runs a blocking command, which waits here until there is an element in its keys.
