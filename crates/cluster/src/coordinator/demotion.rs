@@ -18,6 +18,7 @@ use annulet_ring::{NodeId, NodeRef, SlotSet};
 use super::{Coordinator, Member};
 use crate::message::{HealthProblem, HealthReport, MemberState};
 use crate::mutant::{self, Mutant};
+use crate::replication::ReplicationMode;
 
 /// How long a member stays demoted after its first problem has ended, in milliseconds. The delay doubles with each relapse.
 const DELAY_FIRST_MS: u64 = 5_000;
@@ -89,13 +90,24 @@ impl Coordinator {
             self.replace_if_unable_to_serve(&node.id);
             self.replan();
         }
-        // An operator has decided to remove these members, so this is no cascade. A switchover would wait for their stuck workers.
+        // These members leave anyway, so their failover is no cascade.
         for id in self.draining() {
-            if self.replace_if_unable_to_serve(&id) {
+            let problem = self.members.get(&id).and_then(|it| it.health.problem());
+            if problem.is_some_and(|it| self.is_drain_a_failover(it))
+                && self.replace_if_unable_to_serve(&id)
+            {
                 self.replan();
             }
         }
         self.update_service_states();
+    }
+
+    /// Returns whether replicas take over from a draining member with this problem, instead of waiting for its migrations.
+    ///
+    /// In async mode a failover loses the last writes. A node with a bad disk can still migrate its slots, which loses nothing.
+    fn is_drain_a_failover(&self, problem: HealthProblem) -> bool {
+        self.replication().mode == ReplicationMode::Sync
+            || matches!(problem, HealthProblem::WorkerStuck | HealthProblem::Partitioned)
     }
 
     /// Publishes which members are out of service.
@@ -175,13 +187,17 @@ impl Coordinator {
         {
             return Some("too few other nodes are healthy".to_owned());
         }
-        let can_be_replaced = |slot| {
-            let replicas = &self.slots.get(slot).replicas;
-            fit.iter().any(|it| replicas.contains(it.node()) && it.is_live_holder(slot))
-        };
         let owned = self.owned_slots(id);
-        (!owned.is_empty() && !owned.iter().any(can_be_replaced))
+        (!owned.is_empty() && !self.has_successor(&owned, &fit))
             .then(|| "its slots have no healthy in-sync replica".to_owned())
+    }
+
+    /// Returns whether one of the `candidates` is an in-sync replica of one of the slots.
+    fn has_successor(&self, slots: &SlotSet, candidates: &[&Member]) -> bool {
+        slots.iter().any(|slot| {
+            let replicas = &self.slots.get(slot).replicas;
+            candidates.iter().any(|it| replicas.contains(it.node()) && it.is_live_holder(slot))
+        })
     }
 
     fn owned_slots(&self, id: &NodeId) -> SlotSet {
@@ -305,11 +321,17 @@ impl Coordinator {
             None => self.demotion_obstacle(self.last_tick_ms, id, problem),
         };
         let obstacle = obstacle.as_deref().unwrap_or("they have no healthy in-sync replica");
+        let healthy: Vec<&Member> =
+            self.members.values().filter(|it| self.is_healthy(it)).collect();
         let remedy = match problem {
-            HealthProblem::Partitioned if self.slots.has_replicas() => {
-                format!("; \"annulet drain {id}\" lets its healthy replicas take over")
+            _ if self.is_drain_a_failover(problem) && self.has_successor(&owned, &healthy) => {
+                let caveat = match self.replication().mode {
+                    ReplicationMode::Sync => "",
+                    ReplicationMode::Async => ", and its last writes may be lost",
+                };
+                format!("; \"annulet drain {id}\" lets its healthy replicas take over{caveat}")
             }
-            HealthProblem::Partitioned => String::new(),
+            HealthProblem::Partitioned | HealthProblem::WorkerStuck => String::new(),
             _ => format!("; \"annulet drain {id}\" moves its keys to other nodes"),
         };
         // A restart would lose keys that are only in the node's memory.

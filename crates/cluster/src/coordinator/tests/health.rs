@@ -4,6 +4,7 @@ use super::failover::forget;
 use super::failure_detector::silence;
 use super::*;
 use crate::message::{HealthProblem, HealthReport};
+use crate::replication::ReplicationMode;
 
 const THREE: [&str; 3] = ["a", "b", "c"];
 const FIVE: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -18,7 +19,7 @@ impl TestCluster {
 
     fn cannot_reach(&mut self, name: &str, others: &[&str]) {
         self.process(name).load.unreachable =
-            others.iter().map(|it| NodeId::new(*it).unwrap()).collect();
+            others.iter().map(|it| NodeId::new(it).unwrap()).collect();
     }
 
     /// Stops the processes of these nodes for half of each second.
@@ -338,6 +339,23 @@ fn the_drain_of_a_second_node_that_cannot_serve_is_a_failover() {
     world.run(600);
     assert_eq!((world.owned("a").len(), world.demoted()), (0, vec!["b".to_owned()]));
     assert!(world.emptied().is_empty());
+}
+
+#[test]
+fn in_async_mode_a_draining_node_with_a_hung_disk_keeps_its_slots_until_they_have_migrated() {
+    let replication =
+        ReplicationPolicy { replicas: 2, mode: ReplicationMode::Async, ..Default::default() };
+    let mut world = TestCluster::with(Options { replication, ..Options::default() });
+    FIVE.into_iter().for_each(|name| world.start(name));
+    world.settle();
+    world.hold_after(0);
+    ["a", "b"].into_iter().for_each(|name| world.report(name, HUNG_DISK));
+    world.run(1000);
+    world.assert_reason(&["not served by a", "moves its keys to other nodes"]);
+    let owned = world.owned("a").len();
+    world.drain("a", false).unwrap();
+    world.run(600);
+    assert_eq!(world.owned("a").len(), owned);
 }
 
 #[test]
