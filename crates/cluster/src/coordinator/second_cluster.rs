@@ -20,10 +20,10 @@ impl Coordinator {
     pub(super) fn detect_second_cluster(&mut self, registration: &Registration) {
         let Some(cluster_id) = self.other_cluster(registration).cloned() else { return };
         // A suspended node is from a second cluster itself.
-        if registration.is_suspended && (self.has_no_cluster() || self.is_rebuilding()) {
+        if registration.is_suspended {
             return;
         }
-        // Its next registration after the rebuild stops the cluster.
+        // A running survivor stops the cluster when it registers after the rebuild.
         self.rebuild.has_met_survivor |= self.is_rebuilding() && registration.is_reconnect;
         let may_stop = self.store_state == StoreState::Current && !self.is_established;
         if may_stop && self.is_survivor(registration) {

@@ -87,6 +87,14 @@ fn an_empty_store_does_not_adopt_a_second_cluster_whose_node_was_left_running() 
 }
 
 #[test]
+fn a_suspended_node_of_another_cluster_stops_no_cluster() {
+    let (mut world, foreign) = with_foreign_node(&["a", "b"]);
+    let foreign = Registration { is_reconnect: true, is_suspended: true, ..foreign };
+    assert_eq!(register(&mut world, &foreign), Some(Refusal::OtherCluster));
+    assert!(!world.has_note("this is a second cluster"));
+}
+
+#[test]
 fn a_second_cluster_that_a_rebuild_has_adopted_is_stopped_by_a_running_survivor() {
     let (mut world, survivor) = with_foreign_node(&["a", "b"]);
     let survivor = Registration { is_reconnect: true, ..survivor };
