@@ -36,6 +36,9 @@ pub struct Status {
     pub members: usize,
     /// Number of slots with an owner.
     pub slots_assigned: usize,
+    /// Whether the NameNode's store is older than the cluster. The members and slots are then those of the store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_store_stale: bool,
     /// Progress of migrations.
     pub moves: MigrationProgress,
     /// Copies and their lag.
@@ -220,6 +223,7 @@ impl Coordinator {
             generation: self.identity.generation,
             members: self.members.len(),
             slots_assigned: self.slots_assigned(),
+            is_store_stale: self.store_state == StoreState::Stale,
             moves: self.migration_progress(),
             replication: self.replication_status(),
             databases: self.databases(),

@@ -56,11 +56,15 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     }
     let keys = nodes.iter().map(|node| node.load.keys).sum();
     let bytes = nodes.iter().map(|node| node.load.memory_bytes).sum();
+    let available = SLOT_COUNT.saturating_sub(status.replication.unavailable_slots);
+    let served = match status.is_store_stale {
+        true => "an unknown number".to_owned(),
+        false => status.slots_assigned.min(available).to_string(),
+    };
     text += &format!(
-        "\n{}\n{}, {} of {SLOT_COUNT} slots served, {} in {}\n",
+        "\n{}\n{}, {served} of {SLOT_COUNT} slots served, {} in {}\n",
         table(nodes, style),
         count(status.members as u64, "member"),
-        status.slots_assigned.min(SLOT_COUNT.saturating_sub(status.replication.unavailable_slots)),
         count(keys, "key"),
         size(bytes)
     );
