@@ -153,7 +153,7 @@ impl Coordinator {
             None => {
                 let advice =
                     self.members.keys().find(|id| self.is_silent_in_rebuild(id)).map(|id| {
-                        format!("; if {id} is gone for good, run \"annulet forget {id}\"")
+                        format!("; if {id} is gone for good, run \"annulet forget {id}\", which discards the keys that only it has")
                     });
                 format!(
                     "enough members have reported their state ({} of {} so far){}",

@@ -166,7 +166,7 @@ impl Coordinator {
             Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
         } else if let Some(holder) = self.last_copy_holder() {
             Err(format!(
-                "{holder} may have the last copy of slots of {id} on its disk, and would erase it; restart {holder} with the same data directory first, or stop it"
+                "{holder} may have the last copy of some slots on its disk, and could erase it once {id} is forgotten; restart {holder} with the same data directory first, or stop it to give those keys up"
             ))
         } else {
             Ok(self.forget(id))

@@ -18,7 +18,7 @@ use crate::state::replication::dedup::{DedupRequest, RequestId, SendTime};
 /// An attempt whose answer was lost.
 #[derive(Clone)]
 pub(super) struct InDoubtRequest {
-    /// The command that was sent. It may differ from that of the client: EXEC does not count as a write, and its request does.
+    /// The command that was sent. For EXEC this is `*exec`, which is a write although EXEC is not.
     pub(super) spec: &'static Spec,
     pub(super) slot: Slot,
     /// The node to which the command was last sent.
