@@ -43,7 +43,10 @@ fn replicas_and_their_mode_change_under_load() {
     for replicas in [1, 2, 0, 1] {
         config_set(&cluster, "replicas", &replicas.to_string());
         cluster.settle();
-        assert_eq!(total(&cluster, "annulet_replica_slots"), replicas * 16384);
+        // The NameNode is settled when it has published the topology, which the nodes apply a moment later.
+        wait::until("the nodes have their replicas", TIMEOUT, || {
+            total(&cluster, "annulet_replica_slots") == replicas * 16384
+        });
         assert_eq!(cluster.ask("STATUS")["replication"]["in_sync_min"], replicas);
     }
     config_set(&cluster, "replication", "sync");

@@ -219,7 +219,9 @@ fn a_node_that_was_declared_dead_keeps_its_disk_while_the_other_copy_is_down() {
             world.connect("a");
             assert_eq!(world.process("a").refusal(), Some(Refusal::DeclaredDead));
         } else {
-            assert!(forget(&mut world, "b").unwrap_err().contains("restart a"));
+            world.run(2000);
+            let error = forget(&mut world, "b").unwrap_err();
+            assert!(error.contains("restart a"), "{error}");
             start(&mut world, "a", a);
             world.run(LONG_WAIT_MS);
             forget(&mut world, "b").unwrap();
