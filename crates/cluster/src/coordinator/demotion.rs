@@ -90,24 +90,13 @@ impl Coordinator {
             self.replace_if_unable_to_serve(&node.id);
             self.replan();
         }
-        // These members leave anyway, so their failover is no cascade.
+        // These members leave anyway, so their failover is no cascade. Their migrations might never end.
         for id in self.draining() {
-            let problem = self.members.get(&id).and_then(|it| it.health.problem());
-            if problem.is_some_and(|it| self.is_drain_a_failover(it))
-                && self.replace_if_unable_to_serve(&id)
-            {
+            if self.replace_if_unable_to_serve(&id) {
                 self.replan();
             }
         }
         self.update_service_states();
-    }
-
-    /// Returns whether replicas take over from a draining member with this problem, instead of waiting for its migrations.
-    ///
-    /// In async mode a failover loses the last writes. A node with a bad disk can still migrate its slots, which loses nothing.
-    fn is_drain_a_failover(&self, problem: HealthProblem) -> bool {
-        self.replication().mode == ReplicationMode::Sync
-            || matches!(problem, HealthProblem::WorkerStuck | HealthProblem::Partitioned)
     }
 
     /// Publishes which members are out of service.
@@ -324,7 +313,7 @@ impl Coordinator {
         let healthy: Vec<&Member> =
             self.members.values().filter(|it| self.is_healthy(it)).collect();
         let remedy = match problem {
-            _ if self.is_drain_a_failover(problem) && self.has_successor(&owned, &healthy) => {
+            _ if self.has_successor(&owned, &healthy) => {
                 let caveat = match self.replication().mode {
                     ReplicationMode::Sync => "",
                     ReplicationMode::Async => ", and its last writes may be lost",

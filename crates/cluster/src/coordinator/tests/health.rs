@@ -342,7 +342,7 @@ fn the_drain_of_a_second_node_that_cannot_serve_is_a_failover() {
 }
 
 #[test]
-fn in_async_mode_a_draining_node_with_a_hung_disk_keeps_its_slots_until_they_have_migrated() {
+fn in_async_mode_the_advice_to_drain_a_hung_node_says_that_writes_may_be_lost() {
     let replication =
         ReplicationPolicy { replicas: 2, mode: ReplicationMode::Async, ..Default::default() };
     let mut world = TestCluster::with(Options { replication, ..Options::default() });
@@ -351,11 +351,10 @@ fn in_async_mode_a_draining_node_with_a_hung_disk_keeps_its_slots_until_they_hav
     world.hold_after(0);
     ["a", "b"].into_iter().for_each(|name| world.report(name, HUNG_DISK));
     world.run(1000);
-    world.assert_reason(&["not served by a", "moves its keys to other nodes"]);
-    let owned = world.owned("a").len();
+    world.assert_reason(&["not served by a", "annulet drain a", "its last writes may be lost"]);
     world.drain("a", false).unwrap();
     world.run(600);
-    assert_eq!(world.owned("a").len(), owned);
+    assert!(world.owned("a").is_empty());
 }
 
 #[test]
