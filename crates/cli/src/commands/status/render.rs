@@ -51,20 +51,17 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     if status.moves.planned + status.moves.under_way > 0 {
         text += &format!("\n{}\n", resize(&status.moves, style));
     }
-    if nodes.is_empty() {
+    // With a stale store the NameNode accepts no node, so it knows neither their slots nor their keys.
+    if nodes.is_empty() || status.is_store_stale {
         return text;
     }
     let keys = nodes.iter().map(|node| node.load.keys).sum();
     let bytes = nodes.iter().map(|node| node.load.memory_bytes).sum();
-    let available = SLOT_COUNT.saturating_sub(status.replication.unavailable_slots);
-    let served = match status.is_store_stale {
-        true => "an unknown number".to_owned(),
-        false => status.slots_assigned.min(available).to_string(),
-    };
     text += &format!(
-        "\n{}\n{}, {served} of {SLOT_COUNT} slots served, {} in {}\n",
+        "\n{}\n{}, {} of {SLOT_COUNT} slots served, {} in {}\n",
         table(nodes, style),
         count(status.members as u64, "member"),
+        status.slots_assigned.min(SLOT_COUNT.saturating_sub(status.replication.unavailable_slots)),
         count(keys, "key"),
         size(bytes)
     );
@@ -290,6 +287,15 @@ mod tests {
              127.0.0.1:7002  active   8192  1024  800 KiB of 1.0 GiB        7        2\n\n\
              2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n"
         );
+    }
+
+    #[test]
+    fn a_stale_store_shows_its_reason_and_no_numbers_of_slots_or_keys() {
+        let still = serde_json::json!({"planned": 0, "under_way": 0, "done": 0, "total": 0});
+        let status = Status { is_store_stale: true, ..status(&["the store is stale"], still) };
+        let nodes = nodes(&[("127.0.0.1:7001", "active", 16384, 100, false)]);
+        let text = render(&status, &nodes, Style::PLAIN);
+        assert!(text.ends_with("  - the store is stale\n"), "{text}");
     }
 
     #[test]
