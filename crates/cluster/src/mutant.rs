@@ -42,7 +42,7 @@ pub enum Mutant {
     M18,
     /// A NameNode writes to etcd without the fence, so also after another one has taken over.
     M19,
-    /// A receiver has no fence against forwarded requests that arrive late, and keeps its inbound links when it is deposed.
+    /// A receiver runs forwarded requests that arrive late: it has no fence, lets no frame expire, and keeps its links when it is deposed.
     M30,
     /// The NameNode demotes no node.
     M31,
