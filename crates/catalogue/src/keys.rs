@@ -141,7 +141,8 @@ fn counted(words: impl ArgList, count: usize, step: usize) -> KeyPositions {
     if count >= words.count() {
         return KeyPositions::NONE;
     }
-    let (first, len) = (count + 1, parse_integer(words.word(count)).unwrap_or(0));
+    let first = count + 1;
+    let len = parse_integer(words.word(count)).unwrap_or(0);
     match usize::try_from(len) {
         Ok(len) if len <= (words.count() - first) / step => {
             KeyPositions::range(first, first + len * step).every(step as u32)
@@ -152,7 +153,8 @@ fn counted(words: impl ArgList, count: usize, step: usize) -> KeyPositions {
 
 /// Returns the first half of the arguments after STREAMS. Values of other options are skipped, since they may have the same text.
 fn streams(words: impl ArgList) -> KeyPositions {
-    let (len, mut at) = (words.count(), 1);
+    let len = words.count();
+    let mut at = 1;
     while at < len {
         let is = |option: &[u8]| words.word(at).eq_ignore_ascii_case(option);
         at += if is(b"streams") {
@@ -172,7 +174,9 @@ fn streams(words: impl ArgList) -> KeyPositions {
 /// Returns the keys after the last STORE and the last STOREDIST. Values of other options are skipped, since they may have the
 /// same text.
 fn destinations(words: impl ArgList, from: usize) -> KeyPositions {
-    let (mut store, mut store_distances, mut at) = (None, None, from);
+    let mut store = None;
+    let mut store_distances = None;
+    let mut at = from;
     while at + 1 < words.count() {
         let is = |option: &[u8]| words.word(at).eq_ignore_ascii_case(option);
         at += if is(b"store") {

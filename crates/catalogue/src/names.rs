@@ -24,7 +24,8 @@ const VACANT: Bucket = Bucket { head: 0, length: 0, is_exact: false, row: 0 };
 
 /// Returns the number of buckets for these names: at least half of them stay vacant.
 pub const fn buckets(names: &[&str]) -> usize {
-    let (mut listed, mut row) = (0, 0);
+    let mut listed = 0;
+    let mut row = 0;
     while row < names.len() {
         listed += !is_subcommand(names[row]) as usize;
         row += 1;
@@ -145,7 +146,8 @@ const fn bucket_of(head: u64, length: usize, buckets: usize) -> usize {
 /// Returns whether a name has only small letters, for which [`head`] is exact.
 const fn check_letters(name: &[u8]) -> bool {
     assert!(!name.is_empty() && name.len() <= u8::MAX as usize);
-    let (mut at, mut letters) = (0, 0);
+    let mut at = 0;
+    let mut letters = 0;
     while at < name.len() {
         let byte = name[at];
         assert!(

@@ -63,8 +63,8 @@ impl AdminClient {
         let Some((user, password)) = args.credentials() else {
             return Self::connect(&args.admin).await;
         };
-        let (address, mut connection) =
-            (args.admin.namenode.clone(), connect_to_leader(&args.admin).await?);
+        let address = args.admin.namenode.clone();
+        let mut connection = connect_to_leader(&args.admin).await?;
         // Unlike AUTH, this also succeeds in a cluster without a secret.
         match connection.call(&["HELLO", "2", "AUTH", user, password]).await {
             Ok(_) => Ok(Self { address, connection }),

@@ -47,7 +47,8 @@ fn load_from<C: SettingsTable>(
     if let Some(path) = file {
         ConfigSource::File(path).apply(&mut config, read_file(path)?)?;
     }
-    let (environment, prefix) = (ConfigSource::Environment(server), format!("ANNULET_{server}_"));
+    let environment = ConfigSource::Environment(server);
+    let prefix = format!("ANNULET_{server}_");
     let mut values = Vec::new();
     for (name, value) in variables {
         let Some(rest) = name.strip_prefix(&prefix) else { continue };

@@ -69,9 +69,11 @@ fn fetch_stateful_set(name: &str) -> Result<Option<Value>, String> {
             .map_err(|error| format!("{SERVICE_ACCOUNT_DIR}/{file}: {error}"))
     };
     let variable = |name| std::env::var(name).map_err(|error| format!("{name}: {error}"));
-    let (host, port) = (variable("KUBERNETES_SERVICE_HOST")?, variable("KUBERNETES_SERVICE_PORT")?);
+    let host = variable("KUBERNETES_SERVICE_HOST")?;
+    let port = variable("KUBERNETES_SERVICE_PORT")?;
     let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let (namespace, token) = (read("namespace")?, read("token")?);
+    let namespace = read("namespace")?;
+    let token = read("token")?;
     let url =
         format!("https://{host}:{port}/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
 

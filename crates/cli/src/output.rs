@@ -59,7 +59,8 @@ pub(crate) fn used_of(bytes: u64, bytes_max: u64) -> String {
 
 /// Formats the time of day in UTC, to the millisecond.
 pub(crate) fn time_of_day(unix_millis: u64) -> String {
-    let (seconds, millis) = (unix_millis / 1000 % 86_400, unix_millis % 1000);
+    let seconds = unix_millis / 1000 % 86_400;
+    let millis = unix_millis % 1000;
     format!("{:02}:{:02}:{:02}.{millis:03}", seconds / 3600, seconds / 60 % 60, seconds % 60)
 }
 

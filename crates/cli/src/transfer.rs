@@ -62,8 +62,8 @@ impl StopRequest {
         let mut signals = StopSignals::listen(HangupAction::Terminate).map_err(failed)?;
         let request = Self::default();
         if is_hangup_fatal() {
-            let (mut hangup, shared) =
-                (signal(SignalKind::hangup()).map_err(failed)?, request.clone());
+            let mut hangup = signal(SignalKind::hangup()).map_err(failed)?;
+            let shared = request.clone();
             tokio::spawn(async move {
                 if hangup.recv().await.is_some() {
                     shared.exit(advice);

@@ -37,7 +37,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .map(|task| tokio::spawn(count(client.clone(), tally.clone(), task, settings.keys)))
         .collect();
 
-    let (start, mut before) = (Instant::now(), 0);
+    let start = Instant::now();
+    let mut before = 0;
     for second in 1..=settings.seconds {
         tokio::time::sleep_until((start + Duration::from_secs(second)).into()).await;
         let operations = tally.operations.load(Ordering::Relaxed);
@@ -58,8 +59,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let seconds = start.elapsed().as_secs_f64();
     changes.abort();
     let operations = tally.operations.load(Ordering::Relaxed);
-    let (errors, wrong) =
-        (tally.errors.load(Ordering::Relaxed), tally.wrong.load(Ordering::Relaxed));
+    let errors = tally.errors.load(Ordering::Relaxed);
+    let wrong = tally.wrong.load(Ordering::Relaxed);
     println!("total: {operations} operations, {:.0} a second", operations as f64 / seconds);
     println!("       {errors} errors, {wrong} wrong values");
     println!("       {:?}", client.stats());
@@ -73,7 +74,8 @@ async fn count(client: Client, tally: Arc<OperationCounts>, task: usize, keys: u
             if tally.stop.load(Ordering::Relaxed) {
                 return;
             }
-            let (key, value) = (format!("load:{task}:{number}"), round.to_string());
+            let key = format!("load:{task}:{number}");
+            let value = round.to_string();
             let start = Instant::now();
             let outcome = check(&client, &key, &value).await;
             let micros = u64::try_from(start.elapsed().as_micros()).unwrap_or(u64::MAX);
@@ -98,8 +100,10 @@ async fn check(client: &Client, key: &str, value: &str) -> Result<bool, Error> {
 
 /// Prints each change that moves slots, with the redirects since the one before.
 async fn follow(client: Client) {
-    let (mut watch, mut before) = (client.watch(), client.stats().moved);
-    let (mut flips, mut slots) = (0_u64, 0);
+    let mut watch = client.watch();
+    let mut before = client.stats().moved;
+    let mut flips = 0_u64;
+    let mut slots = 0;
     while let Some(change) = watch.next().await {
         if change.moved.is_empty() {
             for member in change.joined.iter().chain(&change.altered) {
@@ -113,7 +117,7 @@ async fn follow(client: Client) {
         flips += 1;
         slots += change.moved.iter().map(|moved| moved.slots.len()).sum::<usize>();
         let moved = client.stats().moved;
-        if moved > before || flips % 50 == 0 {
+        if moved > before || flips.is_multiple_of(50) {
             println!(
                 "        version {}: {flips} flips so far of {slots} slots; {} redirects at this one, {moved} in all",
                 change.to_version,

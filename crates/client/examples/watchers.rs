@@ -83,7 +83,9 @@ fn summary(heard: &[ReceivedMessages]) -> String {
         .collect();
     let documents = heard.iter().flatten().filter(|(_, committed_us, _)| committed_us.is_none());
     let documents = documents.count();
-    let (mut all, mut last, mut never) = (Vec::new(), Vec::new(), 0);
+    let mut all = Vec::new();
+    let mut last = Vec::new();
+    let mut never = 0;
     for (&version, &committed_us) in &commits {
         let mut slowest = 0;
         for watcher in heard {

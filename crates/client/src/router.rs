@@ -119,7 +119,8 @@ impl Router {
         // Without a slot there is no other owner to try.
         match request.slot().and_then(|_| refusal(&error)) {
             None if may_have_run_partly(&request, &error) => {
-                let (node, reason) = (self.nodes.address(node).to_owned(), error.to_string());
+                let node = self.nodes.address(node).to_owned();
+                let reason = error.to_string();
                 return self.finish(request, Err(Error::Indeterminate { node, reason }));
             }
             None => return self.finish(request, Err(Error::Server(error))),

@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn a_history_branches_off_at_its_first_timeline_that_the_other_lacks() {
-        let (left, right) = (history([1, 5, 6]), history([1, 4]));
+        let left = history([1, 5, 6]);
+        let right = history([1, 4]);
         assert_eq!(left.first_not_in(&right), Some(timeline(5)));
         assert_eq!(right.first_not_in(&left), Some(timeline(4)));
         assert_eq!(history([1]).first_not_in(&left), None);
@@ -81,7 +82,8 @@ mod tests {
 
     #[test]
     fn dropped_timelines_are_no_branch() {
-        let (early, late) = (history(1..10), history(1..200));
+        let early = history(1..10);
+        let late = history(1..200);
         assert_eq!(late.0.len(), TIMELINES_MAX);
         assert_eq!(early.first_not_in(&late), None);
         assert_eq!(late.first_not_in(&early), Some(timeline(136)));

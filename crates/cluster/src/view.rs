@@ -337,7 +337,9 @@ mod tests {
         owner: Option<&str>,
     ) -> Config {
         let slots: SlotSet = slots.parse().expect("valid slots");
-        let (epoch, owner, began) = (Epoch(epoch), owner.map(node), Epoch(1));
+        let epoch = Epoch(epoch);
+        let owner = owner.map(node);
+        let began = Epoch(1);
         let slots = vec![SlotsConfig { slots, epoch, owner, began, ..SlotsConfig::default() }];
         Config {
             generation: Generation(1),

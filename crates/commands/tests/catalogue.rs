@@ -22,7 +22,8 @@ fn every_command_describes_itself_as_redis_does() {
         // It takes the option FORCE, so its arity differs.
         .filter(|spec| spec.name != "script|kill")
         .filter_map(|spec| {
-            let (ours, theirs) = (Facts::ours(&mut server, spec), Facts::of_redis(spec.name)?);
+            let ours = Facts::ours(&mut server, spec);
+            let theirs = Facts::of_redis(spec.name)?;
             (ours != theirs).then(|| format!("\n ours: {ours}\nRedis: {theirs}\n"))
         })
         .collect();

@@ -40,7 +40,8 @@ fn events(keyspace: &Keyspace<()>, now: u64, command: &str) -> Option<String> {
 
 #[test]
 fn every_command_has_the_events_of_redis_in_their_order() {
-    let (keyspace, mut wrong) = (Keyspace::new(7, |_| ()), Vec::new());
+    let keyspace = Keyspace::new(7, |_| ());
+    let mut wrong = Vec::new();
     for line in EXPECTED.lines().filter(|line| !line.starts_with('#')) {
         let (command, expected) = line.split_once(" ->").expect("an arrow");
         let Some(found) = events(&keyspace, 1_700_000_000_123, command) else { continue };

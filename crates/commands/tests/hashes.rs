@@ -61,7 +61,9 @@ fn a_scan_shows_every_field_that_stays_while_others_come_and_go() {
     for number in 0..3000 {
         server.run(&format!("HSET h stays{number} 1 goes{number} 1"));
     }
-    let (mut cursor, mut shown, mut calls) = ("0".to_owned(), Vec::new(), 0);
+    let mut cursor = "0".to_owned();
+    let mut shown = Vec::new();
+    let mut calls = 0;
     loop {
         let reply = elements(&server.text(&format!("HSCAN h {cursor} MATCH stays* NOVALUES")));
         cursor.clone_from(&reply[0]);
@@ -105,7 +107,8 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn a_hash_is_a_map(steps in prop::collection::vec(step(), 1..400)) {
-        let (mut server, mut model) = (Harness::new(), BTreeMap::<u8, i64>::new());
+        let mut server = Harness::new();
+        let mut model = BTreeMap::<u8, i64>::new();
         for step in steps {
             let (line, expected) = match step {
                 Step::Set(field, value) => {

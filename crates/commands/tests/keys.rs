@@ -79,7 +79,8 @@ fn expire_judges_its_options_then_the_number_then_its_range() {
 /// Returns the bytes that a node which copies the slot would get by now.
 fn copy(server: &Harness, slot: Slot) -> Vec<u8> {
     let mut guard = server.keyspace.lock(slot);
-    let (mut entries, mut stream) = (guard.entries(), Vec::new());
+    let mut entries = guard.entries();
+    let mut stream = Vec::new();
     if !entries.is_exporting() {
         entries.start_export();
     }

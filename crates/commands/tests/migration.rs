@@ -154,7 +154,8 @@ fn contents(server: &mut Harness) -> Vec<String> {
             _ => {
                 let mut fields = elements(ask(&format!("HKEYS {key}")));
                 fields.sort_unstable();
-                let (count, fields) = (fields.len(), fields.join(" "));
+                let count = fields.len();
+                let fields = fields.join(" ");
                 let values = ask(&format!("HMGET {key} {fields}"));
                 let deadlines = ask(&format!("HPEXPIRETIME {key} FIELDS {count} {fields}"));
                 [fields, values, deadlines].join("\n")
@@ -172,7 +173,8 @@ proptest! {
         before in prop::collection::vec(step(), 0..30),
         steps in prop::collection::vec(step(), 0..120),
     ) {
-        let (mut source, mut target) = (Harness::new(), Harness::new());
+        let mut source = Harness::new();
+        let mut target = Harness::new();
         let mut is_copying = false;
         for (number, step) in before.iter().chain(&steps).enumerate() {
             if number == before.len() {

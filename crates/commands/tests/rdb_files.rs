@@ -22,7 +22,8 @@ fn records(file: &[u8]) -> Result<Vec<RdbRecord>, RdbError> {
 
 /// Restores a file, and returns the server with the descriptions of what is not supported.
 fn restored(file: &[u8]) -> (Harness, Vec<String>) {
-    let (mut server, mut unsupported) = (Harness::new(), Vec::new());
+    let mut server = Harness::new();
+    let mut unsupported = Vec::new();
     for record in records(file).expect("a valid file") {
         match record {
             RdbRecord::Key(RdbKey { db, key, expires_at, payload }) => {
@@ -102,7 +103,8 @@ fn a_file_has_the_lowest_version_that_holds_its_values() {
 
 #[test]
 fn expiry_is_resumed_for_more_fields_than_one_step_takes() {
-    let (mut server, fields) = (Harness::new(), 0..40_000);
+    let mut server = Harness::new();
+    let fields = 0..40_000;
     for field in fields.clone() {
         server.run(&format!("HSETEX h PXAT 64102444800000 FIELDS 1 {field} v"));
     }
@@ -112,7 +114,8 @@ fn expiry_is_resumed_for_more_fields_than_one_step_takes() {
 
 #[test]
 fn a_suspended_deadline_is_not_written() {
-    let (mut hash, deadline) = (Hash::default(), Some(UnixMillis(64_102_444_800_000)));
+    let mut hash = Hash::default();
+    let deadline = Some(UnixMillis(64_102_444_800_000));
     hash.apply(HashEdit::Set { field: b"f", value: b"v", keeps_deadline: false });
     hash.apply(HashEdit::SetDeadline { field: b"f", deadline });
     let hash = AnyCollection::from(hash);

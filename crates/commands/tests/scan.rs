@@ -28,7 +28,8 @@ fn scanned(
     mut between: impl FnMut(&mut Harness, usize),
 ) -> (BTreeMap<String, u32>, usize) {
     let mut seen = BTreeMap::new();
-    let (mut cursor, mut calls) = (None, 0);
+    let mut cursor = None;
+    let mut calls = 0;
     loop {
         let (next, keys) = scan(server, cursor, options);
         keys.into_iter().for_each(|key| *seen.entry(key).or_default() += 1);

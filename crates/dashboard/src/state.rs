@@ -145,7 +145,8 @@ impl SampleHistory {
 
     /// Returns an array of the first samples after `after_ms`.
     pub(crate) fn page_json(&self, after_ms: u64) -> String {
-        let (mut page, mut bytes) = (Vec::new(), 0);
+        let mut page = Vec::new();
+        let mut bytes = 0;
         for (_, json) in self.0.iter().filter(|(at_ms, _)| *at_ms > after_ms) {
             page.push(json.as_str());
             bytes += json.len();

@@ -93,7 +93,9 @@ fn each_death_is_reported_once_also_across_a_change_of_leader() {
     use EventKind::{Failover, Leader, Loss};
     let kinds =
         |before, now| Vec::from_iter(events::between(before, now, 0).iter().map(|it| it.kind));
-    let (one, two, next_leader) = (overview(1, &[0]), overview(1, &[7, 0]), overview(2, &[0]));
+    let one = overview(1, &[0]);
+    let two = overview(1, &[7, 0]);
+    let next_leader = overview(2, &[0]);
     assert_eq!(kinds(None, &two), [Failover, Loss]);
     assert_eq!(kinds(Some(&one), &two), [Loss]);
     assert_eq!(kinds(Some(&two), &two), []);

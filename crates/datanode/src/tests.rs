@@ -60,8 +60,10 @@ impl Member {
     }
 
     fn with(config: Config) -> Member {
-        let (client, peer) = (tcp::listen("127.0.0.1:0"), tcp::listen("127.0.0.1:0"));
-        let (client, peer) = (client.expect("a port"), peer.expect("a port"));
+        let client = tcp::listen("127.0.0.1:0");
+        let peer = tcp::listen("127.0.0.1:0");
+        let client = client.expect("a port");
+        let peer = peer.expect("a port");
         let config = Config { listen: "127.0.0.1:1".to_owned(), ..config };
         let resolved = config.resolve().expect("settings");
         let addresses = resolved.announce.clone();
@@ -212,7 +214,8 @@ impl Wire {
             lines.push(self.line().await.trim().trim_start_matches('$').parse::<usize>());
         }
         let [.., Ok(id), Ok(length)] = lines[..] else { panic!("no RES frame") };
-        let (mut table, mut replies) = (Vec::new(), Vec::new());
+        let mut table = Vec::new();
+        let mut replies = Vec::new();
         for cell in
             self.bytes(length + 2).await.as_chunks().0.iter().map(|it| i32::from_le_bytes(*it))
         {
@@ -259,7 +262,8 @@ fn forward(id: u64, requests: &[&[u8]]) -> Vec<u8> {
 
 /// A frame whose sender waits for this many milliseconds.
 fn forward_within(budget_ms: &str, id: u64, requests: &[&[u8]]) -> Vec<u8> {
-    let (id, count) = (id.to_string(), requests.len().to_string());
+    let id = id.to_string();
+    let count = requests.len().to_string();
     let requests = requests.concat();
     let [id, budget, count] = [&id, budget_ms, &count].map(str::as_bytes);
     let words: [&[u8]; 8] = [b"FWD", id, b"0", b"2", budget, b"1", count, &requests];
@@ -280,7 +284,8 @@ fn answer(id: u64, table: &[i32], replies: &[u8]) -> Vec<u8> {
 #[tokio::test]
 async fn when_too_much_waits_a_client_lets_one_command_wait_and_is_not_read_beyond_it() {
     let member = Member::new();
-    let (mut waiting, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut waiting = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     member.crowd(true);
     waiting.send(&[CLOSED, CLOSED, OPEN, CLOSED].concat()).await;
     member.waits(1).await;

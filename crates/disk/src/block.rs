@@ -120,7 +120,8 @@ impl BlockReader {
 
     /// Reads the next block, and moves past it if it is valid.
     pub(crate) fn next(&mut self) -> io::Result<NextBlock<'_>> {
-        let (seed, offset) = (self.seed, self.offset);
+        let seed = self.seed;
+        let offset = self.offset;
         let header = match self.read(offset, HEADER_BYTES as u64)? {
             [] => return Ok(NextBlock::End),
             bytes if bytes.len() < HEADER_BYTES => {
@@ -150,7 +151,8 @@ impl BlockReader {
     /// Returns whether a header in the rest of the file proves that records from the present position on were durable. If none does,
     /// an invalid block here is a torn write: a power loss may keep any of the blocks that were not synced.
     pub(crate) fn has_later_sync_marker(&mut self) -> io::Result<bool> {
-        let (seed, position) = (self.seed, self.position);
+        let seed = self.seed;
+        let position = self.position;
         for offset in (self.offset..self.file_bytes).step_by(READ_BYTES as usize) {
             let bytes = self.read(offset, READ_BYTES + HEADER_BYTES as u64)?;
             let mut headers = memchr::memmem::find_iter(bytes, MAGIC)

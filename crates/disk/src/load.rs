@@ -79,7 +79,9 @@ impl DataDirectory {
     where
         F: Fn(Record<'_>) -> Result<(), String> + Sync,
     {
-        let (usage, snapshots, next) = (self.usage()?, self.snapshots()?, AtomicUsize::new(0));
+        let usage = self.usage()?;
+        let snapshots = self.snapshots()?;
+        let next = AtomicUsize::new(0);
         progress.total_bytes.store(usage.log_bytes + usage.snapshot_bytes, Relaxed);
         let checkpoints = Slot::all().map(|_| AtomicU64::new(0)).collect();
         let loader = Loader { directory: self, progress, apply, checkpoints };
@@ -90,7 +92,8 @@ impl DataDirectory {
         outcomes.into_iter().collect::<Result<(), _>>()?;
 
         let checkpoints = || loader.checkpoints.iter().map(|it| it.load(Relaxed));
-        let (first, last) = (checkpoints().min().unwrap_or(0), checkpoints().max().unwrap_or(0));
+        let first = checkpoints().min().unwrap_or(0);
+        let last = checkpoints().max().unwrap_or(0);
         let logs = self.logs()?;
         let Some(skipped) = logs.iter().rposition(|&start| start <= first) else {
             let missing = (0..SNAPSHOT_FILES).find(|index| !snapshots.contains(index));
@@ -140,7 +143,8 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
 
     fn load_snapshot(&self, index: usize) -> Result<(), DiskError> {
         let path = self.directory.snapshot_path(index);
-        let (mut reader, mut slots) = (self.reader(&path, 0)?, slots_of_snapshot(index).peekable());
+        let mut reader = self.reader(&path, 0)?;
+        let mut slots = slots_of_snapshot(index).peekable();
         loop {
             let offset = reader.offset;
             let damaged =

@@ -194,8 +194,8 @@ impl ValueStore for SpillFile {
         let mut ids = ids.to_vec();
         // Neighbours share pages.
         ids.sort_unstable();
-        let (mut batches, mut outcome) =
-            (ids.rchunks(REMOVALS_PER_TRANSACTION).collect::<Vec<_>>(), Ok(()));
+        let mut batches = ids.rchunks(REMOVALS_PER_TRANSACTION).collect::<Vec<_>>();
+        let mut outcome = Ok(());
         while let Some(batch) = batches.pop() {
             match self.delete(batch) {
                 Ok(()) => {}

@@ -65,8 +65,8 @@ impl Fixture {
         self.write(1);
         self.sync();
         for index in first_index..SNAPSHOT_FILES {
-            let (mut file, mut records) =
-                (SnapshotWriter::create(&self.directory, index).unwrap(), Vec::new());
+            let mut file = SnapshotWriter::create(&self.directory, index).unwrap();
+            let mut records = Vec::new();
             for slot in slots_of_snapshot(index) {
                 records.extend(
                     self.changes.iter().filter(|_| slot == SLOT).flat_map(|&it| change(it)),
@@ -132,7 +132,8 @@ fn a_log_that_is_cut_at_any_byte_keeps_its_whole_blocks_and_goes_on() {
     let (path, bytes) = newest_log(folder.path());
     for cut in 0..=bytes.len() {
         std::fs::write(&path, &bytes[..cut]).unwrap();
-        let (whole, (loaded, end)) = (cut / (bytes.len() / 3), load(folder.path()).unwrap());
+        let whole = cut / (bytes.len() / 3);
+        let (loaded, end) = load(folder.path()).unwrap();
         assert_eq!(
             (&loaded[..], end.torn_tail.is_some()),
             (&changes[..whole], cut % (bytes.len() / 3) > 0),
@@ -172,7 +173,8 @@ fn damage_to_anything_that_was_durable_names_its_file_and_changes_nothing() {
     fixture.write(1);
     fixture.snapshot(SNAPSHOT_FILES - 1);
     let (folder, _) = fixture.close();
-    let (original, newest) = (files(folder.path()), newest_log(folder.path()).0);
+    let original = files(folder.path());
+    let newest = newest_log(folder.path()).0;
     let assert_refused = |path: &Path, what: &str| {
         let before = files(folder.path());
         let error = load(folder.path()).expect_err(what).to_string();

@@ -31,7 +31,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         return Err("usage: scale NAMENODE NODES WATCHERS".into());
     };
     let mut admin = Client::connect(address).await;
-    let (mut running, views) = (Vec::new(), ViewCache::default());
+    let mut running = Vec::new();
+    let views = ViewCache::default();
     for number in 0..nodes.parse()? {
         let id = format!("node-{number}");
         running.push(FakeNode::start_with_cache(address, &id, "127.0.0.1:0", Some(views.clone())));
@@ -58,7 +59,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         running.iter().map(|it| it.seen.lock().expect("no panic").config_bytes as u64).sum::<u64>()
     };
     let watcher_bytes = || watchers.iter().map(|it| it.bytes.load(Relaxed)).sum::<u64>();
-    let (node_bytes_before, watcher_bytes_before) = (node_bytes(), watcher_bytes());
+    let node_bytes_before = node_bytes();
+    let watcher_bytes_before = watcher_bytes();
     let began = Instant::now();
     drop(victim);
     let has_failed_over =
@@ -126,7 +128,8 @@ fn field(info: &str, name: &str) -> f64 {
 async fn watch(address: String, watcher: Arc<Watcher>) -> std::io::Result<()> {
     let mut stream = BufReader::new(tokio::net::TcpStream::connect(address).await?);
     stream.write_all(b"SUBSCRIBE topology\r\n").await?;
-    let (mut line, mut bulk) = (String::new(), Vec::new());
+    let mut line = String::new();
+    let mut bulk = Vec::new();
     while stream.read_line(&mut line).await? > 0 {
         if let Some(length) =
             line.trim_end().strip_prefix('$').and_then(|it| it.parse::<usize>().ok())

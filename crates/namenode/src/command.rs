@@ -203,7 +203,8 @@ fn parse_hello(args: Args<'_>) -> Result<Command, Error> {
     };
     let number = parse_integer(number).ok_or(Error::ProtocolVersionNotAnInteger)?;
     let version = Version::from_number(number).ok_or(Error::UnsupportedProtocol)?;
-    let (mut credentials, mut at) = (None, 2);
+    let mut credentials = None;
+    let mut at = 2;
     while let Some(option) = args.get(at) {
         let values = match option.to_ascii_lowercase().as_slice() {
             b"auth" => 2,
@@ -256,7 +257,9 @@ fn parse_id(text: &[u8]) -> Result<NodeId, Error> {
 }
 
 fn parse_rebalance(args: Args<'_>) -> Result<Command, Error> {
-    let (mut weights, mut dry_run, mut at) = (BTreeMap::new(), false, 1);
+    let mut weights = BTreeMap::new();
+    let mut dry_run = false;
+    let mut at = 1;
     while let Some(option) = args.get(at) {
         match (option.to_ascii_lowercase().as_slice(), args.get(at + 1), args.get(at + 2)) {
             (b"dryrun", ..) => {

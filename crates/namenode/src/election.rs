@@ -282,7 +282,8 @@ impl Candidate {
 
     /// Compares the cluster secret with that of the NameNodes that have used the prefix.
     async fn check_secret(&mut self) -> Result<(), StoreError> {
-        let (key, fingerprints) = (self.keys.secret_fingerprint(), self.fingerprints());
+        let key = self.keys.secret_fingerprint();
+        let fingerprints = self.fingerprints();
         let value = fingerprints[0].as_bytes();
         let transaction = Transaction {
             compare: vec![Compare::Missing(key.clone())],

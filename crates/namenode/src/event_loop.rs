@@ -196,7 +196,9 @@ impl EffectDispatcher {
     }
 
     fn probe(&self, probe: ProbeId, address: String, expected: &NodeRef) {
-        let (inbox, expected, tls) = (self.inbox.clone(), expected.clone(), self.tls.clone());
+        let inbox = self.inbox.clone();
+        let expected = expected.clone();
+        let tls = self.tls.clone();
         self.runtime.spawn(async move {
             let limit = Duration::from_millis(PROBE_TIMEOUT_MS);
             let answer = tokio::time::timeout(limit, probe_identity(&address, &tls, limit)).await;

@@ -170,7 +170,8 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
     let shared = Arc::clone(shared);
     move |path| match path {
         "/metrics" => {
-            let (snapshot, mut exposition) = (MetricsSnapshot::new(&shared), Exposition::default());
+            let snapshot = MetricsSnapshot::new(&shared);
+            let mut exposition = Exposition::default();
             SERVER.iter().for_each(|row| row.write_sample(&snapshot, 0, &mut exposition));
             if let Some(election) = &snapshot.election {
                 ELECTION.iter().for_each(|row| row.write_sample(election, 0, &mut exposition));

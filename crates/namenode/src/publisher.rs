@@ -265,7 +265,8 @@ fn ranges(view: &View) -> Vec<SlotRangeJson<'_>> {
     let mut ranges = Vec::new();
     let mut slots = Slot::all().peekable();
     while let Some(first) = slots.next() {
-        let (owner, epoch) = (view.owner(first), view.epoch(first));
+        let owner = view.owner(first);
+        let epoch = view.epoch(first);
         let mut last = first;
         while let Some(next) =
             slots.next_if(|&next| view.owner(next) == owner && view.epoch(next) == epoch)

@@ -466,7 +466,8 @@ impl Session {
 
     fn hello(&mut self, version: Option<Version>) {
         self.version = version.unwrap_or(self.version);
-        let (id, number) = (self.id as i64, i64::from(self.version.number()));
+        let id = self.id as i64;
+        let number = i64::from(self.version.number());
         let mut reply = self.reply();
         reply.map(7);
         reply.bulk(b"server");

@@ -72,7 +72,8 @@ mod tests {
     use crate::publisher::WATCHER_CHANGES_MAX;
 
     fn change(from: u64) -> Config {
-        let (from_version, version) = (Some(from), from + 1);
+        let from_version = Some(from);
+        let version = from + 1;
         Config {
             generation: Generation(1),
             instance: 1,

@@ -199,7 +199,8 @@ async fn a_node_that_restarts_at_its_address_keeps_its_place() {
     let (_name_node, address) = start(Box::new(MemoryStore::default())).await;
     let (mut nodes, mut client) = three(&address).await;
     let peer = client.call(&["NODES"]).await.json()[0]["peer"].as_str().unwrap().to_owned();
-    let (slots, migrations) = (nodes[0].owned(), nodes[1].seen.lock().unwrap().migrations);
+    let slots = nodes[0].owned();
+    let migrations = nodes[1].seen.lock().unwrap().migrations;
     drop(nodes.remove(0));
     eventually("the port is free", async || annulet_net::tcp::listen(&peer).is_ok()).await;
     let again = FakeNode::start(&address, "a", &peer).await;

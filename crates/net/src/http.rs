@@ -119,14 +119,16 @@ pub async fn serve_requests<B>(
 ) where
     B: Body<Error: Error + Send + Sync> + From<String> + 'static,
 {
-    let (acceptor, handler) = (TlsAcceptor::for_http(tls), Rc::new(handler));
+    let acceptor = TlsAcceptor::for_http(tls);
+    let handler = Rc::new(handler);
     let limiter = ConnectionLimiter::new(CONNECTIONS_MAX);
     loop {
         let Ok((stream, address)) = listener.accept().await else {
             tokio::time::sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let (permit, handler) = (limiter.acquire(address.ip()), Rc::clone(&handler));
+        let permit = limiter.acquire(address.ip());
+        let handler = Rc::clone(&handler);
         let acceptor = acceptor.clone();
         tokio::task::spawn_local(async move {
             // Clients that send no request in time, or close the connection, get no response.

@@ -187,7 +187,8 @@ async fn wait_until_leading(
 
 /// Reads an answer up to its first control character, and at most [`ANSWER_BYTES_MAX`] bytes.
 async fn read_line(stream: &mut Stream) -> io::Result<String> {
-    let (mut buffer, mut length) = ([0; ANSWER_BYTES_MAX], 0);
+    let mut buffer = [0; ANSWER_BYTES_MAX];
+    let mut length = 0;
     while length < buffer.len() && !buffer[..length].contains(&b'\n') {
         match stream.read(&mut buffer[length..]).await? {
             0 => {

@@ -59,7 +59,9 @@ impl ConnectionLimiter {
         }
         state.last_id += 1;
         state.count += 1;
-        let (network, id, revoked) = (network(address), state.last_id, Arc::<Notify>::default());
+        let network = network(address);
+        let id = state.last_id;
+        let revoked = Arc::<Notify>::default();
         let connection = OpenConnection { id, revoked: Arc::clone(&revoked) };
         state.by_network.entry(network).or_default().push_back(connection);
         Permit { limiter: self.clone(), network, id, revoked }

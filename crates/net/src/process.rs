@@ -178,7 +178,8 @@ mod tests {
             let allocated_bytes = ASKED.fetch_add(1, Ordering::Relaxed);
             Some(AllocatorStats { allocated_bytes, ..AllocatorStats::default() })
         });
-        let (started, mut last) = (clock::boot_millis(), 0);
+        let started = clock::boot_millis();
+        let mut last = 0;
         for _ in 0..1000 {
             last = allocator().map_or(0, |stats| stats.allocated_bytes);
         }

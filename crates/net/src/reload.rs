@@ -14,7 +14,8 @@ pub(crate) fn spawn<T: Send + Sync + 'static>(
     state: &Arc<T>,
     mut reload: impl FnMut(Arc<T>) -> Result<(), String> + Send + 'static,
 ) -> io::Result<()> {
-    let (state, mut last) = (Arc::downgrade(state), Ok(()));
+    let state = Arc::downgrade(state);
+    let mut last = Ok(());
     let run = move || loop {
         thread::sleep(RELOAD_INTERVAL);
         let Some(outcome) = state.upgrade().map(&mut reload) else { return };

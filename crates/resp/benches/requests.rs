@@ -41,7 +41,9 @@ fn inline_gets() -> BytesMut {
 
 /// Parses `input` in reads of `read_bytes` and reads every argument. Returns the number of requests.
 fn parse(parser: &mut RequestParser, input: &[u8], read_bytes: usize) -> usize {
-    let (mut start, mut end, mut requests) = (0, 0, 0);
+    let mut start = 0;
+    let mut end = 0;
+    let mut requests = 0;
     while end < input.len() {
         end = input.len().min(end + read_bytes);
         let mut arrived = &input[start..end];

@@ -100,7 +100,8 @@ impl<'a> Args<'a> {
             return OwnedArgs::default();
         };
         // Includes the bytes between arguments: one long copy is faster than a million short ones.
-        let (start, end) = (first.start, last.end);
+        let start = first.start;
+        let end = last.end;
         let moved = |span: &ArgSpan| ArgSpan { start: span.start - start, end: span.end - start };
         OwnedArgs {
             bytes: self.bytes[start as usize..end as usize].to_vec(),

@@ -106,7 +106,8 @@ mod tests {
             reply.bulk(b"between");
             reply.shared_bulk(&value(b'b'));
         };
-        let (mut copied, mut attached) = (BytesMut::from("before"), Attachments::default());
+        let mut copied = BytesMut::from("before");
+        let mut attached = Attachments::default();
         write(&mut Reply::attaching(&mut copied, &mut attached, Version::Resp2));
         attached.copy_into(&mut copied, 6);
         let mut expected = BytesMut::from("before");

@@ -178,8 +178,9 @@ mod tests {
 
     #[test]
     fn one_row_is_a_line_of_info_and_a_sample_for_prometheus() {
-        let (server, mut lines, mut exposition) =
-            (Server { keys: 5 }, InfoWriter::default(), Exposition::default());
+        let server = Server { keys: 5 };
+        let mut lines = InfoWriter::default();
+        let mut exposition = Exposition::default();
         for metric in &TABLE {
             metric.write_line(&server, 1, &mut lines);
             metric.write_sample(&server, 1, &mut exposition);

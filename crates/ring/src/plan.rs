@@ -55,7 +55,8 @@ fn targets(
         let lost = product % weight_total;
         if lost > 0 {
             let share = shares.get(id).copied().unwrap_or(0);
-            let (is_newcomer, has_more) = (is_newcomer(share, quota), share > quota);
+            let is_newcomer = is_newcomer(share, quota);
+            let has_more = share > quota;
             rounded_down.push((Reverse((is_newcomer, has_more, lost)), id));
         }
         targets.insert(id.clone(), quota);

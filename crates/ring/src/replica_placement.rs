@@ -189,7 +189,8 @@ impl<'a> Shares<'a> {
 
     /// Ranks a node for a new replica; the lowest wins.
     fn cost(&self, node: usize, run: &SlotRun) -> impl Ord + use<> {
-        let (partners, is_full) = (&self.partners[run.placed[0]], !self.has_room(node, run));
+        let partners = &self.partners[run.placed[0]];
+        let is_full = !self.has_room(node, run);
         let is_extra_partner = partners.len() >= PARTNERS && !partners.contains_key(&node);
         let shared = if is_full { 0 } else { partners.get(&node).copied().unwrap_or(0) };
         let loads = [shared, self.totals[node]].map(|slots| self.weighted(node, slots));

@@ -109,7 +109,8 @@ fn assert_fair(ring: &Ring, members: &[Member]) {
 /// Checks that no node both gives and takes, so that there are as few migrations as possible.
 fn assert_few_migrations(before: &Ring, after: &Ring) {
     let moved = moved(before, after);
-    let (had, has) = (before.shares(), after.shares());
+    let had = before.shares();
+    let has = after.shares();
     let gain = |(id, share): (&NodeId, &usize)| share.saturating_sub(*had.get(id).unwrap_or(&0));
     if !before.is_empty() {
         assert_eq!(moved.len(), has.iter().map(gain).sum::<usize>());
@@ -164,7 +165,8 @@ proptest! {
             cluster.change(change);
             let after = cluster.balanced();
             let moved = moved(&cluster.ring, &after);
-            let (newcomers, leavers) = (cluster.newcomers(), cluster.leavers());
+            let newcomers = cluster.newcomers();
+            let leavers = cluster.leavers();
             match change {
                 _ if was_empty => {}
                 Change::Join(_) => {

@@ -61,7 +61,8 @@ pub(crate) fn load_string(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
     let lua = args.lua();
     let text = args.string(0)?;
     let name = if args.get(1).is_nil() { text.clone() } else { args.string(1)? };
-    let (text, name) = (text.as_bytes(), name.as_bytes());
+    let text = text.as_bytes();
+    let name = name.as_bytes();
     if text.len() > script::TEXT_BYTES_MAX {
         let reason = format!("The text to load is longer than {} bytes", script::TEXT_BYTES_MAX);
         return Err(interrupt::stop_at_limit(lua, &reason));

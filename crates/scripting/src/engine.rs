@@ -237,7 +237,8 @@ impl Engine {
 
     /// Calls `run` of the sandbox within the memory limit, and returns the script's value.
     fn run_limited(&self, arguments: impl IntoLuaMulti) -> mlua::Result<Value> {
-        let (lua, run) = (&self.lua, || self.run.call(arguments));
+        let lua = &self.lua;
+        let run = || self.run.call(arguments);
         match self.state.memory.limited(lua, self.options.memory_bytes_max, run)? {
             (true, value) => interrupt::fail_if_stopped().map(|()| value),
             // Lua calls no error handler when it has no memory left.
@@ -361,7 +362,8 @@ fn location(lua: &Lua) -> Option<String> {
     // `error` and a function of ours may lie between, and a level for each tail call.
     (0..8).find_map(|level| {
         let location = lua.inspect_stack(level, |frame| {
-            let (source, line) = (frame.source(), frame.current_line());
+            let source = frame.source();
+            let line = frame.current_line();
             let source = source.source.filter(|source| *source != sandbox::SOURCE_NAME)?;
             Some(format!("{source}:{}", line?))
         });

@@ -29,7 +29,9 @@ pub(crate) fn library(lua: &Lua, views: &Table) -> mlua::Result<Table> {
     })?;
     let known = views.clone();
     add(lua, &library, "rawset", move |args| {
-        let (table, key, value) = (args.table(0)?, args.any(1)?, args.any(2)?);
+        let table = args.table(0)?;
+        let key = args.any(1)?;
+        let value = args.any(2)?;
         if known.raw_get(table)? {
             return Err(raise::plain("Attempt to modify a readonly table"));
         }

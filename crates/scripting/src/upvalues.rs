@@ -58,7 +58,9 @@ struct BytecodeRewriter<'a> {
 impl<'a> BytecodeRewriter<'a> {
     /// Copies a function and those in it. The compiler limits the depth of the recursion.
     fn function(&mut self) -> Option<()> {
-        let (_source, first_line, _last_line) = (self.string()?, self.copy(4)?, self.copy(4)?);
+        let _source = self.string()?;
+        let first_line = self.copy(4)?;
+        let _last_line = self.copy(4)?;
         let upvalue_count = self.copy(3)?[0];
         // The compiler uses at most 249 of the 250 registers.
         let register_count = *self.input.split_off_first()?;

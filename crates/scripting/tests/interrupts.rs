@@ -133,11 +133,13 @@ fn the_compiler_and_the_conversion_of_arguments_are_stopped() {
     let host = || RecordingHost { polls_left: Some(10), ..RecordingHost::default() };
     let text = format!("local a = 1 return {}a", "a or ".repeat(3000));
     assert_eq!(run(&mut host(), &text), "-ERR killed\\r\\n");
-    let (mut engine, script) = (engine(), Script::new(text.as_bytes()).unwrap());
+    let mut engine = engine();
+    let script = Script::new(text.as_bytes()).unwrap();
     assert_eq!(engine.compile(&script, &mut host()).unwrap_err().to_string(), "ERR killed");
     engine.compile(&script, &mut RecordingHost::default()).unwrap();
 
-    let (args, mut out) = (OwnedArgs::from_iter(vec!["x"; 5000]), bytes::BytesMut::new());
+    let args = OwnedArgs::from_iter(vec!["x"; 5000]);
+    let mut out = bytes::BytesMut::new();
     engine.run(&script, args.as_args(), 0, &mut host(), &mut Reply::new(&mut out, Version::Resp2));
     assert_eq!(out, "-ERR killed\r\n");
 }

@@ -40,7 +40,8 @@ fn call(body: &str) -> (String, bool) {
     let library = engine.load(code.as_bytes(), &mut RollbackHost::default()).expect(body);
     let args = OwnedArgs::from_iter(["FCALL", "f", "0"].map(str::as_bytes));
     let [first, second] = [(); 2].map(|()| {
-        let (mut host, mut out) = (RollbackHost::default(), BytesMut::new());
+        let mut host = RollbackHost::default();
+        let mut out = BytesMut::new();
         let mut reply = Reply::new(&mut out, Version::Resp2);
         engine.run(&library.functions()[0].script, args.as_args(), 0, &mut host, &mut reply);
         (String::from_utf8_lossy(&out).trim_end().to_owned(), host.has_rolled_back)

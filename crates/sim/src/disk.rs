@@ -172,7 +172,8 @@ impl DiskContent {
 
     /// Records a decision about one slot, before it replaces `before` in the store.
     fn note(&mut self, slot: Slot, before: &SlotRecord, after: &SlotRecord) {
-        let (restores, replicas) = (self.restores, self.replicas());
+        let restores = self.restores;
+        let replicas = self.replicas();
         let history = self.decided.entry(slot).or_default();
         // Decisions that were lost with the store, and that no node had received, do not count.
         history.retain(|&epoch, decided| {

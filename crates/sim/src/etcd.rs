@@ -218,7 +218,8 @@ impl Etcd for SimEtcd {
     fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, EtcdError> {
         self.request(|state| {
             state.leases_granted += 1;
-            let (lease, ttl) = (LeaseId(state.leases_granted), Duration::from_secs(ttl_s));
+            let lease = LeaseId(state.leases_granted);
+            let ttl = Duration::from_secs(ttl_s);
             state.leases.insert(lease, Lease { ttl, expires: sim::elapsed() + ttl });
             state.memory.grant_lease(lease);
             lease

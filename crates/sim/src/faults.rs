@@ -68,7 +68,8 @@ pub(crate) struct Fault {
 impl Fault {
     /// Creates a fault of random duration that affects any node at the time `at`.
     pub(crate) fn new(at: Duration, kind: FaultKind) -> Self {
-        let (stage, victim) = (MigrationStage::Any, FaultTarget::Any);
+        let stage = MigrationStage::Any;
+        let victim = FaultTarget::Any;
         Self {
             at,
             stage,
@@ -399,7 +400,8 @@ impl FaultInjector {
         if is_foreign && copy.members.is_empty() || !self.crash_leader(sim, world, until) {
             return false;
         }
-        let (generation, version) = (copy.generation.0, copy.version);
+        let generation = copy.generation.0;
+        let version = copy.version;
         tracing::warn!(generation, version, "the store is restored from a backup");
         backup.restore(world);
         true
@@ -447,7 +449,8 @@ impl FaultInjector {
         if self.busy.contains(&pair) {
             return false;
         }
-        let (a, b) = (ends.0.as_str(), ends.1.as_str());
+        let a = ends.0.as_str();
+        let b = ends.1.as_str();
         tracing::warn!(kind = how.name(), a, b, ?until, "a link");
         world.hit.borrow_mut().extend([a.to_owned(), b.to_owned()]);
         match how {
@@ -477,7 +480,8 @@ impl FaultInjector {
             match repair {
                 FaultRepair::Link { ends, how } => {
                     self.busy.remove(&ordered(&ends));
-                    let (a, b) = (ends.0.as_str(), ends.1.as_str());
+                    let a = ends.0.as_str();
+                    let b = ends.1.as_str();
                     match how {
                         FaultKind::Delay => {
                             sim.set_link_max_message_latency(a, b, self.latency_max)

@@ -44,7 +44,8 @@ pub(crate) struct History {
 impl History {
     /// Adds a request that is about to be sent; returns its index.
     pub(crate) fn invoke(&mut self, command: &'static str, key: &str, value: &str) -> usize {
-        let (key, value) = (key.to_owned(), value.to_owned());
+        let key = key.to_owned();
+        let value = value.to_owned();
         self.ops.push(Op { command, key, value, invoked: sim::elapsed(), ended: None });
         self.ops.len() - 1
     }

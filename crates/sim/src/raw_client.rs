@@ -143,7 +143,8 @@ fn parse(input: &[u8]) -> Result<Option<(RawReply, usize)>, String> {
         }
         b'*' if line == "-1" => RawReply::Null,
         b'*' => {
-            let (mut elements, mut at) = (Vec::new(), start);
+            let mut elements = Vec::new();
+            let mut at = start;
             for _ in 0..number()? {
                 let Some((element, length)) = parse(&input[at..])? else { return Ok(None) };
                 elements.push(element);

@@ -178,7 +178,8 @@ impl Simulation<'_> {
         if !self.checks.violations.is_empty() {
             return;
         }
-        let (checks, world) = (&mut self.checks, &*self.world);
+        let checks = &mut self.checks;
+        let world = &*self.world;
         let excused = &ExcusedLosses::new(world);
         check::check_appends(checks, world, excused, &values);
         check::check_counters(checks, world, excused, &values);

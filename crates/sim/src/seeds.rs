@@ -42,7 +42,9 @@ impl SeedRunner {
         let next = Arc::new(AtomicU64::new(self.range.start));
         let (reports, ended) = mpsc::sync_channel(0);
         for _ in 0..self.jobs {
-            let (seeds, program, reports) = (self.clone(), Arc::clone(&program), reports.clone());
+            let seeds = self.clone();
+            let program = Arc::clone(&program);
+            let reports = reports.clone();
             let next = Arc::clone(&next);
             thread::Builder::new().spawn(move || seeds.work(&program, &next, until, &reports))?;
         }

@@ -196,7 +196,8 @@ impl SimCluster {
     /// Records the answer to a command on one slot, if it is an error.
     pub(crate) fn note_answer(&self, client: &RawClient, answer: &Result<RawReply, String>) {
         if let Ok(RawReply::Error(text)) | Err(text) = answer {
-            let (host, text) = (client.host().to_owned(), text.clone());
+            let host = client.host().to_owned();
+            let text = text.clone();
             self.client_errors.borrow_mut().push(ClientError { at: sim::elapsed(), host, text });
         }
     }

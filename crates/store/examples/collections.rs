@@ -37,7 +37,8 @@ fn time(what: &str, members: &[Vec<u8>], mut each: impl FnMut(&[u8])) {
 
 /// Prints the bytes per member as the value reports them and as the allocator measures them.
 fn size(value: &impl Collection, before: usize, members: usize) {
-    let (own, real) = (value.heap_bytes(), allocated() - before);
+    let own = value.heap_bytes();
+    let real = allocated() - before;
     println!(
         "  {:.2} B each ({:.2} allocated)",
         own as f64 / members as f64,

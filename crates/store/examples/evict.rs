@@ -47,7 +47,8 @@ fn key(number: u64) -> Vec<u8> {
 fn run(keys: u64, first: EvictionOrder, samples: u32) {
     let keyspace = Keyspace::new(7, |_| ());
     for number in 0..keys {
-        let (key, now) = (key(number), UnixMillis(START_MS + number * FILLING_MS / keys));
+        let key = key(number);
+        let now = UnixMillis(START_MS + number * FILLING_MS / keys);
         keyspace.lock(Slot::of_key(&key)).entries().put(
             now,
             Db::default(),
@@ -57,11 +58,14 @@ fn run(keys: u64, first: EvictionOrder, samples: u32) {
         );
     }
     let rule = EvictionRule { volatile_only: false, skips_spilled: false, first };
-    let (mut evictor, before) = (Evictor::new(DbKind::Sharded, 7), keyspace.used_bytes());
+    let mut evictor = Evictor::new(DbKind::Sharded, 7);
+    let before = keyspace.used_bytes();
     let mut now = UnixMillis(START_MS + FILLING_MS);
-    let (mut took, mut evicted) = (Duration::ZERO, 0);
+    let mut took = Duration::ZERO;
+    let mut evicted = 0;
     while keyspace.used_bytes() > before / 4 {
-        let (start, target) = (thread_time(), keyspace.used_bytes() - STEP_BYTES);
+        let start = thread_time();
+        let target = keyspace.used_bytes() - STEP_BYTES;
         while keyspace.used_bytes() > target {
             let wanted = EvictionGoal { bytes: keyspace.used_bytes() - target, samples };
             evicted += evictor

@@ -165,10 +165,13 @@ fn sorted_sets(members: usize, what: &str, score: impl Fn(usize) -> f64) {
         }
     });
     size(&set, members / 2, before);
-    let (first, last) = (set.view().get(0).unwrap(), set.view().get(members / 8).unwrap());
-    let (first, last) = ((first.1, first.0.to_vec()), (last.1, last.0.to_vec()));
+    let first = set.view().get(0).unwrap();
+    let last = set.view().get(members / 8).unwrap();
+    let first = (first.1, first.0.to_vec());
+    let last = (last.1, last.0.to_vec());
     time("remove a quarter at once, per member", members / 8, || {
-        let (first, last) = ((first.0, &first.1[..]), (last.0, &last.1[..]));
+        let first = (first.0, &first.1[..]);
+        let last = (last.0, &last.1[..]);
         set.apply(SortedSetEdit::RemoveBetween { first, last });
     });
 }

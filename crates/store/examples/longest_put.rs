@@ -38,7 +38,8 @@ fn main() {
     let keyspace = Keyspace::new(7, |_| ());
     let slot = Slot::of_key(b"{tag}");
     let start = Instant::now();
-    let (mut longest, mut above_millisecond) = (Duration::ZERO, 0);
+    let mut longest = Duration::ZERO;
+    let mut above_millisecond = 0;
     for number in 0..keys {
         let key = format!("{{tag}}{number:012}");
         let before = thread_time();

@@ -36,7 +36,8 @@ fn time<R>(what: &str, count: u64, all: impl FnOnce() -> R) -> R {
 /// Prints the bytes per item that `count` items have added, as the stream reports them and as the allocator measures
 /// them.
 fn size(stream: &Stream, before: (u64, usize), count: u64) {
-    let (own, real) = (stream.heap_bytes() - before.0, allocated() - before.1);
+    let own = stream.heap_bytes() - before.0;
+    let real = allocated() - before.1;
     let each = |bytes: f64| bytes / count as f64;
     println!("  {:.2} B each ({:.2} allocated)", each(own as f64), each(real as f64));
 }
@@ -108,7 +109,8 @@ fn main() {
     pending(&mut stream, count / 5);
     let mut copy = Stream::default();
     time("copy by segments of 64 KiB", count, || {
-        let (mut position, mut segment) = (Some(0), Vec::new());
+        let mut position = Some(0);
+        let mut segment = Vec::new();
         while let Some(from) = position {
             segment.clear();
             position = stream.export_from(from, 64 * 1024, &mut segment);

@@ -133,8 +133,8 @@ impl<S> Keyspace<S> {
     /// Makes the guard of a slot whose shard is locked by `rows`.
     #[inline]
     fn guard<'a>(&'a self, slot: Slot, rows: RwLockWriteGuard<'a, EntryTable>) -> SlotGuard<'a, S> {
-        let (slot_data, next_expiry) =
-            (&self.slot_data[slot.index()], &self.next_expiry[slot.index()]);
+        let slot_data = &self.slot_data[slot.index()];
+        let next_expiry = &self.next_expiry[slot.index()];
         SlotGuard::new(slot, rows, slot_data, &self.hash, next_expiry, &self.shared)
     }
 

@@ -67,7 +67,8 @@ fn a_sorted_set_takes_what_it_says() {
     let edge = |position| {
         set.view().get(position).map(|(member, score)| (score, member.to_vec())).unwrap()
     };
-    let (first, last) = (edge(100), edge(1500));
+    let first = edge(100);
+    let last = edge(1500);
     set.apply(SortedSetEdit::RemoveBetween { first: (first.0, &first.1), last: (last.0, &last.1) });
     drop((first, last));
     assert_eq!(allocated().wrapping_sub(before), set.heap_bytes());

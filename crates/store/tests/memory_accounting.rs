@@ -33,7 +33,8 @@ fn compare(shape: &str, keys: u32, write: impl Fn(&Keyspace<()>, u32, usize)) {
     let keyspace = Keyspace::new(7, |_| ());
     let empty = allocated();
     let agree = |what: &str| {
-        let (account, process) = (accounted(&keyspace), allocated() - empty);
+        let account = accounted(&keyspace);
+        let process = allocated() - empty;
         let percent = 100.0 * account as f64 / process as f64;
         println!("{shape}, {what}: {account} accounted, {process} allocated: {percent:.2} %");
         // Allocations of the thread itself are a few percent of the smallest keyspace.
@@ -66,7 +67,8 @@ fn key(number: u32) -> Vec<u8> {
 
 fn put(length: usize, expires_at: Option<UnixMillis>) -> impl Fn(&Keyspace<()>, u32, usize) {
     move |keyspace, number, factor| {
-        let (key, value) = (key(number), vec![b'v'; length * factor]);
+        let key = key(number);
+        let value = vec![b'v'; length * factor];
         let mut guard = keyspace.lock(Slot::of_key(&key));
         guard.entries().put(NOW, Db::default(), &key, &value, expires_at);
     }
@@ -85,7 +87,8 @@ fn what_the_slots_account_for_is_what_the_process_has() {
         guard.entries().append(NOW, Db::default(), &key, &vec![b'v'; 2000 * factor]);
     });
     compare("16 + 5000, shared", KEYS / 40, |keyspace, number, factor| {
-        let (key, value) = (key(number), Arc::new(vec![b'v'; 5000 * factor]));
+        let key = key(number);
+        let value = Arc::new(vec![b'v'; 5000 * factor]);
         let mut guard = keyspace.lock(Slot::of_key(&key));
         guard.entries().put_shared(NOW, Db::default(), &key, value, None);
     });

@@ -29,7 +29,8 @@ const ATTEMPTS_MAX: u32 = 8;
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
-    let (stop, mut files) = (StopRequest::listen("run the backup again")?, Vec::new());
+    let stop = StopRequest::listen("run the backup again")?;
+    let mut files = Vec::new();
     let (paths, id) = match args.keyspace {
         Some(keyspace) => (vec![(keyspace, args.file.clone())], None),
         None => {
@@ -47,7 +48,8 @@ pub(crate) async fn run(args: &BackupArgs) -> CliResult {
         stop.remove_on_exit(file.output.get_ref().path());
         files.push(file);
     }
-    let (mut first_resets, mut first_libraries) = (None, None);
+    let mut first_resets = None;
+    let mut first_libraries = None;
     for file in &mut files {
         let written = async {
             let mut target = Target::connect(&args.node, file.keyspace).await?;
@@ -120,7 +122,8 @@ fn dump_request(key: &[u8], cursor: &[u8]) -> Vec<Vec<u8>> {
 
 /// Returns a key of each slot, in the order of the slots.
 fn key_of_each_slot() -> Vec<Vec<u8>> {
-    let (mut keys, mut missing) = (vec![Vec::new(); SLOT_COUNT], SLOT_COUNT);
+    let mut keys = vec![Vec::new(); SLOT_COUNT];
+    let mut missing = SLOT_COUNT;
     for key in (0_u32..).map(|number| number.to_string().into_bytes()) {
         let known = &mut keys[Slot::of_key(&key).index()];
         if known.is_empty() {
@@ -212,7 +215,9 @@ impl BackupFile {
         mut reply: Value,
         progress: &mut BackupProgress<'_>,
     ) -> CliResult {
-        let (checkpoint, mut decoder, mut attempts) = (self.written, DumpDecoder::default(), 1);
+        let checkpoint = self.written;
+        let mut decoder = DumpDecoder::default();
+        let mut attempts = 1;
         let keyspace = self.keyspace;
         let failed = |reason: &dyn std::fmt::Display| {
             CliError::Failed(match keyspace {
@@ -231,7 +236,8 @@ impl BackupFile {
                         failed(&"the reply is malformed; use the version of annulet that the nodes run")
                     })?;
                     for entry in entries {
-                        let (db, encoder) = (entry.db.number(), &mut self.written.encoder);
+                        let db = entry.db.number();
+                        let encoder = &mut self.written.encoder;
                         let records = encoder.key(db, &entry.key, entry.expires_at, entry.value());
                         self.append(&records.map_err(|reason| {
                             let key = printable(&entry.key);
@@ -279,7 +285,8 @@ impl BackupFile {
     fn finish(&mut self) -> io::Result<()> {
         self.output.write_all(&[RdbEncoder::END])?;
         self.output.flush()?;
-        let (mut file, length) = (self.output.get_ref().as_file(), self.written.bytes + 1);
+        let mut file = self.output.get_ref().as_file();
+        let length = self.written.bytes + 1;
         // An attempt that has failed may have written further.
         file.set_len(length)?;
         file.write_all_at(self.written.encoder.header().as_bytes(), 0)?;
@@ -298,8 +305,10 @@ impl BackupFile {
             std::fs::File::open(folder_of(&path))?.sync_all()
         };
         persist().map_err(|error| cannot_write(&path, &error))?;
-        let (keys, servers) = (count(written.keys, "key"), written.encoder.compatible_servers());
-        let (path, size) = (path.display(), size(written.bytes));
+        let keys = count(written.keys, "key");
+        let servers = written.encoder.compatible_servers();
+        let path = path.display();
+        let size = size(written.bytes);
         Ok(format!("{path}: {keys} of the {keyspace} port, {size}; for annulet, {servers}"))
     }
 }

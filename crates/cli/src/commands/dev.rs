@@ -244,7 +244,8 @@ fn banner(
     namenode: &str,
     annulet: &str,
 ) -> String {
-    let (first, last) = (args.port, args.port + args.nodes - 1);
+    let first = args.port;
+    let last = args.port + args.nodes - 1;
     let ports = if first == last { first.to_string() } else { format!("{first} to {last}") };
     let another = last + 1;
     let tls = args.tls.command_line();

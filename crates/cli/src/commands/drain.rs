@@ -24,7 +24,8 @@ pub(crate) async fn run(args: &DrainArgs) -> CliResult {
     let slots = left.slots;
     print_json(args, MemberState::Draining.as_str(), slots)?;
     let mut progress = ProgressReporter::new();
-    let (mut idle_polls, mut stall) = (0, String::new());
+    let mut idle_polls = 0;
+    let mut stall = String::new();
     loop {
         let moved = slots.saturating_sub(left.slots) as u64;
         let text = format!("draining {}: {} left", left.id, count(left.slots as u64, "slot"));

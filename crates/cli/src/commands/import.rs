@@ -71,13 +71,15 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         server_name: args.source_tls_server_name.clone(),
     };
     let source = Source::parse(&args.url, args.source_password.as_deref(), tls)?;
-    let (stop, node, keyspace) =
-        (&StopRequest::listen(deadlines::RESUME_ADVICE)?, &args.load.node, args.keyspace);
+    let stop = &StopRequest::listen(deadlines::RESUME_ADVICE)?;
+    let node = &args.load.node;
+    let keyspace = args.keyspace;
     let mut target = Target::connect(node, keyspace).await?;
     if !args.load.flush {
         target.check_empty().await?;
     }
-    let (copied_at, mut upstreams) = (clock::boot_millis(), Vec::new());
+    let copied_at = clock::boot_millis();
+    let mut upstreams = Vec::new();
     for source in source.primaries().await? {
         upstreams.push(Upstream::start(source).await?);
     }
@@ -88,7 +90,8 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         return Err(CliError::Failed(text.to_owned()));
     }
     // A new connection, since the download may take longer than the node's `timeout`.
-    let (mut target, progress) = (Target::connect(node, keyspace).await?, ProgressReporter::new());
+    let mut target = Target::connect(node, keyspace).await?;
+    let progress = ProgressReporter::new();
     report.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
     report.libraries.write(&mut target, args.load.flush).await?;
     let mut import = Import {
@@ -112,10 +115,12 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
 
 /// Waits until all snapshots have arrived.
 async fn download(upstreams: &mut [Upstream], stop: &StopRequest) -> CliResult<Vec<RdbFile>> {
-    let (mut progress, mut snapshots) = (ProgressReporter::new(), Vec::new());
+    let mut progress = ProgressReporter::new();
+    let mut snapshots = Vec::new();
     while snapshots.len() < upstreams.len() {
         stop.check()?;
-        let (mut done, mut total) = (0, 0);
+        let mut done = 0;
+        let mut total = 0;
         for upstream in &mut *upstreams {
             upstream.check_link()?;
             let mut snapshot = None;
@@ -149,7 +154,8 @@ impl Upstream {
         let state =
             SourceState::of(&mut connection).await.map_err(|error| source.failed(&error))?;
         source.check_role(&state)?;
-        let (state, spool) = (watch::Sender::default(), Spool::default());
+        let state = watch::Sender::default();
+        let spool = Spool::default();
         tokio::spawn(replica::run(source.clone(), spool.clone(), state.clone()));
         let spool = BufReader::with_capacity(64 * 1024, spool);
         Ok(Self { source, state, spool, connection: None, db: 0 })
@@ -208,11 +214,12 @@ impl Import<'_> {
                 "Following. To switch over: stop the application, press Ctrl-C, wait for the last line.",
             );
         }
-        let (mut checked_at, mut last_rounds) = (clock::boot_millis(), 0);
+        let mut checked_at = clock::boot_millis();
+        let mut last_rounds = 0;
         loop {
             // Read before the sources are asked, so that the last round has every write from before the signal.
-            let (is_last, began) =
-                (self.args.once || self.stop.is_requested(), clock::boot_millis());
+            let is_last = self.args.once || self.stop.is_requested();
+            let began = clock::boot_millis();
             last_rounds += u32::from(is_last);
             match self.round().await? {
                 Ok(counts) => {
@@ -334,9 +341,11 @@ impl Import<'_> {
 
     /// Queues what one command of a source does. Returns whether it is a write.
     async fn replay(&mut self, index: usize, mut words: Vec<Vec<u8>>) -> CliResult<bool> {
-        let (is_one_of_many, upstream) = (self.upstreams.len() > 1, &mut self.upstreams[index]);
+        let is_one_of_many = self.upstreams.len() > 1;
+        let upstream = &mut self.upstreams[index];
         let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
-        let (address, shown) = (&upstream.source.address.clone(), describe(&words));
+        let address = &upstream.source.address.clone();
+        let shown = describe(&words);
         let refused = |reason: &str| {
             CliError::Failed(format!("cannot import `{shown}` of {address}: {reason}"))
         };
@@ -419,8 +428,8 @@ impl Import<'_> {
         words: &[Vec<u8>],
         refused: impl Fn(&str) -> CliError,
     ) -> CliResult<bool> {
-        let (skipped, arguments) =
-            (&mut self.report.skipped_keys, words.get(1..).unwrap_or_default());
+        let skipped = &mut self.report.skipped_keys;
+        let arguments = words.get(1..).unwrap_or_default();
         match name {
             b"FLUSHALL" | b"FLUSHDB" => skipped.flush((name == b"FLUSHDB").then_some(db)),
             b"DEL" | b"UNLINK" => arguments.iter().for_each(|key| skipped.remove(db, key)),
@@ -450,7 +459,8 @@ impl Import<'_> {
     fn show_lag(&mut self, note: &str) {
         let states = self.upstreams.iter().map(|upstream| upstream.state.borrow());
         let pending: u64 = states.map(|state| state.received_offset - state.applied_offset).sum();
-        let (lag, writes) = (self.lag(), count(self.commands, "write"));
+        let lag = self.lag();
+        let writes = count(self.commands, "write");
         let text = format!("lag {lag}, {} pending; {writes} replicated{note}", size(pending));
         // The bar is half full while a MiB is pending.
         self.progress.show(1 << 20, (1 << 20) + pending, &text);

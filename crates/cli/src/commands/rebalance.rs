@@ -51,7 +51,8 @@ async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient) -> CliResult {
                 false => print(&format!("balanced after {seconds:.1} s")),
             };
         }
-        let (done, total) = (status.moves.done as u64, status.moves.total as u64);
+        let done = status.moves.done as u64;
+        let total = status.moves.total as u64;
         progress.show(done, total, &describe(&status));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -59,7 +60,8 @@ async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient) -> CliResult {
 
 /// Returns the progress, and the reasons for waiting.
 fn describe(status: &Status) -> String {
-    let (done, total) = (status.moves.done, count(status.moves.total as u64, "slot"));
+    let done = status.moves.done;
+    let total = count(status.moves.total as u64, "slot");
     format!("{done} of {total} migrated; waiting: {}", status.reasons.join("; "))
 }
 
@@ -95,7 +97,8 @@ fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
     let mut moves =
         Table::new(&[("FROM", Align::Left), ("TO", Align::Left), ("SLOTS", Align::Right)]);
     for transfer in &rebalance.moves {
-        let (from, to) = (transfer.from.to_string(), transfer.to.to_string());
+        let from = transfer.from.to_string();
+        let to = transfer.to.to_string();
         moves.row([from, to, transfer.slots.to_string()]);
     }
     let slots = count(total as u64, "slot");

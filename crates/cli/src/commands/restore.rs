@@ -16,7 +16,8 @@ use crate::transfer::{
 };
 
 pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
-    let (stop, mut jobs) = (StopRequest::listen(deadlines::RESUME_ADVICE)?, Vec::new());
+    let stop = StopRequest::listen(deadlines::RESUME_ADVICE)?;
+    let mut jobs = Vec::new();
     for (keyspace, files) in files_by_keyspace(args)? {
         let mut target = Target::connect(&args.load.node, keyspace).await?;
         if !args.load.flush {
@@ -24,7 +25,9 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
         }
         jobs.push((keyspace, files));
     }
-    let (node, mut unsupported, mut libraries) = (&args.load.node, 0, Vec::new());
+    let node = &args.load.node;
+    let mut unsupported = 0;
+    let mut libraries = Vec::new();
     for (keyspace, files) in &jobs {
         let report = load::check_all(files, args.load.skip_unsupported, &stop)?;
         // A new connection, since the check may take longer than the node's `timeout`.
@@ -37,7 +40,8 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     for (keyspace, mut libraries) in libraries {
         libraries.write(&mut Target::connect(node, keyspace).await?, args.load.flush).await?;
     }
-    let (mut lines, mut earlier) = (Vec::<String>::new(), None::<(LossCounters, KeyspaceName)>);
+    let mut lines = Vec::<String>::new();
+    let mut earlier = None::<(LossCounters, KeyspaceName)>;
     for (keyspace, files) in jobs {
         let restored = async {
             let mut target = Target::connect(node, keyspace).await?;
@@ -129,7 +133,8 @@ fn files_by_keyspace(args: &RestoreArgs) -> CliResult<Vec<(KeyspaceName, Vec<Rdb
     let advice = "; to restore the sharded keyspace alone, add --keyspace sharded";
     let second = open(&unsharded_file(&args.files[0]), advice)?;
     if second.aux_fields()?.get(BACKUP_ID_AUX_FIELD) != Some(id) {
-        let (first, second) = (&files[0].name, second.name);
+        let first = &files[0].name;
+        let second = second.name;
         return Err(CliError::Failed(format!(
             "{first} and {second} are not of the same backup{advice}"
         )));

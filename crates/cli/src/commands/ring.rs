@@ -159,7 +159,9 @@ mod tests {
 
     #[test]
     fn strip_and_bars_show_the_shares_and_an_arc_may_wrap() {
-        let (b, a, bar) = ("B".repeat(16), "A".repeat(32), "#".repeat(40));
+        let b = "B".repeat(16);
+        let a = "A".repeat(32);
+        let bar = "#".repeat(40);
         assert_eq!(
             render(&ring(), Style::PLAIN),
             format!(

@@ -32,7 +32,8 @@ impl SourceLibraries {
 
     /// Applies a FUNCTION command that a source has replicated.
     pub(crate) fn replay(&mut self, source: &str, words: &[Vec<u8>]) -> Result<(), String> {
-        let (args, libraries) = (OwnedArgs::from_iter(words), self.edit(source));
+        let args = OwnedArgs::from_iter(words);
+        let libraries = self.edit(source);
         *libraries = resolve(args.as_args())
             .and_then(|spec| FunctionChange::parse(spec, args.as_args(), thread_cpu_micros))
             .and_then(|change| change.apply(libraries, true))

@@ -82,7 +82,8 @@ struct Pass<'a> {
 impl<'a> Pass<'a> {
     fn next(&mut self, stop: &StopRequest) -> CliResult<Option<RdbRecord>> {
         stop.check()?;
-        let (done, total) = (self.reader.position(), self.total_bytes);
+        let done = self.reader.position();
+        let total = self.total_bytes;
         if done >= self.shown_bytes + PROGRESS_BYTES {
             self.shown_bytes = done;
             let text =
@@ -102,13 +103,15 @@ impl RdbFile {
         (&self.file).rewind().map_err(|error| self.failed(error))?;
         let total_bytes = self.file.metadata().map_err(|error| self.failed(error))?.len();
         let reader = RdbReader::new(BufReader::with_capacity(64 * 1024, &self.file));
-        let (reader, progress) = (reader.map_err(|it| self.failed(it))?, ProgressReporter::new());
+        let reader = reader.map_err(|it| self.failed(it))?;
+        let progress = ProgressReporter::new();
         Ok(Pass { source: self, reader, verb, progress, total_bytes, shown_bytes: 0 })
     }
 
     /// Returns the aux fields at the beginning of the file, by name.
     pub(crate) fn aux_fields(&self) -> CliResult<BTreeMap<String, String>> {
-        let (mut pass, mut aux_fields) = (self.pass("reading")?, BTreeMap::new());
+        let mut pass = self.pass("reading")?;
+        let mut aux_fields = BTreeMap::new();
         while aux_fields.len() < AUX_FIELDS_MAX
             && let Ok(Some(RdbRecord::Auxiliary { name, value })) = pass.reader.next_record()
         {
@@ -119,8 +122,10 @@ impl RdbFile {
 
     /// Reads the whole file, and lists on stderr what annulet cannot hold. Returns a digest of the names of its keys, 0 for none.
     fn check(&self, report: &mut CheckReport, stop: &StopRequest) -> CliResult<u64> {
-        let (mut pass, mut digest) = (self.pass("checking")?, 0_u64);
-        let (hasher, now) = (BuildHasherDefault::<DefaultHasher>::new(), clock::unix_millis());
+        let mut pass = self.pass("checking")?;
+        let mut digest = 0_u64;
+        let hasher = BuildHasherDefault::<DefaultHasher>::new();
+        let now = clock::unix_millis();
         while let Some(record) = pass.next(stop)? {
             let description = match record {
                 RdbRecord::Auxiliary { .. } => continue,
@@ -133,8 +138,8 @@ impl RdbFile {
                     description
                 }
                 RdbRecord::Key(mut key) => {
-                    let (bytes, has_ids) =
-                        (key.memory_bytes_min(), has_idempotent_ids(&key.payload));
+                    let bytes = key.memory_bytes_min();
+                    let has_ids = has_idempotent_ids(&key.payload);
                     let reason = match plan(&mut key, self.is_import) {
                         Ok((db, _)) => {
                             if key.expires_at.is_none_or(|deadline| deadline > now.cast_signed()) {
@@ -223,7 +228,8 @@ pub(crate) fn check_all(
     skips: bool,
     stop: &StopRequest,
 ) -> CliResult<CheckReport> {
-    let (mut all, mut names) = (CheckReport::default(), BTreeMap::new());
+    let mut all = CheckReport::default();
+    let mut names = BTreeMap::new();
     for file in files {
         let digest = file.check(&mut all, stop)?;
         if let Some(other) = names.insert(digest, &file.name).filter(|_| digest != 0) {

@@ -56,7 +56,8 @@ impl LossCounters {
     /// Asks every member, after the queued commands of `target`.
     pub(crate) async fn read(node: &NodeArgs, target: &mut Target) -> CliResult<Self> {
         let info = target.call(0, "INFO").await?;
-        let (mut evictions, mut capacity_bytes) = (BTreeMap::new(), 0_u64);
+        let mut evictions = BTreeMap::new();
+        let mut capacity_bytes = 0_u64;
         let members = field(&info, "annulet_member_addresses")?.split(',');
         for (incarnation, address) in members.filter_map(|member| member.split_once('@')) {
             let failed = |reason: &str| {

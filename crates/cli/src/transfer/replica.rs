@@ -136,7 +136,8 @@ async fn full_sync(
         return Err(LinkError::Fatal(format!("it sends no snapshot ({header})")));
     }
     let mut file = tempfile::tempfile().map_err(disk_failure)?;
-    let (mut written, mut tail) = (0, Vec::new());
+    let mut written = 0;
+    let mut tail = Vec::new();
     // After a mark the source sends nothing until the first acknowledgement.
     while length != Some(written) && mark.is_none_or(|mark| tail != mark.as_bytes()) {
         let bytes = in_time(link.fill_buf()).await?;
@@ -167,7 +168,8 @@ async fn follow(
     spool: &Spool,
     state: &watch::Sender<ReplicaState>,
 ) -> String {
-    let (mut link, mut broken_at) = (Ok(link), 0);
+    let mut link = Ok(link);
+    let mut broken_at = 0;
     loop {
         let error = match link {
             Ok(link) => {
@@ -216,7 +218,8 @@ async fn receive(
     spool: &Spool,
     state: &watch::Sender<ReplicaState>,
 ) -> Result<std::convert::Infallible, LinkError> {
-    let (mut acks, mut heard_at) = (tokio::time::interval(ACK_INTERVAL), clock::boot_millis());
+    let mut acks = tokio::time::interval(ACK_INTERVAL);
+    let mut heard_at = clock::boot_millis();
     acks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
@@ -253,7 +256,9 @@ pub(crate) fn read_command(input: &mut impl BufRead) -> io::Result<Vec<Vec<u8>>>
     }
     let mut words = Vec::new();
     for _ in 0..number(input, '*')? {
-        let (length, mut word, mut end) = (number(input, '$')?, Vec::new(), [0; 2]);
+        let length = number(input, '$')?;
+        let mut word = Vec::new();
+        let mut end = [0; 2];
         input.take(length).read_to_end(&mut word)?;
         input.read_exact(&mut end)?;
         if end != *b"\r\n" {

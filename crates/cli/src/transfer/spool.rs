@@ -58,7 +58,8 @@ mod tests {
 
     #[test]
     fn bytes_come_in_order_and_their_files_are_freed() {
-        let (mut spool, mut read) = (Spool::default(), Vec::new());
+        let mut spool = Spool::default();
+        let mut read = Vec::new();
         for number in 0..50 {
             spool.append(&[number; 3]).unwrap();
             if number % 7 == 0 {

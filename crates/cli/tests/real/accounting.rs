@@ -29,7 +29,8 @@ fn statistics(port: u16) -> String {
 #[test]
 fn a_request_counts_once_wherever_and_however_it_runs() {
     let cluster = Cluster::start(2);
-    let (port, other) = (cluster.ports()[0], cluster.ports()[1]);
+    let port = cluster.ports()[0];
+    let other = cluster.ports()[1];
     let many: Vec<_> = (0..2000).map(|number| number.to_string()).collect();
     let cases = [
         (&*format!("MGET {}", many.join(" ")), "mget 1/0/0"),

@@ -84,7 +84,8 @@ fn concurrent_changes_of_one_user_through_different_nodes_are_all_kept() {
 #[test]
 fn a_change_reaches_subscribers_blocked_clients_and_idle_connections_of_another_node() {
     let cluster = Cluster::start(2);
-    let (mut admin, port) = (Client::connect(cluster.ports()[0]), cluster.ports()[1]);
+    let mut admin = Client::connect(cluster.ports()[0]);
+    let port = cluster.ports()[1];
     assert_eq!(call(&mut admin, "ACL SETUSER u on >pw ~* &* +@all"), Value::ok());
     let [mut kept, mut dropped, mut waiting, mut idle] = [(); 4].map(|()| log_in(port, "u"));
     call(&mut kept, "SUBSCRIBE kept");
@@ -152,7 +153,8 @@ fn commands_that_read_unnamed_keys_and_slow_scripts_keep_to_the_permissions() {
 #[test]
 fn the_password_rotates_while_running_and_appears_in_no_log_and_no_file() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ("RUST_LOG", "debug")]);
-    let (mut admin, port) = (Client::connect(cluster.ports()[0]), cluster.ports()[1]);
+    let mut admin = Client::connect(cluster.ports()[0]);
+    let port = cluster.ports()[1];
     let accepts = |password| Client::connect(port).call(&["AUTH", password]) == Value::ok();
     assert_eq!(
         call(&mut admin, "CONFIG SET slowlog-log-slower-than 0 requirepass sesame1"),
@@ -210,8 +212,9 @@ fn a_client_of_a_loading_node_does_not_get_around_the_stored_password() {
 #[test]
 fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
     let mut cluster = Cluster::start(1);
-    let (other, port, path) =
-        (cluster.ports()[0], cluster.next_port(), cluster.directory.path().join("users.acl"));
+    let other = cluster.ports()[0];
+    let port = cluster.next_port();
+    let path = cluster.directory.path().join("users.acl");
     std::fs::write(
         &path,
         "# Staff\nuser default off\n\nuser admin on >pw ~* +@all -debug (+get ~x)\n",
@@ -244,7 +247,8 @@ fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
 #[test]
 fn a_user_may_watch_the_topology_without_the_secret_and_do_nothing_else() {
     let cluster = Cluster::start_with_secret(2, "the secret of this cluster");
-    let (port, namenode) = (cluster.ports()[0], cluster.namenode_port());
+    let port = cluster.ports()[0];
+    let namenode = cluster.namenode_port();
     let mut admin = Client::connect(port);
     for line in ["ACL SETUSER watcher on >pw +cluster|slots", "ACL SETUSER other on >pw +get"] {
         assert_eq!(call(&mut admin, line), Value::ok());

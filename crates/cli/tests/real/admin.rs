@@ -24,8 +24,10 @@ fn status_nodes_and_ring_agree_with_the_topology() {
         nodes.as_array().expect("nodes").iter().filter_map(|n| n["keys"].as_u64()).sum::<u64>()
             == 900
     });
-    let (topology, status) = (cluster.ask("TOPOLOGY"), json(&cluster, "status"));
-    let (nodes, ring) = (json(&cluster, "nodes"), json(&cluster, "ring"));
+    let topology = cluster.ask("TOPOLOGY");
+    let status = json(&cluster, "status");
+    let nodes = json(&cluster, "nodes");
+    let ring = json(&cluster, "ring");
 
     assert_eq!(status["settled"], true);
     assert_eq!(status["members"], 3);
@@ -40,7 +42,8 @@ fn status_nodes_and_ring_agree_with_the_topology() {
         let id = Json::String(address(port));
         let node = nodes.as_array().and_then(|nodes| nodes.iter().find(|node| node["id"] == id));
         let member = members.iter().find(|member| member["id"] == id);
-        let (node, member) = (node.expect("a row"), member.expect("a member"));
+        let node = node.expect("a row");
+        let member = member.expect("a member");
         assert_eq!(node["slots"], share);
         assert_eq!(ring["shares"][&address(port)], share);
         for field in ["incarnation", "client", "cluster", "peer", "drain", "state", "pid", "weight"]
@@ -52,7 +55,8 @@ fn status_nodes_and_ring_agree_with_the_topology() {
     let owners = cluster.owners();
     let mut slots = 0;
     for arc in ring["arcs"].as_array().expect("arcs") {
-        let (first, last) = (arc["first"].as_u64().expect("it"), arc["last"].as_u64().expect("it"));
+        let first = arc["first"].as_u64().expect("it");
+        let last = arc["last"].as_u64().expect("it");
         let length = (last + 16384 - first) % 16384 + 1;
         assert_eq!(arc["slots"], length);
         slots += length;

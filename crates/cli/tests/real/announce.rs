@@ -23,8 +23,8 @@ fn translate(listener: TcpListener, inside: u16) {
             let Ok(client) = client else { return };
             let Ok(node) = TcpStream::connect(("127.0.0.1", inside)) else { continue };
             let pump = |from: &TcpStream, to: &TcpStream| {
-                let (mut from, mut to) =
-                    (from.try_clone().expect("a socket"), to.try_clone().expect("a socket"));
+                let mut from = from.try_clone().expect("a socket");
+                let mut to = to.try_clone().expect("a socket");
                 thread::spawn(move || {
                     let _ = io::copy(&mut from, &mut to);
                     let _ = to.shutdown(Shutdown::Write);

@@ -34,7 +34,8 @@ fn refusal(mut process: Process, code: i32) -> String {
 }
 
 fn start(cluster: &Cluster, port: u16, secret: Option<&str>) -> Process {
-    let (listen, namenode) = (format!("127.0.0.1:{port}"), cluster.namenode_address());
+    let listen = format!("127.0.0.1:{port}");
+    let namenode = cluster.namenode_address();
     let arguments = ["datanode", "--listen", &listen, "--namenode", &namenode];
     let variables: Vec<_> = secret.map(|secret| (SECRET, secret)).into_iter().collect();
     Process::start(cluster.directory.path(), &format!("stranger-{port}"), &arguments, &variables)
@@ -75,7 +76,8 @@ fn a_node_with_a_secret_does_not_obey_a_namenode_without_one() {
 #[test]
 fn a_node_with_a_password_does_not_join_where_nobody_asks_for_one() {
     let mut cluster = Cluster::start(1);
-    let (listen, namenode) = (cluster.next_port(), cluster.namenode_address());
+    let listen = cluster.next_port();
+    let namenode = cluster.namenode_address();
     let listen = format!("127.0.0.1:{listen}");
     let arguments = ["datanode", "--listen", &listen, "--namenode", &namenode];
     let password = [("ANNULET_DATANODE__REQUIREPASS", "open sesame")];
@@ -200,7 +202,8 @@ fn a_node_of_another_protocol_version_or_cluster_is_refused_with_the_reason_on_b
 /// Starts a cluster whose only DataNode listens outside loopback, with these variables.
 fn outer_node(cluster: &mut Cluster, variables: &[(&str, &str)]) -> (u16, Process) {
     let port = cluster.next_port();
-    let (listen, namenode) = (format!("0.0.0.0:{port}"), cluster.namenode_address());
+    let listen = format!("0.0.0.0:{port}");
+    let namenode = cluster.namenode_address();
     let arguments =
         ["datanode", "--listen", &listen, "--announce", "127.0.0.1", "--namenode", &namenode];
     let mut all = vec![(SECRET, OURS)];
@@ -322,8 +325,10 @@ fn a_connection_that_does_not_authenticate_in_time_is_closed() {
         [("ANNULET_DATANODE__REQUIREPASS", OURS), ("ANNULET_DATANODE__AUTH_TIMEOUT_MS", "300")];
     let (node_port, _node) = outer_node(&mut cluster, &variables);
     // A NameNode without nodes, so that the short timeout cannot hit those.
-    let (namenode_port, directory) = (cluster.next_port(), cluster.directory.path());
-    let (listen, data) = (format!("127.0.0.1:{namenode_port}"), directory.join("strict"));
+    let namenode_port = cluster.next_port();
+    let directory = cluster.directory.path();
+    let listen = format!("127.0.0.1:{namenode_port}");
+    let data = directory.join("strict");
     let arguments = ["namenode", "--listen", &listen, "--data-dir", data.to_str().expect("text")];
     let variables = [(SECRET, OURS), ("ANNULET_NAMENODE__AUTH_TIMEOUT_MS", "300")];
     let mut namenode = Process::start(directory, "strict", &arguments, &variables);

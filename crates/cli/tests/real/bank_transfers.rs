@@ -42,7 +42,8 @@ fn transfer(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<us
         let mut client = Client::connect(port + UNSHARDED);
         let mut moved = 0_usize;
         while !stop.load(Ordering::Relaxed) {
-            let (from, to) = (account(moved % accounts), account((moved * 7 + 1) % accounts));
+            let from = account(moved % accounts);
+            let to = account((moved * 7 + 1) % accounts);
             let both = [vec!["DECRBY", &from, "3"], vec!["INCRBY", &to, "3"]];
             if by == TransferMethod::Commands {
                 client.pipeline(&both).iter().for_each(|reply| assert!(!reply.is_error()));

@@ -17,7 +17,8 @@ type Words<'a> = &'a [&'a str];
 
 /// Sends a blocking command, and unblocks its client as soon as another client sees that it waits.
 fn unblock(port: u16, command: &[&str], reason: &[&str]) -> Value {
-    let (mut blocked, mut other) = (Client::connect(port), Client::connect(port));
+    let mut blocked = Client::connect(port);
+    let mut other = Client::connect(port);
     let id = blocked.call(&["CLIENT", "ID"]).integer().to_string();
     blocked.send(&resp::request(command)).expect("it is sent");
     wait::until("the client waits", Duration::from_secs(10), || {
@@ -113,10 +114,12 @@ fn a_blocked_client_that_closes_its_sending_side_behind_a_long_pipeline_runs_non
 #[test]
 fn a_client_of_a_node_that_was_declared_dead_takes_no_element() {
     let mut cluster = Cluster::start(3);
-    let (silent, owner) = (cluster.ports()[0], cluster.ports()[1]);
+    let silent = cluster.ports()[0];
+    let owner = cluster.ports()[1];
     let key = &key_of_each(&cluster)[&owner];
     let _gone = block(silent, key, b"");
-    let (mut client, timeout) = (Client::connect(owner), Duration::from_secs(30));
+    let mut client = Client::connect(owner);
+    let timeout = Duration::from_secs(30);
     wait::until("it waits at the owner", timeout, || info(owner, "total_blocking_keys") == 1);
     cluster.node(silent).signal(Signal::STOP);
     let mut observer = Client::connect(owner + CLUSTER);
@@ -135,9 +138,11 @@ fn errors_that_come_up_while_clients_wait_are_those_of_redis_through_any_node() 
     let cluster = Cluster::start(2);
     let read = ["XREADGROUP", "GROUP", "g", "c", "BLOCK", "0", "STREAMS", "{b}1", ">"];
     let moves = ["BLMOVE", "{b}1", "{b}2", "LEFT", "LEFT", "0"];
-    let (group, set) = (["XGROUP", "CREATE", "{b}1", "g", "$", "MKSTREAM"], ["SET", "{b}1", "v"]);
+    let group = ["XGROUP", "CREATE", "{b}1", "g", "$", "MKSTREAM"];
+    let set = ["SET", "{b}1", "v"];
     for port in cluster.ports() {
-        let (mut blocked, mut other) = (Client::connect(port), Client::connect(port));
+        let mut blocked = Client::connect(port);
+        let mut other = Client::connect(port);
         // What waits, what happens before and meanwhile, and the error.
         let cases: [(Words<'_>, Words<'_>, &[Words<'_>], &str); 4] = [
             (&read, &group, &[&set], WRONG),

@@ -17,7 +17,8 @@ fn has_code(reply: &Value, code: &str) -> bool {
 
 /// Starts a script on `key`, whose value is `old`, and waits until the key's slot answers `-BUSY`.
 fn start(port: u16, script: &str, key: &str) -> Client {
-    let (mut client, mut other) = (Client::connect(port), Client::connect(port));
+    let mut client = Client::connect(port);
+    let mut other = Client::connect(port);
     assert_eq!(client.call(&["CONFIG", "SET", "busy-reply-threshold", "50"]), Value::ok());
     assert_eq!(client.call(&["SET", key, "old"]), Value::ok());
     client.send(&resp::request(&["EVAL", script, "1", key])).expect("it is sent");
@@ -83,7 +84,8 @@ fn no_worker_waits_for_a_busy_slot() {
 #[test]
 fn a_node_that_is_told_to_stop_leaves_its_endless_scripts_to_the_next_owner_and_loses_no_key() {
     let mut cluster = Cluster::start(2);
-    let (stay, leaver) = (cluster.ports()[0], cluster.ports()[1]);
+    let stay = cluster.ports()[0];
+    let leaver = cluster.ports()[1];
     let key = &key_of_each(&cluster)[&leaver];
     let mut script = start(stay, ENDLESS, key);
     cluster.node(leaver).signal(Signal::TERM);
@@ -98,7 +100,8 @@ fn a_node_that_is_told_to_stop_leaves_its_endless_scripts_to_the_next_owner_and_
 #[test]
 fn the_memory_of_a_script_that_is_rolled_back_evicts_no_key() {
     let cluster = Cluster::start_with(1, &[("ANNULET_DATANODE__MAXMEMORY", "64mb")]);
-    let (port, value) = (cluster.ports()[0], "v".repeat(1000));
+    let port = cluster.ports()[0];
+    let value = "v".repeat(1000);
     let sets: Vec<_> =
         (0..50_000).map(|key| vec!["SET".to_owned(), key.to_string(), value.clone()]).collect();
     sets.chunks(1000).for_each(|sets| drop(Client::connect(port).pipeline(sets)));
@@ -115,7 +118,8 @@ fn the_memory_of_a_script_that_is_rolled_back_evicts_no_key() {
 #[test]
 fn a_drain_waits_for_no_slot_but_the_busy_one() {
     let cluster = Cluster::start(2);
-    let (stay, leaver) = (cluster.ports()[0], cluster.ports()[1]);
+    let stay = cluster.ports()[0];
+    let leaver = cluster.ports()[1];
     let key = &key_of_each(&cluster)[&leaver];
     let _script = start(stay, ENDLESS, key);
     let mut drain = cluster.start_subcommand(&["drain", &format!("127.0.0.1:{leaver}")]);
@@ -136,7 +140,8 @@ fn join_during_script(duration: Duration) -> Duration {
             "for i = 1, {rounds} do redis.call('RPUSH', 'list', i) for j = 1, 1e6 do end end return 1"
         )
     };
-    let (mut other, began) = (Client::connect(port + UNSHARDED), Instant::now());
+    let mut other = Client::connect(port + UNSHARDED);
+    let began = Instant::now();
     other.call(&["SELECT", "1"]);
     other.call(&["EVAL", &script(20), "0"]);
     let rounds = (20.0 * duration.div_duration_f64(began.elapsed())).max(200.0) as i64;

@@ -23,7 +23,8 @@ const UNSHARDED: u16 = 400;
 
 /// Returns clients of the sharded keyspace and of an unsharded database.
 async fn connect(cluster: &Cluster) -> TestResult<[Client; 2]> {
-    let (options, namenode) = (Options::new().timeout(TIMEOUT), cluster.namenode_address());
+    let options = Options::new().timeout(TIMEOUT);
+    let namenode = cluster.namenode_address();
     Ok([
         options.clone().connect([&namenode]).await?,
         options.unsharded(DATABASE).connect([&namenode]).await?,

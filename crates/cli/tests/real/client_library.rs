@@ -49,7 +49,8 @@ impl Load {
         let runtime = Runtime::new().expect("a runtime");
         let client =
             runtime.block_on(Library::connect([cluster.namenode_address()])).expect("the cluster");
-        let (stop, rounds) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let rounds = Arc::<AtomicU64>::default();
         let tasks = (0..TASKS)
             .map(|task| {
                 runtime.spawn(write_in_order(client.clone(), task, stop.clone(), rounds.clone()))
@@ -73,8 +74,9 @@ impl Load {
     /// Returns the cost of `change` under this load.
     fn during(&self, change: impl FnOnce()) -> ResizeCost {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        let (before, flips, slots) =
-            (self.client.stats(), read(&self.news.flips), read(&self.news.slots));
+        let before = self.client.stats();
+        let flips = read(&self.news.flips);
+        let slots = read(&self.news.slots);
         change();
         // Requests that were under way at the last change have ended.
         self.wait_for_more(2 * TASKS as u64);
@@ -173,7 +175,8 @@ fn the_client_library_goes_through_a_join_and_a_drain_without_an_error_and_is_no
     for (what, cost) in [("join", &join), ("drain", &drain)] {
         let ResizeCost { flips, slots, before, after } = cost;
         let moved = after.moved - before.moved;
-        let (again, sent) = (after.moved_again - before.moved_again, after.sent - before.sent);
+        let again = after.moved_again - before.moved_again;
+        let sent = after.sent - before.sent;
         println!(
             "{what}: {slots} slots in {flips} flips, {sent} commands: {moved} MOVED, {:.1} a flip, {again} once more",
             moved as f64 / *flips as f64

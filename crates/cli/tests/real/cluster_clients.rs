@@ -86,7 +86,8 @@ fn redis_cli_with_c_follows_the_slots_through_a_join_and_a_drain() {
 fn a_new_node_gets_no_slot_before_its_cluster_port_is_open() {
     let mut cluster = Cluster::start(3);
     // The new node waits for the subscriptions of this one before it opens its ports.
-    let (silent, new) = (cluster.ports()[0], cluster.next_port());
+    let silent = cluster.ports()[0];
+    let new = cluster.next_port();
     cluster.node(silent).pause();
     let _process = cluster.start_process(new, &[]);
     wait::until("it has a slot", Duration::from_secs(30), || cluster.owners().contains(&Some(new)));

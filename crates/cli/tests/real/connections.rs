@@ -158,7 +158,9 @@ fn commands_on_two_keys_run_where_their_slot_is_and_never_across_slots() {
         for port in cluster.ports() {
             let mut client = Client::connect(port);
             let key = |name: &str| format!("{{{tag}}}{name}");
-            let (a, b, c) = (key("a"), key("b"), key("c"));
+            let a = key("a");
+            let b = key("b");
+            let c = key("c");
             assert_eq!(client.call(&["SET", &a, "v", "EX", "1000"]), Value::ok());
             assert_eq!(client.call(&["RENAME", &a, &b]), Value::ok());
             assert_eq!(client.call(&["COPY", &b, &c]), Value::Integer(1));
@@ -207,7 +209,8 @@ fn the_keys_of_a_slot_are_counted_and_shown_by_its_owner_alone() {
 fn clients_with_subscriptions_are_listed_and_closed_as_such() {
     let cluster = Cluster::start(1);
     let port = cluster.ports()[0];
-    let (mut subscriber, mut normal) = (Client::connect_resp3(port), Client::connect(port));
+    let mut subscriber = Client::connect_resp3(port);
+    let mut normal = Client::connect(port);
     let mut other = Client::connect(port);
     for (command, count) in [("SUBSCRIBE", 1), ("PSUBSCRIBE", 2), ("SSUBSCRIBE", 1)] {
         assert_eq!(subscriber.call(&[command, "news"]).items()[2], Value::Integer(count));

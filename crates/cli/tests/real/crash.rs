@@ -17,7 +17,8 @@ const HEAL_TIMEOUT: Duration = Duration::from_secs(3);
 fn keys_of_a_killed_node_are_served_again_within_3_seconds_and_nothing_stale_is_read() {
     let mut cluster = Cluster::start_alone(3);
     let ports = cluster.ports();
-    let (victim, stay) = (ports[1], [ports[0], ports[2]]);
+    let victim = ports[1];
+    let stay = [ports[0], ports[2]];
     fill(ports[0], "k", 3000);
     let before = cluster.owners();
     let load = Load::start(&stay, ClusterChange::Crash);
@@ -114,7 +115,8 @@ fn the_death_of_a_node_is_pushed_to_every_watcher() {
         assert!(successor.is_some_and(|owner| owner != address(victim)), "{change}");
     }
     wait::until("watch shows that it has died", Duration::from_secs(10), || {
-        let (told, victim) = (watch.output(), address(victim));
+        let told = watch.output();
+        let victim = address(victim);
         told.contains(&format!("{victim} has crashed"))
             || told.contains(&format!("{victim} is gone"))
     });

@@ -114,9 +114,11 @@ fn a_list_that_is_moved_while_clients_append_to_it_loses_nothing_that_was_acknow
     assert_eq!(mover.call(&["RPUSH", "list", "first"]), Value::Integer(1));
     let stop = AtomicBool::new(false);
     let (moves, refused, mut pushed) = thread::scope(|scope| {
-        let (port, stop) = (ports[1] + UNSHARDED, &stop);
+        let port = ports[1] + UNSHARDED;
+        let stop = &stop;
         let writer = scope.spawn(move || {
-            let (mut client, mut pushed) = (Client::connect(port), Vec::new());
+            let mut client = Client::connect(port);
+            let mut pushed = Vec::new();
             for number in 0.. {
                 select(&mut client, DATABASES[number % 2]);
                 let element = number.to_string();
@@ -132,7 +134,9 @@ fn a_list_that_is_moved_while_clients_append_to_it_loses_nothing_that_was_acknow
             }
             pushed
         });
-        let (mut moves, mut refused, began) = (0, None, Instant::now());
+        let mut moves = 0;
+        let mut refused = None;
+        let began = Instant::now();
         while began.elapsed() < Duration::from_secs(3) && refused.is_none() {
             let [from, to] = [DATABASES[moves % 2], DATABASES[(moves + 1) % 2]];
             select(&mut mover, from);
@@ -166,7 +170,8 @@ fn keys_that_are_on_their_way_to_a_node_that_crashes_are_where_they_were() {
     const TARGET: u8 = 1;
     let mut cluster = Cluster::start(3);
     let owner = |database| database_owner(&cluster, database);
-    let (source, target) = (owner(0), owner(TARGET));
+    let source = owner(0);
+    let target = owner(TARGET);
     assert_ne!(source, target);
     let mut client = Client::connect(source + UNSHARDED);
     for key in 0..KEYS {

@@ -31,7 +31,8 @@ fn start_with(nodes: u16, variables: &[(&str, &str)]) -> DevCluster {
     let block = PortRange::take();
     let directory = TempDir::new().expect("a temporary directory");
     let first = block.base + 1;
-    let (nodes, port) = (nodes.to_string(), first.to_string());
+    let nodes = nodes.to_string();
+    let port = first.to_string();
     let arguments = ["dev", "--nodes", &nodes, "--port", &port];
     let mut process = Process::start(directory.path(), "dev", &arguments, variables);
     wait::until("dev says where to connect", Duration::from_secs(20), || {
@@ -57,7 +58,8 @@ fn dev_says_where_to_connect_serves_every_key_on_every_port_and_stops_at_once() 
     let mut dev = start(3);
     let first = dev.first;
     for number in 0..9 {
-        let (key, value) = (format!("k{number}"), format!("v{number}"));
+        let key = format!("k{number}");
+        let value = format!("v{number}");
         assert_eq!(redis_cli(first, &["SET", &key, &value]), "OK");
         for option in ["-2", "-3"] {
             assert_eq!(redis_cli(first + 2, &[option, "GET", &key]), value);
@@ -149,7 +151,8 @@ fn scripts_are_removed_behind_the_requests_that_were_sent_before() {
 
 #[test]
 fn with_a_data_directory_it_keeps_its_keys_also_on_other_ports() {
-    let (block, directory) = (PortRange::take(), TempDir::new().expect("a temporary directory"));
+    let block = PortRange::take();
+    let directory = TempDir::new().expect("a temporary directory");
     let start = |nodes: &str, port: u16| {
         let arguments = [
             "dev",

@@ -88,7 +88,8 @@ fn damage_stops_the_start_and_a_torn_tail_is_cut() {
 #[test]
 fn a_directory_in_use_of_another_cluster_or_format_or_outdated_stops_the_start() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
-    let (port, other_port) = (cluster.ports()[0], cluster.next_port());
+    let port = cluster.ports()[0];
+    let other_port = cluster.next_port();
     let [foreign, older, empty] =
         ["foreign", "older", "empty"].map(|name| cluster.directory.path().join(name));
     copy_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-1"), &foreign);
@@ -173,8 +174,10 @@ fn limit_file_size(cluster: &mut Cluster, port: u16, bytes: Option<u64>) {
 #[test]
 fn a_failing_disk_refuses_writes_serves_reads_and_recovers_by_itself() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
-    let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));
-    let (key, mut client) = (keys[&b].as_str(), Client::connect(a));
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    let keys = key_of_each(&cluster);
+    let key = keys[&b].as_str();
+    let mut client = Client::connect(a);
     assert_eq!(client.call(&["INCR", key]), Value::Integer(1));
     break_disk(&mut cluster, b, true);
     let is_error =
@@ -232,7 +235,8 @@ fn a_blocked_client_times_out_although_a_failed_disk_holds_writes_back() {
 #[test]
 fn a_replica_whose_disk_fails_is_removed_and_rebuilt() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
-    let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    let keys = key_of_each(&cluster);
     break_disk(&mut cluster, b, true);
     assert_eq!(Client::connect(a).call(&["SET", &keys[&a], "v"]), Value::ok());
     wait::until("the replica is removed", WITHIN, || info(b, "annulet_replica_slots") == 0);

@@ -20,7 +20,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 fn a_node_leaves_by_telnet_under_load_and_no_client_notices() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
-    let (leaver, stay) = (ports[1], [ports[0], ports[2]]);
+    let leaver = ports[1];
+    let stay = [ports[0], ports[2]];
     fill(leaver, "k", 5000);
     let load = Load::start(&stay, ClusterChange::Resize);
     let mut process = cluster.take_node(leaver);
@@ -98,7 +99,8 @@ fn annulet_drain_and_sigterm_migrate_all_slots_under_load() {
 #[test]
 fn a_client_of_the_leaver_gets_every_reply_before_the_node_goes() {
     let mut cluster = Cluster::start(2);
-    let (leaver, stays) = (cluster.ports()[0], cluster.ports()[1]);
+    let leaver = cluster.ports()[0];
+    let stays = cluster.ports()[1];
     let mut client = Client::connect(leaver);
     let mut process = cluster.take_node(leaver);
     let mut telnet = Telnet::open(leaver + DRAIN);
@@ -123,7 +125,8 @@ fn a_client_that_goes_on_asking_is_not_hung_up_on_the_moment_the_leaver_has_noth
     let has_left = Arc::new(AtomicBool::new(false));
     let told = Arc::clone(&has_left);
     let asking = std::thread::spawn(move || {
-        let (mut asked, mut after) = (0, 0);
+        let mut asked = 0;
+        let mut after = 0;
         // It learns of the change late, as a client that follows the topology may.
         while after < 20 {
             asked += 1;
@@ -299,7 +302,8 @@ fn a_drain_whose_node_dies_in_the_middle_fails_and_says_what_is_lost() {
 #[test]
 fn a_node_whose_output_nobody_reads_serves_and_drains_all_the_same() {
     let mut cluster = Cluster::start(1);
-    let (port, stays) = (cluster.next_port(), cluster.ports()[0]);
+    let port = cluster.next_port();
+    let stays = cluster.ports()[0];
     let mut process =
         ClosedOutputProcess::start(cluster.command(&["datanode", "--listen", &address(port)]));
     wait::until("the node serves", DRAIN_TIMEOUT, || Client::try_connect(port).is_ok());

@@ -15,7 +15,8 @@ const WAIT: Duration = Duration::from_secs(60);
 #[test]
 fn blocked_clients_are_closed_without_a_reply_and_nothing_runs_behind_their_command() {
     let mut cluster = Cluster::start(2);
-    let (leaver, stays) = (cluster.ports()[0], cluster.ports()[1]);
+    let leaver = cluster.ports()[0];
+    let stays = cluster.ports()[1];
     let keys = key_of_each(&cluster);
     let block = |key: &String| {
         let mut client = Client::connect(leaver);
@@ -41,7 +42,8 @@ fn blocked_clients_are_closed_without_a_reply_and_nothing_runs_behind_their_comm
 #[test]
 fn a_node_whose_drain_is_cancelled_opens_its_ports_again() {
     let mut cluster = Cluster::start(2);
-    let (leaver, other) = (cluster.ports()[0], cluster.ports()[1]);
+    let leaver = cluster.ports()[0];
+    let other = cluster.ports()[1];
     // An unread reply keeps the node in the cluster after its ports are closed.
     let mut client = Client::connect(leaver);
     client.send(&request(&["ECHO", &"x".repeat(30_000_000)])).expect("it is sent");

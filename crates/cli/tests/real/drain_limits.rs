@@ -14,7 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(40);
 #[test]
 fn a_database_that_answers_oom_moves_to_a_node_of_the_same_size_whose_cache_is_full() {
     let mut cluster = Cluster::start(2);
-    let (source, target) = (database_owner(&cluster, 0), database_owner(&cluster, 1));
+    let source = database_owner(&cluster, 0);
+    let target = database_owner(&cluster, 1);
     let mut cache = Client::connect(target);
     assert_eq!(cache.call(&["CONFIG", "SET", "maxmemory", "16mb"]), Value::ok());
     wait::until("the limit is known", TIMEOUT, || info(source, "maxmemory") == 16 << 20);

@@ -40,7 +40,8 @@ fn join_with(fault: Fault, variables: &[Variable]) -> Duration {
     let first = cluster.nodes[0];
     fill(first, "k", KEYS);
     let load = Load::start(&[first], ClusterChange::Resize);
-    let (leader, etcd_leader) = (cluster.leader(), cluster.etcd_leader());
+    let leader = cluster.leader();
+    let etcd_leader = cluster.etcd_leader();
     let newcomer = cluster.add_node();
     wait::until("some slots have moved, and not all", ELECTION_TIMEOUT, || {
         let moves = &cluster.ask("STATUS")["moves"];
@@ -175,7 +176,8 @@ fn clients_are_served_while_etcd_has_no_quorum_and_a_leader_returns_with_it() {
 #[test]
 fn a_standby_names_the_leader_and_watchers_go_on_when_it_takes_over() {
     let mut cluster = EtcdCluster::start(1, 1, &[]);
-    let (standby, leader) = (cluster.wait_for_standby(), cluster.leader());
+    let standby = cluster.wait_for_standby();
+    let leader = cluster.leader();
     let refusal = Client::connect(standby).call(&["TOPOLOGY"]);
     assert!(
         format!("{refusal:?}").contains(&format!("NOTLEADER {} is", address(leader))),
@@ -246,7 +248,8 @@ fn a_running_cluster_moves_from_the_embedded_store_to_etcd() {
     let nodes = [(); 2].map(|()| cluster.add_node_by(&address(first)));
     cluster.settle();
     fill(nodes[0], "k", 2000);
-    let (load, before) = (Load::start(&nodes, ClusterChange::Resize), cluster.ask("TOPOLOGY"));
+    let load = Load::start(&nodes, ClusterChange::Resize);
+    let before = cluster.ask("TOPOLOGY");
 
     cluster.take(first).kill();
     cluster.start_namenode(first, &[]);
@@ -313,7 +316,8 @@ fn a_store_that_has_gone_on_without_etcd_is_neither_imported_nor_retired() {
     let mut cluster = EtcdCluster::start_etcd(1, &[]);
     let [moved, stayed] = cluster.namenodes;
     let file = |port| cluster.directory.path().join(format!("data-{port}/namenode.redb"));
-    let (original, duplicate) = (file(moved), file(stayed));
+    let original = file(moved);
+    let duplicate = file(stayed);
     cluster.start_embedded_namenode(moved);
     cluster.take(moved).kill();
     std::fs::create_dir(duplicate.parent().expect("a directory")).expect("a new directory");
@@ -357,7 +361,8 @@ fn metrics_show_leader_and_standbys_and_no_namenode_is_ready_without_etcd() {
 #[test]
 fn a_namenode_waits_for_an_unreachable_etcd_and_finds_its_cluster_when_etcd_has_lost_it() {
     let mut cluster = EtcdCluster::start_etcd(1, &[]);
-    let (member, namenode) = (cluster.members[0], cluster.namenodes[0]);
+    let member = cluster.members[0];
+    let namenode = cluster.namenodes[0];
     cluster.take(member).kill();
     cluster.start_namenode(namenode, &[]);
     let error = format!("cannot reach etcd at http://{}", address(member));
@@ -413,7 +418,8 @@ fn an_etcd_that_was_restored_from_a_backup_is_repaired_by_deleting_its_keys() {
 #[test]
 fn etcd_is_reached_with_tls_and_a_password_and_wrong_ones_end_the_start() {
     let mut cluster = EtcdCluster::start_etcd(1, &[]);
-    let (member, namenode) = (cluster.members[0], cluster.namenodes[0]);
+    let member = cluster.members[0];
+    let namenode = cluster.namenodes[0];
     let directory = cluster.directory.path().to_owned();
     let openssl = |name: &str, arguments: &str| {
         let common = format!(

@@ -27,13 +27,15 @@ fn wait_for_departure(cluster: &Cluster, port: u16) {
 fn clients_of_the_other_nodes_do_not_notice_a_kill_and_no_write_is_lost_or_runs_twice() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let (victim, stay) = (ports[1], [ports[0], ports[2]]);
+    let victim = ports[1];
+    let stay = [ports[0], ports[2]];
     fill(victim, "k", 3000);
     let load = Load::start(&stay, ClusterChange::Resize);
     let counters = stay.map(|port| {
         let key = format!("{{{}}}:{port}", key_of_each(&cluster)[&victim]);
         BackgroundTask::start(move |stop| {
-            let (mut client, mut count) = (Client::connect(port), 0);
+            let mut client = Client::connect(port);
+            let mut count = 0;
             while !stop.load(Ordering::Relaxed) {
                 for reply in client.pipeline(&vec![vec!["INCR", &key]; 20]) {
                     count += 1;
@@ -69,7 +71,8 @@ fn a_command_whose_reply_died_with_its_owner_gets_that_reply_and_does_not_run_ag
         cluster.settle();
         let key = &format!("{{{}}}{is_transaction}", key_of_each(&cluster)[&owner.port]);
         assert_eq!(client.call(&["RPUSH", key, "first", "second"]), Value::Integer(2));
-        let (mut pop, mut popped) = (vec!["LPOP", key], Value::bulk("first"));
+        let mut pop = vec!["LPOP", key];
+        let mut popped = Value::bulk("first");
         if is_transaction {
             client.pipeline(&[vec!["WATCH", key], vec!["MULTI"], pop]);
             (pop, popped) = (vec!["EXEC"], Value::Array(vec![popped]));
@@ -106,7 +109,8 @@ fn wait_never_confirms_a_write_that_an_async_failover_may_have_lost() {
     let mode = ("ANNULET_NAMENODE__REPLICATION", "async");
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, mode]);
     let ports = cluster.ports();
-    let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[1]));
+    let key = &key_of_each(&cluster)[&ports[0]];
+    let mut client = Client::connect(ports[1]);
     assert_eq!(client.call(&["SET", key, "v"]), Value::ok());
     cluster.take_node(ports[0]).kill();
     wait_for_departure(&cluster, ports[0]);
@@ -140,7 +144,8 @@ fn a_forwarded_write_that_fails_below_min_replicas_to_write_waits_for_no_failove
     let replica = ProxiedNode::start(&mut cluster);
     cluster.settle();
     let ports = cluster.ports();
-    let (key, pid) = (&key_of_each(&cluster)[&ports[0]], replica.pid);
+    let key = &key_of_each(&cluster)[&ports[0]];
+    let pid = replica.pid;
     // The replica dies instead of getting the record. The value looks like a frame.
     let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
     replica.peer.set_trap(("TRAP", Direction::In, 0), FrameAction::Cut, kill);
@@ -151,9 +156,11 @@ fn a_forwarded_write_that_fails_below_min_replicas_to_write_waits_for_no_failove
 #[test]
 fn a_script_that_only_publishes_does_not_run_again_when_its_reply_dies_with_its_owner() {
     let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
-    let (survivor, owner) = (cluster.ports()[0], ProxiedNode::start(&mut cluster));
+    let survivor = cluster.ports()[0];
+    let owner = ProxiedNode::start(&mut cluster);
     cluster.settle();
-    let (key, mut client) = (&key_of_each(&cluster)[&owner.port], Client::connect(survivor));
+    let key = &key_of_each(&cluster)[&owner.port];
+    let mut client = Client::connect(survivor);
     // A second run would not count this subscriber.
     let mut subscriber = Client::connect(owner.port);
     subscriber.call(&["SUBSCRIBE", "news"]);
@@ -235,7 +242,8 @@ fn every_type_with_its_expiry_time_and_the_scripts_survive_a_failover() {
 fn a_blocked_client_goes_on_waiting_through_a_failover() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let (victim, key) = (ports[0], &key_of_each(&cluster)[&ports[0]]);
+    let victim = ports[0];
+    let key = &key_of_each(&cluster)[&ports[0]];
     let mut workers = [Client::connect(ports[1]), Client::connect(ports[2])];
     for (worker, port) in workers.iter_mut().zip(&ports[1..]) {
         worker.send(&request(&["BRPOP", key, "0"])).expect("a connection");
@@ -254,7 +262,8 @@ fn a_blocked_client_goes_on_waiting_through_a_failover() {
 fn an_owner_that_was_paused_and_replaced_serves_no_stale_read_and_acknowledges_no_write() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let (victim, key) = (ports[0], &key_of_each(&cluster)[&ports[0]]);
+    let victim = ports[0];
+    let key = &key_of_each(&cluster)[&ports[0]];
     let lock = &format!("{{{key}}}:lock");
     let [mut reader, mut locker] = [(); 2].map(|()| Client::connect(victim));
     assert_eq!(reader.call(&["SET", key, "old"]), Value::ok());
@@ -337,9 +346,11 @@ fn without_the_namenode_replicated_slots_are_served() {
 #[test]
 fn a_read_of_new_stream_entries_gets_the_one_whose_reply_died_with_its_owner() {
     let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
-    let (survivor, owner) = (cluster.ports()[0], ProxiedNode::start(&mut cluster));
+    let survivor = cluster.ports()[0];
+    let owner = ProxiedNode::start(&mut cluster);
     cluster.settle();
-    let (key, mut reader) = (&key_of_each(&cluster)[&owner.port], Client::connect(survivor));
+    let key = &key_of_each(&cluster)[&owner.port];
+    let mut reader = Client::connect(survivor);
     reader.call(&["XADD", key, "1-1", "f", "old"]);
     reader.send(&request(&["XREAD", "BLOCK", "0", "STREAMS", key, "$"])).expect("a connection");
     wait::until("it waits at the owner", TIMEOUT, || info(owner.port, "total_blocking_keys") == 1);
@@ -358,8 +369,10 @@ fn a_read_of_new_stream_entries_gets_the_one_whose_reply_died_with_its_owner() {
 fn the_records_of_slow_commands_reach_every_replica_in_order() {
     let mut cluster = Cluster::start_with(3, &[TWO_REPLICAS, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[2]));
-    let (string, large) = (&format!("{{{key}}}s"), "x".repeat(20 << 20));
+    let key = &key_of_each(&cluster)[&ports[0]];
+    let mut client = Client::connect(ports[2]);
+    let string = &format!("{{{key}}}s");
+    let large = "x".repeat(20 << 20);
     let fill = "for i = 1, 30000 do redis.call('ZADD', KEYS[1], i, i) end";
     let replies = client.pipeline(&[
         vec!["EVAL", fill, "1", key],
@@ -381,12 +394,15 @@ fn the_records_of_slow_commands_reach_every_replica_in_order() {
 #[test]
 fn a_write_does_not_run_again_after_the_node_of_its_client_has_rejoined() {
     let mut cluster = Cluster::start_with(3, &[TWO_REPLICAS, LONG_FORWARD_TIMEOUT]);
-    let (ports, owner) = (cluster.ports(), ProxiedNode::start(&mut cluster));
+    let ports = cluster.ports();
+    let owner = ProxiedNode::start(&mut cluster);
     cluster.settle();
-    let (key, mut client) = (&key_of_each(&cluster)[&owner.port], Client::connect(ports[0]));
+    let key = &key_of_each(&cluster)[&owner.port];
+    let mut client = Client::connect(ports[0]);
     assert_eq!(client.call(&["INCR", key]), Value::Integer(1));
 
-    let (origin_pid, owner_pid) = (cluster.node(ports[0]).pid(), owner.pid);
+    let origin_pid = cluster.node(ports[0]).pid();
+    let owner_pid = owner.pid;
     owner.peer.set_trap(("RES", Direction::Out, 0), FrameAction::Swallow, move |_| {
         process::signal(origin_pid, Signal::STOP);
         process::signal(owner_pid, Signal::KILL);
@@ -408,7 +424,8 @@ fn a_slow_write_that_the_replicas_are_applying_when_its_owner_dies_runs_once() {
     let replica = ProxiedNode::start(&mut cluster);
     cluster.settle();
     let ports = cluster.ports();
-    let (key, mut client) = (&key_of_each(&cluster)[&ports[0]], Client::connect(ports[1]));
+    let key = &key_of_each(&cluster)[&ports[0]];
+    let mut client = Client::connect(ports[1]);
     // The last member looks like a frame: the owner dies when the end of its record passes the proxy.
     let script = "for i = 1, ARGV[1] do redis.call('ZINCRBY', KEYS[1], 1, i) end \
         return redis.call('ZINCRBY', KEYS[1], 1, '$4\\r\\nTRAP\\r\\n')";

@@ -33,9 +33,11 @@ fn fill(port: u16) {
 /// Counts in small hashes and in the large one, and reads them, until it is stopped. Returns how often it has counted.
 fn count(port: u16, writer: usize, stop: &AtomicBool) -> usize {
     let mut client = Client::connect(port);
-    let (counter, mut counted) = (format!("counter{writer}"), 0);
+    let counter = format!("counter{writer}");
+    let mut counted = 0;
     while !stop.load(Ordering::Relaxed) {
-        let (small, read) = (format!("small:{}", counted % SMALL), counted * 7919 % LARGE_FIELDS);
+        let small = format!("small:{}", counted % SMALL);
+        let read = counted * 7919 % LARGE_FIELDS;
         let replies = client.pipeline(&[
             vec!["HINCRBY", "large", &counter, "1"],
             vec!["HINCRBY", &small, &counter, "1"],

@@ -18,7 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(90);
 fn a_node_that_stalls_again_and_again_loses_its_slots_without_errors_and_gets_them_back() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let (victim, others) = (ports[0], [ports[1], ports[2]]);
+    let victim = ports[0];
+    let others = [ports[1], ports[2]];
     fill(victim, "k", 3000);
     let load = Load::start(&others, ClusterChange::Resize);
     let pid = cluster.node(victim).pid();

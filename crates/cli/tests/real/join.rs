@@ -56,7 +56,8 @@ fn times_to_live_and_databases_move_with_their_keys() {
     for database in ["0", "3"] {
         assert_eq!(client.call(&["SELECT", database]), Value::ok());
         for number in 0..KEYS {
-            let (key, value) = (format!("k:{number}"), format!("{number} in {database}"));
+            let key = format!("k:{number}");
+            let value = format!("{number} in {database}");
             // One third lives long, one third expires soon after the migration, one third never expires.
             let ttl_ms = [LONG_MS, 4_000, 0][number % 3].to_string();
             let mut set = vec!["SET", &key, &value];
@@ -108,7 +109,8 @@ fn after_a_join_the_source_holds_no_migrated_keys_and_gives_the_memory_back() {
     wait::until("the used memory has all of it", Duration::from_secs(10), || {
         used_memory(&mut client) > (KEYS * value.len()) as u64
     });
-    let (used, resident) = (used_memory(&mut client), cluster.node(first).resident_kib());
+    let used = used_memory(&mut client);
+    let resident = cluster.node(first).resident_kib();
     cluster.add_node();
     cluster.settle();
     cluster.assert_fair();

@@ -31,7 +31,8 @@ fn look(port: u16, keys: Vec<String>) -> BackgroundTask<Vec<Duration>> {
         let mut client = Client::connect(port);
         let mut took = Vec::new();
         while !stop.load(Ordering::Relaxed) {
-            let (key, value) = (&keys[took.len() % keys.len()], took.len().to_string());
+            let key = &keys[took.len() % keys.len()];
+            let value = took.len().to_string();
             let began = Instant::now();
             assert_eq!(client.call(&["SET", key, &value]), Value::ok());
             assert_eq!(client.call(&["GET", key]), Value::bulk(&value));
@@ -148,12 +149,14 @@ fn a_string_that_grows_as_fast_as_it_can_moves_in_the_end_and_loses_nothing() {
     const BLOCKS: u64 = 60 * 1024;
     const BLOCKS_BEFORE: u64 = 4 * 1024;
     let mut cluster = Cluster::start_alone(2);
-    let (source, other) = (cluster.ports()[0], cluster.ports()[1]);
+    let source = cluster.ports()[0];
+    let other = cluster.ports()[1];
     let owners = cluster.owners();
     let key = keys_where("grows", 1, |slot| owners[slot.index()] == Some(source)).remove(0);
     let memory = [source, other].map(|port| PeakMemory::watch(cluster.node(port).pid()));
     let written = Arc::new(AtomicU64::new(0));
-    let (seen, grown) = (Arc::clone(&written), key.clone());
+    let seen = Arc::clone(&written);
+    let grown = key.clone();
     let began = Instant::now();
     let writer = std::thread::spawn(move || (grow(source, &grown, BLOCKS, &seen), began.elapsed()));
     let blocks = || written.load(Ordering::Relaxed);
@@ -192,7 +195,8 @@ fn write(
     BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port);
         let mut last = vec![0; keys.len()];
-        let (mut number, mut slowest) = (0, Duration::ZERO);
+        let mut number = 0;
+        let mut slowest = Duration::ZERO;
         let pause = Duration::from_micros(1_000_000 * PIPELINE as u64 / writes_per_second);
         let mut next = Instant::now();
         while !stop.load(Ordering::Relaxed) {
@@ -244,9 +248,11 @@ fn slots_that_are_written_a_hundred_thousand_times_a_second_move_and_lose_nothin
         })
         .collect();
     std::thread::sleep(Duration::from_secs(1));
-    let (before, began) = (written.load(Ordering::Relaxed), Instant::now());
+    let before = written.load(Ordering::Relaxed);
+    let began = Instant::now();
     let output = cluster.annulet(&["drain", "--stay", &address(source)]);
-    let (took, after) = (began.elapsed(), written.load(Ordering::Relaxed));
+    let took = began.elapsed();
+    let after = written.load(Ordering::Relaxed);
     assert!(output.status.success(), "{}", text(&output));
     let mut told = format!("moved in {took:?}, aborted {}", aborted(source));
     let rate = (after - before) as f64 / took.as_secs_f64();

@@ -56,7 +56,9 @@ fn ask(client: &mut Client, line: &str) -> String {
         Some((count, line)) => (count.parse().expect("a number"), line),
         None => (1, line),
     };
-    let (request, mut reply, mut left) = (request(&words(line)), Value::Null, count);
+    let request = request(&words(line));
+    let mut reply = Value::Null;
+    let mut left = count;
     while left > 0 {
         let some = left.min(PIPELINE);
         client.send(&request.repeat(some)).expect("sent");
@@ -82,10 +84,12 @@ fn shown(reply: Value) -> String {
 
 /// Sends all requests of the table and returns those with an unexpected reply.
 fn wrong_replies(port: u16) -> String {
-    let (mut client, mut wrong) = (Client::connect(port), String::new());
+    let mut client = Client::connect(port);
+    let mut wrong = String::new();
     let mut lines = TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     while let Some(request) = lines.next() {
-        let (request, expected) = (&request[2..], lines.next().expect("a reply"));
+        let request = &request[2..];
+        let expected = lines.next().expect("a reply");
         let reply = ask(&mut client, request);
         let is_right = match expected.split_once("...") {
             Some((begin, end)) => reply.starts_with(begin) && reply.ends_with(end),

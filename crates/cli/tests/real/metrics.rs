@@ -27,7 +27,8 @@ pub(crate) fn page(port: u16, path: &str) -> (u16, String) {
 /// Starts a cluster of two nodes; returns the client port and the metrics port of the second.
 fn cluster() -> (Cluster, u16, u16) {
     let mut cluster = Cluster::start(1);
-    let (port, metrics) = (cluster.next_port(), cluster.next_port());
+    let port = cluster.next_port();
+    let metrics = cluster.next_port();
     let listen = address(metrics);
     let namenode = cluster.namenode_address();
     cluster.start_node_by(port, &namenode, &[("ANNULET_DATANODE__METRICS_LISTEN", &listen)]);
@@ -70,7 +71,9 @@ fn metrics_agree_with_info_under_load() {
         });
         for _ in 0..10 {
             std::thread::sleep(INTERVAL * 2);
-            let (before, (status, text), after) = (info(), page(metrics, "/metrics"), info());
+            let before = info();
+            let (status, text) = page(metrics, "/metrics");
+            let after = info();
             assert_eq!(status, 200);
             for (exported, name) in COUNTERS {
                 let line = text.lines().find_map(|line| line.strip_prefix(exported));

@@ -85,8 +85,8 @@ fn drain_with_fault(at: FaultPoint, fault: Fault) {
     eprintln!("--- {fault:?} at {at:?}");
     let mut cluster = Cluster::start(1);
     let bystander = cluster.ports()[0];
-    let (mut source, mut target) =
-        (ProxiedNode::start(&mut cluster), ProxiedNode::start(&mut cluster));
+    let mut source = ProxiedNode::start(&mut cluster);
+    let mut target = ProxiedNode::start(&mut cluster);
     cluster.settle();
     fill(bystander, "k", KEYS);
     let load = Load::start(&[bystander], ClusterChange::Crash);
@@ -106,7 +106,9 @@ fn drain_with_fault(at: FaultPoint, fault: Fault) {
         Fault::CutBehind => FrameAction::ForwardAndCut,
         _ => FrameAction::Forward,
     };
-    let (from, to, namenode) = (source.pid, target.pid, cluster.namenode().pid());
+    let from = source.pid;
+    let to = target.pid;
+    let namenode = cluster.namenode().pid();
     proxy.set_trap(frame, then, move |_| match fault {
         Fault::KillSource | Fault::RestartSource => signal(from, Signal::KILL),
         Fault::KillTarget | Fault::RestartTarget => signal(to, Signal::KILL),

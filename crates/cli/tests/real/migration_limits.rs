@@ -43,7 +43,8 @@ fn a_newcomer_without_memory_for_its_share_takes_what_fits_and_nothing_is_harmed
     const VALUES: usize = 400;
     const MEMORY_MAX: usize = 8 * MIB;
     let (mut cluster, source) = filled(VALUES);
-    let (target, namenode) = (cluster.next_port(), cluster.namenode_address());
+    let target = cluster.next_port();
+    let namenode = cluster.namenode_address();
     let memory_max = MEMORY_MAX.to_string();
     cluster.start_node_by(
         target,
@@ -112,7 +113,8 @@ fn a_migration_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_i
     const VALUES: usize = 160;
     const RATE: usize = 2 * MIB;
     let mut cluster = Cluster::start(1);
-    let (target, namenode) = (cluster.ports()[0], cluster.namenode_address());
+    let target = cluster.ports()[0];
+    let namenode = cluster.namenode_address();
     let source = cluster.next_port();
     let rate = RATE.to_string();
     cluster.start_node_by(source, &namenode, &[("ANNULET_DATANODE__MIGRATION_RATE_LIMIT", &rate)]);
@@ -130,7 +132,8 @@ fn a_migration_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_i
         std::thread::sleep(Duration::from_millis(20));
     }
     assert!(drain.wait_for_exit(Duration::ZERO).success(), "{}", drain.log());
-    let (took, sent) = (began.elapsed(), info(source, "annulet_bytes_sent") as f64);
+    let took = began.elapsed();
+    let sent = info(source, "annulet_bytes_sent") as f64;
     eprintln!("{sent} bytes in {took:?}, {:.2} MiB/s", sent / took.as_secs_f64() / MIB as f64);
     assert!(sent > (VALUES * VALUE_BYTES / 3) as f64, "half of the values were there: {sent}");
     // The bytes of a tenth of a second may be sent at once.

@@ -17,7 +17,8 @@ fn a_namenode_that_stands_still_takes_no_data_traffic_down_and_nothing_moves() {
     let mut cluster = Cluster::start_with(3, &[SHORT_NAMENODE_TIMEOUT]);
     let ports = cluster.ports();
     fill(ports[0], "k", 2000);
-    let (ring, owners) = (cluster.ask("RING"), cluster.owners());
+    let ring = cluster.ask("RING");
+    let owners = cluster.owners();
     let load = Load::start(&ports, ClusterChange::Resize);
     cluster.namenode().signal(Signal::STOP);
     wait::until("every link to the NameNode has timed out", Duration::from_secs(20), || {
@@ -37,7 +38,9 @@ fn a_namenode_that_dies_and_comes_back_finds_its_nodes_and_watchers_and_moves_no
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     fill(ports[0], "k", 2000);
-    let (ring, owners, before) = (cluster.ask("RING"), cluster.owners(), cluster.ask("TOPOLOGY"));
+    let ring = cluster.ask("RING");
+    let owners = cluster.owners();
+    let before = cluster.ask("TOPOLOGY");
     let incarnations = incarnations(&before);
     let namenode = cluster.namenode_address();
     let watch = ["watch", "--namenode", &namenode];

@@ -32,8 +32,8 @@ impl Fixture {
     fn begin() -> Self {
         let mut cluster = Cluster::start(3);
         fill(cluster.ports()[0], "k", KEYS);
-        let (data, copied) =
-            (cluster.directory.path().join("data"), cluster.directory.path().join("copy"));
+        let data = cluster.directory.path().join("data");
+        let copied = cluster.directory.path().join("copy");
         cluster.namenode().kill();
         copy(&data, &copied);
         cluster.restart_namenode();
@@ -81,7 +81,8 @@ fn a_namenode_on_a_backup_changes_nothing_until_its_store_is_deleted_and_no_clie
     assert!(drained.status.success(), "{}", text(&drained));
     drop(story.cluster.take_node(leaver));
     story.cluster.settle();
-    let (before, owners) = (story.cluster.ask("TOPOLOGY"), story.cluster.owners());
+    let before = story.cluster.ask("TOPOLOGY");
+    let owners = story.cluster.owners();
     let ports = story.cluster.ports();
     let load = Load::start(&ports, ClusterChange::Resize);
 
@@ -133,8 +134,8 @@ fn a_rebuild_does_not_wait_for_ever_for_a_node_that_died_since_the_backup() {
 #[test]
 fn nodes_that_start_from_their_disks_wait_until_a_stale_store_is_deleted() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
-    let (data, backup) =
-        (cluster.directory.path().join("data"), cluster.directory.path().join("copy"));
+    let data = cluster.directory.path().join("data");
+    let backup = cluster.directory.path().join("copy");
     cluster.namenode().kill();
     copy(&data, &backup);
     cluster.restart_namenode();
@@ -155,9 +156,10 @@ fn nodes_that_start_from_their_disks_wait_until_a_stale_store_is_deleted() {
 #[test]
 fn a_client_that_came_in_with_the_users_of_a_backup_is_closed_at_the_rebuild() {
     let mut cluster = Cluster::start(1);
-    let (data, backup) =
-        (cluster.directory.path().join("data"), cluster.directory.path().join("copy"));
-    let (old, mut admin) = (cluster.ports()[0], Client::connect(cluster.ports()[0]));
+    let data = cluster.directory.path().join("data");
+    let backup = cluster.directory.path().join("copy");
+    let old = cluster.ports()[0];
+    let mut admin = Client::connect(cluster.ports()[0]);
     copy(&data, &backup);
     admin.call(&["CONFIG", "SET", "requirepass", "sesame"]);
     cluster.namenode().kill();

@@ -27,7 +27,8 @@ fn a_node_that_registers_twice_is_one_node() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
     fill(ports[0], "k", 1000);
-    let (row_before, owners) = (row(&cluster, ports[0]), cluster.owners());
+    let row_before = row(&cluster, ports[0]);
+    let owners = cluster.owners();
     let topology = cluster.ask("TOPOLOGY");
     let field = |name: &str| row_before[name].clone();
     // A registration with the data of that node in NODES, on a second connection.
@@ -86,7 +87,8 @@ fn a_node_that_starts_again_at_once_is_a_new_incarnation_and_empty() {
 #[test]
 fn a_second_process_with_the_id_of_a_living_node_is_refused_and_told_why() {
     let mut cluster = Cluster::start(2);
-    let (holder, another) = (cluster.ports()[0], cluster.next_port());
+    let holder = cluster.ports()[0];
+    let another = cluster.next_port();
     fill(holder, "k", 300);
     let owners = cluster.owners();
     let mut process = cluster.start_process(another, &["--id", &address(holder)]);

@@ -101,7 +101,8 @@ fn a_key_that_goes_to_another_unsharded_database_has_the_events_of_redis_on_one_
 #[test]
 fn the_cluster_port_tells_of_the_keys_of_its_own_node_only() {
     let cluster = start(2);
-    let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
+    let ports = cluster.ports();
+    let keys = key_of_each(&cluster);
     let [mut all, mut own] = [0, CLUSTER].map(|offset| subscribe(ports[0] + offset, "__keyevent*"));
     for port in [ports[1], ports[0]] {
         Client::connect(port).call(&["SET", &keys[&port], "value"]);
@@ -113,9 +114,11 @@ fn the_cluster_port_tells_of_the_keys_of_its_own_node_only() {
 #[test]
 fn writes_wait_for_a_silent_node_with_subscribers_until_the_loss_is_counted_and_those_are_closed() {
     let mut cluster = start(2);
-    let (writer, silent) = (cluster.ports()[0], cluster.ports()[1]);
+    let writer = cluster.ports()[0];
+    let silent = cluster.ports()[1];
     let key = format!("{{{}}}{}", key_of_each(&cluster)[&writer], "x".repeat(20_000));
-    let (mut subscriber, mut client) = (subscribe(silent, "__keyevent*"), Client::connect(writer));
+    let mut subscriber = subscribe(silent, "__keyevent*");
+    let mut client = Client::connect(writer);
     wait::until("it is known", WAIT, || client.call(&["PUBSUB", "NUMPAT"]).integer() == 1);
     // Without the NameNode the silent node stays a member.
     cluster.namenode().kill();

@@ -25,7 +25,8 @@ fn run(port: u16, line: &str) -> Value {
 /// Writes all types, with each kind of change, under keys that end in `suffix`.
 fn write_all_types(port: u16, suffix: &str) {
     let many = |each: &dyn Fn(usize) -> String| (0..600).map(each).collect::<Vec<_>>().join(" ");
-    let (members, pairs) = (many(&|n| format!("m{n}")), many(&|n| format!("{n} m{n}")));
+    let members = many(&|n| format!("m{n}"));
+    let pairs = many(&|n| format!("{n} m{n}"));
     let lines = format!(
         "SET text# abc;APPEND text# def;SETRANGE text# 1 X;SET gone# 1;DEL gone#;SET timed# v PXAT 4102444800000;\
          SET kept# v EX 100;PERSIST kept#;SET later# v;PEXPIREAT later# 4102444800001;SETRANGE {{l}}a# 70000 z;COPY {{l}}a# {{l}}b#;DEL {{l}}a#;\
@@ -147,7 +148,8 @@ fn nodes_stop_without_a_drain_and_start_before_a_new_namenode_at_new_addresses()
 #[test]
 fn the_slots_of_a_node_that_is_down_wait_for_it_and_the_others_are_served() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS, (FORWARD_TIMEOUT, "200")]);
-    let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    let keys = key_of_each(&cluster);
     assert_eq!(run(a, &format!("SET {} old", keys[&b])), Value::ok());
     cluster.take_node(b).kill();
     wait::until("status names the node", WITHIN, || {
@@ -263,9 +265,10 @@ fn a_cluster_that_is_killed_in_the_middle_of_a_join_has_each_key_once() {
 #[test]
 fn the_directory_stays_small_while_a_large_database_is_overwritten() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS, FREQUENT_SNAPSHOTS]);
-    let (port, keys) = (cluster.ports()[0], 5000);
-    let (mut client, value) =
-        (Client::connect(port + UNSHARDED), |round: usize| format!("{round:0200}"));
+    let port = cluster.ports()[0];
+    let keys = 5000;
+    let mut client = Client::connect(port + UNSHARDED);
+    let value = |round: usize| format!("{round:0200}");
     let mut rounds = 0;
     while rounds < 20 || info(port, "rdb_saves") < 3 {
         rounds += 1;
@@ -306,7 +309,8 @@ fn a_full_node_loads_all_its_keys_under_the_same_limit() {
         ("ANNULET_DATANODE__MAXMEMORY_POLICY", "noeviction"),
     ];
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS, limit[0], limit[1]]);
-    let (port, value) = (cluster.ports()[0], "v".repeat(10_000));
+    let port = cluster.ports()[0];
+    let value = "v".repeat(10_000);
     let mut client = Client::connect(port);
     let keys = (0..)
         .take_while(|key: &i64| !client.call(&["SET", &key.to_string(), &value]).is_error())
@@ -394,7 +398,8 @@ fn a_node_that_stops_lets_its_async_replicas_catch_up() {
             ("ANNULET_DATANODE__REPLICA_TIMEOUT_MS", "20000"),
         ],
     );
-    let ([a, b], keys) = (cluster.ports().try_into().expect("two nodes"), key_of_each(&cluster));
+    let [a, b] = cluster.ports().try_into().expect("two nodes");
+    let keys = key_of_each(&cluster);
     // So that the replica is not declared dead.
     cluster.namenode().kill();
     cluster.node(b).pause();
@@ -427,7 +432,8 @@ fn lastsave_gives_the_oldest_snapshot_and_bgrewriteaof_renews_all() {
 #[test]
 fn a_node_that_was_declared_dead_does_not_erase_the_last_copy() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
-    let (stale, lost) = (cluster.ports()[0], cluster.ports()[1]);
+    let stale = cluster.ports()[0];
+    let lost = cluster.ports()[1];
     fill(stale, "k", KEYS);
     cluster.node(stale).pause();
     wait::until("it is declared dead", WITHIN, || cluster.ask("STATUS")["members"] == 1);

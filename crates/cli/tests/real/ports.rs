@@ -13,7 +13,8 @@ use crate::unsharded::UNSHARDED;
 #[test]
 fn a_node_whose_optional_ports_are_off_holds_keys_of_both_keyspaces() {
     let mut cluster = Cluster::start(1);
-    let (first, second) = (cluster.ports()[0], cluster.next_port());
+    let first = cluster.ports()[0];
+    let second = cluster.next_port();
     fill(first + UNSHARDED, "job", 10);
     fill(first, "page", 10);
     let off = [
@@ -34,8 +35,10 @@ fn a_node_whose_optional_ports_are_off_holds_keys_of_both_keyspaces() {
 
 #[test]
 fn of_two_nodes_with_one_drain_port_the_second_ends_before_it_registers() {
-    let (block, directory) = (PortRange::take(), tempfile::tempdir().expect("a directory"));
-    let (namenode, port) = (address(block.base), block.base + 1);
+    let block = PortRange::take();
+    let directory = tempfile::tempdir().expect("a directory");
+    let namenode = address(block.base);
+    let port = block.base + 1;
     let start = |host: &str| {
         let arguments =
             ["datanode", "--listen", &format!("{host}:{port}"), "--namenode", &namenode];

@@ -108,7 +108,8 @@ fn long_messages_of_scripts_reach_every_node_and_short_ones_do_not_pass_them() {
 fn a_client_that_waits_for_an_element_gets_its_messages_meanwhile() {
     let cluster = Cluster::start(2);
     for port in unsharded(&cluster) {
-        let (mut waiting, mut other) = (Client::connect_resp3(port), Client::connect(port));
+        let mut waiting = Client::connect_resp3(port);
+        let mut other = Client::connect(port);
         // Subscriptions are confirmed although no reply is wanted.
         let requests =
             [&["CLIENT", "REPLY", "SKIP"][..], &["SUBSCRIBE", "news"], &["BLPOP", "queue", "0"]];

@@ -93,7 +93,8 @@ fn clients_that_hang_up_in_blmove_lose_no_element_and_in_blpop_one_each_at_most(
         clients as i64
     };
     let push = || {
-        let (mut client, mut pushed) = (Client::connect(stay + UNSHARDED), 0);
+        let mut client = Client::connect(stay + UNSHARDED);
+        let mut pushed = 0;
         while !is_over.load(Ordering::Relaxed) {
             for queue in ["moving", "popping"] {
                 let reply = client.call(&["RPUSH", queue, "element"]);
@@ -128,8 +129,8 @@ fn a_client_that_waits_for_a_list_goes_on_when_its_key_has_another_type_meanwhil
     let mut cluster = Cluster::start(3);
     let leaver = holder(&cluster.ports());
     let stay = *cluster.ports().iter().find(|port| **port != leaver).expect("one that stays");
-    let (mut waiting, mut client) =
-        (Client::connect(stay + UNSHARDED), Client::connect(stay + UNSHARDED));
+    let mut waiting = Client::connect(stay + UNSHARDED);
+    let mut client = Client::connect(stay + UNSHARDED);
     waiting.send(&request(&["BLPOP", "queue", "0"])).expect("a connection to send on");
     wait::until("the client waits", Duration::from_secs(10), || info(stay, "blocked_clients") == 1);
     assert_eq!(client.call(&["SET", "queue", "text"]), Value::ok());

@@ -62,7 +62,8 @@ fn replicas_and_their_mode_change_under_load() {
 #[test]
 fn no_slot_has_fewer_copies_during_a_join_or_a_drain() {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
-    let (ports, namenode) = (cluster.ports(), cluster.namenode_port());
+    let ports = cluster.ports();
+    let namenode = cluster.namenode_port();
     fill(ports[0], "k", 3000);
     let load = Load::start(&ports[1..], ClusterChange::Resize);
     let observer = BackgroundTask::start(move |stop| {
@@ -95,8 +96,10 @@ fn a_broken_stream_is_resumed_without_a_full_sync() {
     let owner = cluster.ports()[0];
     let replica = ProxiedNode::start(&mut cluster);
     cluster.settle();
-    let (key, full_syncs) = (&key_of_each(&cluster)[&owner], total(&cluster, "sync_full"));
-    let (mut client, mut count) = (Client::connect(owner), 0);
+    let key = &key_of_each(&cluster)[&owner];
+    let full_syncs = total(&cluster, "sync_full");
+    let mut client = Client::connect(owner);
+    let mut count = 0;
     for fault in [FrameAction::Cut, FrameAction::ForwardAndCut] {
         let resumed = info(owner, "sync_partial_ok");
         replica.peer.set_trap(("RECORDS", Direction::In, 3), fault, |_| {});
@@ -116,7 +119,8 @@ fn wait_and_min_replicas_to_write_count_the_replicas_that_have_the_writes() {
     let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     config_set(&cluster, "replication", "async");
     cluster.settle();
-    let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
+    let ports = cluster.ports();
+    let keys = key_of_each(&cluster);
     let mut client = Client::connect(ports[0]);
     for key in keys.values() {
         assert_eq!(client.call(&["SET", key, "1"]), Value::ok());
@@ -149,7 +153,8 @@ fn a_full_cache_with_replicas_evicts_and_its_replicas_have_the_same_keys() {
     let limit = ("ANNULET_DATANODE__MAXMEMORY", "8mb");
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT, limit]);
     let ports = cluster.ports();
-    let (mut client, value) = (Client::connect(ports[0]), "x".repeat(2000));
+    let mut client = Client::connect(ports[0]);
+    let value = "x".repeat(2000);
     for first in (0..20_000).step_by(100) {
         let set = |number| vec!["SET".to_owned(), format!("k:{number}"), value.clone()];
         let replies = client.pipeline(&(first..first + 100).map(set).collect::<Vec<_>>());
@@ -289,17 +294,20 @@ fn leases_are_renewed_while_the_stream_is_stalled() {
 #[test]
 fn subscribers_are_closed_when_a_write_survives_its_owner_and_its_event_does_not() {
     let mut cluster = Cluster::start_with(1, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
-    let (owner, replica) = (cluster.ports()[0], ProxiedNode::start(&mut cluster));
+    let owner = cluster.ports()[0];
+    let replica = ProxiedNode::start(&mut cluster);
     config_set(&cluster, "notify-keyspace-events", "E$");
     cluster.settle();
-    let (key, pid) = (&key_of_each(&cluster)[&owner], cluster.node(owner).pid());
+    let key = &key_of_each(&cluster)[&owner];
+    let pid = cluster.node(owner).pid();
     let mut subscriber = Client::connect(replica.port);
     subscriber.call(&["SUBSCRIBE", "__keyevent@0__:set"]);
 
     // The owner dies while its record passes the proxy. The value looks like a frame.
     let kill = move |_: &[u8]| process::signal(pid, Signal::KILL);
     replica.peer.set_trap(("TRAP", Direction::In, 0), FrameAction::Forward, kill);
-    let (mut writer, value) = (Client::connect(owner), "$4\r\nTRAP\r\n");
+    let mut writer = Client::connect(owner);
+    let value = "$4\r\nTRAP\r\n";
     writer.send(&request(&["SET", key, value])).expect("a connection");
     replica.peer.wait_until_fired();
     wait::until("it is closed", TIMEOUT, || info(replica.port, "pubsub_channels") == 0);

@@ -19,7 +19,8 @@ fn key_in(slot: u16) -> String {
 fn owner_by_arcs(ring: &Json, slot: u64) -> String {
     let arcs = ring["arcs"].as_array().expect("arcs");
     let holds = |arc: &&Json| {
-        let (first, last) = (arc["first"].as_u64().expect("it"), arc["last"].as_u64().expect("it"));
+        let first = arc["first"].as_u64().expect("it");
+        let last = arc["last"].as_u64().expect("it");
         match first <= last {
             true => (first..=last).contains(&slot),
             false => slot >= first || slot <= last,
@@ -31,7 +32,8 @@ fn owner_by_arcs(ring: &Json, slot: u64) -> String {
 }
 
 fn assert_edges(cluster: &Cluster, told: &str) {
-    let (ring, owners) = (cluster.ask("RING"), cluster.owners());
+    let ring = cluster.ask("RING");
+    let owners = cluster.owners();
     for slot in EDGES {
         let owner = owners[usize::from(slot)].expect("an owner");
         assert_eq!(owner_by_arcs(&ring, u64::from(slot)), address(owner), "slot {slot} {told}");

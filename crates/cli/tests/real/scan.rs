@@ -24,7 +24,8 @@ struct Scan {
 
 impl Scan {
     fn start(port: u16, count: usize) -> Self {
-        let (count, cursor) = (count.to_string(), "0".to_owned());
+        let count = count.to_string();
+        let cursor = "0".to_owned();
         Self { client: Client::connect(port), count, cursor, shown: BTreeMap::new() }
     }
 

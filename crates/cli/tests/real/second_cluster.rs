@@ -60,14 +60,16 @@ fn a_second_cluster_stops_serving_when_the_survivors_come_late_and_says_how_to_j
     fill(cluster.ports()[0], "k", KEYS);
     let earlier = cluster.ask("STATUS")["cluster_id"].clone();
     let port = lose_machine(&mut cluster);
-    let (survivors, metrics) = (cluster.ports(), cluster.next_port());
+    let survivors = cluster.ports();
+    let metrics = cluster.next_port();
     survivors.iter().for_each(|&port| cluster.node(port).pause());
     cluster.variables.push(("ANNULET_NAMENODE__BOOTSTRAP_NODES", "1"));
     cluster.restart_namenode();
     cluster.variables.push(("ANNULET_DATANODE__METRICS_LISTEN", address(metrics).leak()));
     let process = cluster.start_process(port, &[]);
     wait_for_port(port);
-    let (mut client, mut transaction) = (Client::connect(port), Client::connect(port));
+    let mut client = Client::connect(port);
+    let mut transaction = Client::connect(port);
     assert_eq!(client.call(&["EXISTS", "k:1"]), Value::Integer(0));
     assert_eq!(transaction.call(&["MULTI"]), Value::ok());
     assert!(!transaction.call(&["SET", "lock", "1", "NX"]).is_error());
@@ -107,7 +109,8 @@ fn a_second_cluster_stops_serving_when_the_survivors_come_late_and_says_how_to_j
 #[test]
 fn survivors_serve_beside_a_second_cluster_which_serves_again_when_they_are_given_up() {
     let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
-    let (survivor, keys) = (cluster.ports()[1], key_of_each(&cluster));
+    let survivor = cluster.ports()[1];
+    let keys = key_of_each(&cluster);
     let mut old = Client::connect(survivor);
     assert_eq!(old.call(&["SET", &keys[&survivor], "old"]), Value::ok());
     let port = lose_machine(&mut cluster);

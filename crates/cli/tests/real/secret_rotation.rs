@@ -10,13 +10,15 @@ const NEW: &str = "the new secret of the cluster";
 #[test]
 fn nodes_join_in_every_step_of_a_rotation_and_the_old_secret_is_refused_afterwards() {
     let mut cluster = EtcdCluster::start_etcd(1, &[("ANNULET_SECRET_FILE", "secret")]);
-    let ([leader, standby], directory) = (cluster.namenodes, cluster.directory.path().to_owned());
+    let [leader, standby] = cluster.namenodes;
+    let directory = cluster.directory.path().to_owned();
     let write = |name: &str, text: &str| {
         std::fs::write(directory.join("next"), text).unwrap();
         std::fs::rename(directory.join("next"), directory.join(name)).unwrap();
         directory.join(name).display().to_string()
     };
-    let (old, new) = (write("old", OLD), write("new", NEW));
+    let old = write("old", OLD);
+    let new = write("new", NEW);
     let settle = |cluster: &EtcdCluster, secret: &str| {
         let output = cluster.annulet(&["status", "--wait", "--secret-file", secret]);
         assert!(output.status.success(), "{}", text(&output));

@@ -66,7 +66,8 @@ fn a_setting_of_a_cluster_port_holds_on_one_node_until_a_later_change() {
 #[test]
 fn default_gives_each_node_its_own_setting_back() {
     let mut cluster = Cluster::start(1);
-    let (first, own) = (cluster.ports()[0], cluster.next_port());
+    let first = cluster.ports()[0];
+    let own = cluster.next_port();
     let variables = [("ANNULET_DATANODE__MAXMEMORY", "200mb")];
     cluster.start_node_by(own, &cluster.namenode_address(), &variables);
     let all = || Client::connect(own).call(&["CONFIG", "GET", "*"]).items();
@@ -111,7 +112,8 @@ fn a_change_keeps_its_place_between_requests_for_other_nodes() {
     let mut client = Client::connect(cluster.ports()[0]);
     for round in 100..150 {
         let limit = round.to_string();
-        let (mut requests, mut expected) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut expected = Vec::new();
         for key in key_of_each(&cluster).values() {
             requests.push(["SET", key, &limit].map(str::to_owned).to_vec());
             requests.push(["CONFIG", "SET", "maxclients", &limit].map(str::to_owned).to_vec());

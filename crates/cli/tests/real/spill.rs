@@ -39,7 +39,8 @@ fn each(
     numbers: std::ops::Range<usize>,
     command: impl Fn(usize) -> Vec<String>,
 ) -> Vec<Value> {
-    let (mut client, requests) = (Client::connect(port), numbers.map(command).collect::<Vec<_>>());
+    let mut client = Client::connect(port);
+    let requests = numbers.map(command).collect::<Vec<_>>();
     requests.chunks(PIPELINE).flat_map(|requests| client.pipeline(requests)).collect()
 }
 
@@ -348,7 +349,8 @@ fn while_hashes_are_loaded(port: u16, hashes: usize, work: impl FnOnce()) {
 fn writes_do_not_starve_while_other_clients_load_values_as_fast_as_they_are_spilled() {
     const HASHES: usize = 320;
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
-    let (port, large) = (cluster.ports()[0], "v".repeat(200_000));
+    let port = cluster.ports()[0];
+    let large = "v".repeat(200_000);
     let mut client = Client::connect(port);
     (0..HASHES).for_each(|number| drop(client.call(&["HSET", &format!("h{number}"), "f", &large])));
     while_hashes_are_loaded(port, HASHES, || {
@@ -364,7 +366,8 @@ fn writes_do_not_starve_while_other_clients_load_values_as_fast_as_they_are_spil
 #[test]
 fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
-    let (port, filler) = (cluster.ports()[0], "k".repeat(8000));
+    let port = cluster.ports()[0];
+    let filler = "k".repeat(8000);
     // Large keys, since they cannot be spilled.
     let set_key = |number| vec!["SET".to_owned(), format!("{filler}{number}"), String::new()];
     Client::connect(port + UNSHARDED).call(&["HSET", "h0", "f", &"v".repeat(1 << 20)]);
@@ -380,7 +383,8 @@ fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
 fn the_keys_of_blocked_clients_stay_in_memory() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0] + UNSHARDED;
-    let (mut client, mut blocked) = (Client::connect(port), Client::connect(port));
+    let mut client = Client::connect(port);
+    let mut blocked = Client::connect(port);
     for list in ["destination", "other"] {
         client.call(&["RPUSH", list, &value(0)]);
     }
@@ -454,10 +458,8 @@ fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
 fn fill_and_corrupt_a_value(cluster: &Cluster, port: u16) -> usize {
     fill(port);
     let path = cluster.data_dir(cluster.ports()[0]).join("spill/values.sqlite");
-    let (bytes, file) = (
-        std::fs::read(&path).expect("the file"),
-        std::fs::File::options().write(true).open(&path).expect("the file"),
-    );
+    let bytes = std::fs::read(&path).expect("the file");
+    let file = std::fs::File::options().write(true).open(&path).expect("the file");
     // The first value that lies in the file. Only the checksum can tell that one of its digits has changed.
     let offset = bytes
         .windows(800)
@@ -483,7 +485,8 @@ fn a_damaged_value_is_an_error_that_changes_nothing() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];
     let number = fill_and_corrupt_a_value(&cluster, port + UNSHARDED);
-    let (key, mut client) = (format!("k{number}"), Client::connect(port + UNSHARDED));
+    let key = format!("k{number}");
+    let mut client = Client::connect(port + UNSHARDED);
     let script = "redis.call('SET', 'written', 1) redis.pcall('GET', KEYS[1])";
     assert!(client.call(&["EVAL", script, "1", &key]).text().starts_with("IOERR"));
     assert!(client.call(&["APPEND", &key, "x"]).text().starts_with("IOERR"));
@@ -516,7 +519,8 @@ fn a_chunked_mget_never_returns_an_error_in_place_of_a_value() {
     let short = mget(&mut intact().take(20).chain(missing).chain([damaged]));
     assert!(client.call(&short).text().starts_with("IOERR"));
     // The reply has begun by then. A client would take whatever follows it for a value.
-    let (mut subscriber, mut received) = (Client::connect_resp3(port), Vec::new());
+    let mut subscriber = Client::connect_resp3(port);
+    let mut received = Vec::new();
     subscriber.call(&["SUBSCRIBE", "channel"]);
     let pipeline =
         [request(&mget(&mut intact().chain([damaged]))), request(&["SET", "later", "1"])];
@@ -535,7 +539,8 @@ fn a_chunked_mget_never_returns_an_error_in_place_of_a_value() {
 fn a_chunk_of_mget_that_exceeds_the_load_limit_is_divided() {
     // Replies may be twice as large as the memory, but loads only 64 MiB.
     let cluster = Cluster::start_with(1, &[&EAGERLY[..], &[(SMALL_MEMORY.0, "128mb")]].concat());
-    let (mut client, large) = (Client::connect(cluster.ports()[0]), "v".repeat(2 << 20));
+    let mut client = Client::connect(cluster.ports()[0]);
+    let large = "v".repeat(2 << 20);
     let keys: Vec<_> = (0..600).map(|number| format!("k{number}")).collect();
     keys[..40].iter().for_each(|key| assert_eq!(client.call(&["SET", key, &large]), Value::ok()));
     let mget = |keys: &[String]| [&["MGET".to_owned()], keys].concat();

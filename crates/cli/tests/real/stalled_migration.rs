@@ -46,7 +46,8 @@ impl StalledMigration {
     fn new(variables: &[Variable]) -> Self {
         let mut cluster = Cluster::start_with(1, variables);
         let bystander = cluster.ports()[0];
-        let (source, target) = (ProxiedNode::start(&mut cluster), ProxiedNode::start(&mut cluster));
+        let source = ProxiedNode::start(&mut cluster);
+        let target = ProxiedNode::start(&mut cluster);
         cluster.settle();
         let namenode = cluster.namenode().pid();
         let (tell, told) = mpsc::channel();
@@ -86,7 +87,9 @@ fn a_command_at_a_slot_in_doubt_is_told_to_try_again_when_its_time_is_over_and_h
 #[test]
 fn clients_that_die_with_commands_at_a_slot_in_doubt_leave_nothing_and_the_next_one_is_served() {
     let mut story = StalledMigration::new(&[SHORT_PEER_TIMEOUT, LONG_FORWARD_TIMEOUT]);
-    let (key, source, bystander) = (story.key.clone(), story.source.port, story.bystander);
+    let key = story.key.clone();
+    let source = story.source.port;
+    let bystander = story.bystander;
 
     let append = |letter: &str| request(&["APPEND", &key, letter]);
     let waiting = || info(source, "annulet_commands_waiting");

@@ -53,7 +53,8 @@ fn status_warns_of_crossslot_errors_and_of_a_full_database() {
     wait_for_status(&cluster, "CROSSSLOT errors: 2,");
 
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "16mb"]), Value::ok());
-    let (mut queue, job) = (Client::connect(port + UNSHARDED), "x".repeat(50_000));
+    let mut queue = Client::connect(port + UNSHARDED);
+    let job = "x".repeat(50_000);
     assert!((0..1000).any(|_| queue.call(&["RPUSH", "jobs", &job]).is_error()));
     for part in ["is full", "OOM errors: 1,", "maxmemory = \"16mb\""] {
         wait_for_status(&cluster, part);

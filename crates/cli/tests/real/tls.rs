@@ -50,7 +50,8 @@ fn run(directory: &Path, line: &str) -> (Option<i32>, String) {
 fn clients_and_subcommands_work_with_server_and_with_mutual_authentication() {
     for (variables, is_mutual) in [(&[][..], false), (&MUTUAL[..], true)] {
         let cluster = start(2, variables);
-        let (port, directory) = (cluster.ports()[0], cluster.directory.path());
+        let port = cluster.ports()[0];
+        let directory = cluster.directory.path();
         let path = |name: &str| directory.join(name).display().to_string();
 
         let mut flags = vec!["--tls".to_owned(), "--cacert".to_owned(), path("ca.crt")];
@@ -172,7 +173,8 @@ fn a_server_with_an_unusable_certificate_does_not_start() {
 #[test]
 fn health_probes_need_no_client_certificate_but_metrics_do() {
     let mut cluster = start(1, &MUTUAL);
-    let (node, port) = (cluster.next_port(), cluster.next_port());
+    let node = cluster.next_port();
+    let port = cluster.next_port();
     let _node = cluster.start_process(node, &["--metrics-listen", &address(port)]);
     wait_for_port(node);
     let get = |path: &str, tls| {
@@ -193,7 +195,8 @@ fn a_join_and_a_failover_show_no_key_value_or_password_on_the_network() {
     // The run without TLS shows that the capture would contain them.
     for tls in [&[][..], &TLS] {
         let mut cluster = Cluster::start_with(2, &[tls, &[ONE_REPLICA]].concat());
-        let (first, victim) = (cluster.ports()[0], cluster.ports()[1]);
+        let first = cluster.ports()[0];
+        let victim = cluster.ports()[1];
         fill(first, "confidential", 2000);
         let joined = ProxiedNode::start_capturing(&mut cluster);
         cluster.settle();
@@ -267,7 +270,8 @@ fn writes_of_a_client_that_closes_without_reading_still_run() {
 #[test]
 fn certificates_behind_a_swapped_link_are_reloaded_and_a_broken_pair_is_ignored() {
     let mut cluster = start(1, &[]);
-    let (port, directory) = (cluster.ports()[0], cluster.directory.path().to_owned());
+    let port = cluster.ports()[0];
+    let directory = cluster.directory.path().to_owned();
     let swap = |link: &str, target: &str| {
         std::os::unix::fs::symlink(target, directory.join("link")).unwrap();
         std::fs::rename(directory.join("link"), directory.join(link)).unwrap();
@@ -336,7 +340,8 @@ fn a_running_cluster_switches_to_tls_under_load_without_an_error() {
 
 #[test]
 fn dev_has_tls_with_one_name_for_all_nodes_and_telnet_still_drains() {
-    let (block, directory) = (PortRange::take(), TempDir::new().unwrap());
+    let block = PortRange::take();
+    let directory = TempDir::new().unwrap();
     CertificateAuthority::new(directory.path(), "ca").issue("node", "cache.test", 2100);
     let line = format!(
         "dev --nodes 2 --port {} --tls-ca-cert-file ca.crt --tls-cert-file node.crt --tls-key-file node.key --tls-server-name cache.test --tls-auth-clients yes",

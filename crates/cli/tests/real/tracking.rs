@@ -118,7 +118,8 @@ fn no_value_is_stale_once_a_write_is_answered_through_a_join_a_drain_and_a_failo
 fn a_read_that_races_with_a_write_leaves_no_stale_value() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let (mut cache, mut writer) = (Cache::connect(ports[0], &[]), Client::connect(ports[1]));
+    let mut cache = Cache::connect(ports[0], &[]);
+    let mut writer = Client::connect(ports[1]);
     for key in key_of_each(&cluster).values() {
         for command in [&["GET"][..], &["EVAL", READ_SCRIPT, "1"]].repeat(200) {
             cache.values.clear();
@@ -135,8 +136,8 @@ fn a_read_that_races_with_a_write_leaves_no_stale_value() {
 fn a_read_behind_an_own_write_and_a_blocking_read_stay_tracked() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let (mut cache, mut writer) =
-        (Cache::connect(ports[0], &["NOLOOP"]), Client::connect(ports[1]));
+    let mut cache = Cache::connect(ports[0], &["NOLOOP"]);
+    let mut writer = Client::connect(ports[1]);
     for key in key_of_each(&cluster).values() {
         cache
             .client
@@ -164,7 +165,8 @@ fn a_read_behind_an_own_write_and_a_blocking_read_stay_tracked() {
 fn keys_that_expire_are_evicted_or_do_not_fit_the_table_are_invalidated() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let (mut cache, mut writer) = (Cache::connect(ports[0], &[]), Client::connect(ports[1]));
+    let mut cache = Cache::connect(ports[0], &[]);
+    let mut writer = Client::connect(ports[1]);
     for key in key_of_each(&cluster).values() {
         writer.call(&["SET", key, "value", "PX", "200"]);
         if cache.read(&["GET"], key) != Value::Null {
@@ -193,7 +195,8 @@ fn keys_that_expire_are_evicted_or_do_not_fit_the_table_are_invalidated() {
 #[test]
 fn the_loss_of_a_node_invalidates_all_keys() {
     let mut cluster = Cluster::start(2);
-    let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
+    let ports = cluster.ports();
+    let keys = key_of_each(&cluster);
     let mut cache = Cache::connect(ports[0], &[]);
     cache.read(&["GET"], &keys[&ports[1]]);
     cluster.take_node(ports[1]).kill();
@@ -203,7 +206,8 @@ fn the_loss_of_a_node_invalidates_all_keys() {
 #[test]
 fn a_silent_node_invalidates_all_keys_even_ahead_of_a_reply_that_waits_for_it() {
     let mut cluster = Cluster::start_patient(2);
-    let (ports, keys) = (cluster.ports(), key_of_each(&cluster));
+    let ports = cluster.ports();
+    let keys = key_of_each(&cluster);
     let mut cache = Cache::connect(ports[0], &[]);
     cache.read(&["GET"], &keys[&ports[1]]);
     // Without the NameNode, no node is declared dead.
@@ -220,8 +224,8 @@ fn a_redirect_never_names_the_wrong_client_and_reports_that_its_target_is_gone()
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
     for port in &ports {
-        let (mut target, mut tracker) =
-            (Cache::connect(*port, &["OPTIN"]), Client::connect_resp3(ports[0]));
+        let mut target = Cache::connect(*port, &["OPTIN"]);
+        let mut tracker = Client::connect_resp3(ports[0]);
         let id = target.call(&["CLIENT", "ID"]).integer();
         let start = ["CLIENT", "TRACKING", "ON", "BCAST", "REDIRECT", &id.to_string()];
         if *port != ports[0] {
@@ -250,7 +254,8 @@ fn a_redirect_never_names_the_wrong_client_and_reports_that_its_target_is_gone()
 fn a_redirected_read_behind_an_own_write_stays_tracked() {
     let cluster = Cluster::start(2);
     let port = cluster.ports()[0];
-    let (mut target, mut tracker) = (Cache::connect(port, &[]), Client::connect(port));
+    let mut target = Cache::connect(port, &[]);
+    let mut tracker = Client::connect(port);
     let id = target.call(&["CLIENT", "ID"]).integer().to_string();
     assert_eq!(tracker.call(&["CLIENT", "TRACKING", "ON", "REDIRECT", &id]), Value::ok());
     for key in key_of_each(&cluster).values() {

@@ -43,7 +43,8 @@ fn the_info_counts_clients_that_watch_and_their_keys_until_their_transaction_end
     let cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let counts = || (info(port, "watching_clients"), info(port, "total_watched_keys"));
-    let (mut first, mut second) = (Client::connect(port), Client::connect(port));
+    let mut first = Client::connect(port);
+    let mut second = Client::connect(port);
     assert_eq!(first.call(&["WATCH", "a", "b", "a"]), Value::ok());
     assert_eq!(second.call(&["WATCH", "c"]), Value::ok());
     assert_eq!(counts(), (2, 3));

@@ -167,8 +167,8 @@ fn secret(text: &str) -> Secret {
 /// Behaves as a NameNode with this secret.
 async fn guard(stream: DuplexStream, secret: Option<Secret>) {
     let (read, write) = tokio::io::split(stream);
-    let (mut reader, mut writer) =
-        (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
+    let mut reader = FrameReader::new(read, Limits::default());
+    let mut writer = FrameWriter::new(write);
     let mut handshake = ServerHandshake::new(secret);
     while let Ok(Some(args)) = reader.next().await {
         if handshake.handle_frame(args, writer.buffer_mut()).is_none() {

@@ -97,7 +97,8 @@ pub(super) fn read_slots(reply: &Value) -> Option<Topology> {
         let slot = |value: &Value| Slot::new(u16::try_from(value.as_integer()?).ok()?);
         let range = SlotRange { start: slot(first)?, end: slot(last)? };
         let port = u16::try_from(port.as_integer()?).ok()?;
-        let (host, id) = (host.as_str()?, id.as_str()?.to_owned());
+        let host = host.as_str()?;
+        let id = id.as_str()?.to_owned();
         let owner = *index_of.entry(id.clone()).or_insert_with(|| {
             members.push(Member {
                 id,

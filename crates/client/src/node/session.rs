@@ -179,7 +179,8 @@ impl Session {
     /// Moves requests from the queue to the output; false when the node is not a member of the cluster any more.
     fn take(&mut self) -> bool {
         let room = OUTPUT_BYTES_MAX - self.output.len();
-        let (index, taken) = (self.node.index, &mut self.taken);
+        let index = self.node.index;
+        let taken = &mut self.taken;
         let is_member;
         (self.is_behind, is_member) = self.shared.route(|router| {
             router.take(index, room, taken);
@@ -219,7 +220,8 @@ impl Session {
         };
         if !self.replies.is_empty() {
             self.was_useful = true;
-            let (index, replies) = (self.node.index, &mut self.replies);
+            let index = self.node.index;
+            let replies = &mut self.replies;
             let redirected = self.shared.route(|router: &mut Router| {
                 let before = router.counts.moved;
                 replies.drain(..).for_each(|(request, reply)| router.answer(index, request, reply));

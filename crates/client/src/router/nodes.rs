@@ -126,7 +126,8 @@ impl NodeTable {
             return None;
         }
         let index = NodeIndex(u32::try_from(vacant).ok()?);
-        let (address, work) = (Arc::<str>::from(address), Arc::new(Notify::new()));
+        let address = Arc::<str>::from(address);
+        let work = Arc::new(Notify::new());
         let node = Node {
             address: address.clone(),
             port,
@@ -227,7 +228,8 @@ impl NodeTable {
     ) -> Vec<Request> {
         let Some(node) = self.node_mut(index) else { return Vec::new() };
         let (recalled, rest): (Vec<_>, VecDeque<_>) = {
-            let (mut recalled, mut rest) = (Vec::new(), VecDeque::new());
+            let mut recalled = Vec::new();
+            let mut rest = VecDeque::new();
             for request in node.queue.drain(..) {
                 if which(&request) { recalled.push(request) } else { rest.push_back(request) }
             }

@@ -55,7 +55,9 @@ impl Request {
         reply_sender: ReplySender,
         room: Option<OwnedSemaphorePermit>,
     ) -> Self {
-        let (sequence, retry_reason, retries) = (0, None, 0);
+        let sequence = 0;
+        let retry_reason = None;
+        let retries = 0;
         Self { sequence, target, access, wire, reply_sender, retry_reason, retries, _room: room }
     }
 

@@ -59,7 +59,8 @@ impl SlotQueue {
     /// Removes the returned requests that must not be sent again, because a later one has run or may have.
     pub(crate) fn overtaken_by(&mut self, ran: &Request) -> Vec<Request> {
         let Some(held) = &mut self.held else { return Vec::new() };
-        let (mut overtaken, mut rest) = (Vec::new(), VecDeque::new());
+        let mut overtaken = Vec::new();
+        let mut rest = VecDeque::new();
         for request in held.requests.drain(..) {
             let reads = request.access == Access::Read && ran.access == Access::Read;
             match request.sequence < ran.sequence && !reads {

@@ -243,7 +243,9 @@ fn nodes_that_send_each_other_a_slot_are_asked_ever_more_slowly() {
 #[test]
 fn a_write_that_did_not_run_is_not_repeated_once_a_later_one_has_run() {
     let mut fixture = Fixture::new();
-    let (first, second, third) = (fixture.write("1"), fixture.write("2"), fixture.write("3"));
+    let first = fixture.write("1");
+    let second = fixture.write("2");
+    let third = fixture.write("3");
     fixture.take(0);
     fixture.answer(0, error("TRYAGAIN Slot 7 is migrating; the command did not run"));
     fixture.answer(0, ok());
@@ -298,7 +300,8 @@ fn of_a_broken_connection_writes_are_indeterminate_reads_go_again_and_the_untouc
 #[test]
 fn a_read_is_not_repeated_behind_a_later_write_that_may_have_run() {
     let mut fixture = Fixture::new();
-    let (read, write) = (fixture.read("read 1"), fixture.write("write 2"));
+    let read = fixture.read("read 1");
+    let write = fixture.write("write 2");
     fixture.take(0);
     fixture.break_off(0, 0);
     check_error(read, "may or may not have run");
@@ -309,7 +312,8 @@ fn a_read_is_not_repeated_behind_a_later_write_that_may_have_run() {
 #[test]
 fn what_nobody_waits_for_any_more_is_not_sent() {
     let mut fixture = Fixture::new();
-    let (first, second) = (fixture.write("1"), fixture.write("2"));
+    let first = fixture.write("1");
+    let second = fixture.write("2");
     assert_eq!(first.cancel(), CancelOutcome::NeverSent);
     assert_eq!(fixture.take(0), ["2"]);
     fixture.answer(0, ok());

@@ -61,7 +61,8 @@ impl Message {
             Self::Change { from_version, .. } if from_version > known.version => ApplyResult::Gap,
             Self::Change { to_version, changes, members, .. } => {
                 let slots = renumber(known, &members);
-                let (id, generation) = (known.cluster_id.clone(), known.generation);
+                let id = known.cluster_id.clone();
+                let generation = known.generation;
                 ApplyResult::New(assemble(id, generation, to_version, members, slots, &changes))
             }
         }

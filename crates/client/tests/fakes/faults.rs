@@ -102,7 +102,8 @@ async fn a_reply_that_nobody_asked_for_ends_the_connection_before_it_can_be_take
 #[tokio::test]
 async fn nodes_that_send_each_other_a_slot_are_asked_until_the_deadline_and_not_in_a_frenzy() {
     let other = std::sync::Arc::new(std::sync::Mutex::new(String::new()));
-    let (named, slot) = (other.clone(), annulet_client::Slot::of_key(b"k").get());
+    let named = other.clone();
+    let slot = annulet_client::Slot::of_key(b"k").get();
     let first =
         FakeNode::start(move |_| send(format!("-MOVED {slot} {}\r\n", named.lock().unwrap())))
             .await;
@@ -129,7 +130,8 @@ async fn a_server_that_does_not_read_stops_its_callers_at_the_bound_and_nobody_i
     let value = vec![b'x'; VALUE_BYTES];
     let calls: Vec<_> = (0..100)
         .map(|number| {
-            let (client, value) = (client.clone(), value.clone());
+            let client = client.clone();
+            let value = value.clone();
             tokio::spawn(async move { client.set(format!("key:{number}"), value).await })
         })
         .collect();

@@ -20,7 +20,8 @@ fn the_keys_of_these_tests_are_where_they_should_be() {
 
 #[tokio::test]
 async fn every_command_goes_straight_to_its_owner_and_split_ones_to_each() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let (_namenode, client) = cluster_of(&[&low, &high], options()).await;
     client.mset([(HIGH, "2"), (LOW, "1")]).await.expect("both nodes");
     let values = client.mget([LOW, "{b}none", HIGH, LOW]).await.expect("both nodes");
@@ -33,7 +34,8 @@ async fn every_command_goes_straight_to_its_owner_and_split_ones_to_each() {
 
 #[tokio::test]
 async fn on_demand_only_the_nodes_that_are_used_are_connected_to() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let (_namenode, client) = cluster_of(&[&low, &high], options().connect_on_demand()).await;
     client.set(HIGH, "1").await.expect("its owner");
     assert_eq!((low.connections(), high.connections()), (0, 1));
@@ -73,7 +75,8 @@ async fn a_split_write_of_which_one_part_may_have_run_says_so_whatever_became_of
 
 #[tokio::test]
 async fn a_pushed_change_sends_the_next_command_to_the_new_owner_without_a_redirect() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let addresses = [low.address.as_str(), high.address.as_str()];
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
     namenode.wait_for_subscriber().await;
@@ -92,7 +95,8 @@ async fn a_pushed_change_sends_the_next_command_to_the_new_owner_without_a_redir
 
 #[tokio::test]
 async fn a_gap_in_the_changes_is_healed_by_a_whole_document() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let addresses = [low.address.as_str(), high.address.as_str()];
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
     namenode.wait_for_subscriber().await;
@@ -108,11 +112,13 @@ async fn a_gap_in_the_changes_is_healed_by_a_whole_document() {
 
 #[tokio::test]
 async fn while_the_namenode_is_down_data_goes_on_and_then_changes_come_again() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let addresses = [low.address.as_str(), high.address.as_str()];
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
     namenode.wait_for_subscriber().await;
-    let (mut watch, address) = (client.watch(), namenode.address.clone());
+    let mut watch = client.watch();
+    let address = namenode.address.clone();
     drop(namenode);
     client.set(LOW, "1").await.expect("nodes need no NameNode");
     client.set(HIGH, "1").await.expect("nodes need no NameNode");
@@ -158,7 +164,8 @@ async fn writes_of_one_key_that_were_sent_together_stay_in_order_through_a_redir
 
 #[tokio::test]
 async fn a_pipeline_answers_in_order_and_one_error_spoils_nothing() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let (_namenode, client) = cluster_of(&[&low, &high], options()).await;
     let replies = client
         .pipeline()
@@ -192,7 +199,8 @@ fn slots(owner: &str) -> FakeResponse {
 async fn without_a_namenode_datanodes_are_asked_and_a_redirect_makes_the_client_ask_again() {
     let owner = FakeNode::start(storing()).await;
     let said = std::sync::Arc::new(std::sync::Mutex::new(String::new()));
-    let (named, moved) = (said.clone(), owner.address.clone());
+    let named = said.clone();
+    let moved = owner.address.clone();
     let seed = FakeNode::start(move |asked| match asked.text().as_str() {
         "PING" => send("+PONG\r\n"),
         "CLUSTER SLOTS" => slots(&named.lock().unwrap()),
@@ -313,7 +321,8 @@ async fn a_member_that_left_and_hangs_does_not_hold_its_slots_up() {
         async move { client.set(LOW, "1").await }
     });
     until(|| hangs.heard().len() == 1).await;
-    let (only, mut watch) = ([addresses[1]], client.watch());
+    let only = [addresses[1]];
+    let mut watch = client.watch();
     namenode.publish(&change(1, 2, "0-8191", addresses[1], &only), &whole(2, &only));
     watch.next().await.expect("a change");
     client.set(LOW, "2").await.expect("the heir");

@@ -117,7 +117,8 @@ impl Coordinator {
         for id in changed {
             let Some(member) = self.members.get_mut(&id) else { continue };
             member.info.is_out_of_service = !member.info.is_out_of_service;
-            let (info, stay) = (member.info.clone(), member.stay);
+            let info = member.info.clone();
+            let stay = member.stay;
             self.put_member(&info, stay);
         }
     }

@@ -26,7 +26,8 @@ impl Coordinator {
         }
         // Each slot counts its own epochs, so those that lag behind have to catch up.
         self.skip_epochs(0);
-        let (epoch, version) = (self.epoch_floor, self.version);
+        let epoch = self.epoch_floor;
+        let version = self.version;
         self.timelines.insert(Timeline { epoch, version, instance });
         self.persist(Decision::Timelines(self.timelines.clone()));
     }

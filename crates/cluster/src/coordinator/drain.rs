@@ -59,7 +59,8 @@ impl Coordinator {
         member.empty_at_version = None;
         let info = member.info.clone();
         self.put_member(&info, stay);
-        let (node, slots) = (&info.node, self.slots.owned(id));
+        let node = &info.node;
+        let slots = self.slots.owned(id);
         self.log_info(match self.evicted_by_drain(id) {
             0 => format!("{node}: draining; {slots} slots to migrate"),
             bytes => format!(

@@ -66,7 +66,8 @@ impl SlotRecord {
 impl From<&SlotsConfig> for SlotRecord {
     fn from(config: &SlotsConfig) -> Self {
         let SlotsConfig { epoch, attempt, began, failover, waiting_since, .. } = *config;
-        let (owner, replicas) = (config.owner.clone(), config.replicas.clone());
+        let owner = config.owner.clone();
+        let replicas = config.replicas.clone();
         Self { epoch, owner, attempt, began, replicas, failover, waiting_since }
     }
 }
@@ -103,7 +104,8 @@ impl DepartedNode {
 
     /// Returns the record of a member that was declared dead.
     pub(super) fn dead(info: &MemberInfo) -> Self {
-        let (node, is_persistent) = (info.node.clone(), info.is_persistent);
+        let node = info.node.clone();
+        let is_persistent = info.is_persistent;
         Self { node, dead: true, is_persistent }
     }
 }

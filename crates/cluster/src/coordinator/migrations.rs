@@ -51,7 +51,8 @@ impl Coordinator {
         if self.plan.waiting.is_empty() {
             return None;
         }
-        let (mut leaving, mut arriving) = (BTreeMap::new(), BTreeMap::new());
+        let mut leaving = BTreeMap::new();
+        let mut arriving = BTreeMap::new();
         for batch in self.plan.under_way.values() {
             *leaving.entry(&batch.source.id).or_insert(0) += 1;
             *arriving.entry(&batch.target.id).or_insert(0) += 1;
@@ -110,7 +111,8 @@ impl Coordinator {
         self.plan.attempts += 1;
         let attempt =
             AttemptId { generation: self.identity.generation, number: self.plan.attempts };
-        let (source, target) = (source.node().clone(), target.node().clone());
+        let source = source.node().clone();
+        let target = target.node().clone();
         let message = ToNode::Migrate {
             attempt,
             kind,
@@ -172,7 +174,8 @@ impl Coordinator {
         self.plan.reset_backoff(&batch.pair());
         self.plan.failed_slots.retain(|slot, _| !batch.slots.contains(*slot));
         let took_ms = now_ms.saturating_sub(batch.started_ms);
-        let (done, total) = (self.plan.done, self.plan.total);
+        let done = self.plan.done;
+        let total = self.plan.total;
         self.log_debug(format!(
             "slots {}: {sender} -> {target} committed by migration {attempt} after {took_ms} ms ({done} of {total})",
             batch.slots
@@ -243,7 +246,9 @@ impl Coordinator {
         else {
             return;
         };
-        let (pair, target, slots) = (batch.pair(), batch.target.clone(), batch.slots.clone());
+        let pair = batch.pair();
+        let target = batch.target.clone();
+        let slots = batch.slots.clone();
         let reason = reason.escape_debug().to_string();
         let max_ms = if self.draining().is_empty() {
             MIGRATION_BACKOFF_MAX_MS

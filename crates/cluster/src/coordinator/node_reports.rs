@@ -63,8 +63,8 @@ impl Coordinator {
     /// Adopts the members of a report that is ahead of earlier reports, so that they are waited for and probed. Members that
     /// are missing there stay: they answer, or fail their health checks.
     fn adopt_members(&mut self, now_ms: u64, registration: &Registration) {
-        let (Registration { members, known, .. }, rank) =
-            (registration, topology_rank(registration));
+        let Registration { members, known, .. } = registration;
+        let rank = topology_rank(registration);
         if rank <= self.members_rank {
             return;
         }
@@ -145,7 +145,8 @@ impl Coordinator {
     /// Adds a member that a report names, and replaces one with the same id.
     fn insert_reported_member(&mut self, info: &MemberInfo, trusted_until_ms: u64) {
         if let Some(old) = self.members.get(&info.node.id) {
-            let (old, link) = (old.info.clone(), old.link);
+            let link = old.link;
+            let old = old.info.clone();
             // A process that is told that it is dead erases its data directory, and a report alone must not cause that.
             if !old.is_persistent {
                 self.remove_member(&DepartedNode::dead(&old));

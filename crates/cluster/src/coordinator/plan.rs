@@ -484,7 +484,8 @@ impl Coordinator {
         member.info.state = MemberState::Active;
         member.empty_at_version = None;
         let stay = std::mem::take(&mut member.stay);
-        let (info, link) = (member.info.clone(), member.link);
+        let info = member.info.clone();
+        let link = member.link;
         self.put_member(&info, false);
         let reason = format!("the drain of {id} is cancelled: {reason}");
         self.log_warning(reason.clone());

@@ -91,7 +91,8 @@ impl Coordinator {
         let Some(member) = self.members.get_mut(id) else { return };
         let before = std::mem::replace(&mut member.info.weight, weight);
         if before != weight {
-            let (info, stay) = (member.info.clone(), member.stay);
+            let info = member.info.clone();
+            let stay = member.stay;
             self.put_member(&info, stay);
             self.log_info(format!("{}: its weight is {weight} now, it was {before}", info.node));
         }

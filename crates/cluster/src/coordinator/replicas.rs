@@ -75,7 +75,8 @@ impl Coordinator {
     /// Returns the migration that a slot needs next, if it has an owner.
     pub(super) fn next_migration(&self, slot: Slot) -> Option<NextMigration<'_>> {
         let record = self.slots.get(slot);
-        let (source, owner) = (&record.owner.as_ref()?.id, self.ring.owner(slot)?);
+        let source = &record.owner.as_ref()?.id;
+        let owner = self.ring.owner(slot)?;
         let is_replica = |id: &NodeId| record.replicas.iter().any(|replica| replica.id == *id);
         let (kind, target) = if source == owner {
             let mut targets = self.target_replicas(slot).iter();
@@ -191,7 +192,9 @@ impl Coordinator {
             it.failure_checked_ms.is_some() || it.health.has_outage() || is_lost(&it.node().id)
         });
         let failed: Vec<&NodeRef> = failed.map(Member::node).collect();
-        let (mut in_sync_min, mut under_replicated_slots, mut unavailable_slots) = (0, 0, 0);
+        let mut in_sync_min = 0;
+        let mut under_replicated_slots = 0;
+        let mut unavailable_slots = 0;
         // This runs for each topology version, so a cluster without replicas must not pay for it.
         if replicas > 0 || self.slots.has_replicas() || !failed.is_empty() {
             in_sync_min = usize::MAX;
@@ -220,7 +223,8 @@ impl Coordinator {
 
     /// Returns why replication is not settled, apart from the full syncs that are planned.
     pub(super) fn replication_unsettled_reasons(&self) -> Vec<String> {
-        let (mut reasons, is_sync) = (Vec::new(), self.replication().is_sync());
+        let mut reasons = Vec::new();
+        let is_sync = self.replication().is_sync();
         for (id, member) in &self.members {
             // A failure is not handled while most members are silent, as after a power loss.
             if member.failure_checked_ms.is_some()
@@ -249,7 +253,8 @@ impl Coordinator {
 
     /// Returns warnings about too few nodes, and about copies that fail together.
     pub(super) fn replication_warnings(&self) -> Vec<String> {
-        let (replicas, mut warnings) = (self.replication().replicas, Vec::new());
+        let replicas = self.replication().replicas;
+        let mut warnings = Vec::new();
         let nodes = self
             .members
             .values()

@@ -55,7 +55,8 @@ impl Coordinator {
     /// Returns why a new process must not replace the member with its id: slots would start empty although a data directory has them,
     /// or go back to an older state.
     pub(super) fn data_loss_reason(&self, registration: &Registration) -> Option<String> {
-        let (id, old) = (&registration.node.id, self.members.get(&registration.node.id)?);
+        let id = &registration.node.id;
+        let old = self.members.get(&registration.node.id)?;
         if registration.accepts_loss_of(old.node()) {
             return None;
         }
@@ -169,8 +170,8 @@ impl Coordinator {
 
     /// Returns the copies of a slot that connected members have loaded from disk, unless they are from before it last became empty.
     fn stale_copies(&self, slot: Slot) -> impl Iterator<Item = (CopyVersion, &NodeRef)> {
-        let (members, began) =
-            (self.members.values().filter(|it| it.can_migrate()), self.slots.get(slot).began);
+        let members = self.members.values().filter(|it| it.can_migrate());
+        let began = self.slots.get(slot).began;
         members
             .filter_map(move |it| Some((*it.restored.get(&slot)?, it.node())))
             .filter(move |(it, _)| it.term >= began)
@@ -207,7 +208,8 @@ impl Coordinator {
         if !has_current_directory(registration, old) {
             return 0;
         }
-        let (old, new) = (old.node(), &registration.node);
+        let old = old.node();
+        let new = &registration.node;
         let is_inherited = |&slot: &Slot| {
             let record = self.slots.get(slot);
             record.holders().any(|it| it == old)
@@ -253,8 +255,9 @@ impl Coordinator {
         let mut decisions = Vec::new();
         for member in self.members.values_mut().filter(|it| is_ahead(it)) {
             member.stored_position = member.synced_position;
-            let (info, stay, synced_position) =
-                (member.info.clone(), member.stay, member.synced_position);
+            let info = member.info.clone();
+            let stay = member.stay;
+            let synced_position = member.synced_position;
             decisions.push(Decision::MemberPut(StoredMember { info, stay, synced_position }));
         }
         decisions.into_iter().for_each(|decision| self.persist(decision));
@@ -269,7 +272,8 @@ impl Coordinator {
         self.restored_check_ms = now_ms + RECHECK_MS;
         let slots: SlotSet =
             self.members.values().flat_map(|it| it.restored.keys().copied()).collect();
-        let (mut changed, mut promoted) = (SlotSet::new(), 0);
+        let mut changed = SlotSet::new();
+        let mut promoted = 0;
         let mut restored_owners = BTreeSet::new();
         let mut discarded: BTreeMap<NodeId, SlotSet> = BTreeMap::new();
         for slot in slots.iter() {

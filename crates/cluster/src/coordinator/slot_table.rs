@@ -19,7 +19,8 @@ pub(super) struct SlotTable {
 
 impl SlotTable {
     pub(super) fn new(records: SlotMap<SlotRecord>) -> Self {
-        let (mut owned, mut replicated) = (BTreeMap::new(), BTreeMap::new());
+        let mut owned = BTreeMap::new();
+        let mut replicated = BTreeMap::new();
         for record in records.iter() {
             count(&mut owned, record.owner.as_slice());
             count(&mut replicated, &record.replicas);

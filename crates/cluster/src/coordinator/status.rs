@@ -199,7 +199,8 @@ impl Coordinator {
             .map(|node| node.id.to_string())
             .collect();
         if !silent.is_empty() {
-            let (members, answer) = (self.members.len(), self.members.len() - silent.len());
+            let members = self.members.len();
+            let answer = self.members.len() - silent.len();
             let verb = if silent.len() == 1 { "does" } else { "do" };
             reasons.push(format!(
                 "{answer} of {members} members answer; {} {verb} not",

@@ -104,7 +104,8 @@ impl Coordinator {
     /// Makes an in-sync replica the owner of a slot. The former owner's copy is void.
     pub(super) fn promote(&mut self, slot: Slot, replica: NodeRef) {
         self.begin_timeline();
-        let (epoch, mut record) = (self.next_epoch(slot), self.slots.get(slot).clone());
+        let epoch = self.next_epoch(slot);
+        let mut record = self.slots.get(slot).clone();
         record.replicas.retain(|it| *it != replica);
         self.slots.set(
             slot,

@@ -496,7 +496,8 @@ impl TestCluster {
             let process = self.processes.get_mut(name).unwrap();
             if process.running && !process.mute && process.link.is_some() {
                 process.sequence += 1;
-                let (sequence, version) = (process.sequence, process.view.version());
+                let sequence = process.sequence;
+                let version = process.view.version();
                 let load = Load { replicates_synchronously: true, ..process.load.clone() };
                 self.send(name, ToNameNode::Heartbeat { sequence, version, load });
             }
@@ -567,7 +568,8 @@ impl TestCluster {
     fn assert_balanced(&self, names: &[&str]) {
         let shares: Vec<usize> = names.iter().map(|name| self.owned(name).len()).collect();
         assert_eq!(shares.iter().sum::<usize>(), SLOT_COUNT, "{names:?} own {shares:?}");
-        let (least, most) = (shares.iter().min().unwrap(), shares.iter().max().unwrap());
+        let least = shares.iter().min().unwrap();
+        let most = shares.iter().max().unwrap();
         assert!(most - least <= 1, "{names:?} own {shares:?}");
         let is_member = |process: &&FakeNode| {
             self.coordinator.links.keys().any(|link| process.link == Some(*link))

@@ -110,7 +110,8 @@ impl ModelCluster {
         let mut effects = Vec::new();
         let said = format!("{event:?}");
         node.slot.step(event, &mut effects);
-        let (slot, content) = (&node.slot, node.content);
+        let slot = &node.slot;
+        let content = node.content;
         self.action_log.tell(|| {
             format!("    {}: {said} -> {effects:?}; {slot:?} with {:x}", node.me, content.digest())
         });
@@ -132,7 +133,8 @@ impl ModelCluster {
 
     /// Sends a message on the control link, or keeps it for the next one.
     fn tell_name_node(&mut self, n: usize, message: ToNameNode) {
-        let (message, node) = (HashedRc::new(message), &mut self.nodes[n]);
+        let message = HashedRc::new(message);
+        let node = &mut self.nodes[n];
         let link = self.links.iter_mut().find(|link| Some(link.id) == node.link);
         match link.filter(|_| node.welcomed) {
             Some(link) if link.name_open => link.up.push_back(message),
@@ -291,7 +293,8 @@ impl ModelCluster {
         effect: MigrationEffect,
     ) -> Option<MigrationEvent> {
         let outgoing = self.nodes[n].outgoing[at].clone();
-        let (attempt, target) = (outgoing.batch.attempt(), outgoing.batch.target().clone());
+        let attempt = outgoing.batch.attempt();
+        let target = outgoing.batch.target().clone();
         let meanwhile = || Some(ModelCluster::failed("decided about meanwhile"));
         match effect {
             MigrationEffect::Connect => self.connect(n, at),
@@ -359,7 +362,8 @@ impl ModelCluster {
 
     fn connect(&mut self, n: usize, index: usize) -> Option<MigrationEvent> {
         let outgoing = &self.nodes[n].outgoing[index];
-        let (attempt, target) = (outgoing.batch.attempt(), outgoing.batch.target());
+        let attempt = outgoing.batch.attempt();
+        let target = outgoing.batch.target();
         let group = outgoing.groups.iter().find(|group| group.slots.contains(self.slot));
         let epoch = group.map(|group| group.epoch).unwrap_or_default();
         let listens = |node: &ModelDataNode| node.running && node.me == *target;

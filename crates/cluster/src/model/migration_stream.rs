@@ -108,7 +108,8 @@ impl ModelCluster {
     /// The target receives the next frame.
     pub(super) fn deliver_to_target(&mut self, id: u32) {
         let Some(index) = self.streams.iter().position(|stream| stream.id == id) else { return };
-        let (attempt, target) = (self.streams[index].attempt, self.streams[index].target);
+        let attempt = self.streams[index].attempt;
+        let target = self.streams[index].target;
         let Some(frame) = self.streams[index].to_target.pop_front() else { return };
         let taken = match frame {
             ToTarget::Learn { attempt, epoch } => self
@@ -150,7 +151,8 @@ impl ModelCluster {
     }
 
     fn start_import(&mut self, index: usize, changes: SlotContent) -> bool {
-        let (attempt, target) = (self.streams[index].attempt, self.streams[index].target);
+        let attempt = self.streams[index].attempt;
+        let target = self.streams[index].target;
         let node = &mut self.nodes[target];
         let learns = matches!(
             node.slot.state(),
@@ -167,7 +169,8 @@ impl ModelCluster {
     pub(super) fn deliver_to_source(&mut self, id: u32) {
         use crate::migration::MigrationEvent;
         let Some(stream) = self.streams.iter_mut().find(|stream| stream.id == id) else { return };
-        let (attempt, source) = (stream.attempt, stream.source);
+        let attempt = stream.attempt;
+        let source = stream.source;
         let Some(frame) = stream.back.pop_front() else { return };
         let event = match frame {
             ToSource::Learning => MigrationEvent::Accepted,

@@ -39,7 +39,8 @@ pub(super) fn forget() {
 }
 
 fn decide(coordinator: &Coordinator, now_ms: u64, event: &Event) -> StepResult {
-    let (mut coordinator, mut effects) = (coordinator.clone(), Vec::new());
+    let mut coordinator = coordinator.clone();
+    let mut effects = Vec::new();
     coordinator.step(now_ms, event.clone(), &mut effects);
     (HashedRc::new(coordinator), HashedRc::new(effects))
 }

@@ -141,7 +141,9 @@ fn a_name_node_on_a_backup_survives_one_fault_more() {
 fn no_two_faults_break_an_invariant() {
     let limit = std::env::var("ANNULET_MODEL_STATES").ok().and_then(|limit| limit.parse().ok());
     let limit = limit.unwrap_or(PAIR_STATES_MAX);
-    let (mut states, mut pairs, mut parts) = (0, 0, Vec::new());
+    let mut states = 0;
+    let mut pairs = 0;
+    let mut parts = Vec::new();
     for (index, &first) in KINDS.iter().enumerate() {
         for &second in &KINDS[index..] {
             let name = format!("{}, and {}", first.0, second.0);

@@ -276,7 +276,9 @@ impl ModelCluster {
             if !reads && !writes {
                 continue;
             }
-            let (boot, epoch, content) = (node.boot, node.slot.epoch(), node.content);
+            let boot = node.boot;
+            let epoch = node.slot.epoch();
+            let content = node.content;
             let first = *self.history.served.entry(epoch).or_insert(boot);
             if first != boot {
                 self.history.record_violation(format!("I1: two processes served at epoch {epoch}"));

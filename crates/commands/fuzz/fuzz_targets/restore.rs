@@ -18,7 +18,9 @@ thread_local! {
 }
 
 fn run<'w>(words: impl IntoIterator<Item = &'w [u8]>) -> BytesMut {
-    let (request, db, mut out) = (OwnedArgs::from_iter(words), Db::default(), BytesMut::new());
+    let request = OwnedArgs::from_iter(words);
+    let db = Db::default();
+    let mut out = BytesMut::new();
     let spec = resolve(request.as_args()).expect("a command");
     KEYSPACE.with(|keyspace| {
         let mut guard = keyspace.lock(db.slot_of(b"k"));

@@ -153,7 +153,9 @@ impl<'a> Context<'a> {
 
     /// Returns the slot that holds the whole selected database, if that is an unsharded one.
     pub(crate) fn whole_database(&mut self, position: u64) -> Option<SlotContext<'_>> {
-        let (now, db, slot) = (self.now, self.db, self.db.slot()?);
+        let now = self.now;
+        let db = self.db;
+        let slot = self.db.slot()?;
         let index = self.locked.binary_search_by_key(&slot, Entries::slot).ok()?;
         let entries = self.locked[index].reborrow();
         let random = entries.random(now);
@@ -168,19 +170,24 @@ impl<'a> Context<'a> {
 
     /// Registers a watcher of the key.
     pub(crate) fn watch(&mut self, key: &[u8], watcher: WatchToken) {
-        let (now, db, slot) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let slot = self.index(key);
         self.locked[slot].watch(now, db, key, watcher);
     }
 
     /// Returns whether the key is unchanged since [`watch`](Self::watch) registered the watcher.
     pub(crate) fn is_unchanged(&mut self, key: &[u8], watcher: WatchToken) -> bool {
-        let (now, db, slot) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let slot = self.index(key);
         self.locked[slot].is_unchanged(now, db, key, watcher)
     }
 
     /// Removes a watcher of the key.
     pub(crate) fn unwatch(&mut self, key: &[u8], watcher: WatchToken) {
-        let (db, slot) = (self.db, self.index(key));
+        let db = self.db;
+        let slot = self.index(key);
         self.locked[slot].unwatch(db, key, watcher);
     }
 
@@ -208,7 +215,9 @@ impl<'a> Context<'a> {
     /// is an error, and nothing is written. A spilled value is loaded, which can fail like [`load_values`](Self::load_values).
     #[inline]
     pub fn reply_string(&mut self, key: &[u8], reply: &mut Reply<'_>) -> Result<bool, Error> {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         let Some(entry) = self.locked[index].get_or_stub(now, db, key) else {
             missed(&mut self.misses, &mut self.events, db, key);
             reply.null();
@@ -322,7 +331,10 @@ impl<'a> Context<'a> {
     /// Sets the key like [`put_cloned`](Self::put_cloned), to what was cloned from `source`. That key must still be unchanged: in its
     /// slot, replicas copy a large value themselves.
     pub fn put_copy(&mut self, source: (Db, &[u8]), key: &[u8], value: OwnedValue, expiry: Expiry) {
-        let (now, db, slot, deadline) = (self.now, self.db, self.index(key), expiry.deadline());
+        let now = self.now;
+        let db = self.db;
+        let slot = self.index(key);
+        let deadline = expiry.deadline();
         let is_same_slot = source.0.slot_of(source.1) == db.slot_of(key);
         let entries = &mut self.locked[slot];
         match value {
@@ -370,7 +382,9 @@ impl<'a> Context<'a> {
         &'e mut self,
         key: &'e [u8],
     ) -> Result<CollectionEditor<'e, 'a, T>, Error> {
-        let (now, db, slot) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let slot = self.index(key);
         self.locked[slot].edit(now, db, key).map_err(|WrongType| Error::WrongType)
     }
 
@@ -381,7 +395,9 @@ impl<'a> Context<'a> {
             self.remove(key);
             return;
         }
-        let (now, db, slot) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let slot = self.index(key);
         self.locked[slot].put_collection(now, db, key, value.into(), expiry.deadline());
     }
 
@@ -391,13 +407,16 @@ impl<'a> Context<'a> {
             self.remove(key);
             return;
         }
-        let (now, db, slot) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let slot = self.index(key);
         self.locked[slot].put_shared(now, db, key, value, expiry.deadline());
     }
 
     /// Sets the key to a string, whatever it held before. A deadline that has passed removes it instead.
     pub fn put(&mut self, key: &[u8], value: &[u8], expiry: Expiry) {
-        let (db, index) = (self.db, self.index(key));
+        let db = self.db;
+        let index = self.index(key);
         match expiry {
             Expiry::At(deadline) if deadline <= self.now => {
                 self.locked[index].remove(self.now, db, key);
@@ -418,40 +437,52 @@ impl<'a> Context<'a> {
     /// Appends to a string, which is created when there is none. Returns the new length in bytes.
     /// The caller has made sure that the key holds a string or nothing.
     pub fn append(&mut self, key: &[u8], suffix: &[u8]) -> usize {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         self.locked[index].append(now, db, key, suffix)
     }
 
     /// Overwrites a part of a string, from `offset` on. Returns false when the string is too short, or there is none. The
     /// caller has made sure that the key holds a string or nothing.
     pub fn write_at(&mut self, key: &[u8], offset: usize, part: &[u8]) -> bool {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         self.locked[index].write_at(now, db, key, offset, part)
     }
 
     /// Removes the key. Returns false when there was none.
     pub fn remove(&mut self, key: &[u8]) -> bool {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         self.locked[index].remove(now, db, key)
     }
 
     /// Sets the key's deadline, which must be in the future. Returns false when there is no such key.
     pub fn set_expiry(&mut self, key: &[u8], deadline: UnixMillis) -> bool {
         debug_assert!(deadline > self.now, "a deadline in the past is a removal");
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         self.locked[index].set_expiry(now, db, key, deadline)
     }
 
     /// Removes the key's deadline. Returns false when there is no such key, or no deadline.
     pub fn clear_expiry(&mut self, key: &[u8]) -> bool {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         self.locked[index].clear_expiry(now, db, key)
     }
 
     /// Returns the live entry of a key and marks it as used; counts the hit or miss.
     #[inline]
     fn entry(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         let entry = self.locked[index].get(now, db, key);
         match entry {
             Some(_) => self.hits += 1,
@@ -462,7 +493,9 @@ impl<'a> Context<'a> {
 
     /// Returns the live entry of a key without marking it as used; counts the hit or miss.
     fn peek(&mut self, key: &[u8]) -> Option<EntryRef<'_>> {
-        let (now, db, index) = (self.now, self.db, self.index(key));
+        let now = self.now;
+        let db = self.db;
+        let index = self.index(key);
         let entry = self.locked[index].peek(now, db, key);
         match entry {
             Some(_) => self.hits += 1,

@@ -146,8 +146,8 @@ impl FunctionLibraries {
             let mut library =
                 FunctionLibrary::new(&BASE64_STANDARD.decode(words.next()?).ok()?).ok()?;
             for mut fields in words.map(|word| word.split(':')) {
-                let (name, flags) =
-                    (fields.next()?, ScriptFlags::of_names(fields.next()?.split(','))?);
+                let name = fields.next()?;
+                let flags = ScriptFlags::of_names(fields.next()?.split(','))?;
                 let description =
                     fields.next().map(|it| BASE64_STANDARD.decode(it)).transpose().ok()?;
                 library.add(name, description, flags).ok()?;

@@ -52,7 +52,8 @@ impl KeySpec {
     pub(crate) fn range(&self) -> Option<(i64, i64, i64)> {
         match (self.begin, self.find) {
             (BeginSearch::Index(first), FindKeys::Range { last, step, .. }) => {
-                let (first, last) = (i64::from(first), i64::from(last));
+                let first = i64::from(first);
+                let last = i64::from(last);
                 Some((first, if last < 0 { last } else { first + last }, step.into()))
             }
             _ => None,

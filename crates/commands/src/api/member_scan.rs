@@ -34,7 +34,9 @@ impl<'a> MemberScan<'a> {
     /// # Errors
     /// Unknown options, options without values, a count that is no positive number, a pattern that takes too long.
     pub(crate) fn parse(args: Args<'a>, has_values: bool) -> Result<Self, Error> {
-        let (mut no_values, mut pattern, mut members_left) = (false, None, COUNT_DEFAULT);
+        let mut no_values = false;
+        let mut pattern = None;
+        let mut members_left = COUNT_DEFAULT;
         let mut words = args.iter().skip(3);
         while let Some(option) = words.next() {
             let mut value = || words.next().ok_or(Error::Syntax);

@@ -80,7 +80,8 @@ impl ScriptCache {
             Some(known) => known.script,
             None => Arc::new(Script::new(text)?),
         };
-        let (sha1, bytes) = (script.sha1(), text.len() + OVERHEAD_BYTES);
+        let sha1 = script.sha1();
+        let bytes = text.len() + OVERHEAD_BYTES;
         let mut state = self.write();
         // Another thread may have stored it since the lookup.
         if state.scripts.get(&sha1).is_some_and(suffices) {

@@ -24,7 +24,8 @@ pub(super) fn call(
     reply: &mut Reply<'_>,
 ) -> Outcome {
     cx.nested()?.check()?;
-    let (supervisor, start) = (cx.nested()?.supervisor, reply.position());
+    let supervisor = cx.nested()?.supervisor;
+    let start = reply.position();
     supervisor.observe(spec, args, cx.nested()?.progress.is_in_script);
     let began = supervisor.start_timer(spec, args);
     let mut outcome = if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
@@ -96,7 +97,8 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
         }
         Run::Scan => scan(cx, spec, args, reply),
         Run::PubSub(PubSub::Publish(kind)) => {
-            let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
+            let channel = args.at(1).to_vec();
+            let text = args.at(2).to_vec();
             let nested = cx.nested()?;
             let receivers = nested.supervisor.publish(PubSubMessage { kind, channel, text });
             reply.integer(receivers.map_err(|error| nested.abort(error))? as i64);
@@ -145,7 +147,8 @@ fn gather(
     }
     let check_not_killed =
         |cx: &mut Context<'_>| cx.nested().map_or(Ok(()), |nested| nested.check());
-    let (mut gather, mut position) = (PartialResult::new(), Some(0));
+    let mut gather = PartialResult::new();
+    let mut position = Some(0);
     while let Some(from) = position {
         let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec))?;
         position = run(&mut slot, &mut gather);

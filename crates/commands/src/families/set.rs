@@ -35,7 +35,8 @@ pub(crate) const ROWS: &[&Spec] = &[
 
 /// Returns the error for the count -2^63, whose absolute value does not fit in 64 bits.
 pub(crate) fn out_of_range() -> Error {
-    let (least, most) = (-i64::MAX, i64::MAX);
+    let least = -i64::MAX;
+    let most = i64::MAX;
     Error::Other(format!("ERR value is out of range, value must between {least} and {most}"))
 }
 

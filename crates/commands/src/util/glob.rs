@@ -71,7 +71,8 @@ impl<'p> Glob<'p> {
         if rest.is_empty() {
             return Ok(Self { first, tail: None });
         }
-        let (mut middle, mut last) = (Vec::new(), Segment::default());
+        let mut middle = Vec::new();
+        let mut last = Segment::default();
         while !rest.is_empty() {
             let stars = rest.iter().take_while(|byte| **byte == b'*').count();
             if !last.is_empty() {

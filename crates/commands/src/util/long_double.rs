@@ -70,7 +70,8 @@ impl LongDouble {
 
     /// Returns the sum; `None` when it is infinite or not a number.
     pub(crate) fn add(self, other: Self) -> Option<Self> {
-        let (left, right) = (NormalizedFloat::of(self)?, NormalizedFloat::of(other)?);
+        let left = NormalizedFloat::of(self)?;
+        let right = NormalizedFloat::of(other)?;
         if left.bits == 0 || right.bits == 0 {
             return Some(if left.bits == 0 { other } else { self });
         }
@@ -167,8 +168,8 @@ fn decimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
         _ => {
             let divisor_bits = power.unsigned_abs() * 7 / 3 + 1;
             let shift = divisor_bits + u64::BITS + 8;
-            let (dividend, divisor) =
-                (number << shift, BigUint::from(5_u8).pow(power.unsigned_abs()));
+            let dividend = number << shift;
+            let divisor = BigUint::from(5_u8).pow(power.unsigned_abs());
             number = &dividend / &divisor;
             (power - shift as i32, &number * divisor != dividend)
         }
@@ -187,7 +188,9 @@ fn hexadecimal(negative: bool, text: &[u8]) -> Option<LongDouble> {
         [b'p' | b'P', exponent @ ..] => signed(exponent)?,
         _ => return None,
     };
-    let (mut bits, mut cut, mut inexact) = (0_u128, 0_i64, false);
+    let mut bits = 0_u128;
+    let mut cut = 0_i64;
+    let mut inexact = false;
     for digit in &digits {
         let digit = char::from(*digit).to_digit(16)?;
         if bits.leading_zeros() >= u64::BITS / 2 {
@@ -269,7 +272,8 @@ fn nearest(bits: u128, dropped: u32) -> u128 {
     if dropped >= u128::BITS {
         return 0;
     }
-    let (kept, half) = (bits >> dropped, 1 << (dropped - 1));
+    let kept = bits >> dropped;
+    let half = 1 << (dropped - 1);
     let rest = bits & (half | (half - 1));
     kept + u128::from(rest > half || rest == half && kept % 2 == 1)
 }

@@ -36,7 +36,9 @@ fn row(facts: &Facts) -> String {
     let kind = if is_repeatable(facts) { "reads" } else { "writes" };
     let tips = facts.tips.trim_matches(['[', ']']).split(' ').filter(|tip| !tip.is_empty());
     let tips: Vec<String> = tips.map(|tip| format!("{tip:?}")).collect();
-    let (name, keys, route) = (&facts.name, keys(facts), route(facts));
+    let name = &facts.name;
+    let keys = keys(facts);
+    let route = route(facts);
     format!("    {kind}({name:?}, {keys}, {route}, &[{}]),\n", tips.join(", "))
 }
 

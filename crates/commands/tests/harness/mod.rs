@@ -40,7 +40,8 @@ impl Harness {
 
     pub(crate) fn in_mode(mode: Mode) -> Self {
         let now = 1_700_000_000_123;
-        let (remote, local) = ("127.0.0.1:50000".into(), "127.0.0.1:7001".into());
+        let remote = "127.0.0.1:50000".into();
+        let local = "127.0.0.1:7001".into();
         Self {
             keyspace: Keyspace::new(7, |_| ()),
             session: Session::new(1, remote, local, now * 1000),
@@ -86,7 +87,8 @@ impl Harness {
 
     fn dispatch(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         let spec = resolve(args)?;
-        let (now, db) = (UnixMillis(self.now), self.session.db);
+        let now = UnixMillis(self.now);
+        let db = self.session.db;
         match spec.run {
             Run::Session(run) => {
                 let now_micros = self.now * 1000 + 456;
@@ -162,7 +164,8 @@ impl Harness {
         while let Some(cursor) = scanned.next
             && !scan.is_done(&scanned)
         {
-            let (now, db) = (UnixMillis(self.now), self.session.db);
+            let now = UnixMillis(self.now);
+            let db = self.session.db;
             let mut guard = self.keyspace.lock(cursor.slot());
             let entries = guard.entries();
             scan.step(&SlotContext { now, db, random: 0, position: 0, entries }, &mut scanned);

@@ -33,7 +33,8 @@ fn unescape(bytes: &mut impl Iterator<Item = u8>) -> u8 {
         'n' => b'\n',
         'r' => b'\r',
         'x' => {
-            let (high, low) = (digit(), digit());
+            let high = digit();
+            let low = digit();
             u8::from_str_radix(&format!("{high}{low}"), 16).expect("two hexadecimal digits")
         }
         other => other as u8,

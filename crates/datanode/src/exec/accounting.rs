@@ -44,7 +44,8 @@ fn record_details(
     report: &CallReport,
     reply: &[u8],
 ) {
-    let (stats, micros) = (&node.stats, report.timing.mean_nanos() / 1000);
+    let stats = &node.stats;
+    let micros = report.timing.mean_nanos() / 1000;
     let log_slow = |call| {
         let client = node.clients.address_and_name(client_id).unwrap_or_default();
         stats.slow_log.add(call, clock::unix_millis() / 1000, client);

@@ -106,7 +106,8 @@ pub(super) fn admit<'n, T>(
 /// Checks whether the command may use a locked slot now.
 #[inline(always)]
 fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
-    let (slot, is_write) = (guard.slot(), call.spec.is_write());
+    let slot = guard.slot();
+    let is_write = call.spec.is_write();
     if node.fence.rejects(slot, call.routed_by) {
         return Err(Refusal::NotRun(NotRun::NotOwner));
     }

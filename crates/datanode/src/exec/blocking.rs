@@ -59,7 +59,8 @@ pub(crate) async fn wait(
     request: BlockedRequest,
     budget_ms: u64,
 ) -> WaitOutcome {
-    let (spec, end_ms) = (request.spec, clock::boot_millis().saturating_add(budget_ms));
+    let spec = request.spec;
+    let end_ms = clock::boot_millis().saturating_add(budget_ms);
     match wait_for_element(node, slot, request, budget_ms).await {
         WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
         // The client may be told next that there is no element, which only the owner can know.
@@ -84,7 +85,8 @@ async fn wait_for_element(
     budget_ms: u64,
 ) -> WaitOutcome {
     let mut changes = node.changes();
-    let (mut turn, mut pinned) = (None, PinnedValues::default());
+    let mut turn = None;
+    let mut pinned = PinnedValues::default();
     let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
     let has_disk_fault = || node.log().is_some_and(|log| log.fault().is_some());
@@ -140,8 +142,10 @@ async fn wait_for_element(
         }
     };
     drop((request, turn, pinned));
-    let (request, _guard) = (&waiter.request, WaiterGuard { node, waiter: &waiter });
-    let (mut is_due, mut is_woken) = (false, false);
+    let request = &waiter.request;
+    let _guard = WaiterGuard { node, waiter: &waiter };
+    let mut is_due = false;
+    let mut is_woken = false;
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.holds(slot)
         && !node.fence.rejects(slot, request.routed_by)
@@ -183,7 +187,9 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome 
             }
         }
     }
-    let (head, args, dedup) = (head_of(request), request.args.clone(), request.dedup.map(Box::new));
+    let head = head_of(request);
+    let args = request.args.clone();
+    let dedup = request.dedup.map(Box::new);
     let call = OwnedCall {
         head,
         args,
@@ -210,7 +216,8 @@ enum Arrival {
 
 /// Runs a request that has just arrived, or else adds it to the queues of its keys.
 fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest) -> Arrival {
-    let (node, slot) = (locked.invocation.node, locked.guards[0].slot());
+    let node = locked.invocation.node;
+    let slot = locked.guards[0].slot();
     if node.spill.is_some() {
         // Loaded first: an offload would pause the slot for the time of the read.
         let mut context = locked.context(&call_of(&request));
@@ -252,7 +259,8 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
 
 /// Runs a request once, unless it has waited and nothing has come for it.
 fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterState {
-    let (call, mut reply) = (call_of(request), BytesMut::new());
+    let call = call_of(request);
+    let mut reply = BytesMut::new();
     if request.has_waited
         && (request.cancellation.is_cancelled()
             || !call.spec.ends_wait(&mut locked.context(&call), call.args))
@@ -267,7 +275,8 @@ fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterStat
         }),
         Err(_) => {
             // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
-            let (node, slot) = (locked.invocation.node, locked.guards[0].slot());
+            let node = locked.invocation.node;
+            let slot = locked.guards[0].slot();
             node.pause(slot, PauseMode::All);
             node.blocked.begin_offload(slot);
             WaiterState::Offloaded
@@ -294,7 +303,8 @@ fn retry(node: &Node, waiter: &Waiter) {
 
 fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
     while let Some(key) = keys.pop_front() {
-        let (mut last, mut step) = (None, QueueStep::Next);
+        let mut last = None;
+        let mut step = QueueStep::Next;
         // Checked after each request too, which may have been offloaded.
         while !node.blocked.defer(&key)
             && step != QueueStep::Stop
@@ -327,7 +337,8 @@ fn try_serve(
     key: Option<&DbKey>,
     keys: &mut VecDeque<DbKey>,
 ) -> QueueStep {
-    let (mut state, call) = (waiter.state.lock(), call_of(&waiter.request));
+    let mut state = waiter.state.lock();
+    let call = call_of(&waiter.request);
     match *state {
         WaiterState::Waiting if !is_orphaned(node, &waiter.request) => {}
         WaiterState::Offloaded => return QueueStep::Stop,

@@ -61,14 +61,16 @@ pub(crate) async fn gather_local(
     let mut reported_at = clock::boot_millis();
     let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
-    let (mut time_slice, mut barrier) = (TimeSlice::new(), ReplyBarrier::default());
+    let mut time_slice = TimeSlice::new();
+    let mut barrier = ReplyBarrier::default();
     let pass_gate = async |barrier| {
         node.replication.wait_for_acks(barrier).await.map_err(|it| it.error(call.spec.is_write()))
     };
     let flush = (call.spec.is_flush() && !slots.is_empty())
         .then(|| FlushGuard { node, keyspace: call.db.kind() });
     for slot in slots.iter() {
-        let (mark, mut next) = (part.gather.mark(), Some(0));
+        let mark = part.gather.mark();
+        let mut next = Some(0);
         while let Some(position) = next {
             let mut invocation = Invocation::new(node);
             let stepped = admit(&mut invocation, call, &[slot], |locked| {

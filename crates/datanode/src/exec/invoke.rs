@@ -91,8 +91,8 @@ impl<'n> Invocation<'n> {
         let Some(deferred) = self.deferred.as_mut().filter(|it| !it.messages.is_empty()) else {
             return;
         };
-        let (slots, messages) =
-            (guards.iter().map(SlotLock::slot), std::mem::take(&mut deferred.messages));
+        let slots = guards.iter().map(SlotLock::slot);
+        let messages = std::mem::take(&mut deferred.messages);
         let barrier =
             self.node.publish_after(self.report.barrier, slots, messages, deferred.pending.take());
         // The reply of a command that only causes keyspace events must not wait for the replicas of other slots.
@@ -130,7 +130,8 @@ impl<'n> Invocation<'n> {
     where
         'n: 'c,
     {
-        let (node, spec) = (self.node, call.spec);
+        let node = self.node;
+        let spec = call.spec;
         if node.publishes_changes() {
             context.collect_events(node.key_events.collect());
         }
@@ -196,7 +197,8 @@ impl<'n> Invocation<'n> {
         context: &mut Context<'_>,
         reply: &mut Reply<'_>,
     ) -> Outcome {
-        let (node, only_reads) = (self.node, call.spec.only_reads_values());
+        let node = self.node;
+        let only_reads = call.spec.only_reads_values();
         if !only_reads && !call.is_blocked && spill::is_overdrawn(node) {
             context.refuse_loads();
         }

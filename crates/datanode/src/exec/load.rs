@@ -118,7 +118,8 @@ pub(super) async fn run<'n>(
         if clock::boot_millis() >= deadline() {
             return Err(NotRun::Unavailable);
         }
-        let (mut reply, mut invocation) = (BytesMut::new(), Invocation::new(node));
+        let mut reply = BytesMut::new();
+        let mut invocation = Invocation::new(node);
         invocation.readmission = Some(pinned.readmission);
         let result = run_any(
             &mut invocation,
@@ -146,12 +147,15 @@ pub(super) async fn run<'n>(
 
 /// Returns the spilled values of the keys among a request's arguments that it will probably need, as far as the limits allow.
 fn declared_values(node: &Node, call: &OwnedCall) -> Vec<SpilledValue> {
-    let (spec, db) = (call.head.spec, call.head.db);
+    let spec = call.head.spec;
+    let db = call.head.db;
     let bytes_max = match spec.runs_other_commands() {
         true => READ_AHEAD_BYTES_MAX,
         false => load_limit_bytes(node.memory.max()),
     };
-    let (mut values, mut bytes, mut keys) = (Vec::new(), 0, 0);
+    let mut values = Vec::new();
+    let mut bytes = 0;
+    let mut keys = 0;
     let mut visit = |spec: &Spec, args: Args<'_>| {
         keys += 1;
         if spec.needs_values(args) || spec.runs_other_commands() {

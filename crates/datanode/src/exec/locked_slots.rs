@@ -69,7 +69,8 @@ impl<'n> LockedSlots<'_, 'n> {
     /// Answers a retry whose first attempt has or may have run. Returns `None` if it has to run.
     #[cold]
     pub(super) fn replay(&mut self, call: &Call<'_>) -> Option<BytesMut> {
-        let (dedup, table) = (call.dedup?, &self.invocation.node.replication.dedup);
+        let dedup = call.dedup?;
+        let table = &self.invocation.node.replication.dedup;
         match table.look_up(self.guards.first()?.slot(), dedup.id, dedup.first_attempt?) {
             PriorOutcome::NotRun => None,
             PriorOutcome::Replied(reply) => Some(reply[..].into()),
@@ -94,7 +95,8 @@ impl<'n> LockedSlots<'_, 'n> {
         #[cfg(annulet_sim)]
         let before = crate::state::sim_hooks::sequences(self.guards);
         self.collect_published_changes();
-        let (entries, Call { now, db, .. }) = (self.guards[0].entries(), *call);
+        let entries = self.guards[0].entries();
+        let Call { now, db, .. } = *call;
         let result = step(&mut SlotContext { now, db, random, position, entries });
         #[cfg(annulet_sim)]
         self.sim_record(call, before);
@@ -192,7 +194,8 @@ fn context<'a>(guards: &'a mut [SlotLock<'_>], call: &Call<'_>) -> Context<'a> {
 
 #[cold]
 fn defer_work_of(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>, call: &Call<'_>) {
-    let (node, mut changes) = (invocation.node, guard.entries().take_changes());
+    let node = invocation.node;
+    let mut changes = guard.entries().take_changes();
     // A flush invalidates all keys when it ends.
     if !call.spec.is_flush() {
         node.invalidate(&changes, 0);

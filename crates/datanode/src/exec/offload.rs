@@ -67,12 +67,17 @@ pub(crate) async fn run(
         }
     };
 
-    let ((sender, result), spec) = (oneshot::channel(), call.head.spec);
-    let (shared_node, deadline, mut changes) = (Arc::clone(node), deadline(), node.changes());
+    let (sender, result) = oneshot::channel();
+    let spec = call.head.spec;
+    let shared_node = Arc::clone(node);
+    let deadline = deadline();
+    let mut changes = node.changes();
     let readmission = Some(pinned.readmission);
     task::blocking(move || {
-        let (node, mut out) = (&*shared_node, BytesMut::new());
-        let (reply, call) = (&mut Reply::new(&mut out, call.head.version), call.call());
+        let node = &*shared_node;
+        let mut out = BytesMut::new();
+        let reply = &mut Reply::new(&mut out, call.head.version);
+        let call = call.call();
         let offloaded = Arc::new(OffloadedCall::new(Some(call.db)));
         let mut invocation =
             Invocation { offloaded: Some(&offloaded), readmission, ..Invocation::new(node) };
@@ -159,7 +164,8 @@ fn run_checked_out(
 ) -> Result<(), NotRun> {
     #[cfg(annulet_sim)]
     let before = slots.iter_mut().map(|slot| slot.entries().sequence()).collect();
-    let (node, result) = (invocation.node, invocation.invoke_unlocked(call, &mut slots, reply));
+    let node = invocation.node;
+    let result = invocation.invoke_unlocked(call, &mut slots, reply);
     // All slots stay locked until the last is back, so that no command sees a part of the changes.
     let mut guards = Vec::new();
     for entries in slots {

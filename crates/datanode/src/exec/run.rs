@@ -58,7 +58,8 @@ pub(super) fn run_any(
     slots: &[Slot],
     reply: &mut Reply<'_>,
 ) -> Result<(), NotRun> {
-    let (node, is_slow) = (invocation.node, call.spec.is_slow_with(call.args));
+    let node = invocation.node;
+    let is_slow = call.spec.is_slow_with(call.args);
     let admitted = admit(invocation, call, slots, |locked| {
         if is_slow {
             Err(NotRun::NeedsOffload)
@@ -95,7 +96,8 @@ pub(crate) fn execute_buffered(
     let large = if is_write { large_argument(call.args) } else { None };
     let owned = large.map(|index| call.args.to_owned().with_shared(index));
     let call = Call { args: owned.as_ref().map_or(call.args, OwnedArgs::as_args), ..*call };
-    let (start, mut attached) = (out.len(), Attachments::default());
+    let start = out.len();
+    let mut attached = Attachments::default();
     let result = execute(node, &call, slots, &mut Reply::attaching(out, &mut attached, version));
     if attached.is_empty() {
         return result;

@@ -27,7 +27,9 @@ pub(crate) async fn scan_local(
     last: Slot,
     page: &mut ScanPage,
 ) -> Result<Option<NotRun>, Error> {
-    let (mut slice, mut barrier, mut obstacle) = (TimeSlice::new(), ReplyBarrier::default(), None);
+    let mut slice = TimeSlice::new();
+    let mut barrier = ReplyBarrier::default();
+    let mut obstacle = None;
     while let Some(cursor) = page.next
         && cursor.slot() <= last
         && !scan.is_done(page)

@@ -124,7 +124,8 @@ impl NodeSupervisor<'_> {
     /// Fails if all running scripts and transactions together have grown too much. The keyspace counts their growth only when
     /// their slots are released, so nothing is evicted for writes that may be rolled back.
     fn check_growth(&self, bytes: usize) -> Outcome {
-        let (node, max) = (self.node, self.node.memory.max());
+        let node = self.node;
+        let max = self.node.memory.max();
         if bytes < self.reported_bytes.get() + GROWTH_STEP_BYTES || max == 0 {
             return Ok(());
         }

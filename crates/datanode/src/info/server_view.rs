@@ -220,7 +220,8 @@ impl Server for ServerView<'_> {
 
     fn slot_keys(&self, db: Db, slot: Slot, keys_max: usize) -> Vec<Vec<u8>> {
         self.deferred_action.set(Some(DeferredAction::ConfirmRead(slot)));
-        let (mut keys, mut next) = (Vec::new(), Some(0));
+        let mut keys = Vec::new();
+        let mut next = Some(0);
         let now = UnixMillis(clock::unix_millis());
         // Unlocked after each step, so that other commands can use the slot.
         while let Some(position) = next.filter(|_| keys.len() < keys_max) {
@@ -239,7 +240,8 @@ impl Server for ServerView<'_> {
     }
 
     fn topology(&self) -> ClusterTopology {
-        let (view, me) = (self.node.view(), self.node.me());
+        let view = self.node.view();
+        let me = self.node.me();
         let members = view.members().iter().map(|member| {
             let slots: SlotSet =
                 Slot::all().filter(|&slot| view.owner(slot) == Some(&member.node)).collect();

@@ -13,7 +13,8 @@ const SLOW_COMMANDS_MAX: usize = 8;
 
 /// Answers ACTIVITY with a JSON document. Locks no slot.
 pub(crate) fn answer_activity(node: &Node, out: &mut BytesMut) {
-    let (stats, tally) = (&node.stats, node.stats.tally());
+    let stats = &node.stats;
+    let tally = node.stats.tally();
     let activity = Activity {
         commands: stats.commands(),
         client_commands: tally.commands,

@@ -146,8 +146,10 @@ impl PeerLinks {
             retiring: Cell::new(false),
         });
         links.push(Rc::clone(&link));
-        let (node, worker, member, running) =
-            (Arc::clone(node), Rc::clone(worker), member.clone(), Rc::clone(&link));
+        let node = Arc::clone(node);
+        let worker = Rc::clone(worker);
+        let member = member.clone();
+        let running = Rc::clone(&link);
         tokio::task::spawn_local(async move {
             let reason = match reachability::open(&node, &member, LinkPurpose::Link).await {
                 Err(reason) => reason,
@@ -290,7 +292,8 @@ impl PeerLink {
     /// Waits until the other node has left the cluster or is out of service, or this node stops or starts over, and then for the
     /// last answers.
     async fn retired(&self, node: &Node) {
-        let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+        let mut changes = node.changes();
+        let mut stop = node.stop.subscribe();
         while !*stop.borrow() && node.me() == self.from && node.view().is_in_service(&self.to) {
             tokio::select! {
                 _ = changes.changed() => {}
@@ -355,7 +358,8 @@ impl PeerLink {
             b"UNACKED" => {
                 let reason =
                     &format!("a replica or the disk of {} has not acknowledged it", self.to.id);
-                let (id, may_fail_over) = (number(args.get(1)?)?, args.get(2)? == b"1");
+                let id = number(args.get(1)?)?;
+                let may_fail_over = args.get(2)? == b"1";
                 self.answer(id, LinkResponse::Unknown { reason, may_fail_over });
                 Some(ParseProgress::Whole { behind: 0 })
             }
@@ -425,7 +429,8 @@ impl PeerLink {
 
     /// Sends a PROBE to a node that has been silent: answers may wait for a slot, but a PROBE is answered at once.
     fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), String> {
-        let (mut state, now_ms) = (self.state.borrow_mut(), clock::boot_millis());
+        let mut state = self.state.borrow_mut();
+        let now_ms = clock::boot_millis();
         if heard {
             state.heard(now_ms);
         }

@@ -118,8 +118,8 @@ impl DeferredReplies {
         frame: FrameHeader,
         answer: HeldAnswer,
     ) -> bool {
-        let (interval, HeldAnswer { bytes, barrier, published }) =
-            (Duration::from_millis(TIMEOUT_MS_MIN), answer);
+        let interval = Duration::from_millis(TIMEOUT_MS_MIN);
+        let HeldAnswer { bytes, barrier, published } = answer;
         let mut sendable = pin!(node.until_sendable(barrier, published));
         let outcome = loop {
             match tokio::time::timeout(interval, &mut sendable).await {
@@ -348,10 +348,8 @@ mod tests {
     fn a_command_ends_when_nobody_waits_for_its_answer() {
         let deferred = DeferredReplies::default();
         let mut context = Context::from_waker(Waker::noop());
-        let (mut one, mut other) = (
-            pin!(deferred.while_wanted(1, std::future::pending::<()>())),
-            pin!(deferred.while_wanted(2, std::future::pending::<()>())),
-        );
+        let mut one = pin!(deferred.while_wanted(1, std::future::pending::<()>()));
+        let mut other = pin!(deferred.while_wanted(2, std::future::pending::<()>()));
         assert!(one.as_mut().poll(&mut context).is_pending());
         assert!(other.as_mut().poll(&mut context).is_pending());
         deferred.drop_request(1);
@@ -382,7 +380,8 @@ mod tests {
         deferred.follow(OUTPUT_BYTES_MAX - 1);
         assert_eq!(room.as_mut().poll(&mut context), Poll::Ready(()));
         deferred.follow(OUTPUT_BYTES_MAX);
-        let (mut room, mut closed) = (pin!(deferred.room()), pin!(deferred.closed()));
+        let mut room = pin!(deferred.room());
+        let mut closed = pin!(deferred.closed());
         assert!(room.as_mut().poll(&mut context).is_pending());
         assert!(closed.as_mut().poll(&mut context).is_pending());
         deferred.close();

@@ -238,7 +238,8 @@ impl FrameHeader {
 
     /// Answers one request without copying its reply.
     pub(super) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
-        let (mut header, mut report) = (BytesMut::new(), BytesMut::new());
+        let mut header = BytesMut::new();
+        let mut report = BytesMut::new();
         done.report.append_to(&mut report);
         let status = ForwardStatus::ReplyWithReport { length: done.reply.len() + report.len() };
         ResultWriter::begin(&mut header, self.id, self.count).set(&mut header, index, status);
@@ -266,16 +267,21 @@ impl FrameHeader {
         may_wait: bool,
         out: &mut BytesMut,
     ) -> PendingRequests {
-        let (results, first) = (ResultWriter::begin(out, self.id, self.count), out.len());
+        let results = ResultWriter::begin(out, self.id, self.count);
+        let first = out.len();
         let began_micros = clock::unix_micros();
-        let (mut is_over, mut untimed_bytes, mut pending) = (false, 0, PendingRequests::default());
+        let mut is_over = false;
+        let mut untimed_bytes = 0;
+        let mut pending = PendingRequests::default();
         let mut parsed = PARSED.take();
         parsed.read(node, self.db, requests);
         if !ids.is_empty() {
             parsed.mark_requests_before_writes(self.db);
         }
         for ((at, request), index) in parsed.requests.iter().enumerate().zip(&mut indices) {
-            let (spec, args, start) = (request.spec, parsed.batch.args(at, requests), out.len());
+            let spec = request.spec;
+            let args = parsed.batch.args(at, requests);
+            let start = out.len();
             let dedup = decode_id(ids, self.origin, index, self.count)
                 .map(|it| DedupRequest { precedes_write: request.precedes_write, ..it });
             let now = UnixMillis(began_micros / 1000);
@@ -363,7 +369,9 @@ impl ParsedFrame {
 
     /// Parses requests up to the first malformed one, and prefetches their entries in the stages of a client's batch.
     fn read(&mut self, node: &Node, db: Db, input: &[u8]) {
-        let (keyspace, mut parser, mut start) = (node.keyspace(), RequestParser::new(LIMITS), 0);
+        let keyspace = node.keyspace();
+        let mut parser = RequestParser::new(LIMITS);
+        let mut start = 0;
         self.requests.clear();
         while self.requests.len() < FRAME_COMMANDS_MAX
             && let Ok(Progress::Request { length, .. }) = parser.parse(&input[start..])

@@ -146,8 +146,10 @@ impl FrameWriter {
         let Some(buffer) = long.buffers.front_mut() else { return };
         let fragment = buffer.len().min(FRAGMENT_BYTES);
         let left = long.len - fragment;
-        let (mut id, mut pending) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
-        let (id, pending) = (decimal(&mut id, long.id), decimal(&mut pending, left as u64));
+        let mut id = [0; DIGITS_MAX];
+        let mut pending = [0; DIGITS_MAX];
+        let id = decimal(&mut id, long.id);
+        let pending = decimal(&mut pending, left as u64);
         write_request(output, [b"PART", id, pending, &buffer[..fragment]]);
         self.long_bytes -= fragment;
         if left > 0 {
@@ -207,7 +209,8 @@ mod tests {
     ) -> Vec<BytesMut> {
         let mut frames = Vec::new();
         for _ in 0..turns {
-            let (mut output, mut parser) = (BytesMut::new(), RequestParser::new(LIMITS));
+            let mut output = BytesMut::new();
+            let mut parser = RequestParser::new(LIMITS);
             outgoing.give(&mut output);
             assert!(output.len() < 2 * FRAGMENT_BYTES, "nothing waits for long");
             while let Ok(Progress::Request { length, .. }) = parser.parse(&output) {
@@ -235,7 +238,8 @@ mod tests {
 
     #[test]
     fn a_frame_of_several_buffers_arrives_as_one() {
-        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        let mut outgoing = FrameWriter::default();
+        let mut incoming = FrameAssembler::default();
         for whole in [frame(b's', 30), frame(b'l', 3 * FRAGMENT_BYTES)] {
             outgoing.add_vectored(1, [&whole[..9], &whole[9..], &[]].map(BytesMut::from));
             assert!(pass(&mut outgoing, &mut incoming, 9) == [whole]);
@@ -245,9 +249,11 @@ mod tests {
 
     #[test]
     fn short_frames_pass_long_ones_and_long_ones_take_turns() {
-        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        let mut outgoing = FrameWriter::default();
+        let mut incoming = FrameAssembler::default();
         let long = frame(b'l', 100 * FRAGMENT_BYTES);
-        let (shorter, short) = (frame(b'm', 2 * FRAGMENT_BYTES), frame(b's', 10));
+        let shorter = frame(b'm', 2 * FRAGMENT_BYTES);
+        let short = frame(b's', 10);
         add(&mut outgoing, 1, &long);
         assert_eq!(pass(&mut outgoing, &mut incoming, 10), Vec::<BytesMut>::new());
         add(&mut outgoing, 2, &short);
@@ -260,8 +266,10 @@ mod tests {
 
     #[test]
     fn frames_of_one_request_keep_their_order() {
-        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
-        let (long, last) = (frame(b'l', 3 * FRAGMENT_BYTES), frame(b'z', 1));
+        let mut outgoing = FrameWriter::default();
+        let mut incoming = FrameAssembler::default();
+        let long = frame(b'l', 3 * FRAGMENT_BYTES);
+        let last = frame(b'z', 1);
         add(&mut outgoing, 1, &long);
         add(&mut outgoing, 1, &last);
         let arrived = pass(&mut outgoing, &mut incoming, 5);
@@ -270,7 +278,8 @@ mod tests {
 
     #[test]
     fn no_more_long_frames_are_under_way_than_the_other_side_takes() {
-        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        let mut outgoing = FrameWriter::default();
+        let mut incoming = FrameAssembler::default();
         for id in 0..3 * LONG_FRAMES_MAX as u64 {
             add(&mut outgoing, id, &frame(b'l', 2 * FRAGMENT_BYTES));
         }
@@ -282,7 +291,8 @@ mod tests {
 
     #[test]
     fn a_long_frame_that_is_taken_back_leaves_nothing_on_either_side() {
-        let (mut outgoing, mut incoming) = (FrameWriter::default(), FrameAssembler::default());
+        let mut outgoing = FrameWriter::default();
+        let mut incoming = FrameAssembler::default();
         add(&mut outgoing, 1, &frame(b'l', 3 * FRAGMENT_BYTES));
         assert!(pass(&mut outgoing, &mut incoming, 1).is_empty());
         assert_eq!(incoming.0.len(), 1);

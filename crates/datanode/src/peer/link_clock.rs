@@ -114,7 +114,8 @@ mod tests {
 
     #[test]
     fn requests_expire_in_a_silence_and_not_in_a_queue_that_moves() {
-        let (mut clock, mut output) = (ReceiverClock::new(0, 3000), FrameWriter::default());
+        let mut clock = ReceiverClock::new(0, 3000);
+        let mut output = FrameWriter::default();
         let mut has_expired = |sent_ms, now_ms| {
             clock.note_frame(now_ms);
             clock.take_time(sent_ms, now_ms, &mut output);

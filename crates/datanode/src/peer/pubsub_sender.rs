@@ -24,15 +24,20 @@ const TICK_MS: u64 = 100;
 
 /// Starts a sending task for each new peer, until the node stops.
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
-    let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+    let mut changes = node.changes();
+    let mut stop = node.stop.subscribe();
     // Dropping the set ends its tasks.
-    let (mut tasks, mut started) = (tokio::task::JoinSet::new(), 0);
+    let mut tasks = tokio::task::JoinSet::new();
+    let mut started = 0;
     loop {
         {
             let state = node.channels.state.lock();
             for (to, peer) in state.peers.iter().filter(|(_, peer)| peer.session > started) {
-                let (node, worker) = (Arc::clone(&node), Rc::clone(&worker));
-                let (from, to, session) = (state.me.clone(), to.clone(), peer.session);
+                let node = Arc::clone(&node);
+                let worker = Rc::clone(&worker);
+                let from = state.me.clone();
+                let to = to.clone();
+                let session = peer.session;
                 tasks.spawn_local(BatchSender { node, worker, from, to, session }.run());
             }
             started = state.sequence;
@@ -92,7 +97,8 @@ impl BatchSender {
         let channels = &self.node.channels;
         let mut state = channels.state.lock();
         state.sequence += 1;
-        let (sequence, has_caches) = (state.sequence, state.has_caches());
+        let sequence = state.sequence;
+        let has_caches = state.has_caches();
         let peer = state.peers.get_mut(&self.to).filter(|peer| peer.session == self.session)?;
         let result = change(peer, sequence);
         channels.shed(peer);

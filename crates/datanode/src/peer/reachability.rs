@@ -33,7 +33,8 @@ pub(crate) async fn open(
             Ok(socket)
         }
         Err(reason) => {
-            let (from, to) = (node.me().id, &member.node.id);
+            let from = node.me().id;
+            let to = &member.node.id;
             let reason = format!("no connection from {from} to {to}: {reason}");
             node.unreachable.add(node, member, &reason);
             Err(reason)
@@ -45,7 +46,8 @@ pub(crate) async fn open(
 pub(crate) async fn retry(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     // The attempts run side by side, so that a silent member delays none of the others. Dropping the set ends them.
-    let (mut attempts, mut under_way) = (JoinSet::new(), BTreeSet::new());
+    let mut attempts = JoinSet::new();
+    let mut under_way = BTreeSet::new();
     loop {
         for member in node.unreachable.members_to_try(&node.view()) {
             if under_way.insert(member.node.clone()) {

@@ -96,7 +96,8 @@ pub(crate) async fn broadcast(
     worker: &Rc<Worker>,
     words: &[&[u8]],
 ) -> Vec<PartialResult> {
-    let (mut remaining, mut answers) = (peers(node), Vec::new());
+    let mut remaining = peers(node);
+    let mut answers = Vec::new();
     while !remaining.is_empty() {
         let ask = |peer| (send(node, worker, &peer, words), peer);
         let requests: Vec<_> = remaining.drain(..).map(ask).collect();
@@ -137,7 +138,8 @@ pub(crate) async fn fetch_and_offload(
 pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<CachedScript> {
     wanted.sort_unstable();
     wanted.dedup();
-    let (mut found, mut missing) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut missing = Vec::new();
     for sha1 in wanted {
         match node.scripts.find(sha1) {
             Some(cached) => found.push(cached),
@@ -148,7 +150,8 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
         return found;
     }
     let (sender, fetched) = oneshot::channel();
-    let (workers, node) = (&node.workers, Arc::clone(node));
+    let workers = &node.workers;
+    let node = Arc::clone(node);
     // A task of a worker, because links belong to workers.
     let ask = async move |worker| {
         for sha1s in missing.chunks(FETCHED_MAX).take_while(|_| !sender.is_closed()) {

@@ -85,7 +85,8 @@ async fn answer_link(
             _ = deposed.changed(), if !mutant::is(Mutant::M30) => {}
         }
     });
-    let (mut missing, mut fragments) = (None, FrameAssembler::default());
+    let mut missing = None;
+    let mut fragments = FrameAssembler::default();
     loop {
         let full = is_full(node, &socket, deferred);
         if !full {
@@ -206,15 +207,16 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
         b"FWD" => {
             let forward = ForwardRequest::decode(args)?;
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
-            let (frame, budget_ms) =
-                (FrameHeader::new(&forward, deferred.origin()), forward.budget_ms);
+            let frame = FrameHeader::new(&forward, deferred.origin());
+            let budget_ms = forward.budget_ms;
             let may_wait = node.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
             let (pending, held) =
                 deferred.add_answer(frame, |out| frame.run(node, &forward, may_wait, out));
             if held.is_some() || !pending.is_empty() {
                 // Counted before the next frame is read.
                 stats::adjust(&node.stats.waiting_bytes, 0, pending.bytes());
-                let (node, mut deadline) = (Arc::clone(node), clock::boot_millis() + budget_ms);
+                let node = Arc::clone(node);
+                let mut deadline = clock::boot_millis() + budget_ms;
                 spawn(deferred, async move |deferred| {
                     if let Some(held) = held {
                         if !deferred.add_held(&node, frame, held).await {
@@ -269,8 +271,10 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
             answer_gather(number(args.get(1)?)?, &scripts::answer(node, args)?, deferred)?
         }
         b"WAIT" => {
-            let (id, budget_ms) = (number(args.get(1)?)?, number(args.get(2)?)?);
-            let (node, slots) = (Arc::clone(node), text(args.get(3)?)?.parse().ok()?);
+            let id = number(args.get(1)?)?;
+            let budget_ms = number(args.get(2)?)?;
+            let node = Arc::clone(node);
+            let slots = text(args.get(3)?)?.parse().ok()?;
             spawn(deferred, async move |deferred| {
                 respond(
                     id,
@@ -280,8 +284,9 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
             });
         }
         b"DISK" => {
-            let (id, request, node) =
-                (number(args.get(1)?)?, DiskRequest::parse(args.get(2)?)?, Arc::clone(node));
+            let id = number(args.get(1)?)?;
+            let request = DiskRequest::parse(args.get(2)?)?;
+            let node = Arc::clone(node);
             spawn(deferred, async move |deferred| {
                 let reply = node.answer_disk_request(request).await;
                 respond(id, &reply.map(DiskReply::encode).unwrap_or_default(), deferred);
@@ -340,7 +345,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
     let spec = annulet_commands::resolve(args.as_args()).ok()?;
     let slots = slots_of(spec, db, args.as_args());
     let &[slot] = &slots[..] else { return None };
-    let (node, budget_ms) = (Arc::clone(node), budget_ms.min(TURN_MS));
+    let node = Arc::clone(node);
+    let budget_ms = budget_ms.min(TURN_MS);
     let origin = deferred.caller().filter(|caller| node.view().knows(caller)).cloned();
     let dedup = decode_id(ids, deferred.origin(), 0, 1);
     // The sender waits for the budget and its timeout, and backpressure can keep the request here for longer.
@@ -385,7 +391,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
 
 /// Delivers a batch of messages, and acknowledges it.
 fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<()> {
-    let (id, batch) = (number(args.get(1)?)?, MessageBatch::decode(args)?);
+    let id = number(args.get(1)?)?;
+    let batch = MessageBatch::decode(args)?;
     let acknowledgement = node.channels.receive(&node.me(), deferred.caller()?, &batch);
     let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
     respond(id, &result, deferred);
@@ -438,7 +445,8 @@ fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<(
 /// Answers a GATHER or a SCAN that has failed: with the error, as if it were a forwarded request.
 fn answer_error(id: u64, error: &Error, deferred: &DeferredReplies) {
     deferred.ready.borrow_mut().add(id, |out| {
-        let (results, start) = (ResultWriter::begin(out, id, 1), out.len());
+        let results = ResultWriter::begin(out, id, 1);
+        let start = out.len();
         Reply::new(out, Version::Resp2).error(error);
         results.complete(out, 0, start, &CallReport::default());
     });

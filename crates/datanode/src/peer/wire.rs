@@ -71,7 +71,8 @@ pub(crate) struct PeerGreeting {
 
 impl PeerGreeting {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let (protocol, inc) = (self.protocol.to_string(), self.node.inc.to_string());
+        let protocol = self.protocol.to_string();
+        let inc = self.node.inc.to_string();
         let args: [&[u8]; 6] = [
             b"PEER",
             protocol.as_bytes(),
@@ -181,7 +182,8 @@ impl<'a> ForwardRequest<'a> {
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
         (8..=10).contains(&args.len()).then_some(())?;
-        let (count, requests) = (number(args.at(6))?, args.at(7));
+        let count = number(args.at(6))?;
+        let requests = args.at(7);
         // Each request takes some bytes, so that a small frame cannot ask for a large table.
         (count as usize <= requests.len()).then_some(())?;
         Some(Self {
@@ -243,8 +245,10 @@ pub(crate) struct ResultWriter {
 impl ResultWriter {
     /// Begins the answer to `count` requests. The replies are appended to `out` in the order of the requests.
     pub(crate) fn begin(out: &mut BytesMut, id: u64, count: u32) -> Self {
-        let (mut digits, mut length) = ([0; DIGITS_MAX], [0; DIGITS_MAX]);
-        let (id, bytes) = (decimal(&mut digits, id), count as usize * CELL_BYTES);
+        let mut digits = [0; DIGITS_MAX];
+        let mut length = [0; DIGITS_MAX];
+        let id = decimal(&mut digits, id);
+        let bytes = count as usize * CELL_BYTES;
         out.extend_from_slice(b"*3\r\n$3\r\nRES\r\n");
         write_bulk_header(out, id.len(), &mut length);
         out.extend_from_slice(id);
@@ -395,14 +399,16 @@ impl<'a> ScanRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut numbers = [[0; DIGITS_MAX]; 3];
         let [id, db, last] = &mut numbers;
-        let (id, db) = (decimal(id, self.id), decimal(db, u64::from(self.db.code())));
+        let id = decimal(id, self.id);
+        let db = decimal(db, u64::from(self.db.code()));
         let last = decimal(last, u64::from(self.last.get()));
         annulet_resp::write_request(out, [b"SCAN", id, db, last, self.request]);
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
         (args.len() == 5).then_some(())?;
-        let (db, last) = (Db::of_code(number(args.at(2))?)?, Slot::new(number(args.at(3))?)?);
+        let db = Db::of_code(number(args.at(2))?)?;
+        let last = Slot::new(number(args.at(3))?)?;
         Some(Self { id: number(args.at(1))?, db, last, request: args.at(4) })
     }
 }

@@ -55,8 +55,8 @@ pub(super) fn decode_id(
 ) -> Option<DedupRequest> {
     let (header, rest) = ids.split_at_checked(HEADER_BYTES)?;
     let [client, answered_below, topology, boot_ms] = words(header)?;
-    let ((indices, retries), position) =
-        (rest.split_at_checked(8 * count as usize)?, position as usize);
+    let (indices, retries) = rest.split_at_checked(8 * count as usize)?;
+    let position = position as usize;
     let [index] = words(indices.get(8 * position..8 * position + 8)?)?;
     let retry = retries.get(16 * position..16 * position + 16).and_then(words);
     Some(DedupRequest {

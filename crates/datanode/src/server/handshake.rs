@@ -49,7 +49,8 @@ static REVOKED: LogRateLimiter = LogRateLimiter::new();
 
 /// Accepts connections on the peer port until the node stops. Must be called inside the control runtime.
 pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
-    let (node, limiter) = (Arc::clone(node), ConnectionLimiter::new(UNAUTHENTICATED_MAX));
+    let node = Arc::clone(node);
+    let limiter = ConnectionLimiter::new(UNAUTHENTICATED_MAX);
     let acceptor = TlsAcceptor::new(&node.tls);
     tokio::spawn(async move {
         while let Some(stream) = next_connection(&node, &listener).await {

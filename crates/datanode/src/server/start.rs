@@ -242,7 +242,8 @@ impl DataNode {
                 }
                 return Ok(());
             }
-            let (left, seconds) = (drain::status(&self.node), timeout.as_secs());
+            let left = drain::status(&self.node);
+            let seconds = timeout.as_secs();
             Err(self.drain_obstacle().unwrap_or(DrainError::Timeout { left, seconds }))
         })
     }
@@ -250,7 +251,8 @@ impl DataNode {
     /// Repeats a drain that is refused. Returns when it cannot go on and two checks in a row have found no peer that
     /// stays up: then the whole cluster is stopping.
     async fn retry_while_a_peer_stays(&self) -> DrainError {
-        let (mut was_alone, mut is_logged) = (false, false);
+        let mut was_alone = false;
+        let mut is_logged = false;
         loop {
             tokio::time::sleep(PEER_CHECK_INTERVAL).await;
             match self.drain_obstacle() {
@@ -411,7 +413,8 @@ fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
 pub(crate) fn accept(node: &Arc<Node>, mut listener: TcpListener, mode: Mode) {
     let acceptor = Arc::new(ClientAcceptor::new(node, mode));
     let node = Arc::clone(node);
-    let (mut state, mut stop) = (node.client_ports.subscribe(), node.stop.subscribe());
+    let mut state = node.client_ports.subscribe();
+    let mut stop = node.stop.subscribe();
     let address = listener.local_addr().map(|it| it.to_string()).unwrap_or_default();
     let accept = async move {
         loop {

@@ -48,7 +48,8 @@ impl ClientAcceptor {
         let text = |address: io::Result<SocketAddr>| {
             address.map_or_else(|_| "?:0".to_owned(), |it| it.to_string())
         };
-        let (remote, local) = (text(stream.peer_addr()), text(stream.local_addr()));
+        let remote = text(stream.peer_addr());
+        let local = text(stream.local_addr());
         let mut session = Session::new(node.clients.next_id(), remote, local, clock::unix_micros());
         session.db = self.mode.first_db();
         session.fd = tcp::descriptor(&stream);

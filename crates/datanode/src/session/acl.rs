@@ -83,7 +83,8 @@ impl Connection {
     #[cold]
     pub(super) fn refresh_user(&mut self) {
         // In this order, a concurrent change is seen now or leads to another call.
-        let (generation, users) = (self.shared.node.acl.generation(), self.shared.node.acl.users());
+        let generation = self.shared.node.acl.generation();
+        let users = self.shared.node.acl.users();
         let old = Arc::clone(&self.session.user);
         let was_outdated = self.session.authenticated
             && self

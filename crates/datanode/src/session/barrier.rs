@@ -31,7 +31,8 @@ where
     F: AsyncFnOnce(&Rc<ConnectionState>, &BarrierCommand, &mut BytesMut) -> Result<(), Error>
         + 'static,
 {
-    let (head, reply_index) = (request.head(), shared.replies.borrow_mut().reserve());
+    let head = request.head();
+    let reply_index = shared.replies.borrow_mut().reserve();
     let command = BarrierCommand {
         head,
         args: request.args.to_owned(),
@@ -44,7 +45,8 @@ where
     shared.count();
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
-        let (mut out, began) = (BytesMut::new(), clock::monotonic_nanos());
+        let mut out = BytesMut::new();
+        let began = clock::monotonic_nanos();
         // A change that is made in several steps would stay half applied.
         let must_complete = match head.spec.run {
             Run::Split { .. } => head.spec.is_write(),

@@ -113,7 +113,9 @@ impl Connection {
         let mut input = std::mem::take(&mut self.socket.input);
         let end = self.read_batch(&input, buffers);
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
-        let (mut used_bytes, mut ran, mut is_over) = (0, 0, false);
+        let mut used_bytes = 0;
+        let mut ran = 0;
+        let mut is_over = false;
         let unsent_bytes = self.socket.unsent_bytes();
         // The batch ends when a request changes it, or the user.
         let authenticated = self.session.authenticated;
@@ -256,7 +258,8 @@ impl Connection {
             .then(|| (self.socket.output.len(), self.shared.replies.borrow().mark()));
         let next = match parsed.spec {
             Some(spec) => {
-                let (db, version) = (self.session.db, self.session.version);
+                let db = self.session.db;
+                let version = self.session.version;
                 let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
                 let request = &Request { spec, args, encoded, db, version, now_micros, is_remote };
                 if self.is_fast_path {

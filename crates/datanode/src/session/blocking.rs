@@ -57,7 +57,8 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let ended = run(shared, command, out).await;
         shared.is_blocked.set(false);
         shared.blocked_call.take();
-        let (spec, args) = (command.head.spec, command.args.as_args());
+        let spec = command.head.spec;
+        let args = command.args.as_args();
         if shared.tracker_id.get() != 0 && !spec.is_write() && ended.is_ok() {
             let keys: Vec<_> = spec.keys.positions(args).map(|at| args.at(at)).collect();
             shared.node.channels.track_reported(shared.client_id, Some(&keys));
@@ -73,7 +74,8 @@ async fn run(
     command: &BarrierCommand,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
-    let (RequestHead { spec, db, .. }, args) = (command.head, command.args.as_args());
+    let RequestHead { spec, db, .. } = command.head;
+    let args = command.args.as_args();
     if spec.keys.positions(args).len() > KEYS_MAX {
         return Err(Error::Other(format!(
             "ERR {} takes at most {KEYS_MAX} keys",
@@ -92,9 +94,11 @@ async fn run(
         shared.cancel_wait();
     }
     let mut args = command.args.clone();
-    let (mut retry, mut is_failing) = (Retry::new(&shared.node), false);
+    let mut retry = Retry::new(&shared.node);
+    let mut is_failing = false;
     // Only a turn that lasts until the deadline proves that no element has come: an earlier one may have ended at a replaced owner.
-    let (mut has_run, mut is_timed_out) = (false, false);
+    let mut has_run = false;
+    let mut is_timed_out = false;
     loop {
         let now = clock::boot_millis();
         // Checked after `begin_blocking`, so that a later close cancels the wait.
@@ -177,7 +181,8 @@ async fn ask(
     args: OwnedArgs,
     cancellation: &Cancellation,
 ) -> Result<WaitOutcome, Error> {
-    let (head, view) = (command.head, shared.node.view());
+    let head = command.head;
+    let view = shared.node.view();
     if view.owner(slot) == Some(&shared.node.me()) {
         let RequestHead { spec, db, version } = head;
         let cancellation = cancellation.clone();
@@ -202,14 +207,16 @@ async fn ask(
     // Each sign of life of the owner extends this deadline.
     let keepalive_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
     let deadline = clock::boot_millis() + keepalive_ms + shared.node.config.forward_timeout_ms;
-    let (mut request_id, sent, owner) =
-        (0, shared.retryable_send_time(), route.owner.peer().clone());
+    let mut request_id = 0;
+    let sent = shared.retryable_send_time();
+    let owner = route.owner.peer().clone();
     let ids = sent
         .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
         .unwrap_or_default();
     let answer = exchange(&route.owner, deadline, |id, out| {
         request_id = id;
-        let (db, version) = (head.db, head.version);
+        let db = head.db;
+        let version = head.version;
         BlockRequest {
             id,
             db,

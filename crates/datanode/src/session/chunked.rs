@@ -60,7 +60,8 @@ async fn write(
     command: &BarrierCommand,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
-    let (keys, mut next) = (split.keys(), 0);
+    let keys = split.keys();
+    let mut next = 0;
     let mut total = MergedReply::new(&split.head.spec.run, 0..0);
     let mut pause = TimeSlice::new();
     while next < keys {
@@ -81,13 +82,17 @@ async fn read(
     command: &BarrierCommand,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
-    let (keys, mut next, mut keys_max) = (split.keys(), 0, FIRST_KEYS);
-    let (version, mut is_sent) = (split.head.version, false);
+    let keys = split.keys();
+    let mut next = 0;
+    let mut keys_max = FIRST_KEYS;
+    let version = split.head.version;
+    let mut is_sent = false;
     let mut pause = TimeSlice::new();
     Reply::new(out, version).array(keys);
     while next < keys {
         let chunk = chunk_from(next, keys.min(next + keys_max), |key| split.key_bytes(key));
-        let (count, end) = (chunk.len(), chunk.end);
+        let count = chunk.len();
+        let end = chunk.end;
         match split::run_parts(shared, &split, chunk, &command.report).await {
             Ok(merged) => {
                 let before = out.len();
@@ -102,7 +107,8 @@ async fn read(
             Err(error) if !is_sent => return Err(error),
             Err(error) => {
                 static LOG: LogRateLimiter = LogRateLimiter::new();
-                let (client, command) = (shared.client_id, split.head.spec.name);
+                let client = shared.client_id;
+                let command = split.head.spec.name;
                 LOG.log(|others| tracing::warn!(client, command, %error, others, "closing a client: a command failed after its reply had begun. Fix the error, or read fewer keys at once to get it as a reply"));
                 shared.node.stats.errors.add(&error.code(), 1);
                 shared.abort_reply().await;
@@ -127,7 +133,8 @@ async fn read(
 
 /// Returns the next keys that fit under one lock, among those before `last`: at least one.
 fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> Range<usize> {
-    let (mut end, mut bytes) = (first + 1, bytes_of(first));
+    let mut end = first + 1;
+    let mut bytes = bytes_of(first);
     while end < last {
         bytes += bytes_of(end);
         if bytes > BYTES_MAX {
@@ -147,7 +154,8 @@ pub(super) async fn check_slot(
         return Ok(());
     }
     let mut pause = TimeSlice::new();
-    let (slot, keys) = (split.slot(0), split.keys());
+    let slot = split.slot(0);
+    let keys = split.keys();
     for first in (0..keys).step_by(KEYS_MAX) {
         if (first..keys.min(first + KEYS_MAX)).any(|key| split.slot(key) != slot) {
             return Err(Error::CrossSlot);

@@ -23,7 +23,8 @@ impl Connection {
     /// Confirms the latest pause, unless a write from before is in progress. Returns whether it is confirmed.
     #[inline]
     pub(super) fn confirm_pause(&self) -> bool {
-        let (shared, generation) = (&self.shared, self.shared.node.client_pause.generation());
+        let shared = &self.shared;
+        let generation = self.shared.node.client_pause.generation();
         if self.record.has_confirmed_pause(generation) {
             return true;
         }

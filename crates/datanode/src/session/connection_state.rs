@@ -470,7 +470,8 @@ impl ConnectionState {
     }
 
     fn count_as(&self, now: (usize, usize)) {
-        let (before, stats) = (self.counted.replace(now), &self.node.stats);
+        let before = self.counted.replace(now);
+        let stats = &self.node.stats;
         stats::adjust(&stats.waiting, before.0, now.0);
         stats::adjust(&stats.waiting_bytes, before.1, now.1);
     }
@@ -489,10 +490,8 @@ impl ConnectionState {
         let unknown =
             self.take_in_doubt(reply_index).map(|lost| outcome_unknown(lost.spec, &lost.reason));
         let error = unknown.as_ref().unwrap_or(error);
-        let (report, reply) = (
-            CallReport { is_rejected: is_rejection(error), ..CallReport::default() },
-            encode(error),
-        );
+        let report = CallReport { is_rejected: is_rejection(error), ..CallReport::default() };
+        let reply = encode(error);
         self.record(spec, RequestArgs::Encoded(&[]), &report, &reply);
         self.replies.borrow_mut().fill(reply_index, &reply);
     }

@@ -31,8 +31,10 @@ const TRIES_MAX: usize = 100;
 /// Runs MOVE or COPY with a key that goes to another unsharded database.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
-        let (head, args) = (command.head, command.args.as_args());
-        let (slots, mut retry) = (slots_of(head.spec, head.db, args), Retry::new(&shared.node));
+        let head = command.head;
+        let args = command.args.as_args();
+        let slots = slots_of(head.spec, head.db, args);
+        let mut retry = Retry::new(&shared.node);
         let done = loop {
             let view = shared.node.view();
             let owner = view.owner(slots[0]);
@@ -82,7 +84,8 @@ async fn run_across_nodes(
     command: &BarrierCommand,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
-    let (head, args) = (command.head, command.args.clone());
+    let head = command.head;
+    let args = command.args.clone();
     let shared = Rc::clone(shared);
     // It goes on when the client has closed its connection: a key that is half moved would stay in both databases.
     let transfer = tokio::task::spawn_local(async move {

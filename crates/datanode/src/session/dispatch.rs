@@ -61,7 +61,8 @@ impl Connection {
     /// Runs or queues a request that is not a plain command on one key.
     #[inline(never)]
     fn dispatch_other(&mut self, node: &Node, request: Request<'_>) -> BatchFlow {
-        let (Request { spec, args, db, .. }, is_idle) = (request, self.shared.is_idle());
+        let Request { spec, args, db, .. } = request;
+        let is_idle = self.shared.is_idle();
         if self.shared.published.get() > 0 && self.waits_for_messages(request) {
             return BatchFlow::Hold;
         }
@@ -266,7 +267,8 @@ impl Connection {
 
     /// Appends a reply behind all earlier ones.
     pub(super) fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
-        let (mut replies, version) = (self.shared.replies.borrow_mut(), self.session.version);
+        let mut replies = self.shared.replies.borrow_mut();
+        let version = self.session.version;
         if replies.is_empty() {
             write(&mut Reply::new(&mut self.socket.output, version));
         } else {

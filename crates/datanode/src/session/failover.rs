@@ -82,7 +82,8 @@ impl ConnectionState {
     /// Returns why no command on a slot may be sent yet: an earlier attempt on it may still take effect.
     pub(super) fn pending_failover_reason(&self, slot: Slot) -> Option<String> {
         let in_doubt = self.in_doubt.borrow();
-        let (mut attempts, view) = (in_doubt.as_ref()?.values(), self.node.view());
+        let mut attempts = in_doubt.as_ref()?.values();
+        let view = self.node.view();
         attempts
             .find(|it| it.slot == slot && view.owner(slot) == Some(&it.owner))
             .map(|it| it.reason.clone())

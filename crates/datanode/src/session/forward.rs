@@ -159,7 +159,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         command: &PendingCommand,
         last: Option<&WaitReason>,
     ) -> AttemptOutcome<Rc<PeerLink>> {
-        let (shared, now) = (self.shared, clock::boot_millis());
+        let shared = self.shared;
+        let now = clock::boot_millis();
         let node = &shared.node;
         if shared.is_abandoned() {
             // Dropped like the unread input of the connection: what it popped would be lost, and what it wrote might overwrite a
@@ -233,7 +234,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
 
 /// Returns the address for cluster clients of a slot's owner, if it is another node.
 pub(super) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
-    let (view, me) = (shared.node.view(), shared.node.me());
+    let view = shared.node.view();
+    let me = shared.node.me();
     let owner = view.owner_member(slot).filter(|member| member.node != me)?;
     let (host, port) = cluster_host_and_port(&owner.addresses);
     Some(format!("{host}:{port}"))
@@ -255,7 +257,8 @@ fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
 
 /// Runs a waiting command on this node if possible, and stores its reply.
 fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> Result<(), NotRun> {
-    let (mut parser, mut out) = (RequestParser::new(LIMITS), BytesMut::new());
+    let mut parser = RequestParser::new(LIMITS);
+    let mut out = BytesMut::new();
     let Ok(Progress::Request { .. }) = parser.parse(&command.request) else {
         debug_assert!(false, "only requests that were understood wait");
         return Err(NotRun::Unavailable);
@@ -340,7 +343,8 @@ impl ConnectionState {
 
     /// Stores the replies of an answer, and puts back the commands that did not run.
     fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
-        let (mut order, mut replies) = (self.order.borrow_mut(), self.replies.borrow_mut());
+        let mut order = self.order.borrow_mut();
+        let mut replies = self.replies.borrow_mut();
         for (index, result) in results.enumerate() {
             if let ForwardResult::Deferred = result {
                 continue;

@@ -81,7 +81,8 @@ impl ConnectionState {
     /// Moves the held replies whose barriers have passed to the reply queue, and errors for those whose barriers have failed.
     #[inline(never)]
     pub(super) fn release_held(&self) {
-        let (mut slot, mut replies) = (self.held.borrow_mut(), self.replies.borrow_mut());
+        let mut slot = self.held.borrow_mut();
+        let mut replies = self.replies.borrow_mut();
         let Some(held) = slot.as_mut() else { return };
         let has_all_passed = self.node.replication.check(held.barrier) == Poll::Ready(Ok(()));
         held.arrival = None;
@@ -95,7 +96,8 @@ impl ConnectionState {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) => {
                     first.published = self.node.resolve_published(first.published);
-                    let (channels, number) = (&self.node.channels, first.published);
+                    let channels = &self.node.channels;
+                    let number = first.published;
                     if number > 0 && channels.has_trackers() && !channels.has_arrived(number) {
                         let channels = Arc::clone(channels);
                         held.arrival =

@@ -56,7 +56,8 @@ pub(super) async fn run(shared: &ConnectionState, args: Args<'_>, version: Versi
 async fn count(shared: &ConnectionState) -> UnshardedDbSizes {
     let until_ms = clock::boot_millis() + TIMEOUT_MS;
     let link_deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
-    let (db, mut counts) = (Mode::Unsharded.first_db(), UnshardedDbSizes::default());
+    let db = Mode::Unsharded.first_db();
+    let mut counts = UnshardedDbSizes::default();
     loop {
         counts.count_local(&shared.node);
         let owners = by_owner::<SlotSet, Slot>(shared, counts.missing_slots().map(|it| (it, it)));

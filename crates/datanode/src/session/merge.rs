@@ -126,7 +126,8 @@ fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Splits the first complete reply from the rest.
 fn split_element(reply: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (mut end, mut left) = (0, 1_usize);
+    let mut end = 0;
+    let mut left = 1_usize;
     while left > 0 {
         left -= 1;
         let (line, _) = split_line(reply.get(end..)?)?;

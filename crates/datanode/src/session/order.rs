@@ -408,7 +408,8 @@ impl<O: PartialEq> CommandOrder<O> {
             }
             FrameOutcome::Again | FrameOutcome::Blocked(_) => {
                 let head = RequestHead { spec: sent.spec, db: frame.db, version: frame.version };
-                let (reply_index, slots) = (sent.reply_index, SmallVec::from_slice(&[sent.slot]));
+                let reply_index = sent.reply_index;
+                let slots = SmallVec::from_slice(&[sent.slot]);
                 let request = frame.request(index).to_vec();
                 let at = slot_queue.queue.partition_point(|other| other.reply_index < reply_index);
                 let deadline = Cell::new(deadline);

@@ -26,7 +26,8 @@ pub(super) async fn run(
     action: SaveAction,
     mut out: BytesMut,
 ) -> Result<BytesMut, Error> {
-    let (view, me) = (shared.node.view(), shared.node.me());
+    let view = shared.node.view();
+    let me = shared.node.me();
     let members: Vec<_> = view
         .members_in_service()
         .filter(|it| shared.mode != Mode::Cluster || it.node == me)
@@ -104,7 +105,8 @@ pub(super) async fn ask(
     request: DiskRequest,
     deadline: u64,
 ) -> Vec<Option<DiskReply>> {
-    let (node, me) = (&shared.node, shared.node.me());
+    let node = &shared.node;
+    let me = shared.node.me();
     let send = |member: &MemberInfo| {
         let link = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
         exchange(&link, deadline, |id, out| {

@@ -323,7 +323,8 @@ mod tests {
     #[test]
     fn places_stay_right_after_earlier_ones_have_left() {
         let mut replies = ReplyQueue::default();
-        let (first, second) = (replies.reserve(), replies.reserve());
+        let first = replies.reserve();
+        let second = replies.reserve();
         replies.fill(first, b"1");
         assert_eq!(drained(&mut replies), b"1");
         let third = replies.reserve();

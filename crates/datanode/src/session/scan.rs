@@ -114,7 +114,8 @@ async fn scan_for_cluster_client(
     scan: &ScanArgs<'_>,
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
-    let (node, call) = (&shared.node, command.head.call(command.args.as_args()));
+    let node = &shared.node;
+    let call = command.head.call(command.args.as_args());
     while scan_local(node, &call, scan, Slot::LAST, scanned).await? == Some(NotRun::NotOwner)
         && let Some(cursor) = scanned.next
     {

@@ -71,7 +71,8 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
     let mut rounds = GatherProgress { todo: slots_of(&command.head), total: PartialResult::new() };
     let mut retry = Retry::new(&shared.node);
     loop {
-        let (left, mut reason) = (rounds.todo.len(), WaitReason::Unavailable);
+        let left = rounds.todo.len();
+        let mut reason = WaitReason::Unavailable;
         if shared.mode == Mode::Cluster {
             // Cluster clients ask every node themselves.
             rounds.todo = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
@@ -173,7 +174,8 @@ async fn gather(
     slots: &SlotSet,
     rounds: &mut GatherProgress,
 ) -> Result<SlotSet, Error> {
-    let (head, args) = (command.head, command.args.as_args());
+    let head = command.head;
+    let args = command.args.as_args();
     let mut closed = SlotSet::new();
     let mut take = |part: crate::exec::gather::PartialGather| {
         rounds.total.absorb(part.gather);

@@ -36,7 +36,8 @@ pub(super) async fn run(
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {
-    let (node, worker) = (&shared.node, &shared.worker);
+    let node = &shared.node;
+    let worker = &shared.worker;
     match spec.name {
         _ if FunctionChange::is_made_by(spec) => functions::change(shared, spec, args).await,
         "function|stats" => Ok(functions::stats(shared).await),
@@ -100,7 +101,8 @@ async fn compile(node: &Node, text: &[u8]) -> Result<(), Error> {
         return compile_script(text, || false);
     }
     let permit = Arc::clone(&node.busy.checkout_threads).acquire_owned().await;
-    let ((_guard, cancellation), text) = (Cancellation::new(), text.to_vec());
+    let (_guard, cancellation) = Cancellation::new();
+    let text = text.to_vec();
     let compiled =
         task::blocking(move || (compile_script(&text, || cancellation.is_cancelled()), permit).0);
     compiled.await.unwrap_or_else(|_| Err(Error::Other("ERR the node is shutting down".to_owned())))

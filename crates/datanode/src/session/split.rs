@@ -54,7 +54,8 @@ pub(super) struct SplitRequest<'a> {
 }
 
 async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>) {
-    let (split, report) = (SplitRequest { head: command.head, args }, RefCell::default());
+    let split = SplitRequest { head: command.head, args };
+    let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
     retry.deadline = command.deadline.get();
     let merged = run_parts_until(shared, &split, 0..split.keys(), &report, retry, None).await;
@@ -67,7 +68,8 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
         }
     }
     shared.answer(command, &report, &out);
-    let (now, timeout_ms) = (clock::boot_millis(), shared.node.config.forward_timeout_ms);
+    let now = clock::boot_millis();
+    let timeout_ms = shared.node.config.forward_timeout_ms;
     if now + timeout_ms / 2 >= command.deadline.get() {
         // The time for which the command has waited does not count for those behind it.
         shared.order.borrow_mut().extend(command, now + timeout_ms);
@@ -90,7 +92,8 @@ pub(super) async fn run_in_one_slot(
     split: &SplitRequest<'_>,
     command: &BarrierCommand,
 ) -> Result<MergedReply, Error> {
-    let (keys, retry) = (0..split.keys(), Retry::new(&shared.node));
+    let keys = 0..split.keys();
+    let retry = Retry::new(&shared.node);
     run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index)).await
 }
 
@@ -159,7 +162,8 @@ async fn round(
     let OwnerGroups { local, remote, unreachable: mut left } =
         by_owner::<KeyIndices, usize>(shared, keys);
     let mut wait_reason = WaitReason::NoOwner;
-    let (mut sent, mut replies) = (Vec::new(), Vec::new());
+    let mut sent = Vec::new();
+    let mut replies = Vec::new();
     let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
     let ids = retryable
         .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
@@ -198,7 +202,8 @@ async fn round(
                 let Some((index, sent)) = retryable.filter(|_| may_fail_over) else {
                     return Err(outcome_unknown(spec, &reason));
                 };
-                let (slot, owner) = (split.slot(0), owner.peer().clone());
+                let slot = split.slot(0);
+                let owner = owner.peer().clone();
                 wait_reason = WaitReason::Unreachable(reason.clone());
                 shared.note_in_doubt(index, InDoubtRequest { spec, slot, owner, sent, reason });
                 left.extend(keys);
@@ -215,7 +220,9 @@ async fn round(
 /// Runs a command on this node, offloaded if necessary. `None` if it has not run.
 pub(super) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Option<Completion> {
     let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
-    let (node, head, mut reply) = (&shared.node, call.head, BytesMut::new());
+    let node = &shared.node;
+    let head = call.head;
+    let mut reply = BytesMut::new();
     let slots = slots_of(head.spec, head.db, call.args.as_args());
     match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
         Ok(report) => {

@@ -129,7 +129,8 @@ impl Connection {
         if std::mem::replace(&mut self.session.is_monitor, true) {
             return;
         }
-        let (mode, channel) = (self.shared.mode, monitor::channel(request.db));
+        let mode = self.shared.mode;
+        let channel = monitor::channel(request.db);
         let subscriptions =
             self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
         subscriptions.channels.insert((ChannelKind::Monitor, channel.to_vec()));
@@ -179,7 +180,8 @@ impl Connection {
         if !is_exec && spec.group != Group::Scripting || self.shared.mode == Mode::Cluster {
             return false;
         }
-        let (view, me) = (self.shared.node.view(), self.shared.node.me());
+        let view = self.shared.node.view();
+        let me = self.shared.node.me();
         let slots = slots_of(spec, db, args);
         let may_leave =
             is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
@@ -197,10 +199,12 @@ impl Connection {
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> Result<(), Error> {
-        let (channels, mode) = (&self.shared.node.channels, self.shared.mode);
+        let channels = &self.shared.node.channels;
+        let mode = self.shared.mode;
         match command {
             PubSub::Publish(kind) => {
-                let (channel, text) = (args.at(1).to_vec(), args.at(2).to_vec());
+                let channel = args.at(1).to_vec();
+                let text = args.at(2).to_vec();
                 let receipt = channels.publish(PubSubMessage { kind, channel, text }.into());
                 self.shared.note_published(receipt.number);
                 // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
@@ -317,7 +321,8 @@ impl Connection {
         if self.has_messages()
             && let Some(subscriptions) = &self.subscriptions
         {
-            let (version, mut replies) = (self.session.version, self.shared.replies.borrow_mut());
+            let version = self.session.version;
+            let mut replies = self.shared.replies.borrow_mut();
             let take =
                 |out: &mut BytesMut| subscriptions.mailbox.take(&mut Reply::new(out, version));
             match replies.is_empty() {

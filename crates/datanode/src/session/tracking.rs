@@ -45,7 +45,9 @@ struct DeferredRead {
 impl Connection {
     /// Applies the session's tracking options to the node.
     pub(super) fn apply_tracking(&self) {
-        let (node, id, options) = (&self.shared.node, self.session.id, &self.session.tracking);
+        let node = &self.shared.node;
+        let id = self.session.id;
+        let options = &self.session.tracking;
         node.channels.add_recipient(id, &self.record);
         if let Some(target) = options.as_ref().and_then(|it| it.redirect)
             && let Some(client) = node.clients.get(target)
@@ -77,10 +79,8 @@ impl Connection {
         }
         // A read without keys has nothing to track, and would not count towards the limit.
         if let Some(read) = deferred.filter(|it| it.keys.bytes() > 0) {
-            let (last_missing, all) = (
-                self.shared.replies.borrow().last_missing(),
-                self.deferred_reads.get_or_insert_default(),
-            );
+            let last_missing = self.shared.replies.borrow().last_missing();
+            let all = self.deferred_reads.get_or_insert_default();
             all.bytes += read.keys.bytes();
             all.reads.push_back(DeferredRead { last_missing, ..read });
         }
@@ -108,12 +108,14 @@ impl Connection {
         let Some(&TrackingOptions { mode, redirect, .. }) = self.session.tracking.as_deref() else {
             return BatchFlow::Continue;
         };
-        let (id, mut has_caching_flag) = (self.session.id, self.session.has_caching_flag);
-        let (mut reports_reads, mut is_report_tracked) = (false, false);
+        let id = self.session.id;
+        let mut has_caching_flag = self.session.has_caching_flag;
+        let mut reports_reads = false;
+        let mut is_report_tracked = false;
         let mut visit = |spec: &Spec, args: Args<'_>| {
             has_caching_flag |= spec.name == "client|caching" && mode.accepts_caching(args.at(2));
-            let (is_tracked, is_read) =
-                (mode.tracks_read(has_caching_flag), spec.flags.contains(Flags::READ));
+            let is_tracked = mode.tracks_read(has_caching_flag);
+            let is_read = spec.flags.contains(Flags::READ);
             let may_block =
                 self.queue.is_none() && matches!(blocking::timeout(spec, args), Ok(Some(_)));
             // The keys of a script are not known yet, and invalidations overtake the reply to a blocking command.

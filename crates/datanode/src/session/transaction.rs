@@ -135,7 +135,8 @@ impl TransactionQueue {
         shared: &ConnectionState,
         request: Request<'_>,
     ) -> Result<QueuedCommand, Error> {
-        let (Request { spec, args, .. }, cache) = (request, &shared.node.scripts);
+        let Request { spec, args, .. } = request;
+        let cache = &shared.node.scripts;
         self.has_scripts = true;
         self.changes_functions |= FunctionChange::is_made_by(spec);
         if self.changes_functions && is_fcall(spec) {
@@ -283,7 +284,8 @@ impl TransactionQueue {
                 QueuedCommand::Split(split) => split.replies.merge(&mut replies, reply),
                 QueuedCommand::Denied(error) => reply.error(&error),
                 QueuedCommand::Session(spec, args) => {
-                    let (args, calls) = (args.as_args(), &shared.node.stats.calls);
+                    let args = args.as_args();
+                    let calls = &shared.node.stats.calls;
                     show_to_monitors(shared, spec, args);
                     let began = calls.start_timer(spec, args);
                     let outcome = match spec.run {
@@ -525,7 +527,8 @@ async fn run_at_owners(
 /// Returns a short key by which commands without keys are routed: one in `slot`, or else one that this node owns. It is empty if
 /// the node has few slots.
 fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
-    let (view, me) = (node.view(), node.me());
+    let view = node.view();
+    let me = node.me();
     let mut keys = (0..u32::MAX).map(u32::to_le_bytes);
     let key = match slot {
         Some(slot) => keys.find(|key| Slot::of_key(key) == slot),

@@ -37,7 +37,8 @@ impl SplitCommand {
         (0..split.keys()).for_each(|key| keys.entry(split.slot(key)).or_default().push(key));
         let keys: Vec<_> = keys.into_values().collect();
         let request = |keys: &Vec<usize>| {
-            let (part, mut request) = (split.part(keys), BytesMut::new());
+            let part = split.part(keys);
+            let mut request = BytesMut::new();
             write_request(&mut request, part.as_args().iter());
             (part.as_args().at(1).to_vec(), request.to_vec())
         };

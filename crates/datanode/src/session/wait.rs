@@ -94,7 +94,8 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let args = command.args.as_args();
         // The command itself only checks its arguments.
         keyless::run_on_connection(shared, command.head.spec, args).await?;
-        let (wanted, deadline) = (number(args.at(1)).unwrap_or(0), deadline_of(args.at(2)));
+        let wanted = number(args.at(1)).unwrap_or(0);
+        let deadline = deadline_of(args.at(2));
         let count = async |slots: &SlotSet| {
             let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
             CopyCounts { owners: 0, replicas: count_replicas(shared, slots, budget_ms).await }
@@ -159,7 +160,8 @@ async fn wait(
     deadline: u64,
     count: impl AsyncFn(&SlotSet) -> CopyCounts,
 ) -> CopyCounts {
-    let (node, mut writes) = (&shared.node, tracker.take());
+    let node = &shared.node;
+    let mut writes = tracker.take();
     let slots = match writes.as_ref().and_then(|it| it.slots.as_ref()) {
         Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
         Some(_) | None => SlotSet::all(),
@@ -189,7 +191,8 @@ async fn wait(
 
 /// Has all nodes with a copy of one of the slots sync their logs, and counts those that have.
 async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) -> CopyCounts {
-    let (node, now_ms) = (&shared.node, clock::boot_millis());
+    let node = &shared.node;
+    let now_ms = clock::boot_millis();
     // First: a replica syncs only what it has received.
     let received = match node.replication.is_enabled() {
         true => {

@@ -49,7 +49,8 @@ pub(super) fn new_watcher(node: &Node) -> WatchToken {
 /// Runs WATCH: for keys of any node, or for a cluster client of this one.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
-        let (head, args) = (command.head, command.args.as_args());
+        let head = command.head;
+        let args = command.args.as_args();
         chunked::check_slot(shared, &SplitRequest { head, args }).await?;
         let mut pause = TimeSlice::new();
         for first in (1..args.len()).step_by(chunked::KEYS_MAX) {

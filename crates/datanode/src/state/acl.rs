@@ -87,7 +87,8 @@ impl Acl {
 
 /// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
 pub(super) fn apply(node: &Node, settings: &Settings) {
-    let (acl, version) = (&node.acl, settings.version_of(ACL));
+    let acl = &node.acl;
+    let version = settings.version_of(ACL);
     if version == acl.users().version && !acl.is_provisional() {
         return;
     }

@@ -73,7 +73,8 @@ impl Node {
             guard.companion().state(),
             SlotState::None | SlotState::Importing { .. } | SlotState::Restored { .. }
         );
-        let (slot, was_owner) = (guard.slot(), is_owner(guard.companion()));
+        let slot = guard.slot();
+        let was_owner = is_owner(guard.companion());
         #[cfg(annulet_sim)]
         super::sim_hooks::assigning(guard, decision);
         if was_owner && decision.role == Role::None && decision.failover > guard.companion().epoch()
@@ -211,8 +212,8 @@ impl Node {
         view: &View,
         me: &NodeRef,
     ) {
-        let (has_failed_over, is_reset) =
-            (decision.failover > before.epoch(slot), decision.began > before.epoch(slot));
+        let has_failed_over = decision.failover > before.epoch(slot);
+        let is_reset = decision.began > before.epoch(slot);
         let holders = decision.owner.iter().chain(&decision.replicas);
         let former_holders = || before.owner(slot).into_iter().chain(before.replicas(slot));
         // A copy from disk may lack its last writes. It has a new process, or was not in sync.
@@ -248,7 +249,10 @@ impl Node {
         if clock::boot_millis() < until_ms {
             return Err(until_ms);
         }
-        let (view, me, mut effects, mut count) = (self.view(), self.me(), Vec::new(), 0);
+        let view = self.view();
+        let me = self.me();
+        let mut effects = Vec::new();
+        let mut count = 0;
         let mut is_complete = true;
         for slot in Slot::all().filter(|&slot| view.owner(slot) == Some(&me)) {
             let mut guard = self.keyspace().lock(slot);

@@ -132,7 +132,8 @@ impl BlockedClients {
 
     /// Removes a request.
     pub(crate) fn remove(&self, waiter: &Arc<Waiter>) {
-        let (mut table, since) = (self.0.lock(), &waiter.request.since);
+        let mut table = self.0.lock();
+        let since = &waiter.request.since;
         for key in waiter.request.keys() {
             let Some(queue) = table.queues.get_mut(&key) else { continue };
             if queue.get(since).is_some_and(|other| Arc::ptr_eq(other, waiter)) {
@@ -186,7 +187,8 @@ impl BlockedClients {
 
     /// Returns the request on a key that arrived next after `last`.
     pub(crate) fn next(&self, key: &DbKey, last: Option<ArrivalOrder>) -> Option<Arc<Waiter>> {
-        let (table, from) = (self.0.lock(), last.map_or(Unbounded, Excluded));
+        let table = self.0.lock();
+        let from = last.map_or(Unbounded, Excluded);
         table.queues.get(key)?.range((from, Unbounded)).next().map(|(_, waiter)| Arc::clone(waiter))
     }
 }

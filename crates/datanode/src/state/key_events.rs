@@ -51,7 +51,8 @@ impl KeyEvents {
 
     /// Returns the messages that tell subscribers of these events.
     pub(crate) fn messages(&self, events: Vec<KeyEvent>) -> Vec<Publication> {
-        let (classes, mut messages) = (self.classes(), Vec::new());
+        let classes = self.classes();
+        let mut messages = Vec::new();
         for KeyEvent { db, name, key } in events {
             let audience = if db.is_unsharded() {
                 DeliveryScope::UnshardedEvent
@@ -130,11 +131,12 @@ impl Node {
         if !self.key_events.has_evictions() {
             return;
         }
-        let (mut events, is_gating) = (self.key_events.collect(), self.replication.is_gating());
+        let mut events = self.key_events.collect();
+        let is_gating = self.replication.is_gating();
         for (db, key) in keys {
             events.add(EventClass::Evicted, db, "evicted", key);
-            let (slot, messages) =
-                (db.slot_of(key), self.key_events.messages(std::mem::take(&mut events.list)));
+            let slot = db.slot_of(key);
+            let messages = self.key_events.messages(std::mem::take(&mut events.list));
             let barrier = is_gating.then(|| self.replication.slot_barrier(slot));
             let pending = barrier.and_then(|_| self.mark_pending(&messages));
             self.publish_after(

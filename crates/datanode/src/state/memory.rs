@@ -285,7 +285,8 @@ fn fits_near_limit(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> 
 /// locked slot.
 #[cold]
 pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
-    let (max, kind) = (limit_for(node, db, request, node.memory.max()), db.kind());
+    let max = limit_for(node, db, request, node.memory.max());
+    let kind = db.kind();
     if max == 0 {
         // The limit was removed after the command had checked it.
         return true;
@@ -403,8 +404,10 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut headroom = EvictionHeadroom::default();
     node.memory.resident.note_empty(process::resident_bytes());
-    let (mut key_bytes, mut active_at) = (0, clock::boot_millis());
-    let (mut woken_at, mut shared_eviction) = (active_at, SharedEviction::default());
+    let mut key_bytes = 0;
+    let mut active_at = clock::boot_millis();
+    let mut woken_at = active_at;
+    let mut shared_eviction = SharedEviction::default();
     loop {
         let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
         let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
@@ -451,7 +454,8 @@ pub(crate) async fn run_background_eviction(node: Arc<Node>) {
 /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
 /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
 fn check_resident_memory(node: &Node, max: u64) {
-    let (mut now, used) = (process::resident_bytes(), used_bytes(node));
+    let mut now = process::resident_bytes();
+    let used = used_bytes(node);
     let own = if node.config.shares_process { used } else { now };
     let resident = &node.memory.resident;
     if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {

@@ -306,7 +306,8 @@ impl Node {
 
     /// Waits until the node has joined a cluster and has a keyspace. False: the node stops before.
     pub(crate) async fn joined(&self) -> bool {
-        let (mut changes, mut stop) = (self.changes(), self.stop.subscribe());
+        let mut changes = self.changes();
+        let mut stop = self.stop.subscribe();
         tokio::select! {
             _ = changes.wait_for(|_| self.cluster.get().is_some()) => true,
             _ = stop.wait_for(|stop| *stop) => false,
@@ -410,8 +411,12 @@ impl Node {
 
     /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
     pub(crate) fn served(&self) -> OwnedSlotTotals {
-        let (mut served, view, me) = (OwnedSlotTotals::default(), self.view(), self.me());
-        let (capacity, mut sizes, mut slots) = (ImportCapacity::of(self), Vec::new(), 0);
+        let mut served = OwnedSlotTotals::default();
+        let view = self.view();
+        let me = self.me();
+        let capacity = ImportCapacity::of(self);
+        let mut sizes = Vec::new();
+        let mut slots = 0;
         for slot in Slot::all() {
             let figures = self.slot_stats(slot);
             served.expired += figures.expired;
@@ -434,13 +439,15 @@ impl Node {
 
     /// The number of slots that this node owns or is in doubt about, by its view.
     pub(crate) fn slots_owned(&self) -> usize {
-        let (view, me) = (self.view(), self.me());
+        let view = self.view();
+        let me = self.me();
         Slot::all().filter(|&slot| view.owner(slot) == Some(&me)).count()
     }
 
     /// Returns the number of slots of which this node is an in-sync replica.
     pub(crate) fn slots_replicated(&self) -> usize {
-        let (view, me) = (self.view(), self.me());
+        let view = self.view();
+        let me = self.me();
         Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count()
     }
 

@@ -121,7 +121,8 @@ impl PubSubState {
     /// Queues a message under the next number. Returns the number of its known subscribers on other nodes.
     fn queue_for_peers(&mut self, message: &Arc<Publication>) -> u64 {
         self.sequence += 1;
-        let (number, now_ms) = (self.sequence, clock::boot_millis());
+        let number = self.sequence;
+        let now_ms = clock::boot_millis();
         self.peers.values_mut().map(|peer| peer.queue_message(message, number, now_ms)).sum()
     }
 
@@ -159,7 +160,8 @@ impl PubSubBroker {
     }
 
     fn change(&self, kind: ChannelKind, name: &[u8], change: impl FnOnce(&mut Vec<Arc<Mailbox>>)) {
-        let (mut state, name) = (self.state.lock(), Arc::<[u8]>::from(name));
+        let mut state = self.state.lock();
+        let name = Arc::<[u8]>::from(name);
         let mut mailboxes = state.subscribers.remove(kind, &name).unwrap_or_default();
         change(&mut mailboxes);
         let count = mailboxes.len() as u64;
@@ -236,7 +238,8 @@ impl PubSubBroker {
     fn publish_locked(&self, state: &mut PubSubState, message: Publication) -> PublishReceipt {
         let message = Arc::new(message);
         let local = state.deliver(&message, MessageOrigin::Local);
-        let (remote, number) = (state.queue_for_peers(&message), state.sequence);
+        let remote = state.queue_for_peers(&message);
+        let number = state.sequence;
         for peer in state.peers.values_mut() {
             self.shed(peer);
             if peer.is_full() {
@@ -267,14 +270,16 @@ impl PubSubBroker {
     /// Drops a message whose write has an unknown outcome, and closes the subscribers of the nodes that have some for it. Returns
     /// a number for the loss, as [`publish`](Self::publish) does for a message.
     pub(crate) fn discard(&self, message: &Publication) -> u64 {
-        let (mut state, now_ms) = (self.state.lock(), clock::boot_millis());
+        let mut state = self.state.lock();
+        let now_ms = clock::boot_millis();
         let is_wanted_here =
             state.subscribers.matching(message.audience.kind(), &message.channel).next().is_some();
         if is_wanted_here {
             self.close_subscribers(&state);
         }
         state.sequence += 1;
-        let (number, peers) = (state.sequence, state.peers.values_mut());
+        let number = state.sequence;
+        let peers = state.peers.values_mut();
         let wanting: u64 =
             peers.map(|peer| u64::from(peer.note_dropped(message, number, now_ms))).sum();
         stats::add(&self.lost_messages, wanting + u64::from(is_wanted_here));
@@ -325,7 +330,8 @@ impl PubSubBroker {
         // The others have sent this node nothing since they have heard that it is dead.
         let has_started_over =
             state.me.replace(me.clone()).is_some_and(|before| before != *me) || has_changed_service;
-        let (mut has_missed, mut owed) = (has_started_over, Vec::new());
+        let mut has_missed = has_started_over;
+        let mut owed = Vec::new();
         state.peers.retain(|node, peer| {
             let stays = !has_started_over && members.contains(&node);
             if !stays {
@@ -456,7 +462,8 @@ impl PubSubBroker {
     /// Waits until every other node sends its messages for the present subscriptions of this one: it has acknowledged
     /// them, or its lease has expired. Takes [`LEASE_MS`] at most.
     pub(crate) async fn replicated(&self) {
-        let (version, mut progress) = (self.state.lock().version, self.progress.subscribe());
+        let version = self.state.lock().version;
+        let mut progress = self.progress.subscribe();
         while let Some(deadline) = self.confirm(version, clock::boot_millis()) {
             let _ = tokio::time::timeout(notify::until(deadline), progress.changed()).await;
         }

@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn a_slot_is_remembered_for_an_hour_after_it_has_migrated() {
-        let (recent, slot) = (RecentlyMigrated::default(), Slot::FIRST);
+        let recent = RecentlyMigrated::default();
+        let slot = Slot::FIRST;
         assert!(!recent.contains(slot, 0) && !recent.contains(slot, 5_000));
         recent.note(slot, 5_000);
         assert!(recent.contains(slot, 5_000) && recent.contains(slot, 5_000 + RETENTION_MS - 1));

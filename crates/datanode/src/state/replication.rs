@@ -276,7 +276,8 @@ impl Replication {
     /// Makes the in-sync replicas of `view` those of a locked slot that this node owns. `base_term` is the term of the slot's content if
     /// this node has received it as a replica.
     pub(crate) fn attach(&self, guard: &mut SlotLock<'_>, view: &View, base_term: Option<Epoch>) {
-        let (slot, replicas) = (guard.slot(), view.replicas(guard.slot()));
+        let slot = guard.slot();
+        let replicas = view.replicas(guard.slot());
         // Too few replicas will have the writes that wait, so the removal of a replica must not release their replies.
         if replicas.len() < self.min_replicas_to_write.load(Relaxed)
             && self.count_streams(slot, |_| true) > replicas.len()
@@ -309,7 +310,9 @@ impl Replication {
             state.sequence = guard.sequence();
             self.log.as_ref().inspect(|log| log.begin_term(slot, state.term, state.sequence));
             let base = SlotVersion { term, sequence: state.sequence };
-            let (term, began, topology) = (state.term, view.began(slot), state.topology);
+            let term = state.term;
+            let began = view.began(slot);
+            let topology = state.topology;
             let attach = record::Attach { base, began, topology };
             self.append_to_streams(&mut state, |out| {
                 Record::encode_attach(slot, term, &attach, &mut out.bytes);
@@ -379,7 +382,8 @@ impl Replication {
         if !guard.is_replicated() || !self.is_sync.load(SeqCst) {
             return ReplyBarrier::default().with_log(log_position);
         }
-        let (slot, mut state) = (guard.slot(), self.slot(guard.slot()));
+        let slot = guard.slot();
+        let mut state = self.slot(guard.slot());
         // The acknowledgement of a record proves that no replica was promoted before the command ran. A lease proves the same without a
         // round trip; without one, an empty record asks for the proof.
         if !has_written {
@@ -400,7 +404,8 @@ impl Replication {
     }
 
     fn append_changes(&self, state: &mut SlotReplication, record: ChangeRecord<'_>) {
-        let (term, base) = (state.term, std::mem::replace(&mut state.sequence, record.sequence));
+        let term = state.term;
+        let base = std::mem::replace(&mut state.sequence, record.sequence);
         self.append_to_streams(state, |out| {
             Record::encode_changes_header(&record, term, base, &mut out.bytes);
             match record.offloaded {

@@ -153,14 +153,18 @@ pub(crate) fn assigning(guard: &mut SlotGuard<'_, SlotRole>, decision: Assignmen
         && decision.role == Role::Owner
         && decision.epoch > role.epoch()
     {
-        let (at, host, slot, epoch) = (sim::elapsed(), sim::host(), guard.slot(), decision.epoch);
+        let at = sim::elapsed();
+        let host = sim::host();
+        let slot = guard.slot();
+        let epoch = decision.epoch;
         let copy = RestoredCopy { at, host, slot, epoch, content: summarize(guard) };
         RESTORED.with_borrow_mut(|all| all.push(copy));
     }
 }
 
 fn summarize(guard: &mut SlotGuard<'_, SlotRole>) -> SlotContent {
-    let (entries, mut digest) = (guard.entries(), 0_u64);
+    let entries = guard.entries();
+    let mut digest = 0_u64;
     for db in Db::all().filter(|&db| entries.len(db) > 0) {
         entries.for_each(UnixMillis(0), db, |key, entry| {
             let mut hasher = DefaultHasher::new();

@@ -32,7 +32,8 @@ impl UnreachablePeers {
         }
         let known = self.nodes.lock().insert(member.node.clone(), reason.to_owned());
         if known.is_none() {
-            let (peer, address) = (&member.node.id, &member.addresses.peer);
+            let peer = &member.node.id;
+            let address = &member.addresses.peer;
             tracing::warn!(%peer, %address, %reason, "another node cannot be reached from here: commands for its slots fail on this node");
             self.some.notify_one();
             node.heartbeat_requested.notify_one();

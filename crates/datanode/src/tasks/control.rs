@@ -85,7 +85,9 @@ pub(crate) async fn run(
         return;
     }
     loop {
-        let (queue, backoff, command_rate) = (&mut queue, &mut backoff, &mut command_rate);
+        let queue = &mut queue;
+        let backoff = &mut backoff;
+        let command_rate = &mut command_rate;
         let link = ControlLink {
             node: &node,
             job_thread: &job_thread,
@@ -187,8 +189,8 @@ impl ControlLink<'_> {
         let is_reconnect =
             self.linked_address.is_some_and(|it| has_single_name || Some(it) == address);
         let (read, write) = tokio::io::split(stream);
-        let (mut reader, mut writer) =
-            (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
+        let mut reader = FrameReader::new(read, Limits::default());
+        let mut writer = FrameWriter::new(write);
         if let Some(secret) = &self.node.secret {
             let caller = ClientHandshake::new(secret.clone(), self.node.proven_identity());
             let proved =
@@ -255,7 +257,8 @@ impl ControlLink<'_> {
     /// Returns why other machines could not reach this node: it announces a loopback address, and the NameNode is on
     /// another machine.
     fn unreachable_address_reason(&self, stream: &TcpStream) -> Option<String> {
-        let (ours, theirs) = (stream.local_addr().ok()?.ip(), stream.peer_addr().ok()?.ip());
+        let ours = stream.local_addr().ok()?.ip();
+        let theirs = stream.peer_addr().ok()?.ip();
         let announce = &self.node.resolved.announce;
         let local = [&announce.client, &announce.cluster, &announce.peer]
             .into_iter()
@@ -292,7 +295,8 @@ impl ControlLink<'_> {
     }
 
     fn registration(&self, disk: Option<DiskReport>, is_reconnect: bool) -> Registration {
-        let (node, view) = (self.node, self.node.latest_known_view());
+        let node = self.node;
+        let view = self.node.latest_known_view();
         let terms = disk.iter().flat_map(|disk| disk.copies.values().map(|copy| copy.term));
         Registration {
             protocol: PROTOCOL_VERSION,

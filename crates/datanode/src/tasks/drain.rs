@@ -167,7 +167,8 @@ async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result
 
 /// Returns the line that reports the end of a drain.
 pub(crate) fn final_message(node: &Node) -> String {
-    let (id, pid) = (node.me().id, process::id());
+    let id = node.me().id;
+    let pid = process::id();
     let stays = *node.drain.borrow() == DrainState::Drained { stay: true };
     match node.config.shares_process {
         _ if stays => {
@@ -188,7 +189,8 @@ pub(crate) fn status(node: &Node) -> String {
 
 fn describe(node: &Node, state: &DrainState) -> String {
     // The last measurement: counting the keys now would wait for the lock of every slot.
-    let (slots, keys) = (node.slots_owned(), stats::get(&node.stats.keys));
+    let slots = node.slots_owned();
+    let keys = stats::get(&node.stats.keys);
     let keys = if slots == 0 { 0 } else { keys };
     let moving = stats::get(&node.migration.slots_leaving);
     match state {

@@ -50,8 +50,9 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut stop = node.stop.subscribe();
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut round, mut counted, mut measured_at) =
-        (0, RateBaseline::default(), clock::boot_millis());
+    let mut round = 0;
+    let mut counted = RateBaseline::default();
+    let mut measured_at = clock::boot_millis();
     let mut last_activity = None;
     let mut expire_next = Slot::FIRST;
     let mut version = node.view().version();
@@ -112,7 +113,8 @@ fn activity(node: &Node) -> [u64; 4] {
 /// Removes expired entries from the slots that this node owns, beginning at `first`, until there are none or the time
 /// limit is reached. Returns the slot to begin with next time.
 async fn expire(node: &Node, first: Slot) -> Slot {
-    let (now, started) = (UnixMillis(clock::unix_millis()), clock::boot_millis());
+    let now = UnixMillis(clock::unix_millis());
+    let started = clock::boot_millis();
     let mut rounds = ExpiryCursor { from: Some(first), found: true };
     let mut looked_at = 0;
     while let Some(slot) = rounds.next(|from| node.keyspace().due(now, from)) {
@@ -192,8 +194,8 @@ fn measure(node: &Node) {
 /// Gives memory back to the system after migrations, when no more slots are moving, and after evictions that have left
 /// room in many pages.
 fn defrag_if_due(node: &Arc<Node>) {
-    let (dropped, left) =
-        (stats::get(&node.migration.entries_dropped), stats::get(&node.stats.keys));
+    let dropped = stats::get(&node.migration.entries_dropped);
+    let left = stats::get(&node.stats.keys);
     let is_sparse = dropped > 0 && dropped * DEFRAG_RATIO >= left;
     if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !memory::is_defrag_due(node) {
         return;
@@ -204,10 +206,12 @@ fn defrag_if_due(node: &Arc<Node>) {
     let node = Arc::clone(node);
     // On a thread that serves no clients: it takes long.
     task::blocking(move || {
-        let (before, started_ms) = (process::resident_bytes(), clock::boot_millis());
+        let before = process::resident_bytes();
+        let started_ms = clock::boot_millis();
         let entries = defrag(&node);
         process::release_free_memory();
-        let (after, now_ms) = (process::resident_bytes(), clock::boot_millis());
+        let after = process::resident_bytes();
+        let now_ms = clock::boot_millis();
         let freed = before.saturating_sub(after);
         let has_helped = freed >= before / DEFRAG_HELPS_SHARE;
         node.memory.resident.record_defrag(now_ms, now_ms - started_ms, has_helped);
@@ -237,7 +241,8 @@ fn defrag(node: &Arc<Node>) -> usize {
 /// continue from.
 fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
     let mut old: Vec<DetachedEntries> = Vec::new();
-    let (mut entries, mut bucket) = (0, bucket);
+    let mut entries = 0;
+    let mut bucket = bucket;
     for slot in Slot::all().skip(first.index()) {
         loop {
             if entries >= DEFRAG_ENTRIES_MAX {

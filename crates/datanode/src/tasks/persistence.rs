@@ -54,7 +54,9 @@ pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Resul
     let Some(persistence) = &node.persistence else { return Ok(()) };
     let Some(end) = persistence.log_end.lock().take() else { return Ok(()) };
     if let Some(torn) = &end.torn_tail {
-        let (path, offset, bytes) = (torn.path.display(), torn.offset, torn.bytes);
+        let path = torn.path.display();
+        let offset = torn.offset;
+        let bytes = torn.bytes;
         tracing::warn!(
             "{path}: torn tail: cutting {bytes} bytes from byte {offset} on, whose writes were interrupted"
         );
@@ -67,7 +69,8 @@ pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Resul
             .map_err(|it| it.to_string())?;
     }
     let (rotations, requests) = mpsc::channel(1);
-    let (logging, saving) = (Arc::clone(node), Arc::clone(node));
+    let logging = Arc::clone(node);
+    let saving = Arc::clone(node);
     task::thread("annulet-log", move || log_writer::run(logging, writer, requests))
         .and_then(|()| {
             task::background_thread("annulet-snapshot", move || snapshot::run(saving, rotations))

@@ -45,8 +45,10 @@ const PROMOTION_POLL_MS: u64 = 5;
 
 /// Starts the sender of each new stream and completes promotions, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
-    let (mut expiry_ms, mut started) = (clock::boot_millis() + EXPIRY_INTERVAL_MS, 0);
+    let mut changes = node.changes();
+    let mut stop = node.stop.subscribe();
+    let mut expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
+    let mut started = 0;
     loop {
         changes.mark_unchanged();
         for stream in node.replication.streams_after(&mut started) {

@@ -74,7 +74,8 @@ impl Watchdog {
         let log_ms = self.log.tick(log.and_then(LogQueue::busy_since_ms), elapsed_ms);
         let mut disk_stall_ms = beyond(log_ms, log.map_or(0, LogQueue::unsynced_bytes));
         if let Some(spill) = &node.spill {
-            let (reads, writes) = (&spill.store.pending_reads, &spill.store.pending_writes);
+            let reads = &spill.store.pending_reads;
+            let writes = &spill.store.pending_writes;
             let read_ms = self.spill_reads.tick(reads.progress(), elapsed_ms);
             let write_ms = self.spill_writes.tick(writes.progress(), elapsed_ms);
             disk_stall_ms = disk_stall_ms.max(read_ms).max(beyond(write_ms, writes.bytes()));
@@ -98,7 +99,8 @@ mod tests {
     #[tokio::test]
     async fn a_stuck_worker_is_measured_and_a_pause_of_the_process_is_not_held_against_it() {
         let (member, _peer) = Member::new(1, Config::default());
-        let (node, mut watchdog) = (&member.node, Watchdog::default());
+        let node = &member.node;
+        let mut watchdog = Watchdog::default();
         let (release, released) = std::sync::mpsc::channel::<()>();
         let (started, start) = tokio::sync::oneshot::channel();
         let stuck = async move |_| {

@@ -10,7 +10,8 @@ fn cut(id: u64, frame: &[u8]) -> Vec<Vec<u8>> {
     let fragments = frame.chunks(FRAGMENT_BYTES).map(|part| {
         left -= part.len();
         let mut bytes = bytes::BytesMut::new();
-        let (id, left) = (id.to_string(), left.to_string());
+        let id = id.to_string();
+        let left = left.to_string();
         annulet_resp::write_request(&mut bytes, [b"PART", id.as_bytes(), left.as_bytes(), part]);
         bytes.to_vec()
     });

@@ -46,7 +46,8 @@ async fn a_command_with_many_keys_runs_in_order_with_what_is_sent_around_it() {
 async fn a_long_request_that_has_to_wait_for_its_turn_is_not_damaged() {
     let member = Member::new();
     let mut client = Wire::to(&member.client).await;
-    let (script, value) = (format!("return 7 -- {}", "x".repeat(500_000)), "v".repeat(600_000));
+    let script = format!("return 7 -- {}", "x".repeat(500_000));
+    let value = "v".repeat(600_000);
     // A new script is stored on all nodes before it runs.
     client.send(&request(&["EVAL", &script, "0"])).await;
     client.receives(b":7\r\n").await;
@@ -60,7 +61,8 @@ async fn a_long_request_that_has_to_wait_for_its_turn_is_not_damaged() {
 #[tokio::test]
 async fn an_unread_reply_takes_little_memory_however_long_it_is() {
     let member = Member::new();
-    let (mut greedy, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut greedy = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     let value = "x".repeat(15_000);
     greedy.send(&request(&["SET", "b", &value])).await;
     greedy.receives(b"+OK\r\n").await;
@@ -96,7 +98,9 @@ async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
     }
     let before = process::resident_bytes();
     for _ in 0..8 {
-        let (kind, channel, text) = (ChannelKind::Named, b"news".to_vec(), vec![b'x'; 2_000_000]);
+        let kind = ChannelKind::Named;
+        let channel = b"news".to_vec();
+        let text = vec![b'x'; 2_000_000];
         member.node.channels.publish(PubSubMessage { kind, channel, text }.into());
     }
     for client in &mut subscribers {
@@ -163,7 +167,8 @@ async fn the_worker_serves_on_while_many_subscriptions_are_ended() {
     let subscribed = || member.node.channels.count(ChannelKind::Named);
     assert_eq!(subscribed(), CHANNELS);
     // Another task of the only worker, which runs whenever the worker lets others run.
-    let (node, (sender, mut counts)) = (Arc::clone(&member.node), mpsc::unbounded_channel());
+    let node = Arc::clone(&member.node);
+    let (sender, mut counts) = mpsc::unbounded_channel();
     let observe = async move |_| {
         while sender.send(node.channels.count(ChannelKind::Named)).is_ok() {
             tokio::task::yield_now().await;

@@ -74,7 +74,8 @@ async fn old_link(member: &Member, age_ms: u64) -> Wire {
     let link = Wire::to(&listener.local_addr().expect("an address").to_string()).await;
     let (stream, _) = listener.accept().await.expect("a call");
     let socket = Socket::new(annulet_net::Stream::plaintext(stream)).detach().expect("a socket");
-    let (node, accepted_ms) = (Arc::clone(&member.node), clock::boot_millis() - age_ms);
+    let node = Arc::clone(&member.node);
+    let accepted_ms = clock::boot_millis() - age_ms;
     let serve = async move |_| {
         serve_link(&node, socket.attach().expect("a socket"), another(), accepted_ms).await;
     };

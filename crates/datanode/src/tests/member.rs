@@ -188,7 +188,8 @@ impl FakePeer {
         let mut peer = FakePeer(Socket::new(annulet_net::Stream::plaintext(stream)));
         let greeting = peer.next().await.expect("a greeting");
         assert_eq!(greeting.as_args().name(), b"PEER");
-        let (id, inc) = (member.info.node.id.to_string(), member.info.node.inc.to_string());
+        let id = member.info.node.id.to_string();
+        let inc = member.info.node.inc.to_string();
         peer.send(&["PEER", "ok", &id, &inc]).await;
         peer
     }

@@ -83,7 +83,8 @@ fn shares(node: &Node) -> [u64; 2] {
 #[tokio::test]
 async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_writes() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
-    let (node, queue) = (&member.node, Db::unsharded(0).expect("a database"));
+    let node = &member.node;
+    let queue = Db::unsharded(0).expect("a database");
     assert_eq!(overfill(node, Db::default()), 0);
     assert!(overfill(node, queue) > 0);
     assert!(matches!(shares(node), [2..=3, 96..=97]), "{:?}", shares(node));
@@ -97,7 +98,8 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
 #[tokio::test]
 async fn two_keyspaces_that_evict_share_the_memory_and_refuse_nothing() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
-    let (node, unsharded) = (&member.node, Db::unsharded(0).expect("a database"));
+    let node = &member.node;
+    let unsharded = Db::unsharded(0).expect("a database");
     memory::set_policy(node, DbKind::Unsharded, "allkeys-lru");
     assert_eq!(overfill(node, unsharded) + overfill(node, Db::default()), 0);
     assert!(matches!(shares(node), [48..=51, 48..=51]), "{:?}", shares(node));
@@ -181,7 +183,8 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
 #[tokio::test]
 async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_writes() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
-    let (node, db) = (&member.node, Db::unsharded(0).expect("a database"));
+    let node = &member.node;
+    let db = Db::unsharded(0).expect("a database");
     memory::set_policy(node, DbKind::Unsharded, "allkeys-lru");
     let put = |db: Db, key: &[u8], bytes: u64| {
         let mut guard = node.keyspace().lock(db.slot_of(key));
@@ -204,7 +207,8 @@ async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_wri
 async fn the_close_of_a_blocked_client_is_seen_behind_a_long_pipeline_while_buffers_are_short() {
     let member = Member::with(Config { maxmemory_clients: LIMIT, ..Config::default() });
     let writes = |count| request(&["SET", "b", &"x".repeat(1000)]).repeat(count);
-    let (mut other, mut gone) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut other = Wire::to(&member.client).await;
+    let mut gone = Wire::to(&member.client).await;
     other.send(&[request(&["MULTI"]), writes(4000)].concat()).await;
     other.receives(&[&b"+OK\r\n"[..], &b"+QUEUED\r\n".repeat(4000)].concat()).await;
     gone.send(&request(&["BLPOP", "b", "0"])).await;

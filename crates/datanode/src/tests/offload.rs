@@ -46,7 +46,8 @@ async fn add_sets(member: &Member, names: [&str; 2]) {
 #[tokio::test]
 async fn others_are_served_while_large_sets_are_combined_and_the_clients_own_commands_wait() {
     let member = with_sets().await;
-    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut slow = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     member.node.stats.reset(Default::default());
     let turns = take_all_threads(&member).await;
     let count = request(&["SCARD", "{b}all"]);
@@ -67,7 +68,8 @@ async fn a_long_command_of_another_node_is_answered_when_it_has_ended_and_those_
     let member = with_sets().await;
     let mut link = Wire::link(&member).await;
     let turns = take_all_threads(&member).await;
-    let (union, count) = (request(&UNION), request(&["SCARD", "{b}all"]));
+    let union = request(&UNION);
+    let count = request(&["SCARD", "{b}all"]);
     let elsewhere = request(&["GET", "a"]);
     link.send(&forward(1, &[&union, &count, &elsewhere])).await;
     link.receives(&answer(1, &[0, 0, 5], b"$-1\r\n")).await;
@@ -92,9 +94,11 @@ async fn each_of_several_long_commands_in_a_frame_is_answered() {
 #[tokio::test]
 async fn a_node_waits_on_for_a_long_command_and_what_it_has_cancelled_does_not_run_later() {
     let member = with_sets().await;
-    let (mut link, mut client) = (Wire::link(&member).await, Wire::to(&member.client).await);
+    let mut link = Wire::link(&member).await;
+    let mut client = Wire::to(&member.client).await;
     let turns = take_all_threads(&member).await;
-    let (union, remove) = (request(&UNION), request(&["DEL", "{b}one"]));
+    let union = request(&UNION);
+    let remove = request(&["DEL", "{b}one"]);
     link.send(&forward_within("300", 1, &[&union, &remove])).await;
     // The first answer, and one for each half of the time limit.
     for _ in 0..4 {
@@ -150,7 +154,8 @@ async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_i
 async fn a_client_has_one_turn_at_a_time_and_none_when_it_has_left() {
     let member = with_sets().await;
     add_sets(&member, ["{c}one", "{c}other"]).await;
-    let (mut greedy, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut greedy = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     let count = |tag: &str| {
         let sets = ["one", "other"].map(|name| format!("{{{tag}}}{name}"));
         request(&["SINTERCARD", "2", &sets[0], &sets[1]])
@@ -180,11 +185,14 @@ async fn after_a_reset_requests_run_up_to_the_first_that_may_pop_or_has_to_wait_
     add_sets(&member, ["{b}one", "{b}other"]).await;
     let mut other = Wire::to(&member.client).await;
     let slow = request(&["SINTERCARD", "2", "{b}one", "{b}other"]);
-    let (write, pop) = (request(&["APPEND", "{b}log", "x"]), request(&["GETDEL", "{b}log"]));
+    let write = request(&["APPEND", "{b}log", "x"]);
+    let pop = request(&["GETDEL", "{b}log"]);
     let script = request(&["EVAL", "return redis.call('GETDEL', KEYS[1])", "1", "{b}log"]);
     // PUBLISH and all behind it stay in the input until the commands before it have run.
-    let (barrier, many) = (request(&["PUBLISH", "c", ""]), write.repeat(300));
-    let (read, blocking) = (request(&["HGETALL", "none"]), request(&["BLPOP", "none", "0"]));
+    let barrier = request(&["PUBLISH", "c", ""]);
+    let many = write.repeat(300);
+    let read = request(&["HGETALL", "none"]);
+    let blocking = request(&["BLPOP", "none", "0"]);
     let cases: [(&[&[u8]], _, _); 6] = [
         (&[&barrier, &many, &blocking, &write], 1, ":300\r\n"),
         (&[&write, &barrier, &read, &many], 2, ":301\r\n"),
@@ -225,7 +233,8 @@ async fn after_a_reset_requests_run_up_to_the_first_that_may_pop_or_has_to_wait_
 #[tokio::test]
 async fn a_stored_union_shows_its_sets_at_one_moment_however_often_they_change() {
     let member = with_sets().await;
-    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut slow = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     slow.send(&request(&UNION)).await;
     let mut added = 0;
     // Both sets get each new member, the second one first.
@@ -262,7 +271,8 @@ async fn very_many_members_are_changed_while_no_thread_waits_for_their_slot() {
         let names = names.iter().flat_map(|name| before_each.iter().copied().chain([&**name]));
         request(&words.iter().copied().chain(names).collect::<Vec<_>>())
     };
-    let (all, half) = (format!(":{MEMBERS}\r\n"), format!(":{}\r\n", MEMBERS / 2));
+    let all = format!(":{MEMBERS}\r\n");
+    let half = format!(":{}\r\n", MEMBERS / 2);
     let middle = (MEMBERS / 2).to_string();
     member.node.stats.reset(Default::default());
     for (command, reply) in [
@@ -332,11 +342,13 @@ async fn a_large_string_grows_and_is_taken_while_no_thread_waits_for_its_slot() 
 #[tokio::test]
 async fn no_change_of_another_client_is_lost_while_very_many_members_are_added() {
     let member = with_sets().await;
-    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut slow = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     let new: Vec<String> = (0..MEMBERS).map(|number| format!("new:{number}")).collect();
     let words = ["SADD", "{b}one"].into_iter().chain(new.iter().map(String::as_str));
     slow.send(&request(&words.collect::<Vec<_>>())).await;
-    let (is_done, mut added) = (Cell::new(false), 0);
+    let is_done = Cell::new(false);
+    let mut added = 0;
     let wait = async {
         slow.receives(format!(":{MEMBERS}\r\n").as_bytes()).await;
         is_done.set(true);
@@ -356,7 +368,8 @@ async fn no_change_of_another_client_is_lost_while_very_many_members_are_added()
 #[tokio::test]
 async fn writes_to_a_slot_wait_while_they_are_paused_and_reads_go_on() {
     let member = with_sets().await;
-    let (mut writer, mut reader) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut writer = Wire::to(&member.client).await;
+    let mut reader = Wire::to(&member.client).await;
     let mut worker = Wire::to(&member.client).await;
     reader.send(&request(&["RPUSH", "{b}jobs", "job"])).await;
     reader.receives(b":1\r\n").await;
@@ -497,7 +510,8 @@ async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() 
 #[tokio::test]
 async fn a_large_blocking_pop_waits_for_no_script_and_is_not_overtaken_through_another_key() {
     let member = with_sets().await;
-    let (mut large, mut small) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut large = Wire::to(&member.client).await;
+    let mut small = Wire::to(&member.client).await;
     let mut other = Wire::to(&member.client).await;
     check(&mut other, &[("ZUNIONSTORE {b}new 1 {b}one", ":60000\r\n")]).await;
     check(&mut large, &[("BZMPOP 0 1 {b}z MIN COUNT 60000", "")]).await;
@@ -521,7 +535,8 @@ async fn a_large_blocking_pop_waits_for_no_script_and_is_not_overtaken_through_a
 #[tokio::test]
 async fn others_are_served_before_a_slow_lcs() {
     let member = Member::new();
-    let (mut slow, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut slow = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     let threads = take_all_threads(&member).await;
     check(&mut slow, &[("SETRANGE b 2999 x", ":3000\r\n"), ("LCS b b LEN", "")]).await;
     member.waits(1).await;
@@ -533,7 +548,8 @@ async fn others_are_served_before_a_slow_lcs() {
 #[tokio::test]
 async fn very_many_keys_of_one_slot_change_at_one_moment() {
     let member = Member::new();
-    let (mut writer, mut reader) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut writer = Wire::to(&member.client).await;
+    let mut reader = Wire::to(&member.client).await;
     let words: Vec<String> = (0..MEMBERS).map(|number| format!("{{b}}{number}")).collect();
     for (name, reply, count) in
         [("MSETNX", ":1", ":2"), ("DEL", ":30000", ":0"), ("MSET", "+OK", ":2")]
@@ -558,7 +574,8 @@ async fn a_full_node_refuses_a_blocking_move_and_serves_one_that_waits_already()
         maxmemory_policy: policy,
         ..Config::default()
     });
-    let (mut early, mut late) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut early = Wire::to(&member.client).await;
+    let mut late = Wire::to(&member.client).await;
     check(&mut early, &[("BLMOVE {b}jobs {b}taken LEFT LEFT 0", "")]).await;
     member.waits(1).await;
     let steps = [
@@ -574,7 +591,8 @@ async fn a_full_node_refuses_a_blocking_move_and_serves_one_that_waits_already()
 #[tokio::test]
 async fn slow_reads_that_waited_for_a_thread_do_not_begin_while_their_link_is_full() {
     let member = Member::new();
-    let (mut client, mut link) = (Wire::to(&member.client).await, Wire::link(&member).await);
+    let mut client = Wire::to(&member.client).await;
+    let mut link = Wire::link(&member).await;
     check(&mut client, &[("SETRANGE b 999 x", ":1000\r\n")]).await;
     let read = request(&[vec!["MGET"], vec!["b"; MEMBERS]].concat());
     let threads = take_all_threads(&member).await;

@@ -6,7 +6,8 @@ impl Member {
     /// Makes `owner` the owner of every slot in this node's view, with its peer port at `peer`.
     fn give_everything(&self, owner: &Member, peer: &str) {
         let addresses = Addresses { peer: peer.to_owned(), ..owner.node.resolved.announce.clone() };
-        let (node, state) = (owner.node.me(), MemberState::Active);
+        let node = owner.node.me();
+        let state = MemberState::Active;
         let slots = SlotsConfig {
             replicas: Vec::new(),
             failover: Epoch(0),
@@ -43,7 +44,8 @@ impl Member {
 
 #[tokio::test]
 async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
-    let (member, owner) = (Member::new(), Member::new());
+    let member = Member::new();
+    let owner = Member::new();
     let reserved = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peer = reserved.local_addr().expect("an address").to_string();
     drop(reserved);

@@ -37,8 +37,10 @@ async fn kill(member: &Member, options: &[&str]) -> String {
 #[tokio::test]
 async fn only_commands_on_a_busy_slot_wait_and_none_times_out() {
     let member = Member::with(Config { forward_timeout_ms: 20, ..Config::default() });
-    let (mut link, mut other) = (Wire::link(&member).await, Wire::to(&member.client).await);
-    let (mut script, mut writer) = (start_endless(&member).await, Wire::to(&member.client).await);
+    let mut link = Wire::link(&member).await;
+    let mut other = Wire::to(&member.client).await;
+    let mut script = start_endless(&member).await;
+    let mut writer = Wire::to(&member.client).await;
     writer.send(&request(&["APPEND", "b", "x"])).await;
     link.send(&forward_within("100", 1, &[&request(&["TTL", "{b}c"])])).await;
     // The sender is told to wait on, again and again.
@@ -53,7 +55,8 @@ async fn only_commands_on_a_busy_slot_wait_and_none_times_out() {
 #[tokio::test]
 async fn commands_that_wait_get_busy_at_the_threshold_and_blocked_clients_wait_on() {
     let member = Member::new();
-    let (mut blocked, mut other) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut blocked = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
     blocked.send(&request(&["BLPOP", "{b}q", "0"])).await;
     member.waits(1).await;
     let _script = start_endless(&member).await;
@@ -98,8 +101,8 @@ async fn a_topology_change_does_not_wait_for_a_script_and_ends_it() {
 #[tokio::test]
 async fn a_transaction_that_restarts_on_another_thread_takes_effect_once() {
     let member = Member::new();
-    let (mut client, mut subscriber) =
-        (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut client = Wire::to(&member.client).await;
+    let mut subscriber = Wire::to(&member.client).await;
     subscriber.send(&request(&["SUBSCRIBE", "c"])).await;
     subscriber.receives(b"*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n").await;
     let script = eval(&format!("redis.call('PUBLISH', 'c', redis.call('INCR', 'b')) {SPIN}"));
@@ -167,7 +170,8 @@ async fn between_the_slow_scripts_of_several_clients_others_are_served() {
 #[tokio::test]
 async fn running_scripts_share_one_limit_for_their_growth() {
     let member = Member::with(Config { maxmemory: "8mb".to_owned(), ..Config::default() });
-    let (mut first, mut second) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut first = Wire::to(&member.client).await;
+    let mut second = Wire::to(&member.client).await;
     let grow = "redis.call('SETRANGE', KEYS[1], 9e7, 'x') while true do end";
     first.send(&eval(grow)).await;
     while stats::get(&member.node.busy.uncommitted_bytes) == 0 {
@@ -185,7 +189,8 @@ async fn running_scripts_share_one_limit_for_their_growth() {
 async fn no_script_waits_for_ever_behind_an_endless_one_without_keys() {
     let member = Member::new();
     member.node.busy_reply_threshold_ms.store(1, Relaxed);
-    let (mut first, mut second) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut first = Wire::to(&member.client).await;
+    let mut second = Wire::to(&member.client).await;
     first.send(&request(&["EVAL", "while true do end", "0"])).await;
     member.waits(1).await;
     for (name, script, code) in [("EVAL", SPIN, "-BUSY"), ("EVALSHA", &"0".repeat(40), "-NOSCRIPT")]
@@ -202,7 +207,8 @@ async fn clients_that_block_on_a_busy_slot_keep_their_order() {
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["RPUSH", "{b}q", "0", "1", "2", "3", "4", "5"])).await;
     client.receives(b":6\r\n").await;
-    let (_script, mut blocked) = (start_endless(&member).await, Vec::new());
+    let _script = start_endless(&member).await;
+    let mut blocked = Vec::new();
     for count in 2..8 {
         let mut client = Wire::to(&member.client).await;
         client.send(&request(&["BLPOP", "{b}q", "0"])).await;

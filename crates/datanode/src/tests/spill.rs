@@ -22,7 +22,8 @@ async fn with_stalled_spiller() -> Member {
 #[tokio::test]
 async fn a_large_write_waits_for_the_spiller_while_small_ones_run() {
     let member = with_stalled_spiller().await;
-    let (mut large, mut small) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut large = Wire::to(&member.client).await;
+    let mut small = Wire::to(&member.client).await;
     large.send(&request(&["SET", "large", &"v".repeat(1000)])).await;
     member.waits(1).await;
     small.send(&[request(&["SET", "small", "v"]), request(&["EXISTS", "large"])].concat()).await;
@@ -43,7 +44,8 @@ async fn a_slow_read_of_values_in_memory_does_not_wait_for_the_spiller() {
 #[tokio::test]
 async fn a_slow_write_waits_for_the_spiller_although_its_request_is_small() {
     let member = with_stalled_spiller().await;
-    let (mut slow, mut small) = (Wire::to(&member.client).await, Wire::to(&member.client).await);
+    let mut slow = Wire::to(&member.client).await;
+    let mut small = Wire::to(&member.client).await;
     slow.send(&request(&["SINTERSTORE", "{b}one", "{b}one", "{b}other"])).await;
     let spill = member.node.spill.as_ref().expect("it spills");
     until("the write waits", || spill.has_waiters.load(SeqCst)).await;
@@ -60,7 +62,8 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     const CLIENTS: u64 = 40;
     const GROWTH_BYTES: u64 = 50_000;
     let member = with_stalled_spiller().await;
-    let (node, spill) = (&member.node, member.node.spill.as_ref().expect("it spills"));
+    let node = &member.node;
+    let spill = member.node.spill.as_ref().expect("it spills");
     node.memory.set_max(0, &node.clients);
     let mut clients = Vec::new();
     for key in (0..CLIENTS).map(|number| format!("cold{number}")) {
@@ -85,7 +88,8 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     spill.readers.add_permits(1);
     until("each write has run or waits", || pinned_bytes(spill) == 0).await;
 
-    let (used, bound) = (node.keyspace().used_bytes(), max + max / 16 + pinned);
+    let used = node.keyspace().used_bytes();
+    let bound = max + max / 16 + pinned;
     assert!((bound..bound + 2 * GROWTH_BYTES).contains(&used), "{used} bytes, bound {bound}");
     node.memory.set_max(0, &node.clients);
     node.changed();
@@ -98,8 +102,10 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
 async fn a_write_that_exceeds_the_credit_is_not_refused_again_for_its_cold_value() {
     let member = Member::with(Config { maxmemory_policy: "noeviction".to_owned(), ..spilling() });
     member.thaw();
-    let (node, spill) = (&member.node, member.node.spill.as_ref().expect("it spills"));
-    let (mut client, value) = (Wire::to(&member.client).await, "v".repeat(10_000));
+    let node = &member.node;
+    let spill = member.node.spill.as_ref().expect("it spills");
+    let mut client = Wire::to(&member.client).await;
+    let value = "v".repeat(10_000);
     for key in (0..300).map(|number| format!("key{number}")) {
         client.send(&request(&["SET", &key, &value])).await;
         client.receives(b"+OK\r\n").await;

@@ -52,7 +52,8 @@ mod tests {
 
     /// Returns the deadline 100 s after the source's start, on a target whose clock is 50 s behind.
     fn deadline(clock: &mut ClockOffset, written_ms: u64, delay_ms: u64) -> u64 {
-        let (start, behind) = (1_000_000, 50_000);
+        let start = 1_000_000;
+        let behind = 50_000;
         let written = UnixMillis(start + written_ms);
         let shift = clock.heard(written, UnixMillis(written.0 + delay_ms - behind));
         shift.shift(UnixMillis(start + 100_000)).0 - (start + 100_000 - behind)

@@ -57,7 +57,8 @@ mod tests {
     #[test]
     fn a_sender_that_obeys_it_sends_as_much_as_the_rate_allows() {
         let rate = RateLimiter::new(1_000_000);
-        let (mut now, mut sent) = (50_000, 0);
+        let mut now = 50_000;
+        let mut sent = 0;
         while now < 60_000 {
             now += rate.wait_ms(now);
             rate.take(64 * 1024, now);

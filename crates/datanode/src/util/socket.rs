@@ -118,7 +118,8 @@ impl Socket {
             self.attached.is_empty() && self.output_queue.is_empty(),
             "only the output is taken along"
         );
-        let (input, output) = (std::mem::take(&mut self.input), std::mem::take(&mut self.output));
+        let input = std::mem::take(&mut self.input);
+        let output = std::mem::take(&mut self.output);
         Ok(DetachedSocket { stream: self.stream.detach()?, input, output })
     }
 

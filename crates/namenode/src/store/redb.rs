@@ -129,8 +129,8 @@ impl RedbStore {
             return Err(StoreError::UnknownFormat { location: path.display().to_string(), found });
         }
         let open = |error: TableError| failed(error.into());
-        let (members, slots) =
-            (read.open_table(MEMBERS).map_err(open)?, read.open_table(SLOTS).map_err(open)?);
+        let members = read.open_table(MEMBERS).map_err(open)?;
+        let slots = read.open_table(SLOTS).map_err(open)?;
         let mut stored = DurableState {
             cluster_id: value(&path, &meta, "cluster_id")?.ok_or_else(missing)?,
             hash_seed: value(&path, &meta, "hash_seed")?.ok_or_else(missing)?,
@@ -242,7 +242,8 @@ fn write_all(
                         continue;
                     }
                     if before.epoch != *expected {
-                        let (expected, found) = (*expected, before.epoch);
+                        let expected = *expected;
+                        let found = before.epoch;
                         return Err(EpochConflict { slot, expected, found }.into());
                     }
                     slots.insert(slot.get(), bytes.as_slice()).map_err(unavailable(path))?;

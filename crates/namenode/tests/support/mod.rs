@@ -214,11 +214,12 @@ impl Drop for FakeNode {
 async fn answer_probes(listener: TcpListener, node: NodeRef) {
     while let Ok((stream, _)) = listener.accept().await {
         let (read, write) = stream.into_split();
-        let (mut reader, mut writer) =
-            (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
+        let mut reader = FrameReader::new(read, Limits::default());
+        let mut writer = FrameWriter::new(write);
         if let Ok(Some(frame)) = reader.next().await {
             assert_eq!(frame.name(), b"PROBE");
-            let (id, inc) = (node.id.to_string(), node.inc.to_string());
+            let id = node.id.to_string();
+            let inc = node.inc.to_string();
             let _ = writer.send([b"ALIVE".as_slice(), id.as_bytes(), inc.as_bytes()]).await;
         }
     }
@@ -286,8 +287,8 @@ impl Link {
 
     async fn serve(&mut self, stream: TcpStream) {
         let (read, write) = stream.into_split();
-        let (mut reader, mut writer) =
-            (FrameReader::new(read, Limits::default()), FrameWriter::new(write));
+        let mut reader = FrameReader::new(read, Limits::default());
+        let mut writer = FrameWriter::new(write);
         let mut outbox = vec![ToNameNode::Register(self.registration())];
         let mut beats = tokio::time::interval(Duration::from_millis(200));
         let mut sequence = 0;

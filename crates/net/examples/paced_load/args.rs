@@ -34,8 +34,11 @@ pub(crate) struct Args {
 
 impl Args {
     pub(crate) fn parse(mut words: impl Iterator<Item = String>) -> Result<Self, String> {
-        let (mut port, mut rate, mut connections) = (None, None, 50);
-        let (mut seconds, mut warmup_seconds) = (10.0, 1.0);
+        let mut port = None;
+        let mut rate = None;
+        let mut connections = 50;
+        let mut seconds = 10.0;
+        let mut warmup_seconds = 1.0;
         let mut work = Work {
             command: Command::Get,
             pipeline: 1,

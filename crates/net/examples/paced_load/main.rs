@@ -160,7 +160,8 @@ impl<'a> Load<'a> {
                 connection.flush()?;
             }
             if event.is_readable() {
-                let (latencies, from) = (&mut self.latencies, self.counted_from);
+                let latencies = &mut self.latencies;
+                let from = self.counted_from;
                 connection.receive(|due, now| {
                     if due >= from {
                         latencies.add(now - due);

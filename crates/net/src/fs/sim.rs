@@ -26,7 +26,8 @@ pub struct DirectoryLock;
 impl File {
     /// Creates an empty file in place of an existing one.
     pub fn create(path: &Path) -> io::Result<Self> {
-        let (host, name) = (sim::host(), name(path));
+        let host = sim::host();
+        let name = name(path);
         with_disk(host, |disk| {
             disk.begin_write(Some(&name))?;
             let inode = disk.find(&name).unwrap_or_else(|_| {

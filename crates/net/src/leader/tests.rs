@@ -35,7 +35,8 @@ async fn found(addresses: &str) -> String {
 
 #[tokio::test]
 async fn silent_addresses_closed_ports_and_standbys_do_not_hide_the_leader() {
-    let (silent, standby) = (server(&[]), server(&["-NOTLEADER no leader is known"]));
+    let silent = server(&[]);
+    let standby = server(&["-NOTLEADER no leader is known"]);
     for answer in ["+PONG", "-NOAUTH Authentication required."] {
         let leader = server(&[answer]);
         assert_eq!(found(&format!("{silent},127.0.0.1:1,{standby},{leader}")).await, leader);

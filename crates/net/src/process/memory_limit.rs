@@ -72,7 +72,8 @@ fn limit_files(groups: &str, mounts: &str) -> Vec<PathBuf> {
 fn cgroup_mount<'a>(line: &'a str, kind: &str) -> Option<(&'a Path, &'a Path)> {
     let (mount, system) = line.split_once(" - ")?;
     let mut mount = mount.split(' ').skip(3);
-    let (root, mount_point) = (mount.next()?, mount.next()?);
+    let root = mount.next()?;
+    let mount_point = mount.next()?;
     let mut system = system.split(' ');
     let is_kind = system.next()? == kind;
     let has_memory = kind == "cgroup2" || system.nth(1)?.split(',').any(|one| one == "memory");

@@ -42,7 +42,8 @@ pub(crate) fn spawn(name: &str, work: impl Future<Output = ()> + 'static) {
 }
 
 async fn run(name: String, tasks: LocalSet) {
-    let (host, mut tasks) = (host(), pin!(tasks));
+    let host = host();
+    let mut tasks = pin!(tasks);
     let mut blocked_until = Duration::ZERO;
     let mut timer: Option<Pin<Box<Sleep>>> = None;
     std::future::poll_fn(|cx| {

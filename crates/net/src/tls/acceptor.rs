@@ -90,7 +90,8 @@ impl TlsAcceptor {
         let Some(options) = self.context.server_options() else {
             return Some(Stream::plaintext(tcp));
         };
-        let (caller, port) = (tcp.peer_addr(), tcp.local_addr().ok()?.port());
+        let caller = tcp.peer_addr();
+        let port = tcp.local_addr().ok()?.port();
         let caller = caller.map_or_else(|_| "?".to_owned(), |it| it.to_string());
         let mut first = [0];
         // The health checks of load balancers close without sending anything.
@@ -131,7 +132,8 @@ impl TlsAcceptor {
     ) -> io::Result<Box<TlsSession>> {
         let mut session =
             TlsSession::new(ServerConnection::new(config).map_err(connection_error)?.into());
-        let (caller, mut received_bytes) = (tcp.peer_addr()?.ip(), 0);
+        let caller = tcp.peer_addr()?.ip();
+        let mut received_bytes = 0;
         while session.connection.is_handshaking() {
             if received_bytes > HANDSHAKE_BYTES_MAX {
                 return Err(io::Error::other(format!(
@@ -141,7 +143,8 @@ impl TlsAcceptor {
             received_bytes += session.receive(tcp).await?;
             // A signature takes up to milliseconds, and any host can request one, so it must not delay the heartbeats or
             // requests of this thread. The permit moves along, because the work goes on when this future is dropped.
-            let (is_hello, mut next) = (session.connection.protocol_version().is_none(), [0]);
+            let is_hello = session.connection.protocol_version().is_none();
+            let mut next = [0];
             let permit = tokio::select! {
                 biased;
                 // Nothing is signed for a client that has gone. After its hello, its last requests may be in the session already.

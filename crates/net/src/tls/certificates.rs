@@ -104,7 +104,8 @@ impl PemFiles {
 
         let rejected =
             |error: Error| format!("the certificate in {path:?} {}", certificate_fault(&error));
-        let (leaf, intermediates) = (&key.cert[0], &key.cert[1..]);
+        let leaf = &key.cert[0];
+        let intermediates = &key.cert[1..];
         let is_name_known = server.address.is_some() || options.server_name.is_some();
         let name = options.name_of(server.address.as_deref().unwrap_or("localhost"))?;
         let verify_at = |seconds| {
@@ -117,7 +118,8 @@ impl PemFiles {
                 result => result.map(drop),
             }
         };
-        let (mut not_after_s, mut expired_s) = (UnixTime::now().as_secs(), NOT_AFTER_S_MAX + 1);
+        let mut not_after_s = UnixTime::now().as_secs();
+        let mut expired_s = NOT_AFTER_S_MAX + 1;
         verify_at(not_after_s).map_err(rejected)?;
         // A binary search covers the intermediate certificates too, and saves a second X.509 parser.
         while not_after_s + 1 < expired_s {
@@ -200,7 +202,8 @@ impl PemFile {
 
     /// Returns the certificate chain in this file with its private key.
     pub fn with_key(&self, key: &Self) -> Result<CertifiedKey, String> {
-        let (cert_path, key_path) = (&self.path, &key.path);
+        let cert_path = &self.path;
+        let key_path = &key.path;
         // The parser's error could quote a part of the key.
         let der = PrivateKeyDer::from_pem_slice(&key.bytes)
             .map_err(|_| format!("{key_path:?} has no unencrypted private key in PEM format"))?;

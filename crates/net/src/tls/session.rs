@@ -59,7 +59,8 @@ impl TlsSession {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (socket, capacity) = (&mut SyncAdapter { tcp, cx: Some(cx) }, buffer.remaining());
+        let socket = &mut SyncAdapter { tcp, cx: Some(cx) };
+        let capacity = buffer.remaining();
         while buffer.remaining() > 0 {
             let mut reader = self.connection.reader();
             match reader.fill_buf() {
@@ -150,7 +151,8 @@ struct SyncAdapter<'a, 'b> {
 
 impl Read for SyncAdapter<'_, '_> {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        let (cx, mut buffer) = (self.cx.as_mut().ok_or(WouldBlock)?, ReadBuf::new(bytes));
+        let cx = self.cx.as_mut().ok_or(WouldBlock)?;
+        let mut buffer = ReadBuf::new(bytes);
         from_poll(Pin::new(&mut *self.tcp).poll_read(cx, &mut buffer))?;
         Ok(buffer.filled().len())
     }

@@ -70,12 +70,13 @@ async fn an_untrusted_certificate_does_not_lead_to_the_plaintext_fallback() {
 
 #[tokio::test]
 async fn a_flood_of_handshakes_delays_another_address_by_one() {
-    let (queue, order) =
-        (Arc::new(acceptor::HandshakeQueue::new(1)), Arc::new(Mutex::new(Vec::new())));
+    let queue = Arc::new(acceptor::HandshakeQueue::new(1));
+    let order = Arc::new(Mutex::new(Vec::new()));
     let busy = queue.acquire([10, 0, 0, 1].into()).await;
     let mut handshakes = tokio::task::JoinSet::new();
     for host in [1, 1, 1, 1, 2] {
-        let (queue, order) = (Arc::clone(&queue), Arc::clone(&order));
+        let queue = Arc::clone(&queue);
+        let order = Arc::clone(&order);
         handshakes.spawn(async move {
             let _permit = queue.acquire([10, 0, 0, host].into()).await;
             order.lock().unwrap().push(host);

@@ -174,7 +174,9 @@ fn every_protocol_error_has_its_exact_text() {
 
 #[test]
 fn an_unknown_command_repeats_at_most_128_bytes_of_name_and_arguments() {
-    let (f, a, b) = ("f".repeat(128), "a".repeat(50), "b".repeat(75));
+    let f = "f".repeat(128);
+    let a = "a".repeat(50);
+    let b = "b".repeat(75);
     let error = unknown(&[&[b'f'; 200], &[b'a'; 50], &[b'b'; 100], b"never shown"]);
     let expected = format!("ERR unknown command '{f}', with args beginning with: '{a}' '{b}' ");
     assert_eq!(error.to_string(), expected);

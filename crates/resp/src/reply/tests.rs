@@ -84,7 +84,8 @@ fn every_byte_passes_through_a_bulk() {
 fn a_large_shared_value_is_attached_where_its_bytes_belong() {
     let large = Arc::new(vec![b'v'; 20_000]);
     let small = Arc::new(b"small".to_vec());
-    let (mut out, mut attached) = (BytesMut::new(), Attachments::default());
+    let mut out = BytesMut::new();
+    let mut attached = Attachments::default();
     let mut reply = Reply::attaching(&mut out, &mut attached, Version::Resp2);
     reply.array(2);
     reply.shared_bulk(&small);

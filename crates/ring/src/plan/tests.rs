@@ -123,7 +123,8 @@ fn the_crash_of_the_only_node_leaves_an_empty_ring() {
 #[test]
 fn only_misplaced_slots_move() {
     let target = ring(&[(16380, "a"), (16383, "b")]);
-    let (a, b) = (node("a"), node("b"));
+    let a = node("a");
+    let b = node("b");
     let owner = |slot: Slot| match slot.get() {
         0 => None,
         1..=16381 => Some(&a),

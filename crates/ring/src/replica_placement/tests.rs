@@ -67,7 +67,8 @@ fn shares_are_even_and_an_owner_has_few_partners() {
         let candidates = equals(count);
         let layout = Layout::new(&candidates, 1);
         for id in candidates.iter().map(|it| &it.member.id) {
-            let (share, fair) = (layout.share(id), SLOT_COUNT / count);
+            let share = layout.share(id);
+            let fair = SLOT_COUNT / count;
             assert!(share <= fair + fair / 4, "{id} has {share} replicas among {count} nodes");
             let slots = layout.ring.slots_of(id);
             let partners: BTreeSet<_> = slots.iter().flat_map(|it| &layout.replicas[it]).collect();

@@ -44,8 +44,10 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
 
 /// `find(text, pattern, start, is_plain)` and `match(text, pattern, start)`
 fn search(args: &Arguments<'_>, is_find: bool) -> mlua::Result<MultiValue> {
-    let (text, pattern) = (args.string(0)?, args.string(1)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = args.string(0)?;
+    let pattern = args.string(1)?;
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let start = match args.get(2) {
         Value::Nil => 0,
         _ => match args.long(2)? {
@@ -98,7 +100,8 @@ fn next_match(
     pattern: &LuaString,
     from: usize,
 ) -> mlua::Result<(usize, MultiValue)> {
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let mut matcher = Matcher::new(lua, &text, until_nul(&pattern));
     for at in from..=text.len() {
         if let Some(found) = matcher.find_at(at)? {

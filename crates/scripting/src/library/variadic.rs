@@ -14,7 +14,8 @@ use crate::{interrupt, memory, raise};
 /// Replaces `math.max`, `math.min`, `string.char`, `string.format` and `table.concat` in Lua's own libraries.
 pub(crate) fn install(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<()> {
     let library = |name: &str| lua.globals().get::<Table>(name);
-    let (math, string) = (library("math")?, library("string")?);
+    let math = library("math")?;
+    let string = library("string")?;
     add(lua, &math, "max", |args| extremum(args, f64::gt))?;
     add(lua, &math, "min", |args| extremum(args, f64::lt))?;
     add_builder(lua, &library("table")?, "concat", state, concat)?;

@@ -132,7 +132,8 @@ impl<'a> Key<'a> {
             |ran: &ExecutedWrite| self.world.disk.content().ends_by_failover(ran.slot, ran.epoch);
         // A copy from disk has no deduplication records, so nothing is retried against it.
         let is_retry = |pair: &[ExecutedWrite]| {
-            let (first, second) = (pair[0].epoch, pair[1].epoch);
+            let first = pair[0].epoch;
+            let second = pair[1].epoch;
             first != second
                 && may_be_undone(&pair[0])
                 && !self.world.durability.borrow().is_restored_between(self.slot, first, second)

@@ -57,7 +57,8 @@ impl CommitChecker {
         }
         for (&host, process) in world.processes.borrow().iter() {
             let Some(inspector) = &process.inspector else { continue };
-            let (missing, process) = (inspector.migration_slots_lost(), (host, process.boot));
+            let missing = inspector.migration_slots_lost();
+            let process = (host, process.boot);
             if missing > self.missing.insert(process, missing).unwrap_or(0) {
                 violations.add(format!(
                     "I4: at {now:?} process {process:?} owns slots whose copies it does not hold"

@@ -73,7 +73,8 @@ fn check_order(checks: &mut Checkers, key: &str, ops: &[&Op]) {
     done.sort_by_key(|(number, _)| *number);
     let mut invoked_max = done.first().map_or(Default::default(), |(_, op)| op.invoked);
     for pair in done.windows(2) {
-        let ((a, _), (b, later)) = (pair[0], pair[1]);
+        let (a, _) = pair[0];
+        let (b, later) = pair[1];
         invoked_max = invoked_max.max(pair[0].1.invoked);
         if a == b {
             checks.violated(format!("I5: {key} gave {a} twice"));

@@ -80,7 +80,8 @@ impl ExcusedLosses {
 
     /// Whether a write that ran at an epoch of a slot may be missing in a copy that was promoted later.
     pub(crate) fn precedes_promotion(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
-        let (content, durability) = (world.disk.content(), world.durability.borrow());
+        let content = world.disk.content();
+        let durability = world.durability.borrow();
         let owner = content.decided.get(&slot).and_then(|all| all.get(&epoch)?.owner.as_ref());
         content.ends_by_failover(slot, epoch)
             || self.next_rollback(slot, epoch).is_some()

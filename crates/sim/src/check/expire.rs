@@ -111,8 +111,8 @@ impl<'a> Key<'a> {
             return None;
         }
         // The server reads its clock, in milliseconds, at some time in between.
-        let (first, last) =
-            (self.deadline.saturating_sub(2 * TICK), self.deadline + self.lateness + 2 * TICK);
+        let first = self.deadline.saturating_sub(2 * TICK);
+        let last = self.deadline + self.lateness + 2 * TICK;
         let deadline = match reply {
             Reply::Integer(left_ms) if is_there => {
                 let left = Duration::from_millis(left_ms.unsigned_abs());

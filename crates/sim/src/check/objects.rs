@@ -46,7 +46,8 @@ fn check_linearizable(
     excused_since: Option<Duration>,
 ) -> Result<(), String> {
     let end = excused_since.unwrap_or(Duration::MAX);
-    let (mut replied, mut unknown) = (Vec::new(), Vec::new());
+    let mut replied = Vec::new();
+    let mut unknown = Vec::new();
     for operation in operations.iter().filter(|operation| operation.invoked < end) {
         match &operation.completion {
             Completion::Refused => {}

@@ -19,7 +19,8 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(25);
 pub(crate) async fn watch_leases(world: Rc<SimCluster>, node: NodeInspector) {
     loop {
         tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
-        let (processes, content) = (world.processes.borrow(), world.disk.content());
+        let processes = world.processes.borrow();
+        let content = world.disk.content();
         for &(slot, _) in &content.failovers {
             let (Some(epoch), Some(record)) = (node.served_epoch(slot), content.present(slot))
             else {
@@ -42,7 +43,8 @@ pub(crate) async fn watch_leases(world: Rc<SimCluster>, node: NodeInspector) {
 
 /// Returns how the replicas of a settled cluster differ from their owners, and the streams that should not exist or are missing.
 pub(crate) fn replica_differences(world: &SimCluster) -> Vec<String> {
-    let (processes, content) = (world.processes.borrow(), world.disk.content());
+    let processes = world.processes.borrow();
+    let content = world.disk.content();
     let inspectors = processes.values().filter_map(|process| process.inspector.as_ref());
     let nodes: BTreeMap<_, _> = inspectors.filter_map(|it| Some((it.me()?, it))).collect();
     let mut differences = Vec::new();

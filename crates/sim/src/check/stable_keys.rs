@@ -33,7 +33,8 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, excused: &Excused
     }
     for listing in world.listings.borrow().iter() {
         // States are read after each step.
-        let (from, to) = (listing.invoked.saturating_sub(2 * TICK), listing.ended + 2 * TICK);
+        let from = listing.invoked.saturating_sub(2 * TICK);
+        let to = listing.ended + 2 * TICK;
         for key in &listing.keys {
             let slot = Slot::of_key(key.as_bytes());
             if !checks.ownership.may_have_shown(listing.host, slot, from, to) {

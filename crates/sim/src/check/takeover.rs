@@ -56,7 +56,8 @@ impl TakeoverChecker {
         }
         self.waiting =
             self.waiting.iter().filter(|&slot| !self.is_taken_over(world, slot)).collect();
-        let (name, took) = (node_name(self.node), now - self.began);
+        let name = node_name(self.node);
+        let took = now - self.began;
         if self.waiting.is_empty() {
             tracing::info!(name, ?took, "R25: other nodes have taken over");
         } else if took > self.limit {
@@ -69,7 +70,8 @@ impl TakeoverChecker {
 
     /// Whether another node serves a slot, and does not wait for the faulty node as a replica.
     fn is_taken_over(&self, world: &SimCluster, slot: Slot) -> bool {
-        let (processes, content) = (world.processes.borrow(), world.disk.content());
+        let processes = world.processes.borrow();
+        let content = world.disk.content();
         let Some(record) = content.present(slot) else { return false };
         let owner = record.owner.as_ref().and_then(host_number);
         let owner = owner.and_then(|host| processes.get(&host)?.inspector.as_ref());

@@ -56,7 +56,8 @@ impl FaultInjector {
         }
         let mut rules = Vec::new();
         for other in others {
-            let (own, other) = (sim.lookup(name.as_str()), sim.lookup(other));
+            let own = sim.lookup(name.as_str());
+            let other = sim.lookup(other);
             rules.extend(drops_outbound.then_some(DropRule {
                 caller: own,
                 callee: other,

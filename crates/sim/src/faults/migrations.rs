@@ -53,7 +53,8 @@ impl ActiveMigrations {
         for &index in nodes {
             let process = processes.get(&node_host(index));
             let Some(node) = process.and_then(|it| it.inspector.as_ref()) else { continue };
-            let (mut gives, mut takes) = (false, false);
+            let mut gives = false;
+            let mut takes = false;
             node.slots(|_, role, _| {
                 let stage = match role.state() {
                     SlotState::Exporting { .. } => MigrationStage::Exporting,

@@ -98,7 +98,8 @@ impl FaultInjector {
         is_power_loss: bool,
         until: Duration,
     ) {
-        let (host, name) = (node_host(node), node_name(node));
+        let host = node_host(node);
+        let name = node_name(node);
         let is_at_breakpoint = with_disk(host, |disk| disk.is_halted());
         tracing::warn!(node = name, is_power_loss, is_at_breakpoint, ?until, "an outage");
         // A host without power does not close its connections.
@@ -138,7 +139,8 @@ impl FaultInjector {
             DiskFaults { write_error_percent, sync_error_percent, ..present }
         } else if kind == FaultKind::HungDisk {
             let others_until = if choice < 2 { until } else { Duration::ZERO };
-            let (stalled_until, writes_hang_until) = (others_until, others_until);
+            let stalled_until = others_until;
+            let writes_hang_until = others_until;
             DiskFaults { syncs_hang_until: until, stalled_until, writes_hang_until, ..present }
         } else if choice < 2 {
             DiskFaults { stalled_until: until, ..present }

@@ -79,8 +79,8 @@ impl RunPlan {
         if self.single_fault.is_some() {
             return;
         }
-        let (work_ms, is_allowed) =
-            (self.work.as_millis() as u64, |it: &Fault| options.faults.contains(&it.kind));
+        let work_ms = self.work.as_millis() as u64;
+        let is_allowed = |it: &Fault| options.faults.contains(&it.kind);
         for _ in 0..1 + random.below(FAULTS_MAX) {
             let at = Duration::from_millis(random.below(work_ms));
             let mut fault = match random.percent(60) {

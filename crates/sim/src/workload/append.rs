@@ -24,7 +24,8 @@ pub(crate) async fn by_library(world: Rc<SimCluster>, host: u32) -> turmoil::Res
     let mut count = 0;
     while !world.stop.get() {
         count += 1;
-        let (key, word) = (append_key(random.below(APPEND_KEYS)), format!("{host}.{count};"));
+        let key = append_key(random.below(APPEND_KEYS));
+        let word = format!("{host}.{count};");
         let op = world.history.borrow_mut().invoke("APPEND", &key, &word);
         let result = client.cmd([appending(&key), &key, &word]).await;
         world.history.borrow_mut().end(op, outcome(result));
@@ -84,8 +85,8 @@ async fn pipeline(
     for _ in 0..1 + random.below(PIPELINE_REQUESTS_MAX) {
         *count += 1;
         let word = format!("{host}.{count};");
-        let (key, stable_since) =
-            (append_key(random.below(APPEND_KEYS)), stable_key(random.below(STABLE_KEYS)));
+        let key = append_key(random.below(APPEND_KEYS));
+        let stable_since = stable_key(random.below(STABLE_KEYS));
         let request = match random.below(10) {
             // Runs at once, but must be answered after earlier requests.
             0 => vec!["ECHO".to_owned(), word.clone()],

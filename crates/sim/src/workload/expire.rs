@@ -26,12 +26,11 @@ pub(crate) fn millis_of(key: &str) -> Option<u64> {
 pub(crate) async fn expire(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
-    let (mut keys, mut count) = (Vec::new(), 0_u64);
+    let mut keys = Vec::new();
+    let mut count = 0_u64;
     while !world.stop.get() {
-        let (one, other) = (
-            RecordingClient::connect(&world, &mut random).await,
-            RecordingClient::connect(&world, &mut random).await,
-        );
+        let one = RecordingClient::connect(&world, &mut random).await;
+        let other = RecordingClient::connect(&world, &mut random).await;
         if let (Ok(mut one), Ok(mut other)) = (one, other) {
             for _ in 0..10 + random.below(60) {
                 if world.stop.get()

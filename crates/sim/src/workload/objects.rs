@@ -55,7 +55,8 @@ async fn client(world: Rc<SimCluster>, host: u32, number: u32) {
 
 /// Sends some pipelines through one node.
 async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result<(), String> {
-    let (nodes, objects) = (world.started_nodes(), Object::all());
+    let nodes = world.started_nodes();
+    let objects = Object::all();
     let node = &nodes[random.below(nodes.len() as u64) as usize];
     let mut connections = Connections::open(node).await?;
     for _ in 0..10 + random.below(60) {

@@ -141,7 +141,8 @@ async fn list(world: &SimCluster, random: &mut Random) {
         let invoked = sim::elapsed();
         let Ok(RawReply::Array(keys)) = wire.call(&["KEYS", "*"]).await else { return };
         if let Some(keys) = texts(keys) {
-            let (host, ended) = (node_host(index), sim::elapsed());
+            let host = node_host(index);
+            let ended = sim::elapsed();
             world.listings.borrow_mut().push(KeyListing { host, invoked, ended, keys });
         }
         think(random, 10).await;

@@ -122,7 +122,8 @@ mod tests {
     #[test]
     fn prefetching_waits_for_no_lock_and_minds_no_empty_slot() {
         let keyspace = Keyspace::new(0x5eed, |_| ());
-        let (slot, db) = (Slot::of_key(b"key"), Db::default());
+        let slot = Slot::of_key(b"key");
+        let db = Db::default();
         let hash = keyspace.hash(slot, db, b"key");
         let stages = || {
             keyspace.prefetch_slot(slot);

@@ -142,7 +142,8 @@ mod tests {
 
     #[test]
     fn what_was_pushed_is_popped_in_order_and_leaves_the_account() {
-        let (budget, mut log) = (SlotLogBudget::new(LIMITS), Backlog::default());
+        let budget = SlotLogBudget::new(LIMITS);
+        let mut log = Backlog::default();
         let mut pushed = Vec::new();
         for bytes in [10, 40_000, 30_000, 5] {
             append(&mut log, &budget, bytes).unwrap();
@@ -159,8 +160,9 @@ mod tests {
 
     #[test]
     fn a_slot_and_all_slots_together_have_a_limit() {
-        let (budget, mut one, mut other) =
-            (SlotLogBudget::new(LIMITS), Backlog::default(), Backlog::default());
+        let budget = SlotLogBudget::new(LIMITS);
+        let mut one = Backlog::default();
+        let mut other = Backlog::default();
         append(&mut one, &budget, 90_000).unwrap();
         assert_eq!(append(&mut one, &budget, 20_000), Err(LogOverflow));
         append(&mut other, &budget, 50_000).unwrap();

@@ -335,7 +335,8 @@ impl<'a> ByteReader<'a> {
             }
             APPEND => Effect::Append { db, key: self.bytes()?, suffix: self.bytes()? },
             WRITE_AT => {
-                let (key, offset) = (self.bytes()?, self.length()?);
+                let key = self.bytes()?;
+                let offset = self.length()?;
                 Effect::WriteAt { db, key, offset, part: self.bytes()? }
             }
             RESERVE => Effect::Reserve { db, key: self.bytes()?, length: self.length()? },
@@ -346,7 +347,8 @@ impl<'a> ByteReader<'a> {
             }
             PERSIST => Effect::Persist { db, key: self.bytes()? },
             COPY => {
-                let (key, [source_db]) = (self.bytes()?, self.array()?);
+                let key = self.bytes()?;
+                let [source_db] = self.array()?;
                 Effect::Copy { db, key, source_db: Db::of_code(source_db)?, source: self.bytes()? }
             }
             EDIT.. => {

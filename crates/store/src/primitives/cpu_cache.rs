@@ -11,7 +11,8 @@ pub fn prefetch_value<T>(value: &T) {
 /// Prefetches a page before a search in it, whose cache misses would otherwise follow one another.
 #[inline]
 pub(crate) fn prefetch_all<T>(page: &[T]) {
-    let (mut line, end) = (page.as_ptr(), page.as_ptr_range().end);
+    let mut line = page.as_ptr();
+    let end = page.as_ptr_range().end;
     while line < end {
         prefetch(line);
         line = line.wrapping_byte_add(CACHE_LINE_BYTES);

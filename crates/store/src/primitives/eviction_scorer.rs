@@ -155,7 +155,8 @@ impl HeatTuner {
     /// Counts an evicted entry.
     #[inline]
     pub(crate) fn evicted(&mut self, idle_seconds: u32, coldness: i64) {
-        let (idle, coldness) = (f64::from(idle_seconds), coldness as f64);
+        let idle = f64::from(idle_seconds);
+        let coldness = coldness as f64;
         if self.factor == 0.0 {
             (self.idle_seconds, self.factor, self.bar) = (idle.max(1.0), 1.0, coldness);
         }
@@ -224,10 +225,11 @@ mod tests {
 
     #[test]
     fn the_half_life_follows_how_long_entries_stay() {
-        let (heat, mut heat_tuner) = (EvictionScorer::default(), HeatTuner::default());
+        let heat = EvictionScorer::default();
+        let mut heat_tuner = HeatTuner::default();
         for second in 100..5_100_u64 {
-            let (old, now) =
-                (AccessStats::at(UnixMillis((second - 100) * SECOND)), UnixMillis(second * SECOND));
+            let old = AccessStats::at(UnixMillis((second - 100) * SECOND));
+            let now = UnixMillis(second * SECOND);
             heat_tuner.evicted(old.idle_seconds(now), heat.coldness(old, now));
             heat_tuner.adjust(&heat);
         }

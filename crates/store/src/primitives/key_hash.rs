@@ -73,7 +73,8 @@ mod tests {
 
     #[test]
     fn the_seed_and_the_database_change_every_bit_but_the_slots() {
-        let (slot, key) = (Slot::of_key(b"key"), b"key".as_slice());
+        let slot = Slot::of_key(b"key");
+        let key = b"key".as_slice();
         let one = KeyHasher::new(1);
         let base = one.of(slot, Db::default(), key);
         let other_seed = KeyHasher::new(2).of(slot, Db::default(), key);

@@ -182,7 +182,8 @@ impl Entries<'_> {
             }
             _ => return Err(DumpAborted),
         };
-        let (end, mut blocks) = (out.len() + CHUNK_BYTES_MAX, 0);
+        let end = out.len() + CHUNK_BYTES_MAX;
+        let mut blocks = 0;
         while out.len() < end && blocks < CHUNK_BLOCKS_MAX {
             if let Some(held) = dump.queue.front_mut() {
                 if let Some(value) = held.entry.spilled() {
@@ -320,7 +321,8 @@ fn write_piece(entry: &Entry, from: Option<u64>, out: &mut Vec<u8>) -> Option<u6
         put_bytes(out, entry.key());
         out.push(entry.value().type_of() as u8);
     }
-    let (from, mut edit) = (from.unwrap_or(0), Vec::new());
+    let from = from.unwrap_or(0);
+    let mut edit = Vec::new();
     let members = match entry.value() {
         Value::Large(members) => Some(Cow::Borrowed(members)),
         value => value.collection().map(Cow::Owned),
@@ -331,7 +333,8 @@ fn write_piece(entry: &Entry, from: Option<u64>, out: &mut Vec<u8>) -> Option<u6
             (&edit[..], next)
         }
         None => {
-            let (string, start) = (entry.string(), from as usize);
+            let string = entry.string();
+            let start = from as usize;
             let end = string.len().min(start + PIECE_BYTES);
             (&string[start..end], (end < string.len()).then_some(end as u64))
         }
@@ -382,7 +385,8 @@ impl DumpDecoder {
         chunk: &[u8],
         is_last: bool,
     ) -> Result<Vec<DumpedEntry>, CorruptEffects> {
-        let (mut reader, mut entries) = (ByteReader(chunk), Vec::new());
+        let mut reader = ByteReader(chunk);
+        let mut entries = Vec::new();
         while !reader.is_empty() || is_last && self.partial.is_some() {
             let offset = chunk.len() - reader.0.len();
             self.read_piece(&mut reader, &mut entries).ok_or(CorruptEffects { offset })?;
@@ -400,7 +404,8 @@ impl DumpDecoder {
             None => {
                 let db = Db::of_code(reader.byte()?)?;
                 let expires_at = Some(reader.deadline()?).filter(|deadline| deadline.0 > 0);
-                let (key, value_type) = (reader.bytes()?.to_vec(), Type::of(reader.byte()?)?);
+                let key = reader.bytes()?.to_vec();
+                let value_type = Type::of(reader.byte()?)?;
                 let bytes =
                     if value_type == Type::String { Vec::new() } else { vec![value_type as u8] };
                 DumpedEntry { db, key, expires_at, value_type, bytes, collection: None }

@@ -159,7 +159,8 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
             // Encoded anew, with the times of this node's clock.
             let mut bytes = Vec::new();
             T::encode(edit, &mut bytes);
-            let (db, key) = (self.db, self.key);
+            let db = self.db;
+            let key = self.key;
             self.entries.record_received(Effect::Edit { db, key, of: T::TYPE, edit: &bytes });
         }
     }
@@ -195,7 +196,8 @@ impl Entries<'_> {
     /// left. Returns the next deadline of a field, which may have passed.
     pub(crate) fn expire_fields(&mut self, now: UnixMillis, index: usize) -> Option<UnixMillis> {
         let entry = self.tables.get(index)?;
-        let (db, key) = (entry.db(), entry.key().to_vec());
+        let db = entry.db();
+        let key = entry.key().to_vec();
         self.save_key(db, &key, WriteKind::Modify);
         let mut hash: Hash = take_value(self.tables.get_mut(index)?, self.metadata)?;
         let due = hash.view().due(now, FIELDS_PER_CALL);
@@ -286,7 +288,9 @@ mod tests {
     #[test]
     fn many_members_that_are_removed_at_once_are_freed_when_the_slot_is_unlocked() {
         const LEN: usize = 10_000;
-        let (keyspace, now, db) = (Keyspace::new(1, |_| ()), UnixMillis(1), Db::default());
+        let keyspace = Keyspace::new(1, |_| ());
+        let now = UnixMillis(1);
+        let db = Db::default();
         let mut guard = keyspace.lock(Slot::of_key(b"k"));
         let mut entries = guard.entries();
         let mut list = entries.edit::<List>(now, db, b"k").unwrap();

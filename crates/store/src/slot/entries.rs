@@ -360,7 +360,8 @@ impl Entries<'_> {
             self.discard(Some(old));
             return;
         }
-        let (slot, hash) = (self.slot, self.hash);
+        let slot = self.slot;
+        let hash = self.hash;
         let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
         if self.tables.insert(location.hash, entry, &mut self.metadata.generation, rehash) {
             self.table_address.set(&self.tables);
@@ -400,7 +401,8 @@ impl Entries<'_> {
     /// Shrinks the table of bucket `index` if it is almost empty after deletions. All bucket indices are invalid
     /// afterwards.
     pub(crate) fn shrink_if_sparse(&mut self, index: usize) {
-        let (slot, hash) = (self.slot, self.hash);
+        let slot = self.slot;
+        let hash = self.hash;
         let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
         let (number, _) = parts_of(index);
         if self.tables.shrink_if_sparse(number, &mut self.metadata.generation, rehash) {
@@ -410,7 +412,8 @@ impl Entries<'_> {
 
     /// Reserves room for `keys` more entries, if memory is available.
     pub(crate) fn grow_for(&mut self, keys: usize) {
-        let (slot, hash) = (self.slot, self.hash);
+        let slot = self.slot;
+        let hash = self.hash;
         let rehash = |entry: &Entry| hash.of(slot, entry.db(), entry.key());
         self.tables.grow_for(keys, &mut self.metadata.generation, rehash);
         self.table_address.set(&self.tables);

@@ -48,7 +48,9 @@ pub(crate) struct ExpiryScan {
 impl ExpiryScan {
     fn new() -> ExpiryScan {
         let sample = Vec::with_capacity(SAMPLES_MAX);
-        let (start, generation, bucket) = (0, 0, 0);
+        let start = 0;
+        let generation = 0;
+        let bucket = 0;
         ExpiryScan { start, generation, bucket, earliest: NO_EXPIRY, seen: 0, stride: 1, sample }
     }
 
@@ -145,7 +147,8 @@ impl Entries<'_> {
             // Entries have moved since the last call: scan this table again from the start.
             (scan.generation, scan.bucket) = (generation, 0);
         }
-        let (buckets, table_end) = (table.rows.buckets(), table.end());
+        let buckets = table.rows.buckets();
+        let table_end = table.end();
         let end = scan.bucket.saturating_add(buckets_max).min(buckets);
         let start = scan.bucket;
         while scan.bucket < end {
@@ -170,7 +173,8 @@ impl Entries<'_> {
     /// deadline, which has passed if more fields must be removed.
     fn expire_entry(&mut self, now: UnixMillis, index: usize) -> Option<UnixMillis> {
         let entry = self.tables.get(index)?;
-        let (own, fields) = (entry.expires_at(), entry.next_field_deadline());
+        let own = entry.expires_at();
+        let fields = entry.next_field_deadline();
         let has_passed = |deadline: Option<UnixMillis>| deadline.is_some_and(|at| at <= now);
         if has_passed(own) {
             self.expire(index);

@@ -274,7 +274,8 @@ impl Entries<'_> {
             && self.spilled_bytes() == 0
             && self.metadata.entry_bytes <= chunk.room_bytes() as u64
         {
-            let (start, room_bytes) = (chunk.out.len(), chunk.room_bytes());
+            let start = chunk.out.len();
+            let room_bytes = chunk.room_bytes();
             self.export_all(chunk.out, chunk.spilled);
             if chunk.out.len() - start <= room_bytes {
                 export.cursor = SCAN_POSITIONS;
@@ -286,7 +287,8 @@ impl Entries<'_> {
             let mut block = Vec::new();
             let end = self.block(export.cursor, |position, index, _| block.push((position, index)));
             block.sort_unstable();
-            let (mut last, mut effects) = (None, Vec::new());
+            let mut last = None;
+            let mut effects = Vec::new();
             for (position, index) in block {
                 let Some(entry) = self.tables.get(index) else { continue };
                 let partial = PartialValue::of(entry);
@@ -414,7 +416,8 @@ impl Entries<'_> {
             return Ok(());
         }
         export.added_bytes += effect.encoded_bytes() as u64;
-        let (ExportState { log, partials, .. }, budget) = (export, &self.shared.backlogs);
+        let ExportState { log, partials, .. } = export;
+        let budget = &self.shared.backlogs;
         match effect {
             Effect::Put { db, key, value, .. } => {
                 partials.remove(db, key, budget);
@@ -512,7 +515,9 @@ pub(super) fn write_entry(entry: &Entry, out: &mut Vec<u8>) {
         entry.spilled().is_none(),
         "the value of a stub must be loaded before it is encoded"
     );
-    let (db, key, expires_at) = (entry.db(), entry.key(), entry.expires_at());
+    let db = entry.db();
+    let key = entry.key();
+    let expires_at = entry.expires_at();
     match entry.value() {
         Value::String(value) => Effect::Put { db, key, value, expires_at }.encode(out),
         value => {
@@ -530,7 +535,8 @@ fn write_members(
     expires_at: Option<UnixMillis>,
     out: &mut Vec<u8>,
 ) {
-    let (mut edit, mut position) = (Vec::new(), Some(0));
+    let mut edit = Vec::new();
+    let mut position = Some(0);
     while let Some(from) = position {
         edit.clear();
         position = members.export_from(from, usize::MAX, &mut edit);

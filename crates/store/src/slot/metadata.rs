@@ -365,7 +365,8 @@ impl SlotMetadata {
     /// Sets the counts of keys and bytes to those of `other`.
     pub(crate) fn copy_counts(&mut self, other: &SlotMetadata) {
         (self.entry_bytes, self.first) = (other.entry_bytes, other.first);
-        let (cold, other) = (self.cold.get_or_insert_default(), other.cold.as_deref());
+        let cold = self.cold.get_or_insert_default();
+        let other = other.cold.as_deref();
         cold.others = other.map(|other| other.others).unwrap_or_default();
         cold.unsharded.entries = other.map_or(0, |other| other.unsharded.entries);
         cold.spilled = other.map(|other| other.spilled).unwrap_or_default();

@@ -225,7 +225,9 @@ impl PartialValues {
 
 /// Writes the rest of a string after its first `sent` bytes. Returns false when the next segment does not fit.
 fn write_string(entry: &Entry, sent: &mut usize, chunk: &mut ChunkWriter<'_>) -> bool {
-    let (db, key, value) = (entry.db(), entry.key(), entry.string());
+    let db = entry.db();
+    let key = entry.key();
+    let value = entry.string();
     while *sent < value.len() {
         let rest = &value[*sent..];
         let segment = &rest[..rest.len().min(segment_bytes(key))];

@@ -101,7 +101,8 @@ impl<S> SlotGuard<'_, S> {
             && entries.metadata.has_change_records()
             && !(effects.is_empty() && annotation.is_empty())
         {
-            let (slot, sequence) = (entries.slot, entries.sequence());
+            let slot = entries.slot;
+            let sequence = entries.sequence();
             let record = ChangeRecord { slot, sequence, effects, offloaded, annotation };
             sink.append(record, entries.metadata.is_replicated());
         }

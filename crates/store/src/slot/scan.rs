@@ -102,7 +102,8 @@ struct ScanBlock {
 impl ScanBlock {
     /// Returns the block that holds `position`, which must be in the table's range.
     fn at(position: u64, table: TableRef<'_>) -> Self {
-        let (buckets, depth) = (table.rows.buckets(), table.depth);
+        let buckets = table.rows.buckets();
+        let depth = table.depth;
         if buckets <= STEP_BUCKETS_MAX {
             return Self { start: table.start, end: table.end(), home: 0, buckets };
         }
@@ -127,11 +128,14 @@ impl ScanBlock {
         if self.buckets <= STEP_BUCKETS_MAX {
             return (0..self.buckets).for_each(visit);
         }
-        let (group, mask) = (controls.len() - self.buckets, self.buckets - 1);
+        let group = controls.len() - self.buckets;
+        let mask = self.buckets - 1;
         let mut found = Vec::with_capacity(2 * (BLOCK_BUCKETS + group));
-        let (mut start, mut stride) = (self.home, 0);
+        let mut start = self.home;
+        let mut stride = 0;
         while stride <= mask {
-            let (mut run, mut longest) = (0, 0);
+            let mut run = 0;
+            let mut longest = 0;
             for index in start..start + BLOCK_BUCKETS + group - 1 {
                 let index = index & mask;
                 if controls[index] == bucket::EMPTY {

@@ -58,7 +58,8 @@ pub(super) fn effect_bytes_of_stub(entry: &Entry) -> usize {
 /// Returns the entry that a stub stands for. `pin` must be that of its value.
 pub(super) fn loaded(stub: &Entry, pin: &ValuePin) -> Result<Entry, UnreadableValue> {
     let named = |error| {
-        let (key, db) = (stub.key(), stub.db().number());
+        let key = stub.key();
+        let db = stub.db().number();
         let key = key[..key.len().min(KEY_BYTES_MAX)].escape_ascii();
         UnreadableValue(format!(
             "the spilled value of key '{key}' in database {db} cannot be read: {error}"
@@ -136,7 +137,9 @@ impl Entries<'_> {
     /// Returns the spilled values that [`apply`](Self::apply) would read for the first of these effects: for as many as need `bytes_max`
     /// of them, but for one at least.
     pub fn spilled_for_effects(&self, effects: &[u8], bytes_max: u64) -> EffectInputs {
-        let (mut decoder, mut values, mut bytes) = (Effect::decode(effects), Vec::new(), 0);
+        let mut decoder = Effect::decode(effects);
+        let mut values = Vec::new();
+        let mut bytes = 0;
         while self.spilled_bytes() > 0 {
             let offset = decoder.offset();
             let Some(Ok(effect)) = decoder.next() else { break };

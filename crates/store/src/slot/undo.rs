@@ -219,7 +219,8 @@ impl Entries<'_> {
     }
 
     fn restore(&mut self, now: UnixMillis, saved: SavedKey) {
-        let (db, key) = (saved.entry.db(), saved.entry.key());
+        let db = saved.entry.db();
+        let key = saved.entry.key();
         let location = self.locate(db, key);
         let patch = saved.patch.map(|patch| (key.to_vec(), patch));
         match (saved.value, location.bucket) {
@@ -359,7 +360,8 @@ impl Entries<'_> {
         if self.metadata.undo().is_none_or(|undo| undo.flushed.is_some()) {
             return;
         }
-        let (bytes, mut counts) = (self.used_bytes(), SlotMetadata::default());
+        let bytes = self.used_bytes();
+        let mut counts = SlotMetadata::default();
         counts.copy_counts(self.metadata);
         let tables = self.tables.take_all(
             std::mem::take(&mut self.metadata.entry_bytes),

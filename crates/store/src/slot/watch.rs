@@ -61,7 +61,8 @@ impl WatchToken {
     /// Reads the result of [`encode`](Self::encode); `None` for bytes of another length.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (&[node, number], &[is_strict]) = bytes.as_chunks() else { return None };
-        let (node, number) = (u64::from_le_bytes(node), u64::from_le_bytes(number));
+        let node = u64::from_le_bytes(node);
+        let number = u64::from_le_bytes(number);
         Some(Self { node, number, is_strict: is_strict != 0 })
     }
 }
@@ -255,7 +256,8 @@ mod tests {
     }
 
     fn with_database(test: impl FnOnce(&mut Entries<'_>, Db)) {
-        let (keyspace, db) = (Keyspace::new(1, |_| ()), Db::unsharded(0).unwrap());
+        let keyspace = Keyspace::new(1, |_| ());
+        let db = Db::unsharded(0).unwrap();
         let mut guard = keyspace.lock(db.slot().unwrap());
         test(&mut guard.entries(), db);
         assert!(guard.entries().metadata.is_unobserved(), "no registration is left");
@@ -297,7 +299,9 @@ mod tests {
     #[test]
     fn a_key_has_not_changed_when_a_member_was_added_that_it_had_or_removed_that_it_lacked() {
         let keyspace = Keyspace::new(1, |_| ());
-        let (db, key, scores) = (Db::default(), b"{k}set", b"{k}scores");
+        let db = Db::default();
+        let key = b"{k}set";
+        let scores = b"{k}scores";
         let mut guard = keyspace.lock(Slot::of_key(key));
         let mut entries = guard.entries();
         let mut change = |set_edit, score| {

@@ -145,7 +145,8 @@ impl TableDirectory {
     /// does, as at the start of an export, empty tables are added for the rest of the range.
     fn split(&mut self, number: usize, generation: &mut u32, rehash: impl Fn(&Entry) -> u64) {
         let Table { depth, rows, .. } = &mut self.tables[number];
-        let (depth, entries) = (*depth, drain(rows, &rehash));
+        let depth = *depth;
+        let entries = drain(rows, &rehash);
         let Some(first) = entries.first().map(|(hash, _)| position_of(*hash)) else { return };
         let differing =
             entries.iter().fold(0, |bits, (hash, _)| bits | (position_of(*hash) ^ first));

@@ -112,8 +112,8 @@ impl Collection for List {
     fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         edit::begin_push_back(out);
         let len = self.pages.len();
-        let (from, begin) =
-            (usize::try_from(position).map_or(len, |position| position.min(len)), out.len());
+        let from = usize::try_from(position).map_or(len, |position| position.min(len));
+        let begin = out.len();
         for (copied, member) in self.view().range(from..len).enumerate() {
             if copied > 0 && out.len() - begin + member.len() > bytes_max {
                 return Some((from + copied) as u64);
@@ -180,7 +180,8 @@ impl List {
     fn remove(&mut self, position: usize, count: usize) {
         // Usually all members are in one page: then this edit removes them, and nothing is left for the tree to remove.
         let removed = self.pages.edit_at(position, |page, start| {
-            let (index, len) = (position - start, page.len());
+            let index = position - start;
+            let len = page.len();
             let range = index.min(len)..index.saturating_add(count).min(len);
             page.remove(range.clone());
             (range.len(), None)
@@ -191,7 +192,8 @@ impl List {
     }
 
     fn remove_each(&mut self, positions: ListPositions<'_>) {
-        let (mut positions, mut removed) = (positions.peekable(), 0);
+        let mut positions = positions.peekable();
+        let mut removed = 0;
         while let Some(first) = positions.next_if(|position| position - removed < self.pages.len())
         {
             self.pages.edit_at(first - removed, |page, start| {

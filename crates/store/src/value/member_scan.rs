@@ -73,7 +73,8 @@ impl<'v, const VALUES: bool> MembersView<'v, VALUES> {
             }
             MembersView::Paged(table) => table,
         };
-        let (first, mut sent) = ((position >> ROW_BITS) as usize, position as u32 as usize);
+        let first = (position >> ROW_BITS) as usize;
+        let mut sent = position as u32 as usize;
         let mut is_full = false;
         for (number, page) in table.pages_from(first) {
             for (at, row) in page.rows::<VALUES>().enumerate().skip(std::mem::take(&mut sent)) {

@@ -49,8 +49,8 @@ pub(super) struct PackedSizes {
 impl PackedSizes {
     /// Returns the sizes after adding a member.
     pub(super) fn with(self, member: &[u8]) -> PackedSizes {
-        let (members, lengths) =
-            (self.members + member.len(), self.lengths + length_bytes(member.len()));
+        let members = self.members + member.len();
+        let lengths = self.lengths + length_bytes(member.len());
         PackedSizes { members, lengths }
     }
 
@@ -190,9 +190,11 @@ pub(super) fn insert<'m>(
     order: InsertOrder,
 ) {
     let packed = PackedStrings::new(bytes);
-    let (place, sizes) = (packed.place(index), packed.sizes());
+    let place = packed.place(index);
+    let sizes = packed.sizes();
     let reversed = order == InsertOrder::Reversed;
-    let (members, lengths) = (new_sizes.members, new_sizes.lengths);
+    let members = new_sizes.members;
+    let lengths = new_sizes.lengths;
     if bytes.is_empty() {
         bytes.push(0);
     }
@@ -205,7 +207,8 @@ pub(super) fn insert<'m>(
     bytes.copy_within(length_at..end, length_at + members + lengths);
     bytes.copy_within(place.member..length_at, place.member + members);
     bytes[new_end - 1] += lengths as u8;
-    let (mut member_at, mut length_at) = (place.member, length_at + members);
+    let mut member_at = place.member;
+    let mut length_at = length_at + members;
     if reversed {
         (member_at, length_at) = (member_at + members, length_at + lengths);
     }
@@ -240,7 +243,9 @@ pub(super) fn overwrite(bytes: &mut [u8], index: usize, member: &[u8]) {
 /// Removes members. Keeps the capacity.
 pub(super) fn remove(bytes: &mut Vec<u8>, range: Range<usize>) {
     let packed = PackedStrings::new(bytes);
-    let (from, to, sizes) = (packed.place(range.start), packed.place(range.end), packed.sizes());
+    let from = packed.place(range.start);
+    let to = packed.place(range.end);
+    let sizes = packed.sizes();
     if let Some(count) = bytes.last_mut() {
         *count -= (to.length - from.length) as u8;
     }

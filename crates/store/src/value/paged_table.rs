@@ -225,10 +225,12 @@ impl<const VALUES: bool> PagedTable<VALUES> {
 
     /// Decodes what [`encode`](Self::encode) has written. Each row gets its former page and its place in it.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut reader, mut table) = (ByteReader(bytes), Self::new());
+        let mut reader = ByteReader(bytes);
+        let mut table = Self::new();
         (1..reader.length()?).for_each(|_| table.push_page());
         while !reader.is_empty() {
-            let (key, value) = (reader.bytes()?, reader.bytes()?);
+            let key = reader.bytes()?;
+            let value = reader.bytes()?;
             table.edit_page(key, RowEdit::Put { value, deadline: NewDeadline::Is(None) });
         }
         Some(table)
@@ -309,7 +311,8 @@ impl<const VALUES: bool> PagedTable<VALUES> {
     /// Adds a page and moves the rows in the upper half of the first range to it.
     #[cold]
     fn split(&mut self) {
-        let (source, target) = (page_of(self.pages), self.pages);
+        let source = page_of(self.pages);
+        let target = self.pages;
         let page = self.page(source).page.clone();
         let is_upper = |key: &[u8]| home(member_hash(key), target + 1) == target;
         let (low, high, moved) = page.split::<VALUES>(is_upper);

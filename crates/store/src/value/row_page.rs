@@ -71,7 +71,8 @@ impl Page {
         is_high: impl Fn(&[u8]) -> bool,
     ) -> (Page, Page, usize) {
         let mut parts: [(SmallVec<[u8; 2048]>, Vec<ExternalBytes>); 2] = Default::default();
-        let (mut rows, mut high) = (self.rows::<VALUES>(), 0);
+        let mut rows = self.rows::<VALUES>();
+        let mut high = 0;
         while let Some((row, bytes, own)) = rows.next_packed() {
             let is_high = is_high(row.key);
             high += usize::from(is_high);

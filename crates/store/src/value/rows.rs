@@ -190,11 +190,13 @@ impl<'v, const VALUES: bool> Rows<'v, VALUES> {
     #[inline]
     pub(super) fn find(self, hash: u64, key: &[u8]) -> Option<FoundRow<'v>> {
         let tag = tag(hash);
-        let (mut start, mut own) = (0, 0);
+        let mut start = 0;
+        let mut own = 0;
         while start < self.bytes.len() {
             // Most rows are short, have no deadline and another tag.
             while let Some(&[other, key, value]) = self.bytes.get(start..start + 3) {
-                let (key, value) = (usize::from(key), if VALUES { usize::from(value) } else { 0 });
+                let key = usize::from(key);
+                let value = if VALUES { usize::from(value) } else { 0 };
                 if other == tag || other & HAS_DEADLINE != 0 || key | value > SHORT_LENGTH_MAX {
                     break;
                 }
@@ -248,7 +250,8 @@ impl Splice {
         row: Row<'_>,
         inline_bytes_max: usize,
     ) -> Splice {
-        let (end, own_end) = (rows.bytes.len(), rows.own.len());
+        let end = rows.bytes.len();
+        let own_end = rows.own.len();
         Self::write::<VALUES>(end..end, own_end..own_end, hash, row, inline_bytes_max)
     }
 
@@ -259,13 +262,15 @@ impl Splice {
         row: Row<'_>,
         inline_bytes_max: usize,
     ) -> Splice {
-        let (at, own_at) = (found.bytes.clone(), found.own.clone());
+        let at = found.bytes.clone();
+        let own_at = found.own.clone();
         Self::write::<VALUES>(at, own_at, hash, row, inline_bytes_max)
     }
 
     /// Returns the change that removes a row.
     pub(super) fn remove(found: &FoundRow<'_>) -> Splice {
-        let (at, own_at) = (found.bytes.clone(), found.own.clone());
+        let at = found.bytes.clone();
+        let own_at = found.own.clone();
         Splice { at, bytes: SmallVec::new(), own_at, own: Vec::new() }
     }
 
@@ -275,7 +280,8 @@ impl Splice {
         found: &FoundRow<'_>,
         deadline: Option<UnixMillis>,
     ) -> Splice {
-        let (start, body) = (found.bytes.start, found.head.body);
+        let start = found.bytes.start;
+        let body = found.head.body;
         let had = if found.row.deadline.is_some() { DEADLINE_BYTES } else { 0 };
         let mut bytes = SmallVec::from_slice(&rows.bytes[start..body - had]);
         bytes[0] &= !HAS_DEADLINE;

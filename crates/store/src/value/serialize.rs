@@ -19,7 +19,8 @@ impl AnyCollection {
     /// Appends the encoded collection to `out`. Its first byte, the type, is not 0.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.push(self.type_of() as u8);
-        let (mut edit, mut position) = (Vec::new(), Some(0));
+        let mut edit = Vec::new();
+        let mut position = Some(0);
         while let Some(from) = position {
             edit.clear();
             position = self.export_from(from, usize::MAX, &mut edit);
@@ -116,7 +117,8 @@ mod tests {
         assert!(AnyCollection::decode(&[], ClockShift::NONE).is_none());
         assert!(AnyCollection::decode(&[0], ClockShift::NONE).is_none(), "a string is none");
 
-        let (mut hash, field) = (Hash::default(), b"field".as_slice());
+        let mut hash = Hash::default();
+        let field = b"field".as_slice();
         hash.apply(HashEdit::Set { field, value: b"value", keeps_deadline: false });
         hash.apply(HashEdit::SetDeadline { field, deadline: Some(UnixMillis(1_000)) });
         bytes.clear();

@@ -109,7 +109,8 @@ impl Collection for SortedSet {
     /// `position` is a position in the set.
     fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {
         edit::begin_add(out);
-        let (from, begin) = (usize::try_from(position).unwrap_or(usize::MAX), out.len());
+        let from = usize::try_from(position).unwrap_or(usize::MAX);
+        let begin = out.len();
         for (copied, (member, score)) in self.view().range(from..usize::MAX).enumerate() {
             if copied > 0 && out.len() - begin + member.len() > bytes_max {
                 return Some(position + copied as u64);
@@ -244,7 +245,8 @@ fn rows(pages: &Tree<Page>, range: Range<usize>) -> impl Iterator<Item = Row<'_>
     pages.pages_from(from).take_while(move |(_, start)| *start < to).flat_map(
         move |(page, start)| {
             let rows = page.rows();
-            let (first, end) = (from.saturating_sub(start), rows.len.min(to - start));
+            let first = from.saturating_sub(start);
+            let end = rows.len.min(to - start);
             let members = (first..end).zip(rows.members.after(first));
             members.map(move |(index, member)| Row { score: rows.scores.get(index), member })
         },

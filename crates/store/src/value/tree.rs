@@ -228,7 +228,8 @@ impl<P: Page> Node<P> {
     }
 
     fn find(&self, search: &impl PageSearch<P>) -> (&P, usize) {
-        let (mut node, mut start) = (self, 0);
+        let mut node = self;
+        let mut start = 0;
         loop {
             match node {
                 Node::Page(page) => return (page, start),

@@ -32,7 +32,8 @@ proptest! {
         rounds in prop::collection::vec((operations(), any::<[bool; 3]>()), 1..10),
     ) {
         let records = Arc::new(Records::default());
-        let (owner, replica) = (keyspace().with_change_sink(records.clone()), keyspace());
+        let owner = keyspace().with_change_sink(records.clone());
+        let replica = keyspace();
         owner.lock(slot()).set_replicated(true);
         let mut now = DAWN;
         for (operations, [commits, checks_out, expires]) in rounds {
@@ -49,7 +50,8 @@ proptest! {
             prop_assert!(owned.is_none_or(|owned| guard.check_in(owned).is_ok()));
             drop(guard);
 
-            let (records, mut replica) = (records.take(), replica.lock(slot()));
+            let records = records.take();
+            let mut replica = replica.lock(slot());
             prop_assert!(records.len() <= usize::from(commits) + usize::from(expires));
             for effects in records {
                 replica.entries().apply(&effects, ClockShift::NONE).unwrap();
@@ -85,7 +87,8 @@ fn only_the_record_of_a_checkout_is_marked_as_offloaded() {
 #[test]
 fn a_copy_of_a_large_value_is_replicated_by_its_name() {
     let records = Arc::new(Records::default());
-    let (owner, replica) = (keyspace().with_change_sink(records.clone()), keyspace());
+    let owner = keyspace().with_change_sink(records.clone());
+    let replica = keyspace();
     let value = vec![7; 1 << 20];
     for keyspace in [&owner, &replica] {
         keyspace.lock(slot()).entries().put(DAWN, db(0), &key(0), &value, None);
@@ -98,7 +101,8 @@ fn a_copy_of_a_large_value_is_replicated_by_its_name() {
         entries.put(DAWN, db(1), &key(1), &value, None);
     });
     guard.seal(&[]);
-    let (effects, mut replica) = (records.take().concat(), replica.lock(slot()));
+    let effects = records.take().concat();
+    let mut replica = replica.lock(slot());
     assert!(effects.len() < 100);
     replica.entries().apply(&effects, ClockShift::NONE).unwrap();
     assert!(fingerprint(&guard.entries()) == fingerprint(&replica.entries()));
@@ -112,7 +116,8 @@ proptest! {
         rounds in prop::collection::vec((operations(), 0..100_000_usize), 1..10),
     ) {
         let [sent, logged] = [(); 2].map(|()| Arc::new(Records::default()));
-        let (owner, replica) = (keyspace().with_change_sink(sent.clone()), keyspace().with_change_sink(logged.clone()));
+        let owner = keyspace().with_change_sink(sent.clone());
+        let replica = keyspace().with_change_sink(logged.clone());
         owner.lock(slot()).set_replicated(true);
         replica.lock(slot()).set_persistent();
         let shift = ClockShift { sender_now: DAWN, receiver_now: UnixMillis(77) };

@@ -10,7 +10,8 @@ static VALUE: [u8; 100_000] = [7; 100_000];
 
 #[test]
 fn used_memory_changes_only_at_the_check_in_or_the_revocation() {
-    let (keyspace, db) = (keyspace(), Db::unsharded(0).unwrap());
+    let keyspace = keyspace();
+    let db = Db::unsharded(0).unwrap();
     let lock = || keyspace.lock(db.slot().unwrap());
     let used = || [keyspace.used_bytes(), keyspace.used_bytes_of(DbKind::Unsharded)];
     let mut guard = lock();
@@ -26,7 +27,8 @@ fn used_memory_changes_only_at_the_check_in_or_the_revocation() {
     });
     assert!(lock().is_checked_out());
     assert_eq!(used(), [before; 2]);
-    let (after, mut guard) = (owned.entries().used_bytes(), lock());
+    let after = owned.entries().used_bytes();
+    let mut guard = lock();
     guard.check_in(owned).unwrap();
     assert!(guard.has_garbage() && !guard.is_checked_out());
     drop(guard);
@@ -62,14 +64,17 @@ fn an_export_that_is_stopped_or_revoked_during_a_checkout_releases_its_backlog()
 
 #[test]
 fn expiry_and_eviction_skip_a_slot_until_it_is_checked_in() {
-    let (keyspace, deadline, first) = (keyspace(), UnixMillis(5), Slot::new(0).unwrap());
+    let keyspace = keyspace();
+    let deadline = UnixMillis(5);
+    let first = Slot::new(0).unwrap();
     keyspace.lock(slot()).entries().put(DAWN, db(0), &key(0), b"v", Some(deadline));
     let owned = keyspace.lock(slot()).check_out();
     assert_eq!(keyspace.due(deadline, first), None);
     for volatile_only in [false, true] {
         let rule =
             EvictionRule { volatile_only, skips_spilled: false, first: EvictionOrder::Coldest };
-        let (lock, goal) = (|slot| keyspace.try_lock(slot), EvictionGoal { bytes: 1, samples: 1 });
+        let lock = |slot| keyspace.try_lock(slot);
+        let goal = EvictionGoal { bytes: 1, samples: 1 };
         let round = Evictor::new(DbKind::Sharded, 0).round(&keyspace, rule, DAWN, lock, goal);
         assert!(round.has_skipped && round.bytes == 0);
     }

@@ -199,7 +199,8 @@ fn a_long_value_that_grows_byte_by_byte_rarely_moves() {
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
     entries.put(DAWN, db(0), &key(1), &[0; 10_000], None);
-    let (mut capacities, mut last) = (0, 0);
+    let mut capacities = 0;
+    let mut last = 0;
     for _ in 0..50_000 {
         entries.append(DAWN, db(0), &key(1), b"x");
         capacities += usize::from(entries.used_bytes() != last);
@@ -251,7 +252,9 @@ fn a_database_is_flushed_in_chunks_where_others_have_keys() {
         entries.put(DAWN, db((number % 2) as u8), &key(number), b"v", None);
     }
     sent(&mut entries);
-    let (mut position, mut chunks, mut flushed) = (Some(0), 0, 0);
+    let mut position = Some(0);
+    let mut chunks = 0;
+    let mut flushed = 0;
     while let Some(at) = position {
         let chunk;
         (chunk, position) = entries.flush_some(db(1), at);
@@ -313,7 +316,9 @@ fn defragmentation_changes_nothing_that_can_be_seen() {
     entries.append(DAWN, db(1), &key(1), b"more");
     sent(&mut entries);
     let before = contents(&entries);
-    let (mut place, mut packed, mut calls) = (Some(0), 0, 0);
+    let mut place = Some(0);
+    let mut packed = 0;
+    let mut calls = 0;
     while let Some(from) = place {
         let (old, next) = entries.defrag(from, 100);
         (place, packed, calls) = (next, packed + old.len(), calls + 1);

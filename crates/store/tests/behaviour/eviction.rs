@@ -171,7 +171,8 @@ fn cold_large_values_make_room_for_most_small_entries_that_are_hotter() {
 #[test]
 fn a_round_passes_unsharded_databases_without_looking_at_their_keys() {
     let keyspace = Keyspace::new(1, |_| ());
-    let (now, db) = (UnixMillis(1_000_000), Db::unsharded(0).unwrap());
+    let now = UnixMillis(1_000_000);
+    let db = Db::unsharded(0).unwrap();
     let mut guard = keyspace.lock(db.slot().unwrap());
     (0..100_000).for_each(|number| guard.entries().put(now, db, &key(number), b"value", None));
     drop(guard);
@@ -195,7 +196,8 @@ fn a_round_passes_unsharded_databases_without_looking_at_their_keys() {
 #[test]
 fn the_two_kinds_of_databases_are_counted_and_evicted_separately_also_in_one_slot() {
     let keyspace = Keyspace::new(1, |_| ());
-    let (now, db) = (UnixMillis(1_000_000), Db::unsharded(0).unwrap());
+    let now = UnixMillis(1_000_000);
+    let db = Db::unsharded(0).unwrap();
     let slot = db.slot().unwrap();
     let neighbour = (0..1_000_000).map(key).find(|key| Slot::of_key(key) == slot).unwrap();
     let mut guard = keyspace.lock(slot);
@@ -220,7 +222,8 @@ fn frequencies_order_keys_by_their_accesses_within_a_second_too_or_are_unknown()
     let keyspace = Keyspace::new(1, |_| ());
     let now = UnixMillis(1_000_000);
     let frequency = |number, seconds: u64| {
-        let (key, later) = (key(number), UnixMillis(now.0 + 1000 * seconds));
+        let key = key(number);
+        let later = UnixMillis(now.0 + 1000 * seconds);
         keyspace.lock(Slot::of_key(&key)).entries().frequency(later, Db::default(), &key)
     };
     put(&keyspace, now, 0, None);
@@ -238,13 +241,15 @@ fn frequencies_order_keys_by_their_accesses_within_a_second_too_or_are_unknown()
 #[test]
 fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_with_another_clock() {
     let [source, target] = [(); 2].map(|()| Keyspace::new(1, |_| ()));
-    let (written, db) = (UnixMillis(1_000_000), Db::unsharded(0).unwrap());
+    let written = UnixMillis(1_000_000);
+    let db = Db::unsharded(0).unwrap();
     let shift = ClockShift { sender_now: UnixMillis(1_020_000), receiver_now: UnixMillis(70_000) };
     let [mut source, mut target] = [&source, &target].map(|keyspace| {
         keyspace.track_frequency(DbKind::Unsharded, true);
         keyspace.lock(db.slot().unwrap())
     });
-    let (mut source, mut target) = (source.entries(), target.entries());
+    let mut source = source.entries();
+    let mut target = target.entries();
     let keys = [0, 1, 2, 3].map(key);
     for (pair, size) in keys.chunks(2).zip([1, 200]) {
         source.put(written, db, &pair[0], &vec![0; 1000 * size], None);

@@ -80,7 +80,8 @@ fn deadlines_can_be_set_moved_and_taken_away() {
 #[test]
 fn a_slot_is_due_at_its_earliest_deadline() {
     let keyspace = keyspace();
-    let (low, high) = (Slot::of_key(b"bar"), Slot::of_key(b"foo"));
+    let low = Slot::of_key(b"bar");
+    let high = Slot::of_key(b"foo");
     assert!(low < high);
     keyspace.lock(high).entries().put(DAWN, db(0), b"foo", b"v", Some(UnixMillis(50)));
     keyspace.lock(low).entries().put(DAWN, db(0), b"bar", b"v", None);
@@ -134,7 +135,8 @@ fn a_bounded_look_stays_due_until_it_has_come_round() {
         let deadline = if number % 2 == 0 { 100 } else { 900_000 };
         entries.put(DAWN, db(0), &key(number), b"v", Some(UnixMillis(deadline)));
     }
-    let (mut calls, mut removed) = (0, 0);
+    let mut calls = 0;
+    let mut removed = 0;
     while keyspace.due(UnixMillis(100), first()).is_some() {
         let now_removed = entries.expire_due(UnixMillis(100), 50);
         assert!(now_removed <= 50);
@@ -179,7 +181,9 @@ fn expire_all(keys: usize, deadline: impl Fn(u64) -> u64) -> (f64, f64) {
         entries.put(DAWN, db(0), &key(number), b"v", Some(UnixMillis(*deadline)));
     }
     deadlines.sort_unstable();
-    let (mut looked, mut worst, mut now) = (0, 0.0_f64, 0);
+    let mut looked = 0;
+    let mut worst = 0.0_f64;
+    let mut now = 0;
     while entries.total_len() > 0 {
         now += 100;
         while keyspace.due(UnixMillis(now), slot()) == Some(slot()) {

@@ -94,7 +94,8 @@ fn fields_of_one_hash_among_many_keys_expire_within_a_minute() {
 
 #[test]
 fn a_target_has_the_fields_that_the_owner_has_and_removes_them_by_itself_later() {
-    let (source, target) = (keyspace(), keyspace());
+    let source = keyspace();
+    let target = keyspace();
     let mut guard = source.lock(slot());
     let mut entries = guard.entries();
     set(&mut entries, &key(1), 200, Some(500));

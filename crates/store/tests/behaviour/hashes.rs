@@ -141,7 +141,8 @@ fn check(hash: &Hash, model: &Model) {
 
 /// Copies the hash in segments of about 1,000 bytes.
 fn check_copy(hash: &Hash, model: &Model) {
-    let (mut copy, mut position) = (Hash::default(), Some(0));
+    let mut copy = Hash::default();
+    let mut position = Some(0);
     while let Some(from) = position {
         let mut segment = Vec::new();
         position = hash.export_from(from, 1000, &mut segment);
@@ -158,7 +159,8 @@ proptest! {
 
     #[test]
     fn a_hash_is_a_map_whatever_is_done_to_it(steps in prop::collection::vec(step(), 0..80)) {
-        let (mut hash, mut model) = (Hash::default(), Model::new());
+        let mut hash = Hash::default();
+        let mut model = Model::new();
         let mut originals = Vec::new();
         for step in &steps {
             if matches!(step, Step::Clone) {

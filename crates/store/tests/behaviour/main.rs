@@ -64,7 +64,8 @@ type Contents = BTreeMap<(Db, Vec<u8>), (Vec<u8>, Option<UnixMillis>)>;
 fn contents(entries: &Entries<'_>) -> Contents {
     let mut contents = Contents::new();
     for db in Db::all() {
-        let (mut keys, mut expires) = (0, 0);
+        let mut keys = 0;
+        let mut expires = 0;
         entries.for_each(DAWN, db, |key, entry| {
             keys += 1;
             expires += usize::from(entry.expires_at().is_some());

@@ -34,7 +34,8 @@ fn chunks_keep_their_budget_and_hold_every_entry_once() {
     let mut entries = guard.entries();
     fill(&mut entries, 500);
     entries.start_export();
-    let (mut keys, mut chunks) = (Vec::new(), 0);
+    let mut keys = Vec::new();
+    let mut chunks = 0;
     loop {
         let (progress, chunk) = chunk(&mut entries, 1_000);
         assert!(chunk.len() <= 1_000);
@@ -137,9 +138,12 @@ fn what_stands_behind_the_cursor_leaves_nothing_to_be_sent() {
 
 #[test]
 fn what_changes_a_part_of_a_large_value_leaves_that_part_to_be_sent() {
-    let (source, target) = (keyspace(), keyspace());
-    let (mut guard, mut target) = (source.lock(slot()), target.lock(slot()));
-    let (mut entries, mut target) = (guard.entries(), target.entries());
+    let source = keyspace();
+    let target = keyspace();
+    let mut guard = source.lock(slot());
+    let mut target = target.lock(slot());
+    let mut entries = guard.entries();
+    let mut target = target.entries();
     entries.put(DAWN, db(0), &key(1), &[0; 1_000_000], None);
     entries.start_export();
     target.apply(&sent(&mut entries), SHIFT).unwrap();
@@ -157,9 +161,12 @@ fn what_changes_a_part_of_a_large_value_leaves_that_part_to_be_sent() {
 
 /// Runs `test` with a slot whose 1 MB value is half sent, and with the target of the copy.
 fn half_sent(test: impl FnOnce(&mut Entries<'_>, &mut Entries<'_>)) {
-    let (source, target) = (keyspace(), keyspace());
-    let (mut guard, mut target) = (source.lock(slot()), target.lock(slot()));
-    let (mut entries, mut target) = (guard.entries(), target.entries());
+    let source = keyspace();
+    let target = keyspace();
+    let mut guard = source.lock(slot());
+    let mut target = target.lock(slot());
+    let mut entries = guard.entries();
+    let mut target = target.entries();
     fill(&mut entries, 3);
     let deadline = Some(UnixMillis(20_000));
     entries.put(DAWN, db(0), &key(1), &vec![1; 1_000_000], deadline);
@@ -273,7 +280,8 @@ fn slots_that_are_copied_together_share_what_may_wait() {
 
 #[test]
 fn remaining_time_travels_and_the_target_is_due_by_its_own_clock() {
-    let (source, target) = (keyspace(), keyspace());
+    let source = keyspace();
+    let target = keyspace();
     let mut guard = source.lock(slot());
     let mut entries = guard.entries();
     entries.put(DAWN, db(0), &key(1), b"v", Some(UnixMillis(10_500)));
@@ -309,9 +317,12 @@ fn what_a_target_applies_reaches_the_export_of_its_snapshot() {
 
 #[test]
 fn every_effect_has_a_number_and_the_target_goes_on_after_the_last_one() {
-    let (source, target) = (keyspace(), keyspace());
-    let (mut source, mut target) = (source.lock(slot()), target.lock(slot()));
-    let (mut owner, mut target) = (source.entries(), target.entries());
+    let source = keyspace();
+    let target = keyspace();
+    let mut source = source.lock(slot());
+    let mut target = target.lock(slot());
+    let mut owner = source.entries();
+    let mut target = target.entries();
     fill(&mut owner, 3);
     assert!(!owner.remove(DAWN, db(0), b"{tag}nothing") && owner.sequence() == 3);
     owner.append(DAWN, db(0), &key(1), b"more");
@@ -330,9 +341,12 @@ fn every_effect_has_a_number_and_the_target_goes_on_after_the_last_one() {
 
 #[test]
 fn watched_keys_stay_watched_at_the_next_owner() {
-    let (source, target) = (keyspace(), keyspace());
-    let (mut source, mut target) = (source.lock(slot()), target.lock(slot()));
-    let (mut owner, mut target) = (source.entries(), target.entries());
+    let source = keyspace();
+    let target = keyspace();
+    let mut source = source.lock(slot());
+    let mut target = target.lock(slot());
+    let mut owner = source.entries();
+    let mut target = target.entries();
     fill(&mut owner, 3);
     let mut watched = Vec::new();
     owner.export_watchers(&mut watched);
@@ -374,7 +388,8 @@ fn a_part_of_a_value_that_is_not_here_is_refused() {
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
     entries.put(DAWN, db(0), &key(1), b"value", None);
-    let (one, two) = (key(1), key(2));
+    let one = key(1);
+    let two = key(2);
     let wrong = [
         Effect::WriteAt { db: db(0), key: &one, offset: 3, part: b"lue" },
         Effect::WriteAt { db: db(0), key: &one, offset: usize::MAX >> 1, part: b"" },
@@ -409,14 +424,13 @@ fn large_values_arrive_although_the_slot_is_written_all_the_time() {
     for number in 0..20 {
         let value = vec![7; 10_000 * number];
         entries.put(DAWN, db(0), &key(number), &value, None);
-        let (key, field) = (
-            key(100 + number),
-            HashEdit::Set { field: b"f", value: &value, keeps_deadline: false },
-        );
+        let key = key(100 + number);
+        let field = HashEdit::Set { field: b"f", value: &value, keeps_deadline: false };
         entries.edit::<Hash>(DAWN, db(0), &key).unwrap().apply(field);
     }
     entries.start_export();
-    let (mut chunks, mut sent) = (0, Vec::new());
+    let mut chunks = 0;
+    let mut sent = Vec::new();
     while entries.export_chunk(64 * 1024, &mut sent, &mut Default::default()).unwrap()
         == ExportProgress::More
     {

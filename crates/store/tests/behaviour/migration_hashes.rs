@@ -78,8 +78,10 @@ fn run(source: &mut Entries<'_>, step: &Step) {
             let key = key(*at);
             let Ok(mut hash) = source.edit::<Hash>(NOW, db, &key) else { return };
             for field in fields.clone() {
-                let (name, value) = (field.to_string(), vec![field as u8; *length]);
-                let (field, value) = (name.as_bytes(), &value[..]);
+                let name = field.to_string();
+                let value = vec![field as u8; *length];
+                let field = name.as_bytes();
+                let value = &value[..];
                 hash.apply(HashEdit::Set { field, value, keeps_deadline: false });
             }
         }
@@ -139,9 +141,12 @@ proptest! {
         before in prop::collection::vec(step(), 0..40),
         steps in prop::collection::vec(step(), 0..80),
     ) {
-        let (owner, target) = (Keyspace::new(1, |_| ()), Keyspace::new(1, |_| ()));
-        let (mut source, mut target) = (owner.lock(slot()), target.lock(slot()));
-        let (mut source, mut target) = (source.entries(), target.entries());
+        let owner = Keyspace::new(1, |_| ());
+        let target = Keyspace::new(1, |_| ());
+        let mut source = owner.lock(slot());
+        let mut target = target.lock(slot());
+        let mut source = source.entries();
+        let mut target = target.entries();
         before.iter().for_each(|step| run(&mut source, step));
         source.start_export();
         let mut frame = Vec::new();
@@ -173,9 +178,12 @@ proptest! {
 /// Copies a slot while `replace` gives a new value to a key whose large hash was sent in part and then lost all its
 /// fields. The target must end with the same entries.
 fn assert_replaced_like_the_source(replace: impl FnOnce(&mut Entries<'_>)) {
-    let (owner, target) = (Keyspace::new(1, |_| ()), Keyspace::new(1, |_| ()));
-    let (mut source, mut target) = (owner.lock(slot()), target.lock(slot()));
-    let (mut source, mut target) = (source.entries(), target.entries());
+    let owner = Keyspace::new(1, |_| ());
+    let target = Keyspace::new(1, |_| ());
+    let mut source = owner.lock(slot());
+    let mut target = target.lock(slot());
+    let mut source = source.entries();
+    let mut target = target.entries();
     run(&mut source, &Step::Set { key: 0, fields: 0..5_000, length: 50 });
     run(&mut source, &Step::Set { key: 1, fields: 9_000..14_000, length: 50 });
     source.start_export();

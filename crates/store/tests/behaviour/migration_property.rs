@@ -252,8 +252,10 @@ proptest! {
         steps in prop::collection::vec(step(), 0..300),
     ) {
         // Different seeds, so that the tables of source and target have different orders.
-        let (source, target) = (Keyspace::new(1, |_| ()), Keyspace::new(2, |_| ()));
-        let (mut source_guard, mut target_guard) = (source.lock(slot()), target.lock(slot()));
+        let source = Keyspace::new(1, |_| ());
+        let target = Keyspace::new(2, |_| ());
+        let mut source_guard = source.lock(slot());
+        let mut target_guard = target.lock(slot());
         let mut run = Run {
             source: source_guard.entries(),
             link: Link { target: target_guard.entries(), sent: Digest::default(), received: Digest::default() },

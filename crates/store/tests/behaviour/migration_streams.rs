@@ -55,7 +55,8 @@ fn text(entries: &Entries<'_>, ahead_ms: u64) -> String {
                 text += &format!("{} {seen}\n", consumer.name().escape_ascii());
             }
             for (delivery, consumer) in group.deliveries(StreamId::MIN, StreamId::MAX) {
-                let (name, time) = (consumer.name().escape_ascii(), delivery.time.0 + ahead_ms);
+                let name = consumer.name().escape_ascii();
+                let time = delivery.time.0 + ahead_ms;
                 text += &format!("{} {name} {time} {}\n", delivery.id, delivery.count);
             }
         }
@@ -65,14 +66,19 @@ fn text(entries: &Entries<'_>, ahead_ms: u64) -> String {
 
 #[test]
 fn a_target_ends_with_the_same_stream() {
-    let (owner, target) = (Keyspace::new(1, |_| ()), Keyspace::new(1, |_| ()));
-    let (mut source, mut target) = (owner.lock(slot()), target.lock(slot()));
-    let (mut source, mut target) = (source.entries(), target.entries());
+    let owner = Keyspace::new(1, |_| ());
+    let target = Keyspace::new(1, |_| ());
+    let mut source = owner.lock(slot());
+    let mut target = target.lock(slot());
+    let mut source = source.entries();
+    let mut target = target.entries();
     (0..20_000).for_each(|number| work(&mut source, number));
     let receiver_now = UnixMillis(NOW.0 + AHEAD_MS);
     let clocks = ClockShift { sender_now: NOW, receiver_now };
     source.start_export();
-    let (mut frame, mut chunks, mut number) = (Vec::new(), 0, 20_000);
+    let mut frame = Vec::new();
+    let mut chunks = 0;
+    let mut number = 20_000;
     loop {
         frame.clear();
         let progress = source

@@ -101,7 +101,8 @@ fn check(set: &Set, model: &Model) {
 
 /// Copies the set in segments of about 500 bytes.
 fn check_copy(set: &Set, model: &Model) {
-    let (mut copy, mut position) = (Set::default(), Some(0));
+    let mut copy = Set::default();
+    let mut position = Some(0);
     while let Some(from) = position {
         let mut segment = Vec::new();
         position = set.export_from(from, 500, &mut segment);
@@ -117,7 +118,8 @@ proptest! {
 
     #[test]
     fn a_set_is_a_set_whatever_is_done_to_it(steps in prop::collection::vec(step(), 0..80)) {
-        let (mut set, mut model) = (Set::default(), Model::new());
+        let mut set = Set::default();
+        let mut model = Model::new();
         let mut originals = Vec::new();
         for step in &steps {
             if matches!(step, Step::Clone) {
@@ -149,7 +151,9 @@ proptest! {
     ) {
         let mut set = Set::default();
         (0..fixed).for_each(|number| _ = set.apply(SetEdit::Add(&numbered(number))));
-        let (mut seen, mut position, mut changes) = (Model::new(), Some(0), changes.iter().cycle());
+        let mut seen = Model::new();
+        let mut position = Some(0);
+        let mut changes = changes.iter().cycle();
         let mut steps = 0;
         while let Some(from) = position {
             position = set.view().scan(from, |member| _ = seen.insert(member.to_vec()));

@@ -47,7 +47,8 @@ fn set_field(entries: &mut Entries<'_>, number: usize, field: &[u8]) {
 
 #[test]
 fn spilling_and_loading_are_no_writes_and_no_accesses() {
-    let (node, later) = (Spilling::new(u64::MAX), UnixMillis(50_000));
+    let node = Spilling::new(u64::MAX);
+    let later = UnixMillis(50_000);
     let mut guard = node.keyspace.lock(slot());
     let entries = &mut guard.entries();
     entries.put(DAWN, db(0), &key(0), &value(0, 5000), None);
@@ -174,14 +175,18 @@ fn a_rollback_restores_the_stub() {
 #[test]
 fn an_export_sends_what_changes_and_is_spilled_between_its_chunks_in_bounded_chunks() {
     const KEYS: usize = 200;
-    let (source, target) = (Spilling::new(u64::MAX), Spilling::new(u64::MAX));
-    let (mut from, mut to) = (source.keyspace.lock(slot()), target.keyspace.lock(slot()));
-    let (from, to) = (&mut from.entries(), &mut to.entries());
+    let source = Spilling::new(u64::MAX);
+    let target = Spilling::new(u64::MAX);
+    let mut from = source.keyspace.lock(slot());
+    let mut to = target.keyspace.lock(slot());
+    let from = &mut from.entries();
+    let to = &mut to.entries();
     (0..KEYS).for_each(|number| from.put(DAWN, db(0), &key(number), &value(number, 1000), None));
     from.start_export();
     for round in 0.. {
         source.spill(from);
-        let (mut chunk, mut spilled) = (Vec::new(), SpilledEntries::default());
+        let mut chunk = Vec::new();
+        let mut spilled = SpilledEntries::default();
         let progress = from.export_chunk(5000, &mut chunk, &mut spilled).unwrap();
         if round < 60 {
             // After the unlock, and before the values are read.
@@ -223,7 +228,9 @@ fn a_dump_shows_the_spilled_values_of_its_first_moment() {
     let entries = &mut guard.entries();
     (0..300).for_each(|number| entries.put(DAWN, db(0), &key(number), &value(number, 2000), None));
     node.spill(entries);
-    let (mut decoder, mut dumped, mut token) = (DumpDecoder::default(), Vec::new(), 0);
+    let mut decoder = DumpDecoder::default();
+    let mut dumped = Vec::new();
+    let mut token = 0;
     for round in 0.. {
         let _pins: Vec<_> = entries.spilled_for_dump(token).iter().map(SpilledValue::pin).collect();
         let mut chunk = Vec::new();
@@ -252,7 +259,8 @@ impl ResidentKeys for FirstKey {
 
 #[test]
 fn the_spiller_takes_cold_values_but_no_resident_one_and_removes_no_key() {
-    let (node, now) = (Spilling::new(u64::MAX), UnixMillis(1_000_000));
+    let node = Spilling::new(u64::MAX);
+    let now = UnixMillis(1_000_000);
     for number in 0..4000 {
         let written_at = if number % 2 == 0 { DAWN } else { now };
         node.keyspace.lock(slot()).entries().put(
@@ -263,10 +271,9 @@ fn the_spiller_takes_cold_values_but_no_resident_one_and_removes_no_key() {
             None,
         );
     }
-    let (mut spiller, rule) = (
-        Evictor::spiller(1, Arc::new(FirstKey)),
-        EvictionRule { volatile_only: false, skips_spilled: false, first: EvictionOrder::Coldest },
-    );
+    let mut spiller = Evictor::spiller(1, Arc::new(FirstKey));
+    let rule =
+        EvictionRule { volatile_only: false, skips_spilled: false, first: EvictionOrder::Coldest };
     while node.area.values() < 1999 {
         let goal = EvictionGoal { bytes: 50_000, samples: 16 };
         assert!(
@@ -287,7 +294,8 @@ fn the_spiller_takes_cold_values_but_no_resident_one_and_removes_no_key() {
 fn effects_are_split_by_the_size_of_the_spilled_values_that_they_change() {
     let node = Spilling::new(u64::MAX);
     let mut guard = node.keyspace.lock(slot());
-    let (mut entries, mut effects) = (guard.entries(), Vec::new());
+    let mut entries = guard.entries();
+    let mut effects = Vec::new();
     for number in 0..10 {
         entries.put(DAWN, db(0), &key(number), &value(number, 1000), None);
         Effect::Append { db: db(0), key: &key(number), suffix: b"!" }.encode(&mut effects);
@@ -323,8 +331,8 @@ fn the_spiller_is_not_exhausted_while_the_ranks_of_its_candidates_fall() {
         for round in 0..200 {
             // A clock that goes back changes the ranks as a new half-life does.
             let now = UnixMillis(DAWN.0 + 900 * (10 - round % 10));
-            let (lock, goal) =
-                (|slot| Some(node.keyspace.lock(slot)), EvictionGoal { bytes: 1000, samples: 16 });
+            let lock = |slot| Some(node.keyspace.lock(slot));
+            let goal = EvictionGoal { bytes: 1000, samples: 16 };
             assert!(
                 !spiller.round(&node.keyspace, rule, now, lock, goal).is_exhausted,
                 "{keys} keys"
@@ -386,7 +394,8 @@ fn a_failed_removal_is_repeated_unless_the_value_is_damaged() {
 
 #[test]
 fn a_rule_that_skips_spilled_keys_is_exhausted_when_only_they_are_left() {
-    let (node, now) = (Spilling::new(u64::MAX), UnixMillis(1_000_000));
+    let node = Spilling::new(u64::MAX);
+    let now = UnixMillis(1_000_000);
     let lock = |slot| Some(node.keyspace.lock(slot));
     let put = |number, written_at| {
         node.keyspace.lock(slot()).entries().put(
@@ -400,8 +409,8 @@ fn a_rule_that_skips_spilled_keys_is_exhausted_when_only_they_are_left() {
     (0..5000).for_each(|number| put(number, DAWN));
     node.spill(&mut node.keyspace.lock(slot()).entries());
     (5000..5500).for_each(|number| put(number, now));
-    let (mut evictor, goal) =
-        (Evictor::new(db(0).kind(), 1), EvictionGoal { bytes: 50_000, samples: 5 });
+    let mut evictor = Evictor::new(db(0).kind(), 1);
+    let goal = EvictionGoal { bytes: 50_000, samples: 5 };
     for (skips_spilled, kept) in [(true, 5000), (false, 0)] {
         let rule =
             EvictionRule { volatile_only: false, skips_spilled, first: EvictionOrder::Coldest };
@@ -415,7 +424,8 @@ fn a_rule_that_skips_spilled_keys_is_exhausted_when_only_they_are_left() {
 
 #[test]
 fn stubs_hide_no_volatile_key_after_changes_of_their_deadlines_and_a_rolled_back_flush() {
-    let (node, deadline) = (Spilling::new(u64::MAX), UnixMillis(99_000));
+    let node = Spilling::new(u64::MAX);
+    let deadline = UnixMillis(99_000);
     let mut guard = node.keyspace.lock(slot());
     let mut entries = guard.entries();
     (0..5000).for_each(|number| entries.put(DAWN, db(0), &key(number), &[0; 200], Some(deadline)));
@@ -428,8 +438,8 @@ fn stubs_hide_no_volatile_key_after_changes_of_their_deadlines_and_a_rolled_back
     entries.rollback(DAWN);
     entries.load(db(0), &key(3)).unwrap();
     drop(guard);
-    let (mut evictor, goal) =
-        (Evictor::new(db(0).kind(), 1), EvictionGoal { bytes: 50_000, samples: 5 });
+    let mut evictor = Evictor::new(db(0).kind(), 1);
+    let goal = EvictionGoal { bytes: 50_000, samples: 5 };
     let rule =
         EvictionRule { volatile_only: true, skips_spilled: true, first: EvictionOrder::Coldest };
     let mut round =

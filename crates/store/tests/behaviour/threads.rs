@@ -32,7 +32,8 @@ fn threads_that_prefetch_write_grow_and_expire_disturb_each_other_in_nothing() {
     let clock = AtomicU64::new(1);
     thread::scope(|scope| {
         for thread in 0..THREADS {
-            let (keyspace, clock) = (&keyspace, &clock);
+            let keyspace = &keyspace;
+            let clock = &clock;
             scope.spawn(move || {
                 for number in 0..ROUNDS {
                     let now = UnixMillis(clock.fetch_add(1, Ordering::Relaxed));

@@ -43,9 +43,12 @@ impl Operation {
     fn edit_members(self, entries: &mut Entries<'_>, now: UnixMillis) {
         for number in (self.number % 3..).take(self.size.div_ceil(450)) {
             let member = &vec![number as u8; if self.size == 1 { 1 } else { 450 }][..];
-            let (pair, scored) = ([member; 2], [(self.number as f64, member)]);
-            let (field, members) = (member, ByteStrings::Given(&pair));
-            let (id, group) = (StreamId::new(now.0, number as u64), &b"group"[..]);
+            let pair = [member; 2];
+            let scored = [(self.number as f64, member)];
+            let field = member;
+            let members = ByteStrings::Given(&pair);
+            let id = StreamId::new(now.0, number as u64);
+            let group = &b"group"[..];
             match (self.key % 5, !self.kind.is_multiple_of(3)) {
                 (0, true) => {
                     let deadline = Some(UnixMillis(now.0 + self.number as u64));
@@ -102,13 +105,13 @@ impl Operation {
     }
 
     pub(crate) fn run(self, entries: &mut Entries<'_>, now: UnixMillis) {
-        let (db, name, bytes) = (self.db(), &key(self.key), vec![self.number as u8; self.size]);
+        let db = self.db();
+        let name = &key(self.key);
+        let bytes = vec![self.number as u8; self.size];
         let token = WatchToken { node: 1, number: self.number as u64 % 2, is_strict: false };
         let entry = entries.peek(now, db, name);
-        let (members, shared) = (
-            entry.and_then(|it| it.value().collection()),
-            entry.and_then(|it| it.shared_value().cloned()),
-        );
+        let members = entry.and_then(|it| it.value().collection());
+        let shared = entry.and_then(|it| it.shared_value().cloned());
         match (self.kind, members, shared.filter(|_| self.kind == 13)) {
             (0 | 1, ..) => entries.put(now, db, name, &bytes, None),
             (2 | 3, None, _) => _ = entries.append(now, db, name, &bytes),
@@ -147,7 +150,9 @@ fn members(entry: EntryRef<'_>) -> Vec<(Vec<u8>, Option<UnixMillis>)> {
 
 /// Returns everything that can be seen of a slot, and checks its counters.
 fn state(entries: &mut Entries<'_>, now: UnixMillis) -> impl PartialEq + use<> {
-    let (mut keys, mut bytes, mut watchers) = (BTreeMap::new(), 0, Vec::new());
+    let mut keys = BTreeMap::new();
+    let mut bytes = 0;
+    let mut watchers = Vec::new();
     for db in [db(0), db(1)] {
         entries.for_each(DAWN, db, |key, entry| {
             keys.insert((db, key.to_vec()), (members(entry), entry.expires_at(), entry.idle(now)));
@@ -187,7 +192,8 @@ proptest! {
         let [mut source, mut control, mut target] = keyspaces.each_ref().map(|it| it.lock(slot()));
         source.entries().collect_changes(rounds.len() % 2 == 0);
         control.entries().collect_changes(rounds.len() % 2 == 0);
-        let (mut now, mut stream) = (DAWN, Vec::new());
+        let mut now = DAWN;
+        let mut stream = Vec::new();
         for (operations, [commits, checks_out, exports], chunk_bytes) in rounds {
             now.0 += 1_000;
             let mut owned = checks_out.then(|| source.check_out());
@@ -225,7 +231,8 @@ proptest! {
 fn a_large_string_is_not_copied_and_repeated_writes_do_not_grow_the_log() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
-    let (mut entries, name) = (guard.entries(), &key(0));
+    let mut entries = guard.entries();
+    let name = &key(0);
     entries.put(DAWN, db(0), name, &vec![0; 1 << 20], None);
     entries.append(DAWN, db(0), name, b"makes spare capacity");
     let address = |entries: &mut Entries<'_>| {
@@ -249,7 +256,9 @@ fn a_large_string_is_not_copied_and_repeated_writes_do_not_grow_the_log() {
 fn the_log_counts_the_pages_that_it_no_longer_shares() {
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
-    let (mut entries, name, member) = (guard.entries(), &key(0), &[1; 500][..]);
+    let mut entries = guard.entries();
+    let name = &key(0);
+    let member = &[1; 500][..];
     let all = [member; 2_000];
     let edit = |entries: &mut Entries<'_>, edit| {
         entries.edit::<List>(DAWN, db(0), name).unwrap().apply(edit)
@@ -284,7 +293,8 @@ fn an_export_survives_rolled_back_writes_that_overflow_its_backlog() {
 
 #[test]
 fn edits_of_large_collections_are_undone_before_and_after_the_log_takes_a_clone() {
-    let (keyspace, now) = (keyspace(), UnixMillis(1_000));
+    let keyspace = keyspace();
+    let now = UnixMillis(1_000);
     let mut guard = keyspace.lock(slot());
     let mut entries = guard.entries();
     for key in 0..5 {
@@ -293,7 +303,8 @@ fn edits_of_large_collections_are_undone_before_and_after_the_log_takes_a_clone(
         for edits in 1..20 {
             entries.begin_undo();
             for step in 0..edits {
-                let (kind, size) = ([22, 15, 16][step % 3], [1, 300][step % 2]);
+                let kind = [22, 15, 16][step % 3];
+                let size = [1, 300][step % 2];
                 Operation { kind, key, number: step / 2 * 2, size }.run(&mut entries, now);
             }
             entries.rollback(now);

@@ -74,7 +74,8 @@ impl CrateLayers {
                 continue;
             };
             let module: Vec<&str> = path.trim_end_matches("/mod").split('/').collect();
-            let (source, own) = (Source::new(file), module[0]);
+            let source = Source::new(file);
+            let own = module[0];
             let Some(depth) = self.depth(own).filter(|_| !source.is_test()) else { continue };
             for named in paths(&source.code) {
                 let Some(name) = name_in_root(&source.code, &named, module.len()) else { continue };

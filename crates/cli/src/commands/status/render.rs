@@ -172,7 +172,8 @@ fn databases(databases: &[DatabaseRow], style: Style) -> String {
 
 /// Returns the progress of the resize.
 fn resize(moves: &MigrationProgress, style: Style) -> String {
-    let (done, total) = (moves.done as u64, moves.total as u64);
+    let done = moves.done as u64;
+    let total = moves.total as u64;
     let mut text = format!(
         "migrating  {}  {}  {done} of {}, {} in progress",
         style.gauge(done, total, GAUGE_CELLS),

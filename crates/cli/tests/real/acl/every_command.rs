@@ -66,7 +66,8 @@ fn assert_refused(client: &mut Client, spec: &Spec, request: &[String], reason: 
 #[test]
 fn every_command_is_refused_without_its_permission_and_nothing_changes() {
     let cluster = Cluster::start(2);
-    let (first, second) = (cluster.ports()[0], cluster.ports()[1]);
+    let first = cluster.ports()[0];
+    let second = cluster.ports()[1];
     let owner = cluster.owners()[annulet_ring::Slot::of_key(b"a").index()].unwrap();
     let mut admins = [first, first + 400].map(Client::connect);
     for admin in &mut admins {

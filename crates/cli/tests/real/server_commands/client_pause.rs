@@ -16,8 +16,10 @@ fn send_paused(mut client: Client, port: u16, line: &str) -> Client {
 #[test]
 fn writes_wait_on_all_nodes_through_a_join_and_a_drain() {
     let mut cluster = Cluster::start(2);
-    let (first, second) = (cluster.ports()[0], cluster.ports()[1]);
-    let (admin, mut queued) = (&mut Client::connect(second), Client::connect(first));
+    let first = cluster.ports()[0];
+    let second = cluster.ports()[1];
+    let admin = &mut Client::connect(second);
+    let mut queued = Client::connect(first);
     queued.pipeline(&[vec!["MULTI"], vec!["INCR", "n"]]);
     for line in ["MULTI", "SET n 0", "CLIENT PAUSE 600000 WRITE"] {
         call(admin, line);
@@ -48,8 +50,8 @@ fn writes_wait_on_all_nodes_through_a_join_and_a_drain() {
 fn the_reply_waits_for_writes_in_progress() {
     let cluster = Cluster::start(2);
     for port in cluster.ports() {
-        let (admin, writer) =
-            (&mut Client::connect(cluster.ports()[0]), &mut Client::connect(port));
+        let admin = &mut Client::connect(cluster.ports()[0]);
+        let writer = &mut Client::connect(port);
         call(admin, "DEL n");
         let slow = request(&["EVAL", "for i = 1, 2e7 do end", "1", "n"]);
         writer.send(&[request(&["PING"]), slow, request(&["INCR", "n"])].concat()).unwrap();

@@ -29,7 +29,8 @@ fn a_monitor_sees_each_request_of_all_nodes_once_during_a_join_and_a_drain() {
             // INFO makes the script start again on another thread.
             let script =
                 &*format!("EVAL redis.call('INCR',KEYS[1])redis.call('INFO','cpu') 1 k{number}");
-            let (incr, info) = (&*format!("INCR k{number}"), "INFO cpu");
+            let incr = &*format!("INCR k{number}");
+            let info = "INFO cpu";
             client.pipeline(
                 &[incr, "GET denied", script, "MULTI", script, "EXEC", "MGET k1 k2"]
                     .map(|it| it.split(' ').collect()),
@@ -73,7 +74,8 @@ fn lines_reach_only_the_monitors_of_their_keyspace_and_cannot_be_forged() {
 fn a_monitor_is_closed_when_its_user_is_deleted() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let (admin, monitor) = (&mut Client::connect(ports[1]), &mut Client::connect(ports[0]));
+    let admin = &mut Client::connect(ports[1]);
+    let monitor = &mut Client::connect(ports[0]);
     call(admin, "ACL SETUSER u on >pw +monitor");
     call(monitor, "AUTH u pw");
     assert_eq!(call(monitor, "MONITOR"), Value::ok());

@@ -20,7 +20,8 @@ fn a_failing_disk_costs_no_spilled_key_and_writes_resume_after_it() {
     assert!(replies[KEYS - 1].text().starts_with("OOM"));
     assert!(info(port, "evicted_keys") > 0);
     // Values that are only read must not stay in memory, where they would be evicted.
-    let (mut client, script) = (Client::connect(port), "return redis.call('STRLEN', KEYS[1])");
+    let mut client = Client::connect(port);
+    let script = "return redis.call('STRLEN', KEYS[1])";
     for key in (0..KEYS).step_by(5).map(|number| format!("k{number}")) {
         let replies = client.pipeline(&[
             vec!["MULTI"],
@@ -129,7 +130,8 @@ fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
     fill_and_break(&mut cluster, failing);
     let exists = |number| vec!["EXISTS".to_owned(), format!("k{number}")];
     let count = || each(healthy, 0..keys, exists).iter().map(Value::integer).sum::<i64>();
-    let (before, mut process) = (count(), cluster.take_node(leaving));
+    let before = count();
+    let mut process = cluster.take_node(leaving);
     process.signal(Signal::TERM);
     assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
     assert_eq!(info(failing, "annulet_keys_received"), 0);
@@ -143,7 +145,8 @@ fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
 fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
     for is_fault_known in [true, false] {
         let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
-        let (owner, failing) = (database_owner(&cluster, 0), database_owner(&cluster, 1));
+        let owner = database_owner(&cluster, 0);
+        let failing = database_owner(&cluster, 1);
         let keys = KEYS * 2 / 3;
         match is_fault_known {
             true => fill_and_break(&mut cluster, failing),
@@ -166,14 +169,16 @@ fn a_restart_fails_instead_of_evicting_what_the_disk_does_not_take() {
     const LARGE_KEYS: usize = 120;
     let memory = (SMALL_MEMORY.0, "16mb");
     let mut cluster = Cluster::start_with(1, &[memory, LARGE_DISK, DATA_DIRS]);
-    let (port, large) = (cluster.ports()[0], "v".repeat(1 << 20));
+    let port = cluster.ports()[0];
+    let large = "v".repeat(1 << 20);
     let mut client = Client::connect(port);
     for number in 0..LARGE_KEYS {
         assert_eq!(client.call(&["SET", &format!("k{number}"), &large]), Value::ok());
     }
     cluster.take_node(port).kill();
     // A shell sets the limit, so that it holds from the first instruction on. It counts blocks of 512 bytes or more.
-    let (mut command, directory) = (std::process::Command::new("sh"), cluster.data_dir(port));
+    let mut command = std::process::Command::new("sh");
+    let directory = cluster.data_dir(port);
     command
         .args(["-c", "ulimit -f 4096 && exec \"$@\"", "sh"])
         .arg(process::annulet().get_program());

@@ -174,7 +174,8 @@ impl Cluster {
 
     /// Starts a DataNode with more arguments, which the caller owns.
     pub(crate) fn start_process(&self, port: u16, arguments: &[&str]) -> Process {
-        let (listen, namenode) = (address(port), self.namenode_address());
+        let listen = address(port);
+        let namenode = self.namenode_address();
         let mut all = vec!["datanode", "--listen", &listen, "--namenode", &namenode];
         all.extend(arguments);
         let data_dir = format!("node-{port}");
@@ -333,7 +334,8 @@ impl Cluster {
         let ports: Vec<u16> = shares.keys().copied().collect();
         assert_eq!(ports, self.ports(), "the members are not the nodes of the story");
         assert_eq!(shares.values().sum::<usize>(), 16384, "{shares:?}");
-        let (least, most) = (shares.values().min(), shares.values().max());
+        let least = shares.values().min();
+        let most = shares.values().max();
         assert!(most <= least.map(|least| least + 1).as_ref(), "{shares:?}");
     }
 
@@ -420,8 +422,8 @@ pub(crate) fn address(port: u16) -> String {
 
 /// Returns stdout and stderr of a verb.
 pub(crate) fn text(output: &Output) -> String {
-    let (stdout, stderr) =
-        (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     format!("{} {stdout} {stderr}", output.status)
 }
 

@@ -120,7 +120,9 @@ impl EtcdCluster {
 
     /// Starts a NameNode with the data directory `data-PORT`, which the caller owns. It uses etcd unless `arguments` name one.
     pub(crate) fn spawn_namenode(&self, port: u16, arguments: &[&str]) -> Process {
-        let (listen, data_dir, etcd) = (address(port), format!("data-{port}"), list(&self.members));
+        let listen = address(port);
+        let data_dir = format!("data-{port}");
+        let etcd = list(&self.members);
         let mut all = vec!["namenode", "--listen", &listen, "--data-dir", &data_dir];
         if !arguments.contains(&"--etcd") {
             all.extend(["--etcd", &etcd]);
@@ -151,7 +153,8 @@ impl EtcdCluster {
     /// Starts a DataNode with this `--namenode`, and returns its port.
     pub(crate) fn add_node_by(&mut self, namenodes: &str) -> u16 {
         let port = self.namenodes[0] + 1 + self.nodes.len() as u16;
-        let (listen, data_dir) = (address(port), format!("data-{port}"));
+        let listen = address(port);
+        let data_dir = format!("data-{port}");
         let mut all = vec!["datanode", "--listen", &listen, "--namenode", namenodes];
         if self.variables.contains(&DATA_DIRS) {
             all.extend(["--data-dir", &data_dir]);
@@ -233,7 +236,8 @@ pub(crate) fn list(ports: &[u16]) -> String {
 
 /// Sends a request to the JSON gateway of a member, and returns its response or error.
 pub(crate) fn try_post(port: u16, path: &str, request: &Json) -> Option<Json> {
-    let (mut stream, body) = (TcpStream::connect(address(port)).ok()?, request.to_string());
+    let mut stream = TcpStream::connect(address(port)).ok()?;
+    let body = request.to_string();
     stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
     let request = format!(
         "POST /v3/{path} HTTP/1.0\r\nHost: 127.0.0.1\r\nContent-Length: {}\r\n\r\n{body}",

@@ -121,7 +121,8 @@ impl Load {
                 let turns = number % ports.len();
                 ports.rotate_left(turns);
                 let worker = Worker::new(number, ports, disturbance);
-                let (stop, operations) = (Arc::clone(&stop), Arc::clone(&operations));
+                let stop = Arc::clone(&stop);
+                let operations = Arc::clone(&operations);
                 std::thread::spawn(move || worker.run(&stop, &operations))
             })
             .collect();
@@ -204,7 +205,8 @@ impl Worker {
     fn choose(&mut self) -> (usize, Operation) {
         let key = (self.draw() % self.keys.len() as u64) as usize;
         self.written += 1;
-        let (chance, number) = (self.draw(), self.written);
+        let chance = self.draw();
+        let number = self.written;
         (key, self.keys[key].choose(chance, number))
     }
 

@@ -33,7 +33,8 @@ impl Process {
 
     /// Starts any program; its output goes to files in `directory`.
     pub(crate) fn spawn(directory: &Path, name: &str, command: &mut Command) -> Self {
-        let (output, log) = (file(directory, name, "out"), file(directory, name, "log"));
+        let output = file(directory, name, "out");
+        let log = file(directory, name, "log");
         let child = command
             .current_dir(directory)
             .stdin(Stdio::null())

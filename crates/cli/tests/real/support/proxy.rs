@@ -153,7 +153,8 @@ impl ProxiedNode {
 
     fn start_behind(cluster: &mut Cluster, proxy: fn(u16) -> Proxy) -> Self {
         let port = cluster.next_port();
-        let (control, peer) = (proxy(cluster.namenode_port()), proxy(port + 200));
+        let control = proxy(cluster.namenode_port());
+        let peer = proxy(port + 200);
         let mut proxied = Self { port, pid: 0, control, peer };
         proxied.run(cluster);
         proxied
@@ -181,7 +182,8 @@ fn pump(
 ) {
     let handles = (from.try_clone(), to.try_clone());
     let (Ok(mut from), Ok(mut to)) = handles else { return };
-    let (state, is_dead) = (Arc::clone(state), Arc::clone(is_dead));
+    let state = Arc::clone(state);
+    let is_dead = Arc::clone(is_dead);
     std::thread::spawn(move || {
         let mut bytes = vec![0; READ_BYTES];
         // The end of the forwarded bytes, in which a frame may have begun.

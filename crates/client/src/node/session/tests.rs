@@ -51,7 +51,8 @@ impl Fixture {
 /// Submits a write of this many bytes.
 fn write(shared: &Arc<ClientState>, bytes: usize) -> ReplyFuture {
     let (ticket, reply_sender) = reply_channel::pair();
-    let (target, wire) = (Target::Slot(Slot::of_key(b"k")), Bytes::from(vec![b'x'; bytes]));
+    let target = Target::Slot(Slot::of_key(b"k"));
+    let wire = Bytes::from(vec![b'x'; bytes]);
     shared.route(|router| {
         router.submit(Request::new(target, Access::Write, wire, reply_sender, None));
     });

@@ -78,13 +78,17 @@ impl FakeNode {
         let go_on = Arc::new(tokio::sync::Notify::new());
         let answer: Arc<Responder> = Arc::new(answer);
         let accepting = tokio::spawn({
-            let (heard, open, go_on) = (heard.clone(), open.clone(), go_on.clone());
+            let heard = heard.clone();
+            let open = open.clone();
+            let go_on = go_on.clone();
             async move {
                 let mut connections = tokio::task::JoinSet::new();
                 for number in 0.. {
                     let Ok((stream, _)) = listener.accept().await else { return };
-                    let (heard, open) = (heard.clone(), open.clone());
-                    let (answer, go_on) = (answer.clone(), go_on.clone());
+                    let heard = heard.clone();
+                    let open = open.clone();
+                    let answer = answer.clone();
+                    let go_on = go_on.clone();
                     connections.spawn(async move {
                         open.send_modify(|open| *open += 1);
                         let _ = talk(stream, number, &*answer, &heard, &go_on).await;

@@ -37,11 +37,13 @@ impl FakeNameNode {
         let published = Arc::new(watch::Sender::new(published));
         let subscriptions = Arc::<AtomicUsize>::default();
         let accepting = tokio::spawn({
-            let (published, subscriptions) = (published.clone(), subscriptions.clone());
+            let published = published.clone();
+            let subscriptions = subscriptions.clone();
             async move {
                 let mut connections = tokio::task::JoinSet::new();
                 while let Ok((stream, _)) = listener.accept().await {
-                    let (published, subscriptions) = (published.subscribe(), subscriptions.clone());
+                    let published = published.subscribe();
+                    let subscriptions = subscriptions.clone();
                     connections.spawn(async move {
                         drop(talk(stream, published, &subscriptions).await);
                     });

@@ -198,8 +198,8 @@ impl<'a> BinPacking<'a> {
     }
 
     fn fits(&self, item: &SizedSlot, bin: usize) -> bool {
-        let (NodeBin { limit_bytes, is_refusing, is_spill_unwritable, .. }, contents) =
-            (self.bins[bin], self.contents[bin]);
+        let NodeBin { limit_bytes, is_refusing, is_spill_unwritable, .. } = self.bins[bin];
+        let contents = self.contents[bin];
         if item.current == Some(bin) {
             // A node above its limit may keep what it has.
             return contents.arriving == 0 || item.bytes <= self.room(bin);

@@ -264,8 +264,8 @@ fn assert_fair_and_few(before: &OwnersBefore, world: &TestCluster, weights: &BTr
     let mut surplus: BTreeMap<&NodeId, isize> = BTreeMap::new();
     let mut planned = 0;
     for slot in Slot::all() {
-        let (place, owner) =
-            (before.places[slot.index()].as_ref().unwrap(), ring.owner(slot).unwrap());
+        let place = before.places[slot.index()].as_ref().unwrap();
+        let owner = ring.owner(slot).unwrap();
         *surplus.entry(place).or_default() += 1;
         *surplus.entry(owner).or_default() -= 1;
         planned += isize::from(place != owner);

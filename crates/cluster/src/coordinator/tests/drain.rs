@@ -173,7 +173,8 @@ fn a_drain_that_no_node_has_memory_for_is_called_off_with_the_reason() {
         let attempts: Vec<_> = world.process("b").migrations().iter().map(|it| it.0).collect();
         world.process("b").inbox.clear();
         for attempt in attempts {
-            let (reason, cause) = ("it is full".to_owned(), AbortCause::TargetFull);
+            let reason = "it is full".to_owned();
+            let cause = AbortCause::TargetFull;
             world.send("b", ToNameNode::Abort { attempt, reason, cause });
         }
         if world.state("b") == Some(MemberState::Draining) {

@@ -8,7 +8,8 @@ use super::*;
 fn a_namenode_whose_store_was_emptied_takes_its_cluster_over_from_the_nodes() {
     for emptied_file in [true, false] {
         let mut world = TestCluster::of(&["a", "b", "c"]);
-        let (before, identity) = (owners(&world), world.coordinator.cluster_id().to_owned());
+        let before = owners(&world);
+        let identity = world.coordinator.cluster_id().to_owned();
         let new =
             DurableState { cluster_id: "n".repeat(32), hash_seed: 9, ..DurableState::default() };
         let first = world.registration("a");

@@ -31,7 +31,8 @@ fn unavailable(world: &TestCluster) -> usize {
 /// Checks that each slot which a node owned `before` belongs to its first replica, by a failover.
 fn assert_promoted(world: &TestCluster, before: &DurableState, failed: &NodeRef) {
     for slot in Slot::all().filter(|&slot| before.slots[slot].owner.as_ref() == Some(failed)) {
-        let (old, new) = (&before.slots[slot], &world.stored.slots[slot]);
+        let old = &before.slots[slot];
+        let new = &world.stored.slots[slot];
         assert_eq!(new.owner.as_ref(), old.replicas.first());
         assert!(new.failover > old.epoch && new.began == old.began, "{new:?}");
     }
@@ -68,7 +69,8 @@ fn a_paused_node_is_replaced_and_refused_when_it_goes_on() {
 #[test]
 fn a_node_that_restarts_at_once_does_not_get_its_slots_back_empty() {
     let mut world = TestCluster::replicated(&THREE, 1);
-    let (before, old) = (world.stored.clone(), world.node("a"));
+    let before = world.stored.clone();
+    let old = world.node("a");
     world.hold_after(0);
     world.kill("a");
     world.start("a");

@@ -152,7 +152,8 @@ fn a_node_whose_disk_hangs_can_be_drained_or_forgotten() {
 #[test]
 fn a_partitioned_owner_cannot_remove_its_replicas_and_is_replaced_by_them() {
     let mut world = TestCluster::replicated(&FIVE, 1);
-    let (before, slots) = (world.stored.clone(), world.shared("a", "b"));
+    let before = world.stored.clone();
+    let slots = world.shared("a", "b");
     assert!(!slots.is_empty());
     world.hold_after(0);
     world.cannot_reach("a", &["b"]);
@@ -176,7 +177,8 @@ fn a_partitioned_owner_cannot_remove_its_replicas_and_is_replaced_by_them() {
 fn a_cut_between_two_nodes_demotes_neither_and_their_replicas_are_removed() {
     for names in [&THREE[..2], &THREE, &FIVE] {
         let mut world = TestCluster::replicated(names, 1);
-        let (owned, slots) = (world.owned("a"), world.shared("a", "b"));
+        let owned = world.owned("a");
+        let slots = world.shared("a", "b");
         world.hold_after(0);
         world.cannot_reach("a", &["b"]);
         world.cannot_reach("b", &["a"]);

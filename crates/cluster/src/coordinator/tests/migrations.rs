@@ -397,7 +397,8 @@ fn no_source_sends_to_a_target_that_is_full_until_its_pause_is_over() {
             .extend(world.process(name).migrations().iter().map(|&(attempt, ..)| (name, attempt)));
     }
     for (name, attempt) in attempts {
-        let (reason, cause) = ("it is full".to_owned(), AbortCause::TargetFull);
+        let reason = "it is full".to_owned();
+        let cause = AbortCause::TargetFull;
         world.send(name, ToNameNode::Abort { attempt, reason, cause });
     }
     let asked = |world: &mut TestCluster| -> usize {

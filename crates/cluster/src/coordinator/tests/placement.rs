@@ -184,13 +184,14 @@ fn a_join_ends_without_a_database_that_does_not_fit() {
 #[test]
 fn a_drain_avoids_an_unwritable_spill_file_also_with_the_batches_in_flight() {
     let mut world = SizedCluster::new(&[&[], &[], &[]]).world;
-    let (leaving, failing) = (world.owned("a"), world.node("b").id);
+    let leaving = world.owned("a");
+    let failing = world.node("b").id;
     world.drain("a", false).unwrap();
     assert!(world.coordinator.plan.touches(&failing));
     for is_unwritable in [true, false] {
         let spill = spill_stats(is_unwritable);
-        let (load, version) =
-            (Load { spill, ..Load::default() }, world.process("b").view.version());
+        let load = Load { spill, ..Load::default() };
+        let version = world.process("b").view.version();
         world.send("b", ToNameNode::Heartbeat { sequence: 1, version, load });
         let is_target = |slot| world.coordinator.ring.owner(slot) == Some(&failing);
         assert_eq!(leaving.iter().any(is_target), !is_unwritable);

@@ -20,7 +20,8 @@ fn a_settled_cluster_has_nothing_to_move() {
 #[test]
 fn a_dry_run_says_what_would_move_and_changes_nothing() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
-    let (stored, publications) = (world.stored.clone(), world.publications);
+    let stored = world.stored.clone();
+    let publications = world.publications;
     let rebalance = world.rebalance(&[("c", 200)], true).unwrap();
     let targets: Vec<_> = rebalance.nodes.iter().map(|node| (node.weight, node.target)).collect();
     assert_eq!(targets, [(100, 4096), (100, 4096), (200, 8192)]);

@@ -118,7 +118,8 @@ fn a_live_process_keeps_its_id_against_another_one() {
 #[test]
 fn a_process_that_restarts_at_once_takes_its_own_place_empty_and_nothing_moves() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
-    let (old, slots) = (world.node("a"), world.owned("a"));
+    let old = world.node("a");
+    let slots = world.owned("a");
     world.kill("a");
     world.start("a");
     world.run(600);

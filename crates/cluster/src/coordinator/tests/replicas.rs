@@ -48,7 +48,9 @@ impl TestCluster {
     }
 
     pub(super) fn remove_replica(&mut self, sender: &str, replica: &str, slots: &SlotSet) {
-        let (replica, slots, reason) = (self.node(replica), slots.clone(), "it lags".to_owned());
+        let replica = self.node(replica);
+        let slots = slots.clone();
+        let reason = "it lags".to_owned();
         self.send(sender, ToNameNode::RemoveReplica { replica, slots, reason });
     }
 }
@@ -328,7 +330,8 @@ fn a_rebuild_learns_the_replicas_and_their_number_from_the_nodes() {
 #[test]
 fn a_stale_store_does_not_promote_a_replica_that_was_removed_since() {
     let mut world = TestCluster::replicated(&THREE, 1);
-    let (backup, slots) = (world.stored.clone(), world.shared("a", "b"));
+    let backup = world.stored.clone();
+    let slots = world.shared("a", "b");
     world.remove_replica("a", "b", &slots);
     world.kill("a");
     restore(&mut world, backup, 0);
@@ -348,7 +351,8 @@ fn a_surplus_replica_is_removed_when_the_migration_of_its_slot_is_aborted() {
     change(&mut world, "a", &[("replicas", "0")]);
     for name in THREE {
         for (attempt, ..) in world.process(name).migrations() {
-            let (reason, cause) = ("timeout".to_owned(), AbortCause::Other);
+            let reason = "timeout".to_owned();
+            let cause = AbortCause::Other;
             world.send(name, ToNameNode::Abort { attempt, reason, cause });
         }
     }

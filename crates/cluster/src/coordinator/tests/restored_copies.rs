@@ -64,7 +64,8 @@ fn discarded(world: &TestCluster, name: &str) -> usize {
 #[test]
 fn slots_wait_for_the_disk_of_a_failed_node_and_return_to_it() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (slots, disk) = (world.owned("a"), stop(&mut world, "a", 5));
+    let slots = world.owned("a");
+    let disk = stop(&mut world, "a", 5);
     world.run(LONG_WAIT_MS);
     assert_eq!(world.coordinator.replication_status().unavailable_slots, slots.len());
     start(&mut world, "a", disk);
@@ -79,7 +80,8 @@ fn equal_copies_keep_their_roles_and_else_the_highest_version_wins() {
     for sequence_of_b in [5, 6] {
         let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
         let slots = world.owned("a");
-        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", sequence_of_b));
+        let a = stop(&mut world, "a", 5);
+        let b = stop(&mut world, "b", sequence_of_b);
         world.restart_name_node();
         world.hold_after(0);
         start(&mut world, "a", a);
@@ -111,7 +113,8 @@ fn nodes_that_serve_slots_from_their_disks_are_active_while_another_is_missing()
 #[test]
 fn a_restored_replica_that_is_removed_is_discarded() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+    let a = stop(&mut world, "a", 5);
+    let b = stop(&mut world, "b", 5);
     world.hold_after(0);
     start(&mut world, "a", a);
     start(&mut world, "b", b);
@@ -166,7 +169,8 @@ fn a_restored_copy_waits_for_the_other_in_sync_one_or_for_an_administrator() {
     for returns in [true, false] {
         let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
         // The first one has lost writes that it had synced, and the NameNode had not heard of them.
-        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 9));
+        let a = stop(&mut world, "a", 5);
+        let b = stop(&mut world, "b", 9);
         world.hold_after(0);
         start(&mut world, "a", a);
         world.run(LONG_WAIT_MS);
@@ -272,11 +276,13 @@ fn a_node_without_a_directory_does_not_restart_slots_empty_that_may_be_on_other_
 #[test]
 fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consent() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (slots, mut older) = (world.owned("a"), stop(&mut world, "a", 5));
+    let slots = world.owned("a");
+    let mut older = stop(&mut world, "a", 5);
     start(&mut world, "a", older.clone());
     world.settle();
     stop(&mut world, "a", 9);
-    let (before, newest) = (world.stored.slots.clone(), world.node("a").inc);
+    let before = world.stored.slots.clone();
+    let newest = world.node("a").inc;
     for disk in [Some(empty()), Some(older.clone()), None] {
         match disk {
             Some(disk) => start(&mut world, "a", disk),
@@ -302,7 +308,8 @@ fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consen
 #[test]
 fn an_older_directory_does_not_replace_the_copies_of_a_replica_that_is_down() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (older, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+    let older = stop(&mut world, "a", 5);
+    let b = stop(&mut world, "b", 5);
     start(&mut world, "a", older.clone());
     start(&mut world, "b", b);
     world.settle();
@@ -329,7 +336,8 @@ fn status_says_what_it_costs_to_forget_all_failed_holders() {
 fn consent_to_a_loss_does_not_make_an_older_directory_win_over_other_copies() {
     for is_in_sync in [true, false] {
         let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-        let (mut older, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+        let mut older = stop(&mut world, "a", 5);
+        let b = stop(&mut world, "b", 5);
         start(&mut world, "a", older.clone());
         start(&mut world, "b", b);
         world.settle();
@@ -353,7 +361,8 @@ fn consent_to_a_loss_does_not_make_an_older_directory_win_over_other_copies() {
 fn a_slot_also_waits_for_an_owner_that_has_failed_again_before_its_promotion() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Async);
     let slots = world.owned("a");
-    let (mut a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 5));
+    let mut a = stop(&mut world, "a", 9);
+    let b = stop(&mut world, "b", 5);
     for _ in 0..2 {
         start(&mut world, "a", a);
         world.run(500);

@@ -50,7 +50,8 @@ fn a_stale_store_stays_as_it_is_and_names_the_step_that_repairs_it() {
         assert!(super::failover::forget(&mut world, "a").is_err());
         let step = &world.options.store_deletion_step.clone();
         assert!(world.status().reasons[0].contains(step) && world.has_note(step));
-        let (generation, store_state) = (world.stored.generation, StoreState::Stale);
+        let generation = world.stored.generation;
+        let store_state = StoreState::Stale;
         assert!(world.stored == DurableState { generation, store_state, ..copy.clone() });
         world.restart_name_node();
     }
@@ -63,7 +64,8 @@ fn a_stale_store_stays_as_it_is_and_names_the_step_that_repairs_it() {
 fn what_the_nodes_hold_counts_and_not_the_backup_however_often_it_was_started() {
     for starts in [0, 10] {
         let (mut world, copy) = with_backup();
-        let (before, epochs) = (owners(&world), world.stored.slots.clone());
+        let before = owners(&world);
+        let epochs = world.stored.slots.clone();
         restore(&mut world, copy, starts);
         for name in ["a", "b", "c"] {
             world.connect(name);

@@ -254,7 +254,8 @@ const RELEASED_MESSAGES: &str = include_str!("protocol-19.txt");
 
 /// Decodes a message of either direction, and returns its body as this release encodes it.
 fn reencode(verb: &str, body: &Value) -> Value {
-    let (verb, body) = (verb.as_bytes(), body.to_string());
+    let verb = verb.as_bytes();
+    let body = body.to_string();
     let (_, body) = ToNode::decode(verb, body.as_bytes())
         .map(|message| message.encode())
         .or_else(|_| ToNameNode::decode(verb, body.as_bytes()).map(|message| message.encode()))

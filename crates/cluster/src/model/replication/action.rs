@@ -74,7 +74,9 @@ impl ReplicatedCluster {
 
     /// Appends the commands and faults at a node that the budget allows.
     pub(super) fn disturbances(&self, n: usize, actions: &mut Vec<ReplicationAction>) {
-        let (node, budget, name_node) = (&self.nodes[n], self.budget, &self.name_node);
+        let node = &self.nodes[n];
+        let budget = self.budget;
+        let name_node = &self.name_node;
         let mut allow = |is_possible: bool, action| actions.extend(is_possible.then_some(action));
         allow(
             budget.writes > 0 && node.slot.access(true) == Access::Run,
@@ -103,7 +105,8 @@ impl ReplicatedCluster {
 
     /// Takes a step. Returns false if it turns out to be impossible; the state must be discarded then.
     pub(super) fn perform(&mut self, action: &ReplicationAction) -> bool {
-        let (seen, spend) = (self.seen, |left: &mut u8| *left = left.saturating_sub(1));
+        let seen = self.seen;
+        let spend = |left: &mut u8| *left = left.saturating_sub(1);
         match *action {
             ReplicationAction::Write(n) => {
                 let write = self.budget.writes;
@@ -152,7 +155,8 @@ impl ReplicatedCluster {
     }
 
     fn read(&mut self, n: usize) -> bool {
-        let (seen, held) = (self.seen, self.nodes[n].held.len());
+        let seen = self.seen;
+        let held = self.nodes[n].held.len();
         self.node(n).execute(None, seen);
         self.release_replies();
         let left = self.budget.held_reads.checked_sub(u8::from(self.nodes[n].held.len() > held));

@@ -107,7 +107,8 @@ impl ReplicatingNode {
 
     /// Handles one event of the slot, with its effects. Returns false if it was refused.
     pub(super) fn step(&mut self, event: SlotEvent) -> bool {
-        let (mut effects, led) = (Vec::new(), self.leads());
+        let mut effects = Vec::new();
+        let led = self.leads();
         let base_term = match *self.slot.state() {
             SlotState::Promoting { term } => term,
             _ => None,
@@ -225,7 +226,8 @@ impl ReplicatingNode {
     pub(super) fn follow(&mut self, record: Record) -> RecordAction {
         let (action, base, write) = match record {
             Record::Attach { term, base_term, base, began } => {
-                let (role, failover) = (Role::Replica, Epoch::default());
+                let role = Role::Replica;
+                let failover = Epoch::default();
                 self.step(SlotEvent::Config(Assignment {
                     epoch: term,
                     role,

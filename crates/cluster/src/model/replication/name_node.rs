@@ -185,7 +185,8 @@ impl ModelNameNode {
 
     /// Handles a request, and lets the back-off end that it causes.
     fn request(&mut self, n: usize, request: &Request) {
-        let (version, reason) = (self.view.version(), String::new());
+        let version = self.view.version();
+        let reason = String::new();
         let message = match request.clone() {
             Request::Commit(attempt) => return self.receive(n, self.commits[&attempt].clone()),
             Request::Abort(attempt) => {

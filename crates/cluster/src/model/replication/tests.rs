@@ -56,7 +56,9 @@ fn nodes_for(replicas: usize, start: Start) -> usize {
 
 /// Searches each scenario up to the limit, finds no violation, and prints the totals.
 fn assert_clean_in_part<'a>(scenarios: impl IntoIterator<Item = Scenario<'a>>, states_max: usize) {
-    let (mut states, mut complete, mut count) = (0, 0, 0);
+    let mut states = 0;
+    let mut complete = 0;
+    let mut count = 0;
     for scenario in scenarios {
         let report = search(scenario, states_max);
         assert_no_violation(&report);

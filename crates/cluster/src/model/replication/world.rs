@@ -193,11 +193,13 @@ impl ReplicatedCluster {
     fn describe(&self) -> String {
         let name = |it: &NodeRef| it.id.to_string();
         let record = &self.name_node.latest.record;
-        let (owner, replicas) = (record.owner.as_ref().map(name), record.replicas.iter().map(name));
+        let owner = record.owner.as_ref().map(name);
+        let replicas = record.replicas.iter().map(name);
         let mut text =
             format!("    epoch {}: {owner:?} {:?}", record.epoch, replicas.collect::<Vec<_>>());
         for node in &self.nodes {
-            let (epoch, state) = (node.slot.epoch(), node.slot.state());
+            let epoch = node.slot.epoch();
+            let state = node.slot.state();
             text += &format!("; {} at {epoch}: {state:?} {:?}", node.me.id, node.content);
         }
         text

@@ -103,7 +103,8 @@ impl Selector {
         table: &dyn Dispatcher,
         rule: String,
     ) -> Result<(), &'static str> {
-        let (is_allowed, name) = (rule.starts_with('+'), &rule[1..]);
+        let is_allowed = rule.starts_with('+');
+        let name = &rule[1..];
         let mut specs = Vec::new();
         if let Some(category) = name.strip_prefix('@') {
             specs.extend(

@@ -65,7 +65,8 @@ impl User {
     /// Returns the user `default` of a new server, which needs no password and may do everything.
     pub(crate) fn initial_default() -> Arc<Self> {
         static USER: LazyLock<Arc<User>> = LazyLock::new(|| {
-            let (root, permissions) = (Selector::unrestricted(), String::new());
+            let root = Selector::unrestricted();
+            let permissions = String::new();
             Arc::new(User {
                 is_enabled: true,
                 is_passwordless: true,
@@ -150,7 +151,8 @@ impl User {
             rule: String::from_utf8_lossy(rule).into_owned(),
             reason,
         };
-        let (mut words, mut rules) = (rules.into_iter(), Vec::new());
+        let mut words = rules.into_iter();
+        let mut rules = Vec::new();
         while let Some(first) = words.next() {
             let mut rule = first.to_vec();
             while rule.starts_with(b"(") && !rule.ends_with(b")") {
@@ -207,7 +209,8 @@ impl User {
                 );
             }
             [b'(', .., b')'] => {
-                let (mut selector, rules) = (Selector::default(), text(&rule[1..rule.len() - 1])?);
+                let mut selector = Selector::default();
+                let rules = text(&rule[1..rule.len() - 1])?;
                 // Redis would unquote these, and an ACL file could not hold a pattern that ends the selector early.
                 if rules.contains(['"', '\''])
                     || rules.split_ascii_whitespace().any(|it| it.ends_with(')'))

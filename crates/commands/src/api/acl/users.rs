@@ -57,7 +57,8 @@ impl Users {
     /// Returns the users after `CONFIG SET requirepass`; `None` removes the password.
     #[must_use]
     pub fn with_default_password(&self, password: Option<&[u8]>) -> Self {
-        let (mut users, mut user) = (self.clone(), User::clone(self.default_user()));
+        let mut users = self.clone();
+        let mut user = User::clone(self.default_user());
         user.set_password(password);
         users.insert(user.into());
         users
@@ -125,8 +126,8 @@ impl Users {
         let by_name = BTreeMap::from([(DEFAULT_USER.to_owned(), Arc::clone(default))]);
         let mut users = Self { by_name, is_default_stored: false, version: self.version };
         for (incarnation, line) in text.lines().filter_map(|line| line.split_once(' ')) {
-            let (incarnation, name) =
-                (incarnation.parse().unwrap_or(0), line.split(' ').nth(1).unwrap_or_default());
+            let incarnation = incarnation.parse().unwrap_or(0);
+            let name = line.split(' ').nth(1).unwrap_or_default();
             let unchanged = self
                 .by_name
                 .get(name)

@@ -42,7 +42,8 @@ impl Context<'_> {
         spec: &Spec,
         args: Args<'_>,
     ) -> Box<EventCollector> {
-        let (now, mut changes) = (self.now, Vec::new());
+        let now = self.now;
+        let mut changes = Vec::new();
         for entries in &mut self.locked {
             for change in entries.take_changes() {
                 let exists = entries.peek(now, change.db, &change.key).is_some();

@@ -244,7 +244,9 @@ impl<'a> Context<'a> {
             };
             cx.locked.get(index).map_or(0, bytes)
         };
-        let (before, hits, misses) = (bytes(self), self.hits, self.misses);
+        let before = bytes(self);
+        let hits = self.hits;
+        let misses = self.misses;
         let outcome = run(self);
         // As in Redis, only the lookups of reads count.
         (self.hits, self.misses) = (hits, misses);

@@ -24,7 +24,9 @@ const KEY_BYTES_PER_CALL: usize = 64 * 1024;
 impl SlotContext<'_> {
     /// Passes entries of the database to `visit`, from `position` on, as many as one call may look at. Returns where to continue.
     pub(crate) fn walk(&self, mut visit: impl FnMut(&[u8], EntryRef<'_>)) -> Option<u64> {
-        let (mut position, mut looked_at, mut key_bytes) = (self.position, 0, 0);
+        let mut position = self.position;
+        let mut looked_at = 0;
+        let mut key_bytes = 0;
         while looked_at < ENTRIES_PER_CALL && key_bytes < KEY_BYTES_PER_CALL {
             let step = self.entries.scan(self.now, self.db, position, |key, entry| {
                 key_bytes += key.len();

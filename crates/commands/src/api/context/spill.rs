@@ -181,7 +181,8 @@ impl Context<'_> {
     }
 
     fn try_load(&mut self, mut keys: Vec<&[u8]>) -> Outcome {
-        let (now, db) = (self.now, self.db);
+        let now = self.now;
+        let db = self.db;
         // An expired key needs no value, and must be a miss even if that is unreadable.
         keys.retain(|key| {
             self.spilled(key).is_some() && self.slot_of(key).peek(now, db, key).is_some()
@@ -193,7 +194,8 @@ impl Context<'_> {
         let _pins = self.pin(values.clone())?;
         for (key, value) in keys.into_iter().zip(values) {
             self.slot_of(key).load(db, key).map_err(unreadable)?;
-            let (slot_index, was_warm) = (self.index(key), self.slot_of(key).is_warm(now, db, key));
+            let slot_index = self.index(key);
+            let was_warm = self.slot_of(key).is_warm(now, db, key);
             let loaded = LoadedValue { slot_index, db, key: key.to_vec(), value, was_warm };
             self.load_state.get_or_insert_default().loaded.push(loaded);
         }
@@ -201,8 +203,8 @@ impl Context<'_> {
     }
 
     fn count_loaded(&mut self, bytes: u64) -> Outcome {
-        let (bytes_max, state) =
-            (load_limit_bytes(self.maxmemory()), self.load_state.get_or_insert_default());
+        let bytes_max = load_limit_bytes(self.maxmemory());
+        let state = self.load_state.get_or_insert_default();
         state.loaded_bytes += bytes;
         if state.is_refused && bytes > 0 {
             return Err(Error::OutOfMemory);

@@ -48,7 +48,8 @@ pub(super) fn add(
             rest.iter().for_each(|it| add_change(events, it, &[(EventClass::Set, "sadd")]));
         }
         _ => {
-            let (name, deadline) = (name(spec, args), deadline(spec, args));
+            let name = name(spec, args);
+            let deadline = deadline(spec, args);
             let names = [Some(name), deadline].into_iter().flatten().collect::<Vec<_>>();
             changed.iter().for_each(|change| add_change(events, change, &names));
         }

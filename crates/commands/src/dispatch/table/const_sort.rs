@@ -7,7 +7,8 @@ use crate::families::string;
 
 /// Returns the number of rows.
 pub(super) const fn count(families: &[&[&Spec]]) -> usize {
-    let (mut count, mut family) = (0, 0);
+    let mut count = 0;
+    let mut family = 0;
     while family < families.len() {
         count += families[family].len();
         family += 1;
@@ -24,7 +25,8 @@ pub(super) const fn sorted<const COUNT: usize>(
 ) -> [&'static Spec; COUNT] {
     // A placeholder until the rows are inserted.
     let mut rows = [&string::get::SPEC; COUNT];
-    let (mut len, mut family) = (0, 0);
+    let mut len = 0;
+    let mut family = 0;
     while family < families.len() {
         let mut row = 0;
         while row < families[family].len() {
@@ -63,7 +65,8 @@ pub(super) const fn references<const COUNT: usize>(
 
 /// Puts one more row where it belongs among the first `len`, which are sorted.
 const fn insert(rows: &mut [&'static Spec], len: usize, new: &'static Spec) {
-    let (mut low, mut high) = (0, len);
+    let mut low = 0;
+    let mut high = len;
     while low < high {
         let middle = usize::midpoint(low, high);
         match compare(rows[middle].name.as_bytes(), new.name.as_bytes()) {
@@ -84,7 +87,8 @@ const fn insert(rows: &mut [&'static Spec], len: usize, new: &'static Spec) {
 pub(super) const fn names<const COUNT: usize>(
     rows: &[&'static Spec; COUNT],
 ) -> [&'static str; COUNT] {
-    let (mut names, mut row) = ([""; COUNT], 0);
+    let mut names = [""; COUNT];
+    let mut row = 0;
     while row < COUNT {
         names[row] = rows[row].name;
         row += 1;

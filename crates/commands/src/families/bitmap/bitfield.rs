@@ -61,7 +61,8 @@ enum BitfieldAction {
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, operations) = (args.at(1), parse(args)?);
+    let key = args.at(1);
+    let operations = parse(args)?;
     let writes = operations.iter().filter(|it| !matches!(it.action, BitfieldAction::Get));
     let last_bit = writes.map(|it| it.offset + it.integer.bits() - 1).max();
     let length = cx.string(key)?.map_or(0, <[u8]>::len);
@@ -115,7 +116,9 @@ fn run_read_only(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// Reads the operations.
 fn parse(args: Args<'_>) -> Result<Vec<BitfieldOperation>, Error> {
-    let (mut operations, mut overflow, mut at) = (Vec::new(), Overflow::Wrap, 2);
+    let mut operations = Vec::new();
+    let mut overflow = Overflow::Wrap;
+    let mut at = 2;
     while let Some(name) = args.get(at) {
         let is = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
         let follow = args.len() - at - 1;

@@ -30,8 +30,8 @@ impl BitUnit {
             Self::Bit => 1,
         };
         let length = bytes * 8 / bits;
-        let (start, end) =
-            (from_front(start, length), from_front(end, length).min(length as i64 - 1));
+        let start = from_front(start, length);
+        let end = from_front(end, length).min(length as i64 - 1);
         if start <= end { start as usize * bits..(end as usize + 1) * bits } else { 0..0 }
     }
 }

@@ -28,7 +28,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, offset) = (args.at(1), parse_offset(args.at(2))?);
+    let key = args.at(1);
+    let offset = parse_offset(args.at(2))?;
     let is_set = parse_bit(args.at(3))
         .ok_or_else(|| Error::Other("ERR bit is not an integer or out of range".to_owned()))?;
 

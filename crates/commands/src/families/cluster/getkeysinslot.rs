@@ -20,7 +20,8 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     require_cluster(cx)?;
     let number = |position| parse_integer(args.at(position)).ok_or(Error::NotAnInteger);
-    let (slot, keys_max) = (number(2)?, number(3)?);
+    let slot = number(2)?;
+    let keys_max = number(3)?;
     let (Some(slot), Ok(keys_max)) = (slot_of(slot), usize::try_from(keys_max)) else {
         return Err(Error::InvalidSlotOrCount);
     };

@@ -27,7 +27,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     let count = |slot| Some((slot, cx.server.served_keys(slot)?.cast_signed()));
     let counts: Vec<_> = match args.at(2).to_ascii_lowercase().as_slice() {
         b"slotsrange" if args.len() == 5 => {
-            let (first, last) = (parse_slot(args.at(3))?, parse_slot(args.at(4))?);
+            let first = parse_slot(args.at(3))?;
+            let last = parse_slot(args.at(4))?;
             if first > last {
                 return Err(error(&format!(
                     "Start slot number {first} is greater than end slot number {last}"
@@ -69,7 +70,9 @@ fn parse_order(args: Args<'_>) -> Result<(usize, bool), Error> {
     if !args.at(3).eq_ignore_ascii_case(b"key-count") {
         return Err(error("Unrecognized sort metric for ORDERBY."));
     }
-    let (mut limit, mut is_ascending, mut words) = (None, None, args.iter().skip(4));
+    let mut limit = None;
+    let mut is_ascending = None;
+    let mut words = args.iter().skip(4);
     while let Some(word) = words.next() {
         let is_repeated = match word.to_ascii_lowercase().as_slice() {
             b"asc" => is_ascending.replace(true).is_some(),

@@ -57,8 +57,8 @@ pub(crate) fn log_in(
 ) -> Outcome {
     let Some(user) = cx.server.users().get(name).filter(|user| user.accepts(password)).cloned()
     else {
-        let (denial, client) =
-            (Denial::new(DenialReason::Auth, command), cx.session.snapshot(cx.now_micros));
+        let denial = Denial::new(DenialReason::Auth, command);
+        let client = cx.session.snapshot(cx.now_micros);
         cx.server.acl_log().add(
             denial,
             DenialContext::TopLevel,

@@ -77,7 +77,8 @@ fn half_width(metres: f64, latitude: f64) -> f64 {
 
 /// Returns the longitudes within `width` degrees: two ranges if they cross the date line.
 fn longitudes(centre: f64, width: f64) -> Vec<(f64, f64)> {
-    let (west, east) = (centre - width, centre + width);
+    let west = centre - width;
+    let east = centre + width;
     match () {
         () if width >= LONGITUDE_MAX => vec![(-LONGITUDE_MAX, LONGITUDE_MAX)],
         () if west < -LONGITUDE_MAX => {

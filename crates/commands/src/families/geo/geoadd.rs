@@ -25,7 +25,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut options, mut at) = (ZaddOptions::default(), 2);
+    let mut options = ZaddOptions::default();
+    let mut at = 2;
     while let Some(word @ (b"nx" | b"xx" | b"ch")) =
         args.get(at).map(<[u8]>::to_ascii_lowercase).as_deref()
     {

@@ -50,7 +50,8 @@ impl GeoPoint {
 
     /// Returns the distance to another point in metres, on a sphere.
     pub(super) fn distance(self, other: Self) -> f64 {
-        let (from, to) = (self.latitude.to_radians(), other.latitude.to_radians());
+        let from = self.latitude.to_radians();
+        let to = other.latitude.to_radians();
         let across = ((other.longitude.to_radians() - self.longitude.to_radians()) / 2.0).sin();
         if across == 0.0 {
             return self.distance_of_latitudes(other);
@@ -73,7 +74,8 @@ pub(super) fn cell(degrees: f64, max: f64) -> u32 {
 
 fn middle(cell: u32, max: f64) -> f64 {
     let edge = |cell: f64| -max + cell / f64::from(1_u32 << STEPS) * (2.0 * max);
-    let (low, high) = (edge(f64::from(cell)), edge(f64::from(cell) + 1.0));
+    let low = edge(f64::from(cell));
+    let high = edge(f64::from(cell) + 1.0);
     ((low + high) / 2.0).clamp(-max, max)
 }
 

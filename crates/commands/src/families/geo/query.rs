@@ -181,7 +181,8 @@ pub(super) fn parse_box(
     height: &[u8],
     unit: &[u8],
 ) -> Result<(SearchShape, f64), Error> {
-    let (width, height) = (parse_length(width, "width")?, parse_length(height, "height")?);
+    let width = parse_length(width, "width")?;
+    let height = parse_length(height, "height")?;
     if width < 0.0 || height < 0.0 {
         return Err(Error::Other("ERR height or width cannot be negative".to_owned()));
     }

@@ -53,7 +53,8 @@ fn run<'a>(
     let key = if destination.is_some() { 2 } else { 1 };
     let points: SortedSet = cx.owned(args.at(key))?;
     let points = points.view();
-    let (mut query, mut at) = (GeoQuery { destination, ..GeoQuery::default() }, key + 1);
+    let mut query = GeoQuery { destination, ..GeoQuery::default() };
+    let mut at = key + 1;
     while at < args.len() {
         at += match query.read_option(args, at)? {
             0 => read_area(&mut query, points, args, at)?,

@@ -69,7 +69,8 @@ fn replace(
     args: Args<'_>,
     change: impl FnOnce(&[u8]) -> Result<String, Error>,
 ) -> Result<String, Error> {
-    let (now, field) = (cx.now(), args.at(2));
+    let now = cx.now();
+    let field = args.at(2);
     let mut hash = cx.edit::<Hash>(args.at(1))?;
     let old = hash.view().get(now, field);
     let keeps_deadline = old.is_some();

@@ -42,7 +42,8 @@ const FIELDS_PASSED: usize = 32;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let options = SampleOptions::parse(args)?;
-    let (now, mut random) = (cx.now(), cx.random(args.at(1)));
+    let now = cx.now();
+    let mut random = cx.random(args.at(1));
     if let Some(SampleOptions { count, .. }) = options {
         cx.budget_members::<Hash>(args.at(1), Cost::Lookups, |hash| {
             sample::size(count, hash.len())

@@ -34,7 +34,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (now, mut position) = (cx.now(), MemberScan::cursor(args)?);
+    let now = cx.now();
+    let mut position = MemberScan::cursor(args)?;
     let Some(hash) = cx.view::<Hash>(args.at(1))? else {
         MemberScan::write_end(reply);
         return Ok(());

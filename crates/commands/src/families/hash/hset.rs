@@ -64,7 +64,8 @@ fn set(cx: &mut Context<'_>, args: Args<'_>, command: &'static str) -> Result<us
     let has_expired = hash.view().next_deadline().is_some_and(|deadline| deadline <= now);
     let mut added = 0;
     for at in (2..args.len()).step_by(2) {
-        let (field, value) = (args.at(at), args.at(at + 1));
+        let field = args.at(at);
+        let value = args.at(at + 1);
         let is_new = has_expired && !hash.view().contains(now, field);
         let change = hash.apply(HashEdit::Set { field, value, keeps_deadline: false });
         added += change.added.max(is_new.into());
@@ -73,7 +74,9 @@ fn set(cx: &mut Context<'_>, args: Args<'_>, command: &'static str) -> Result<us
 }
 
 fn set_if_missing(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (now, field, value) = (cx.now(), args.at(2), args.at(3));
+    let now = cx.now();
+    let field = args.at(2);
+    let value = args.at(3);
     let mut hash = cx.edit::<Hash>(args.at(1))?;
     let is_missing = !hash.view().contains(now, field);
     if is_missing {

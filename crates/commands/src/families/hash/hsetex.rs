@@ -88,7 +88,8 @@ enum TtlOption {
 
 impl HsetexOptions {
     fn parse(args: Args<'_>, now: UnixMillis) -> Result<Self, Error> {
-        let (mut condition, mut lifetime) = (None, None);
+        let mut condition = None;
+        let mut lifetime = None;
         let mut at = 2;
         while let Some(option) = args.get(at) {
             at += 1;

@@ -27,7 +27,9 @@ fn zero_term(share: f64) -> f64 {
     if share == 1.0 {
         return f64::INFINITY;
     }
-    let (mut power, mut factor, mut sum) = (share, 1.0, share);
+    let mut power = share;
+    let mut factor = 1.0;
+    let mut sum = share;
     loop {
         power *= power;
         let before = sum;
@@ -44,7 +46,9 @@ fn highest_term(share: f64) -> f64 {
     if share == 0.0 || share == 1.0 {
         return 0.0;
     }
-    let (mut root, mut factor, mut sum) = (share, 1.0, 1.0 - share);
+    let mut root = share;
+    let mut factor = 1.0;
+    let mut sum = 1.0 - share;
     loop {
         root = root.sqrt();
         let before = sum;

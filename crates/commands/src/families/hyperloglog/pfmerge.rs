@@ -27,7 +27,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     cx.budget(Cost::Sketches(args.len() - 1))?;
-    let (mut registers, mut is_dense) = (Registers::default(), false);
+    let mut registers = Registers::default();
+    let mut is_dense = false;
     for at in 1..args.len() {
         if let Some(value) = cx.string(args.at(at))? {
             is_dense |= registers.merge(value)? == Encoding::Dense;

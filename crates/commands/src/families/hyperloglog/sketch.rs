@@ -138,7 +138,8 @@ mod tests {
         for (elements, expected) in
             [(0, Encoding::Sparse), (500, Encoding::Sparse), (200_000, Encoding::Dense)]
         {
-            let (sketch, mut registers) = (sketch_of(elements), Registers::default());
+            let sketch = sketch_of(elements);
+            let mut registers = Registers::default();
             assert!(registers.merge(&sketch).unwrap() == expected);
             let estimate = estimate(&registers.0) as f64;
             assert!((estimate - f64::from(elements)).abs() <= f64::from(elements) * 0.03);

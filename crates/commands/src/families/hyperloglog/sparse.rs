@@ -79,7 +79,9 @@ pub(super) fn raise(sketch: &mut Vec<u8>, register: usize, value: u8) -> Option<
     if value > VALUE_MAX {
         return Some(SparseUpdate::NeedsDense);
     }
-    let (mut at, mut first, mut before) = (HEADER_BYTES, 0, HEADER_BYTES);
+    let mut at = HEADER_BYTES;
+    let mut first = 0;
+    let mut before = HEADER_BYTES;
     let run = loop {
         let run = RegisterRun::read(sketch, at)?;
         if register < first + run.length {

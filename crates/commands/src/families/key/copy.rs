@@ -34,7 +34,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let CopyOptions { db, replace } = CopyOptions::parse(args, cx.db())?;
-    let (source, destination) = (args.at(1), args.at(2));
+    let source = args.at(1);
+    let destination = args.at(2);
     if source == destination && db.is_none_or(|db| db == cx.db()) {
         return Err(Error::SameObject);
     }

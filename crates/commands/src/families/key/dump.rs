@@ -28,7 +28,8 @@ pub(crate) const SPEC: Spec = Spec {
 const PASSES: usize = 8;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (now, key) = (cx.now(), args.at(1));
+    let now = cx.now();
+    let key = args.at(1);
     let bytes = cx.value_bytes(key);
     cx.budget(Cost::Bytes(bytes.saturating_mul(PASSES)))?;
     match cx.value(key) {

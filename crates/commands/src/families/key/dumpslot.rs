@@ -40,7 +40,9 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if cx.nested().is_ok() {
         return Err(Error::Other("ERR DUMPSLOT cannot run in a script or transaction".to_owned()));
     }
-    let (now, kind, mut chunk) = (cx.now(), cx.db().kind(), Vec::new());
+    let now = cx.now();
+    let kind = cx.db().kind();
+    let mut chunk = Vec::new();
     let bytes_max = DUMP_LIMIT_BYTES_MIN.max(cx.maxmemory() / MAXMEMORY_SHARE);
     let spilled = cx.slot_of(args.at(1)).spilled_for_dump(cursor);
     let _pins = cx.pin(spilled)?;

@@ -31,7 +31,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, target) = (args.at(1), database::parse(args.at(2), cx.db())?);
+    let key = args.at(1);
+    let target = database::parse(args.at(2), cx.db())?;
     if target == cx.db() {
         return Err(Error::SameObject);
     }

@@ -67,7 +67,8 @@ fn search(cx: &SlotContext<'_>, random: &mut Random, mut found: impl FnMut(&[u8]
     };
     random.0 ^= cx.position;
     for _ in 0..STEPS_PER_CALL {
-        let (mut seen, mut chosen) = (0, None);
+        let mut seen = 0;
+        let mut chosen = None;
         let step = cx.entries.scan(cx.now, cx.db, position, |key, _| {
             seen += 1;
             if random.next().is_multiple_of(seen) {

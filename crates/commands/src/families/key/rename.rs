@@ -28,7 +28,8 @@ pub(crate) const SPEC: Spec = Spec {
 pub(super) const SOURCE: Flags = Flags::ACCESS.and(Flags::DELETE);
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, new) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let new = args.at(2);
     let (value, expiry) = cx.cloned(key).ok_or(Error::NoSuchKey)?;
     if key != new {
         cx.put_copy((cx.db(), key), new, value, expiry);

@@ -26,7 +26,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, new) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let new = args.at(2);
     let (value, expiry) = cx.cloned(key).ok_or(Error::NoSuchKey)?;
     let free = !cx.exists(new);
     if free {

@@ -63,9 +63,11 @@ struct RestoreOptions {
 impl RestoreOptions {
     /// Reads the options. How often and when the key was used is checked and then left out: it counts as used now.
     fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let (mut options, mut at) = (Self::default(), 4);
+        let mut options = Self::default();
+        let mut at = 4;
         // IDLETIME and FREQ exclude each other.
-        let (mut has_idle_time, mut has_frequency) = (false, false);
+        let mut has_idle_time = false;
+        let mut has_frequency = false;
         let number = |at: usize| parse_integer(args.at(at)).ok_or(Error::NotAnInteger);
         let wrong = |text: &str| Err(Error::Other(format!("ERR Invalid {text}")));
         while let Some(word) = args.get(at) {

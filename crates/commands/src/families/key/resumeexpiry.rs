@@ -51,15 +51,18 @@ fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -
     }
     // A call must not return 0, but has to repeat position 0 while hashes there have fields left. So positions are offset by one.
     cx.position = cx.position.saturating_sub(1);
-    let (now, db, mut keys, mut room) = (cx.now, cx.db, Vec::new(), FIELDS_PER_CALL);
+    let now = cx.now;
+    let db = cx.db;
+    let mut keys = Vec::new();
+    let mut room = FIELDS_PER_CALL;
     let next = cx.walk(|key, entry| {
         let hash = entry.value().view::<Hash>().filter(|hash| hash.next_deadline().is_some());
         let share = hash.map_or(0, |hash| hash.len().div_ceil(CALLS_PER_HASH_MAX));
         let fields_max = if room == 0 { 0 } else { room.max(share) };
         let fields = hash.into_iter().flat_map(|hash| hash.iter(now));
         let fields = fields.filter_map(|it| Some((resumed(it.deadline)?, it.name.to_vec())));
-        let (fields, deadline) =
-            (Vec::from_iter(fields.take(fields_max)), resumed(entry.expires_at()));
+        let fields = Vec::from_iter(fields.take(fields_max));
+        let deadline = resumed(entry.expires_at());
         room = room.saturating_sub(fields.len());
         if deadline.is_some() || !fields.is_empty() {
             keys.push((key.to_vec(), deadline, fields));

@@ -68,10 +68,12 @@ pub(crate) const SORT_RO: Spec = Spec {
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (options, key) = (SortOptions::parse(cx, args)?, args.at(1));
+    let options = SortOptions::parse(cx, args)?;
+    let key = args.at(1);
     let source =
         cx.value(key).map(|value| value.collection().ok_or(Error::WrongType)).transpose()?;
-    let (len, bytes) = (cx.value_len(key), cx.value_bytes(key));
+    let len = cx.value_len(key);
+    let bytes = cx.value_bytes(key);
     cx.budget(Cost::Lookups(len.saturating_mul(options.gets.len())))?;
     cx.budget(Cost::Bytes(bytes))?;
     let mut members = source.as_ref().map_or(Ok(Vec::new()), |source| members(source, &options))?;

@@ -47,12 +47,14 @@ impl<'a> CrossDbTransfer<'a> {
         }
         let transfer = match spec.name {
             "move" => {
-                let (key, target) = (args.at(1), database::parse(args.at(2), db).ok()?);
+                let key = args.at(1);
+                let target = database::parse(args.at(2), db).ok()?;
                 Self { key, new: key, target, moves: true, replaces: false }
             }
             "copy" => {
                 let CopyOptions { db: target, replace } = CopyOptions::parse(args, db).ok()?;
-                let (key, new) = (args.at(1), args.at(2));
+                let key = args.at(1);
+                let new = args.at(2);
                 Self { key, new, target: target?, moves: false, replaces: replace }
             }
             _ => return None,
@@ -118,7 +120,8 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
 fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let moves = args.name() == MOVE_TO.name.as_bytes();
     let watcher = moves.then(|| parse_watcher(args.at(2))).transpose()?;
-    let (key, replaces) = (args.at(1), !moves && !args.at(2).is_empty());
+    let key = args.at(1);
+    let replaces = !moves && !args.at(2).is_empty();
     let damaged = || Error::Other("ERR a value was damaged on its way".to_owned());
     let is_free = replaces || !cx.exists(key);
     let value = is_free.then(|| decode(args.at(3), cx.now()).ok_or_else(damaged)).transpose()?;

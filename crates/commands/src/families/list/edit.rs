@@ -128,7 +128,8 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 }
 
 fn trim(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (start, stop) = (parse_integer(args.at(2)), parse_integer(args.at(3)));
+    let start = parse_integer(args.at(2));
+    let stop = parse_integer(args.at(3));
     let (start, stop) = start.zip(stop).ok_or(Error::NotAnInteger)?;
     cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
         list.len() - range(start, stop, list.len()).len()
@@ -139,7 +140,8 @@ fn trim(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     // The tail is removed first, which leaves the positions before it unchanged.
     for removed in [kept.end..len, 0..kept.start] {
         if !removed.is_empty() {
-            let (position, count) = (removed.start, removed.len());
+            let position = removed.start;
+            let count = removed.len();
             list.remove(count, ListEdit::Remove { position, count });
         }
     }

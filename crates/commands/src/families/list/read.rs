@@ -60,7 +60,8 @@ pub(crate) const LRANGE: Spec = Spec {
     arity: Arity::Exactly(4),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
-        let (start, stop) = (parse_integer(args.at(2)), parse_integer(args.at(3)));
+        let start = parse_integer(args.at(2));
+        let stop = parse_integer(args.at(3));
         let (start, stop) = start.zip(stop).ok_or(Error::NotAnInteger)?;
         cx.budget_members::<List>(args.at(1), Cost::Members, |list| {
             range(start, stop, list.len()).len()

@@ -177,7 +177,8 @@ pub(super) fn with_engine<T>(
             None => engine.insert(Engine::new(EngineOptions::default())?),
         };
         let outcome = act(engine);
-        let (before, now) = (REPORTED_BYTES.with(|it| it.0.get()), engine.used_bytes());
+        let before = REPORTED_BYTES.with(|it| it.0.get());
+        let now = engine.used_bytes();
         if now.abs_diff(before) >= REPORTED_BYTES_STEP {
             REPORTED_BYTES.with(|it| it.0.set(now));
             // Wraps around when the memory has shrunk, as the sum then does.
@@ -206,7 +207,8 @@ fn run(
     reply: &mut Reply<'_>,
     (find, is_read_only): (Find, bool),
 ) -> Outcome {
-    let (keys, supervisor) = (key_count(args)?, cx.nested()?.supervisor);
+    let keys = key_count(args)?;
+    let supervisor = cx.nested()?.supervisor;
     let Some(script) = find(supervisor.scripts(), args.at(1))? else {
         // Before a command is offloaded, its node fetches missing scripts from the other nodes.
         cx.budget(Cost::Unknown)?;
@@ -235,7 +237,8 @@ pub(super) fn run_script(
     is_read_only: bool,
 ) -> Outcome {
     let other = |text: &str| Error::Other(text.to_owned());
-    let (table, supervisor) = (cx.nested()?.dispatcher, cx.nested()?.supervisor);
+    let table = cx.nested()?.dispatcher;
+    let supervisor = cx.nested()?.supervisor;
     let flags = script.flags();
     if needs_memory(script) && cx.nested()?.is_out_of_memory() {
         return Err(Error::OutOfMemory);
@@ -247,7 +250,8 @@ pub(super) fn run_script(
         cx.budget(Cost::Unknown)?;
     }
     let user = script_user::user_of(table, args)?;
-    let (before_micros, start) = (supervisor.cpu_micros(), reply.position());
+    let before_micros = supervisor.cpu_micros();
+    let start = reply.position();
     cx.nested()?.progress.is_in_script = true;
     let is_read_only = is_read_only || flags.no_writes;
     let mut host = ScriptHost {
@@ -265,7 +269,8 @@ pub(super) fn run_script(
         Ok(())
     })?;
     script.note_run(supervisor.cpu_micros().saturating_sub(before_micros));
-    let (has_exceeded_limit, nested) = (host.has_exceeded_limit, cx.nested()?);
+    let has_exceeded_limit = host.has_exceeded_limit;
+    let nested = cx.nested()?;
     nested.progress.is_in_script = false;
     if has_exceeded_limit {
         let text =

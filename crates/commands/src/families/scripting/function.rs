@@ -91,7 +91,9 @@ pub(crate) const LIST: Spec = Spec {
 };
 
 fn list(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut words, mut pattern, mut has_code) = (args.iter().skip(2), None, false);
+    let mut words = args.iter().skip(2);
+    let mut pattern = None;
+    let mut has_code = false;
     while let Some(word) = words.next() {
         if !has_code && word.eq_ignore_ascii_case(b"withcode") {
             has_code = true;

@@ -24,7 +24,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    let (others, all) = (cx.db.siblings(), cx.entries.total_len());
+    let others = cx.db.siblings();
+    let all = cx.entries.total_len();
     let keys: usize = others.clone().map(|db| cx.entries.len(db)).sum();
     if keys == all && all > 0 {
         gather.garbage.push(cx.entries.flush(None));

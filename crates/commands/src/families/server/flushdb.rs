@@ -40,7 +40,8 @@ pub(super) fn check(args: Args<'_>) -> Result<Option<Glob<'_>>, Error> {
 const KEYS_PER_STEP: usize = 4096;
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    let (of_db, all) = (cx.entries.len(cx.db), cx.entries.total_len());
+    let of_db = cx.entries.len(cx.db);
+    let all = cx.entries.total_len();
     if of_db == 0 {
         return None;
     }

@@ -25,7 +25,9 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (source, destination, member) = (args.at(1), args.at(2), args.at(3));
+    let source = args.at(1);
+    let destination = args.at(2);
+    let member = args.at(3);
     let Some(set) = cx.view::<Set>(source)? else {
         reply.integer(0);
         return Ok(());

@@ -98,7 +98,8 @@ impl ZaddOptions {
 }
 
 fn add(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut options, mut at) = (ZaddOptions::default(), 2);
+    let mut options = ZaddOptions::default();
+    let mut at = 2;
     while let Some(word) = args.get(at) {
         let Some(option) = options.named(word) else { break };
         *option = true;
@@ -112,7 +113,8 @@ fn add(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if options.contradict() {
         return other("ERR XX and NX options at the same time are not compatible");
     }
-    let (greater, less) = (options.only_greater, options.only_less);
+    let greater = options.only_greater;
+    let less = options.only_less;
     if (greater && less) || (options.only_new && (greater || less)) {
         return other("ERR GT, LT, and/or NX options at the same time are not compatible");
     }
@@ -133,7 +135,9 @@ pub(crate) fn run(
     reply: &mut Reply<'_>,
 ) -> Outcome {
     let mut set = cx.edit::<SortedSet>(key)?;
-    let (mut added, mut updated, mut last) = (0, 0, None);
+    let mut added = 0;
+    let mut updated = 0;
+    let mut last = None;
     if !options.depend_on_old_scores() {
         let change = set.apply(SortedSetEdit::Add(ScoredMembers::Given(pairs)));
         drop(set);

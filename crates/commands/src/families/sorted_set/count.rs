@@ -82,7 +82,8 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, by: Range
     let owned = |(member, score): (&[u8], f64)| (score, member.to_vec());
     if let Some(first) = range.next().map(owned) {
         let last = range.next_back().map_or_else(|| first.clone(), owned);
-        let (first, last) = ((first.0, &first.1[..]), (last.0, &last.1[..]));
+        let first = (first.0, &first.1[..]);
+        let last = (last.0, &last.1[..]);
         set.remove(removed, SortedSetEdit::RemoveBetween { first, last });
     }
     reply.integer(removed as i64);

@@ -116,7 +116,9 @@ impl<'a> RangeQuery<'a> {
         implied: ImpliedOptions,
         may_have_scores: bool,
     ) -> Result<Self, Error> {
-        let (mut by, mut reversed, mut with_scores) = (implied.by, implied.reversed, false);
+        let mut by = implied.by;
+        let mut reversed = implied.reversed;
+        let mut with_scores = false;
         let mut limit = None;
         let mut words = args.iter().skip(at + 2);
         while let Some(word) = words.next() {
@@ -133,7 +135,8 @@ impl<'a> RangeQuery<'a> {
                 _ => return Err(Error::Syntax),
             }
         }
-        let (by, reversed) = (by.unwrap_or(RangeKind::Rank), reversed.unwrap_or(false));
+        let by = by.unwrap_or(RangeKind::Rank);
+        let reversed = reversed.unwrap_or(false);
         let other = |text: &str| Err(Error::Other(text.to_owned()));
         // As in Redis, which takes a count of -1 for none.
         let limit = limit.filter(|(_, count)| by != RangeKind::Rank || *count != -1);
@@ -145,7 +148,8 @@ impl<'a> RangeQuery<'a> {
         if with_scores && by == RangeKind::Lex {
             return other("ERR syntax error, WITHSCORES not supported in combination with BYLEX");
         }
-        let (first, second) = (args.at(at), args.at(at + 1));
+        let first = args.at(at);
+        let second = args.at(at + 1);
         let is_swapped = reversed && by != RangeKind::Rank;
         let (low, high) = if is_swapped { (second, first) } else { (first, second) };
         let bounds = RangeLimits::parse(by, low, high)?;

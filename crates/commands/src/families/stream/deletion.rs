@@ -47,7 +47,8 @@ impl DeletionOptions {
     /// Reads the options from position `at` on, in any order.
     fn parse(args: Args<'_>, mut at: usize) -> Result<Self, Error> {
         let error = |problem| Error::Other(format!("ERR {problem}"));
-        let (mut policy, mut id_positions) = (None, None);
+        let mut policy = None;
+        let mut id_positions = None;
         while let Some(option) = args.get(at) {
             if policy.is_none()
                 && let Some(named) = ReferencePolicy::from_option(option)

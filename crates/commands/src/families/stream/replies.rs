@@ -75,12 +75,14 @@ pub(super) fn count_or_all(count: i64) -> usize {
 
 /// Returns the error for a consumer group that does not exist.
 pub(super) fn no_group(key: &[u8], group: &[u8]) -> Error {
-    let (key, group) = (typed(key), typed(group));
+    let key = typed(key);
+    let group = typed(group);
     Error::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'"))
 }
 
 /// Returns the error of XGROUP and XINFO for a consumer group that does not exist.
 pub(super) fn no_group_of_key(key: &[u8], group: &[u8]) -> Error {
-    let (key, group) = (typed(key), typed(group));
+    let key = typed(key);
+    let group = typed(group);
     Error::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }

@@ -31,7 +31,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, group) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let group = args.at(2);
     if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
         reply.integer(0);
         return Ok(());

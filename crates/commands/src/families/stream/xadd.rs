@@ -40,7 +40,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let XaddArgs { trimming, creates_stream, id, fields } = XaddArgs::parse(args)?;
-    let (key, now) = (args.at(1), cx.now());
+    let key = args.at(1);
+    let now = cx.now();
     if !creates_stream && cx.view::<Stream>(key)?.is_none() {
         reply.null();
         return Ok(());
@@ -81,7 +82,9 @@ enum NewId {
 
 impl XaddArgs {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let (mut trimming, mut creates_stream, mut at) = (TrimOptions::default(), true, 2);
+        let mut trimming = TrimOptions::default();
+        let mut creates_stream = true;
+        let mut at = 2;
         let id = loop {
             let option = args.get(at).unwrap_or(b"*");
             if option == b"*" {

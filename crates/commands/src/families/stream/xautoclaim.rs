@@ -45,7 +45,10 @@ const ATTEMPTS_PER_ENTRY: usize = 10;
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = XautoclaimArgs::parse(args)?;
-    let (key, group, consumer, now) = (args.at(1), args.at(2), args.at(3), cx.now());
+    let key = args.at(1);
+    let group = args.at(2);
+    let consumer = args.at(3);
+    let now = cx.now();
     if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
         return Err(replies::no_group(key, group));
     }
@@ -101,7 +104,8 @@ impl XautoclaimArgs {
         group: &[u8],
         now: UnixMillis,
     ) -> (Vec<StreamDelivery>, Vec<StreamId>, StreamId) {
-        let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
+        let mut claimed = Vec::new();
+        let mut deleted = Vec::new();
         let Some(group) = stream.group(group) else { return (claimed, deleted, StreamId::MIN) };
         let deliveries = group.deliveries(self.start, StreamId::MAX);
         for (looked_at, (delivery, _)) in deliveries.enumerate() {

@@ -42,7 +42,10 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, name, consumer, now) = (args.at(1), args.at(2), args.at(3), cx.now());
+    let key = args.at(1);
+    let name = args.at(2);
+    let consumer = args.at(3);
+    let now = cx.now();
     let group = cx.view::<Stream>(key)?.and_then(|stream| stream.group(name));
     let last_id = group.ok_or_else(|| replies::no_group(key, name))?.last_id();
     let request = XclaimArgs::parse(args, now)?;
@@ -91,7 +94,8 @@ pub(super) struct Claims<'a> {
 impl Claims<'_> {
     /// Passes the edits for these changes to `apply`.
     pub(super) fn apply(&self, now: UnixMillis, mut apply: impl FnMut(StreamEdit<'_>)) {
-        let (group, consumer) = (self.group, self.consumer);
+        let group = self.group;
+        let consumer = self.consumer;
         let active = (!self.claimed.is_empty()).then_some(now);
         apply(StreamEdit::SetConsumer { group, consumer, seen: now, active });
         if !self.deleted.is_empty() {
@@ -170,7 +174,8 @@ impl XclaimArgs {
         group: &[u8],
         now: UnixMillis,
     ) -> (Vec<StreamDelivery>, Vec<StreamId>) {
-        let (mut claimed, mut deleted) = (Vec::new(), Vec::new());
+        let mut claimed = Vec::new();
+        let mut deleted = Vec::new();
         // An id may be given twice: the second time it has been claimed already.
         let mut again = BTreeMap::new();
         for &id in &self.ids {

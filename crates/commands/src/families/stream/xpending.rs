@@ -41,7 +41,9 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = XpendingArgs::parse(args)?;
-    let (key, name, now) = (args.at(1), args.at(2), cx.now());
+    let key = args.at(1);
+    let name = args.at(2);
+    let now = cx.now();
     cx.budget_members::<Stream>(key, Cost::Lookups, |stream| match &request {
         // IDLE may skip any number of entries.
         Some(request) if request.idle_min > 0 => super::pending_len(stream, name),
@@ -94,7 +96,8 @@ impl<'a> XpendingArgs<'a> {
             6..=9 => {}
             _ => return Err(Error::Syntax),
         }
-        let (mut idle_min, mut at) = (0, 3);
+        let mut idle_min = 0;
+        let mut at = 3;
         if args.at(3).eq_ignore_ascii_case(b"idle") {
             idle_min = parse_integer(args.at(4)).ok_or(Error::NotAnInteger)?;
             at = 5;
@@ -108,7 +111,8 @@ impl<'a> XpendingArgs<'a> {
     fn write(&self, group: &StreamGroup, now: UnixMillis, reply: &mut Reply<'_>) {
         let idle = |time: UnixMillis| now.0.saturating_sub(time.0) as i64;
         let is_idle = |time| self.idle_min <= 0 || idle(time) >= self.idle_min;
-        let (first, last) = (*self.range.start(), *self.range.end());
+        let first = *self.range.start();
+        let last = *self.range.end();
         let found: Vec<_> = match self.consumer.map(|name| group.consumer(name)) {
             Some(None) => vec![],
             Some(Some(consumer)) => {

@@ -72,7 +72,8 @@ fn range(
 
 /// Reads the last COUNT; a negative one is 0.
 fn parse_count(args: Args<'_>) -> Result<Option<usize>, Error> {
-    let (mut count, mut at) = (None, 4);
+    let mut count = None;
+    let mut at = 4;
     while at < args.len() {
         let value = args.get(at + 1).filter(|_| args.at(at).eq_ignore_ascii_case(b"count"));
         let value = parse_integer(value.ok_or(Error::Syntax)?).ok_or(Error::NotAnInteger)?;

@@ -42,7 +42,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let request = XreadArgs::parse(args, &SPEC)?;
-    let (mut found, mut total) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut total = 0;
     for (key, id) in request.streams(args) {
         let stream = cx.view::<Stream>(key)?;
         let last = stream.map_or(StreamId::MIN, StreamView::last_id);
@@ -169,7 +170,8 @@ impl<'a> XreadArgs<'a> {
 
     /// Returns the keys, each with its id as given.
     pub(super) fn streams(&self, args: Args<'a>) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
-        let (keys, ids) = (self.keys..self.ids, self.ids..args.len());
+        let keys = self.keys..self.ids;
+        let ids = self.ids..args.len();
         keys.zip(ids).map(move |(key, id)| (args.at(key), args.at(id)))
     }
 }

@@ -50,7 +50,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let Some((group, consumer)) = request.group else {
         return Err(Error::Other("ERR Missing GROUP option for XREADGROUP".into()));
     };
-    let (mut streams, mut total) = (Vec::new(), 0);
+    let mut streams = Vec::new();
+    let mut total = 0;
     for (key, id) in request.streams(args) {
         if cx.view::<Stream>(key)?.and_then(|stream| stream.group(group)).is_none() {
             let problem = replies::no_group(key, group);
@@ -68,7 +69,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         })?;
         streams.push((key, from));
     }
-    let (now, mut found) = (cx.now(), Vec::new());
+    let now = cx.now();
+    let mut found = Vec::new();
     let mut reply_bytes = 0;
     for (key, from) in streams {
         let Some(view) = cx.view::<Stream>(key)? else { continue };
@@ -167,8 +169,10 @@ impl Delivery {
         request: &XreadArgs<'_>,
         now: UnixMillis,
     ) -> Self {
-        let (mut last_id, mut entries_read) = (group.last_id(), group.entries_read());
-        let (mut first, mut pending) = (None, Vec::new());
+        let mut last_id = group.last_id();
+        let mut entries_read = group.entries_read();
+        let mut first = None;
+        let mut pending = Vec::new();
         let start = last_id.next().unwrap_or(StreamId::MAX);
         let entries = stream.range(start, StreamId::MAX).filter(|entry| entry.id > group.last_id());
         for entry in entries.take(request.count) {
@@ -193,7 +197,8 @@ impl Delivery {
         count: usize,
         now: UnixMillis,
     ) -> Self {
-        let (mut ids, mut pending) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut pending = Vec::new();
         if let (Some(consumer), Some(first)) = (group.consumer(consumer), after.next()) {
             for delivery in group.deliveries_to(consumer, first, StreamId::MAX).take(count) {
                 ids.push(delivery.id);

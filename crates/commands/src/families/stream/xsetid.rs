@@ -51,9 +51,11 @@ struct XsetidArgs {
 impl XsetidArgs {
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let last_id = ids::parse(args.at(2), 0)?;
-        let (mut entries_added, mut max_deleted_id) = (None, None);
+        let mut entries_added = None;
+        let mut max_deleted_id = None;
         for at in (3..args.len()).step_by(2) {
-            let (option, value) = (args.at(at), args.get(at + 1).ok_or(Error::Syntax)?);
+            let option = args.at(at);
+            let value = args.get(at + 1).ok_or(Error::Syntax)?;
             if option.eq_ignore_ascii_case(b"entriesadded") {
                 let number = parse_integer(value).ok_or(Error::NotAnInteger)?;
                 let number = u64::try_from(number);

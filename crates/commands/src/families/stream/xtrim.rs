@@ -33,7 +33,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (mut trimming, mut at) = (TrimOptions::default(), 2);
+    let mut trimming = TrimOptions::default();
+    let mut at = 2;
     while at < args.len() {
         at = trimming.parse_option(args, at)?.ok_or(Error::Syntax)?;
     }

@@ -24,7 +24,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, suffix) = (args.at(1), args.at(2));
+    let key = args.at(1);
+    let suffix = args.at(2);
     let old = cx.string(key)?.map(<[u8]>::len);
     check_length(old.unwrap_or_default(), suffix.len())?;
     let length = match old {

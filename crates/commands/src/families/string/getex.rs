@@ -34,7 +34,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let change = TtlOption::parse(args)?;
-    let (key, now) = (args.at(1), cx.now());
+    let key = args.at(1);
+    let now = cx.now();
     if !super::reply_before_change(cx, key, reply)? {
         return Ok(());
     }

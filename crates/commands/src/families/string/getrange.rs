@@ -41,7 +41,8 @@ fn part(length: usize, start: i64, end: i64) -> Range<usize> {
     if start < 0 && end < 0 && start > end {
         return 0..0;
     }
-    let (start, end) = (from_front(start, length), from_front(end, length).min(length as i64 - 1));
+    let start = from_front(start, length);
+    let end = from_front(end, length).min(length as i64 - 1);
     if start <= end { start as usize..end as usize + 1 } else { 0..0 }
 }
 

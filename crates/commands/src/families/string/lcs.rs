@@ -55,7 +55,10 @@ impl LcsOptions {
     /// # Errors
     /// Unknown options, options without values, options that exclude each other.
     fn parse(args: Args<'_>) -> Result<Self, Error> {
-        let (mut length, mut ranges, mut min_length, mut with_length) = (false, false, 0, false);
+        let mut length = false;
+        let mut ranges = false;
+        let mut min_length = 0;
+        let mut with_length = false;
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
             match option.to_ascii_lowercase().as_slice() {
@@ -86,7 +89,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         Some((OwnedValue::Collection(_), _)) => Err(Error::NotAString),
         None => Ok(Arc::default()),
     };
-    let (a, b) = (string(1)?, string(2)?);
+    let a = string(1)?;
+    let b = string(2)?;
     let options = LcsOptions::parse(args)?;
     cx.budget(Cost::LcsCells(subsequence::cells(a.len(), b.len())?))?;
     let mut matches = subsequence::find(&a, &b);

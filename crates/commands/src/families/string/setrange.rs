@@ -31,7 +31,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, part) = (args.at(1), args.at(3));
+    let key = args.at(1);
+    let part = args.at(3);
     let offset = parse_integer(args.at(2)).ok_or(Error::NotAnInteger)?;
     let offset = usize::try_from(offset).map_err(|_| Error::OffsetOutOfRange)?;
 

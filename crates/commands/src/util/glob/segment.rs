@@ -54,7 +54,8 @@ impl<'p> Segment<'p> {
             return (Self::Literal(Cow::Borrowed(literal)), rest);
         }
         let fold = |byte: u8| if ignore_case { byte.to_ascii_lowercase() } else { byte };
-        let (mut elements, mut rest) = (Vec::new(), pattern);
+        let mut elements = Vec::new();
+        let mut rest = pattern;
         loop {
             let element = match rest {
                 [] | [b'*', ..] => break,
@@ -170,7 +171,8 @@ impl CharClass {
                     break;
                 }
                 [first, b'-', last, rest @ ..] => {
-                    let (first, last) = (*first as i8, *last as i8);
+                    let first = *first as i8;
+                    let last = *last as i8;
                     let (first, last) = (first.min(last) as u8, first.max(last) as u8);
                     let range = fold(first) as i8..=fold(last) as i8;
                     range.for_each(|byte| class.add(byte as u8));

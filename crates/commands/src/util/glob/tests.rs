@@ -72,7 +72,8 @@ fn a_pattern_may_ignore_case() {
 
 #[test]
 fn the_time_grows_with_the_text_and_not_with_the_pattern_too() {
-    let (text, begun) = ("a".repeat(500_000), Instant::now());
+    let text = "a".repeat(500_000);
+    let begun = Instant::now();
     assert!(!matches(&format!("*{}b", "a".repeat(250_000)), &text));
     assert!(!matches(&format!("*{}b*", "a".repeat(250_000)), &text));
     assert!(!matches(&format!("*{}[b]*", "a".repeat(1000)), &text[..50_000]));
@@ -129,7 +130,8 @@ fn reference(mut pattern: &[u8], mut text: &[u8], nesting: usize) -> bool {
                     } else if pattern.is_empty() {
                         break;
                     } else if pattern.len() >= 3 && pattern[1] == b'-' {
-                        let (a, b) = (pattern[0] as i8, pattern[2] as i8);
+                        let a = pattern[0] as i8;
+                        let b = pattern[2] as i8;
                         found |= (a.min(b)..=a.max(b)).contains(&(*byte as i8));
                         pattern = &pattern[2..];
                     } else {

@@ -145,7 +145,8 @@ impl<R: BufRead> RdbReader<R> {
     }
 
     fn over(input: R) -> Self {
-        let (bytes, checksum) = (Vec::new(), CHECKSUM.digest());
+        let bytes = Vec::new();
+        let checksum = CHECKSUM.digest();
         Self { input, bytes, summed: 0, checksum, version: 0, db: 0, has_idempotent_ids: false }
     }
 
@@ -176,7 +177,8 @@ impl<R: BufRead> RdbReader<R> {
                 opcodes::IDLE => self.numbers(1)?,
                 opcodes::FREQ => self.read(1)?,
                 opcodes::AUX => {
-                    let (name, value) = (self.text()?, self.text()?);
+                    let name = self.text()?;
+                    let value = self.text()?;
                     return Ok(Some(RdbRecord::Auxiliary { name, value }));
                 }
                 opcodes::FUNCTION2 => return Ok(Some(RdbRecord::Library(self.text()?))),
@@ -195,7 +197,8 @@ impl<R: BufRead> RdbReader<R> {
     }
 
     fn key(&mut self, kind: u8, expires_at: Option<i64>) -> Step<RdbRecord> {
-        let (key, db) = (self.text()?, self.db);
+        let key = self.text()?;
+        let db = self.db;
         let name = || format!("the key '{}' of database {db}", printable(&key));
         let named =
             |error: RdbError| RdbError { reason: format!("{}: {}", name(), error.reason), ..error };

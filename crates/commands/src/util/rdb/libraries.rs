@@ -38,7 +38,8 @@ pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
     let end = payload.len().checked_sub(FOOTER_BYTES).filter(is_summed);
     let end = end.ok_or_else(|| error("DUMP payload version or checksum are wrong"))?;
     let limit = SizeLimit::new(payload, DECOMPRESSED_BYTES_MAX);
-    let (mut reader, mut codes) = (PayloadReader::new(&payload[..end]), Vec::new());
+    let mut reader = PayloadReader::new(&payload[..end]);
+    let mut codes = Vec::new();
     while let Some(opcode) = reader.byte() {
         if opcode != opcodes::FUNCTION2 {
             return Err(error("given type is not a function"));

@@ -84,7 +84,8 @@ fn value(
         types::STREAM_WITH_ACTIVE_TIMES => stream_read::read(limit, reader, 3)?,
         types::VALKEY_HASH_WITH_DEADLINES if is_valkey => {
             hash_with_deadlines(limit, reader, |reader| {
-                let (field, value) = (reader.string(limit)?, reader.string(limit)?);
+                let field = reader.string(limit)?;
+                let value = reader.string(limit)?;
                 Some((field, value, Some(reader.u64()?).filter(|deadline| *deadline != u64::MAX)))
             })?
         }
@@ -217,7 +218,8 @@ fn packed_hash_with_deadlines<'a>(
 ) -> Option<AnyCollection> {
     let mut hash = Hash::default();
     while let Some(field) = elements.next() {
-        let (value, deadline) = (elements.next()??, elements.next()??);
+        let value = elements.next()??;
+        let deadline = elements.next()??;
         let deadline = u64::try_from(parse_integer(&deadline)?).ok()?;
         put_field(
             limit,

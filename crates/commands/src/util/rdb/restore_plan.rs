@@ -137,7 +137,8 @@ fn parts<'a>(key: &'a [u8], value: &'a DecodedValue) -> Commands<'a> {
 
 /// Restores the consumer groups alone, since no other command sets all their times. Then adds the entries and sets the counters.
 fn stream_parts<'a>(key: &'a [u8], stream: &'a Stream) -> Commands<'a> {
-    let (stream, id) = (stream.view(), |id: StreamId| text(format!("{}-{}", id.ms, id.seq)));
+    let stream = stream.view();
+    let id = |id: StreamId| text(format!("{}-{}", id.ms, id.seq));
     let groups = vec![word("RESTORE"), key.into(), word("0"), write::groups_only(stream).into()];
     let entries = stream.range(StreamId::MIN, StreamId::MAX).map(move |entry| {
         let fields = entry.fields.into_iter().flat_map(|(name, value)| [name.into(), value.into()]);
@@ -162,7 +163,8 @@ fn batches<'a, const N: usize>(
     mut members: impl Iterator<Item = [Cow<'a, [u8]>; N]> + 'a,
 ) -> Commands<'a> {
     Box::new(std::iter::from_fn(move || {
-        let (mut words, mut bytes) = (vec![word(name), key.into()], 0);
+        let mut words = vec![word(name), key.into()];
+        let mut bytes = 0;
         while bytes < PART_BYTES_MAX
             && words.len() < PART_ARGUMENTS_MAX
             && let Some(member) = members.next()

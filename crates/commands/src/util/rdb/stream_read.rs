@@ -57,14 +57,17 @@ pub(super) fn read(
 /// Skips what Redis keeps for the option IDMP of XADD, which we refuse: no command of ours could use it.
 /// `annulet restore` and `import` list such streams: see [`has_idempotent_ids`](super::has_idempotent_ids).
 fn skip_producers(limit: &SizeLimit, reader: &mut PayloadReader<'_>) -> Option<()> {
-    let (_seconds, _ids_max) = (reader.number()?, reader.number()?);
+    let _seconds = reader.number()?;
+    let _ids_max = reader.number()?;
     for _ in 0..reader.count()? {
         let _producer = reader.string(limit)?;
         for _ in 0..reader.count()? {
-            let (_request, _entry) = (reader.string(limit)?, read_id(reader)?);
+            let _request = reader.string(limit)?;
+            let _entry = read_id(reader)?;
         }
     }
-    let (_added, _duplicates) = (reader.number()?, reader.number()?);
+    let _added = reader.number()?;
+    let _duplicates = reader.number()?;
     Some(())
 }
 
@@ -90,7 +93,8 @@ fn entries<'a>(
     base: StreamId,
     mut elements: impl Iterator<Item = Option<Element<'a>>>,
 ) -> Option<()> {
-    let (_entries, _deleted) = (elements.next()??, elements.next()??);
+    let _entries = elements.next()??;
+    let _deleted = elements.next()??;
     let names = words(&mut elements, 1)?;
     // A zero ends the names.
     elements.next()??;
@@ -137,13 +141,15 @@ fn group(
     reader: &mut PayloadReader<'_>,
     version: u8,
 ) -> Option<()> {
-    let (group, last_id) = (reader.string(limit)?, read_id(reader)?);
+    let group = reader.string(limit)?;
+    let last_id = read_id(reader)?;
     let entries_read = if version >= 2 { reader.number()? } else { u64::MAX };
     let entries_read = Some(entries_read).filter(|read| *read <= COUNT_MAX);
     add(limit, stream, StreamEdit::SetGroup { group: &group, last_id, entries_read })?;
     let mut pending = HashMap::new();
     for _ in 0..reader.count()? {
-        let (id, time) = (id_of(reader.take(16)?)?, UnixMillis(reader.u64()?));
+        let id = id_of(reader.take(16)?)?;
+        let time = UnixMillis(reader.u64()?);
         pending.insert(id, StreamDelivery { id, time, count: reader.number()?.min(COUNT_MAX) });
     }
     for _ in 0..reader.count()? {
@@ -151,7 +157,8 @@ fn group(
             (reader.string(limit)?, UnixMillis(reader.u64()?));
         let active = if version >= 3 { reader.u64()? } else { seen.0 };
         let active = Some(active).filter(|active| *active != u64::MAX).map(UnixMillis);
-        let (group, consumer) = (&*group, &*consumer);
+        let group = &*group;
+        let consumer = &*consumer;
         add(limit, stream, StreamEdit::SetConsumer { group, consumer, seen, active })?;
         let deliveries = (0..reader.count()?).map(|_| pending.remove(&id_of(reader.take(16)?)?));
         let deliveries: Vec<StreamDelivery> = deliveries.collect::<Option<_>>()?;

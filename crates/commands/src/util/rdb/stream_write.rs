@@ -17,7 +17,8 @@ pub(super) fn write(out: &mut PayloadWriter, stream: StreamView<'_>, dialect: Rd
     let entries: Vec<StreamEntry<'_>> = stream.range(StreamId::MIN, StreamId::MAX).collect();
     let has_active_times = !suits_redis_7_0(stream, dialect);
     out.push(if has_active_times { types::STREAM_WITH_ACTIVE_TIMES } else { types::STREAM });
-    let (mut count, mut bytes) = (0, 0);
+    let mut count = 0;
+    let mut bytes = 0;
     let nodes = Vec::from_iter(entries.chunk_by(|entry, _| {
         count += 1;
         bytes += entry.fields.into_iter().map(|it| it.0.len() + it.1.len()).sum::<usize>();
@@ -147,7 +148,8 @@ impl Listpack {
     }
 
     fn string(&mut self, string: &[u8]) {
-        let (start, length) = (self.bytes.len(), string.len());
+        let start = self.bytes.len();
+        let length = string.len();
         match length {
             0..0x40 => self.encoded(0x80 | length as u8, string),
             0x40..0x1000 => {

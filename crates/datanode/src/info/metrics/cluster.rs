@@ -76,7 +76,8 @@ pub(super) const ANNULET: &[MetricRow] = &[
         Mode::Unsharded => it.unsharded().missing_slots().count() as u64,
     }),
     MetricRow::text("annulet_state", |it| {
-        let (view, me) = (it.node.view(), it.node.me());
+        let view = it.node.view();
+        let me = it.node.me();
         let mut members = view.members().iter();
         let state = members.find(|member| member.node == me).map(|member| member.state);
         state.map_or("unknown", MemberState::as_str).to_owned()

@@ -24,10 +24,12 @@ pub(crate) fn pages(
     node: &Arc<Node>,
     opened: PortsOpenFlag,
 ) -> impl Fn(&str) -> Option<Response> + use<> {
-    let (node, latest) = (Arc::clone(node), RefCell::new((0, Response::ok(""))));
+    let node = Arc::clone(node);
+    let latest = RefCell::new((0, Response::ok("")));
     move |path| match path {
         "/metrics" => {
-            let (now_ms, mut latest) = (clock::boot_millis(), latest.borrow_mut());
+            let now_ms = clock::boot_millis();
+            let mut latest = latest.borrow_mut();
             if latest.0 == 0 || now_ms >= latest.0 + INTERVAL_MS {
                 *latest = (now_ms, Response::ok(metrics(&node)));
             }

@@ -55,8 +55,9 @@ pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposit
 /// Appends facts that are not numbers, as the labels of a sample that is always 1.
 fn write_instance(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     let node = &snapshot.node;
-    let (id, port, process_id) =
-        (node.me().id.to_string(), snapshot.port.to_string(), process::id().to_string());
+    let id = node.me().id.to_string();
+    let port = snapshot.port.to_string();
+    let process_id = process::id().to_string();
     let labels = [
         ("role", "master"),
         ("redis_version", REDIS_VERSION),

@@ -93,7 +93,8 @@ pub(super) const REPLICATION: &[MetricRow] = &[
     MetricRow::gauge("annulet_replica_slots", |it| it.node.slots_replicated() as u64)
         .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
     MetricRow::gauge("annulet_under_replicated_slots", |it| {
-        let (view, me) = (it.node.view(), it.node.me());
+        let view = it.node.view();
+        let me = it.node.me();
         let lacks = |slot: &Slot| view.replicas(*slot).len() < view.replication().replicas;
         Slot::all().filter(lacks).filter(|&slot| view.owner(slot) == Some(&me)).count() as u64
     })

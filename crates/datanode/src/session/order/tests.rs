@@ -58,7 +58,8 @@ impl Connection {
     }
 
     fn queue(&mut self, numbers: &[u16], request: &str) -> ReplyIndex {
-        let (reply_index, head) = (self.replies.reserve(), head("set"));
+        let reply_index = self.replies.reserve();
+        let head = head("set");
         if let [number] = *numbers {
             let route = || Some((Route { owner: 1, topology: 1 }, 10));
             let write = |out: &mut BytesMut| out.extend_from_slice(request.as_bytes());
@@ -67,7 +68,8 @@ impl Connection {
             }
         }
         let request = request.as_bytes().to_vec();
-        let (slots, deadline) = (slots(numbers), Cell::new(10));
+        let slots = slots(numbers);
+        let deadline = Cell::new(10);
         self.order.wait(PendingCommand { reply_index, head, slots, request, deadline });
         reply_index
     }

@@ -51,11 +51,15 @@ impl Clients {
     /// Returns the client with protected replies that has to be closed next, if any: readers before writers, and among
     /// them those that do not read first, the largest first.
     fn protected_victim(&self, limit: usize) -> Option<Arc<Client>> {
-        let (open, now_ms) = (self.open.lock(), clock::boot_millis());
-        let (mut total, mut largest, mut victim) = (0, 0, None);
+        let open = self.open.lock();
+        let now_ms = clock::boot_millis();
+        let mut total = 0;
+        let mut largest = 0;
+        let mut victim = None;
         for client in open.clients.values() {
             let buffers = client.buffers.lock();
-            let (bytes, is_read) = (buffers.protected_bytes, !buffers.answers_writes);
+            let bytes = buffers.protected_bytes;
+            let is_read = !buffers.answers_writes;
             if bytes == 0 {
                 continue;
             }

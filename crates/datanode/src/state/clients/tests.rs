@@ -26,8 +26,9 @@ fn the_client_with_the_largest_buffers_is_closed_when_all_together_take_too_much
 #[test]
 fn unauthenticated_clients_have_a_small_account_of_their_own() {
     let clients = Clients::new(10, 10, 1 << 20);
-    let (authenticated, anonymous, other) =
-        (client(&clients, true), client(&clients, false), client(&clients, false));
+    let authenticated = client(&clients, true);
+    let anonymous = client(&clients, false);
+    let other = client(&clients, false);
     let max = clients.buffer_bytes_max();
     clients.measured(&authenticated, requests(max - 10), false);
     clients.measured(&other, requests(max / 10), true);
@@ -54,7 +55,8 @@ fn blocked_clients_are_counted_while_the_registry_is_locked() {
 #[test]
 fn a_client_without_password_gives_its_place_to_a_newcomer() {
     let clients = Clients::new(2, 2, 1 << 20);
-    let (authenticated, anonymous) = (client(&clients, true), client(&clients, false));
+    let authenticated = client(&clients, true);
+    let anonymous = client(&clients, false);
     client(&clients, true);
     assert!(anonymous.is_evicted() && !authenticated.is_evicted());
     let session = Session::new(9, "127.0.0.1:1".into(), String::new(), 0);

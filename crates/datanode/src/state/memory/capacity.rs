@@ -138,7 +138,8 @@ impl<'a> ImportCapacity<'a> {
     /// called with a locked slot.
     pub(crate) fn summary(&self, slots: &[SlotSize], served: u64) -> UnevictableMemory {
         let total: u64 = slots.iter().map(|slot| slot.bytes).sum();
-        let (mut large_slots, mut other_bytes) = (Vec::new(), 0);
+        let mut large_slots = Vec::new();
+        let mut other_bytes = 0;
         for slot in slots {
             let is_database = Db::is_unsharded_slot(slot.slot);
             let stands_out = is_database || slot.bytes >= total / LARGE_SLOT_SHARE;

@@ -51,7 +51,8 @@ pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressu
     if has_room {
         return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
     }
-    let (usage, replicas) = (MemoryUsage::of(node), node.replication.replica_bytes.lock());
+    let usage = MemoryUsage::of(node);
+    let replicas = node.replication.replica_bytes.lock();
     let own_bytes = crate::state::stats::get(&node.stats.used_bytes);
     let all_bytes = replicas.values().sum::<u64>() + own_bytes;
     let held_bytes = owner.map_or(own_bytes, |owner| replicas.get(owner).copied().unwrap_or(0));
@@ -99,8 +100,8 @@ impl SharedEviction {
                     .evictors
                     .entry((stream.id, kind as usize))
                     .or_insert_with(|| Evictor::new(kind, random::u64()));
-                let (slots, until_ms) =
-                    (stream.slots.lock().clone(), clock::boot_millis() + TIME_SLICE_MS);
+                let slots = stream.slots.lock().clone();
+                let until_ms = clock::boot_millis() + TIME_SLICE_MS;
                 // Keys of a slot that is busy or frozen can be evicted later.
                 let has_skipped = Cell::new(false);
                 let lock = |slot: Slot| {

@@ -64,8 +64,8 @@ impl ResidentMemory {
         max: u64,
         fragmentation: impl FnOnce() -> u64,
     ) {
-        let (excess, tolerated) =
-            (self.excess(now, used), (max / FREE_SHARE).max(TOLERATED_BYTES_MIN));
+        let excess = self.excess(now, used);
+        let tolerated = (max / FREE_SHARE).max(TOLERATED_BYTES_MIN);
         let unused = if excess > tolerated { excess.min(fragmentation()) } else { 0 };
         self.window_began_ms.store(0, Relaxed);
         let wasted = unused.saturating_sub(tolerated);

@@ -128,7 +128,9 @@ impl CandidateSearch {
             first: EvictionOrder::Coldest,
         };
         let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
-        let (mut bytes, mut unspillable, busy_slots) = (0, None, RefCell::new(Vec::new()));
+        let mut bytes = 0;
+        let mut unspillable = None;
+        let busy_slots = RefCell::new(Vec::new());
         let lock = |slot| {
             let guard = node.lock(slot);
             busy_slots.borrow_mut().extend(guard.is_none().then_some(slot));
@@ -136,7 +138,8 @@ impl CandidateSearch {
         };
         while bytes < batch_bytes && unspillable.is_none() {
             let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
-            let (now, memory_bytes) = (UnixMillis(clock::unix_millis()), counted_bytes(node));
+            let now = UnixMillis(clock::unix_millis());
+            let memory_bytes = counted_bytes(node);
             let round = self.spiller.round(node.keyspace(), rule, now, lock, goal);
             bytes += round.bytes;
             // A search that finds candidates ends too if they cannot make room: clients may load them as fast as they are spilled.
@@ -213,7 +216,8 @@ impl Spill {
 
     /// Moves up to one batch of cold values to the write buffer, if that is empty and memory is short. Returns their bytes.
     pub(crate) fn select_batch(&self, node: &Node) -> u64 {
-        let (mut search, started_ms) = (self.search.lock(), clock::boot_millis());
+        let mut search = self.search.lock();
+        let started_ms = clock::boot_millis();
         if Self::excess_bytes(node) == 0 {
             search.window = SearchWindow::default();
             *self.write_credit.lock() = WriteCredit::default();
@@ -459,7 +463,8 @@ pub(crate) async fn until_room_for_import(node: &Node) {
 
 async fn until_below(node: &Node, limit: fn(u64) -> u64) {
     let Some(spill) = &node.spill else { return };
-    let (mut changes, batches) = (node.changes(), spill.batches.load(Relaxed));
+    let mut changes = node.changes();
+    let batches = spill.batches.load(Relaxed);
     // Clients that write faster than the disk may take the room of every batch first.
     let has_turn =
         || spill.batches.load(Relaxed) > batches && !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE);
@@ -552,7 +557,8 @@ pub(crate) async fn run(node: Arc<Node>) {
     if !node.joined().await {
         return;
     }
-    let (mut stop, mut used_bytes) = (node.stop.subscribe(), 0);
+    let mut stop = node.stop.subscribe();
+    let mut used_bytes = 0;
     while !*stop.borrow() {
         let is_awaited = spill.has_waiters.load(SeqCst);
         let mut has_worked = spill.select_batch(&node) > 0;

@@ -149,7 +149,8 @@ impl MessageBatch {
     /// Appends the frame, as request `id` of a link.
     pub(crate) fn encode<'a>(&'a self, id: u64, out: &mut BytesMut) {
         let mut words = vec![Cow::from(b"MESSAGES")];
-        let (is_publishing, has_lost) = (self.is_publishing.into(), self.has_lost.into());
+        let is_publishing = self.is_publishing.into();
+        let has_lost = self.has_lost.into();
         let header =
             [id, self.session, self.sequence, self.version, self.through, is_publishing, has_lost];
         words.extend(header.map(Some).into_iter().chain([self.skipped_at]).map(word));
@@ -192,7 +193,9 @@ impl MessageBatch {
             ..Self::default()
         };
         for at in (HEADER_ARGS..args.len()).step_by(RECORD_ARGS) {
-            let (value, name, text) = (number(args.at(at + 1)), args.at(at + 2), args.at(at + 3));
+            let value = number(args.at(at + 1));
+            let name = args.at(at + 2);
+            let text = args.at(at + 3);
             match args.at(at) {
                 b"R" => batch.changes.push(SubscriptionDelta::Reset),
                 b"B" => batch.changes.push(SubscriptionDelta::Barrier),

@@ -67,7 +67,8 @@ impl TestNode {
     /// Carries the next batch, twice as after a broken connection. Its lease counts from `sent_ms`.
     fn send(&self, to: &Self, sent_ms: u64) -> Option<()> {
         let batch = self.peer(|peer, sequence| peer.next_batch(sequence, MUCH_LATER_MS))?;
-        let (mut frame, mut parser) = (BytesMut::new(), RequestParser::new(LIMITS));
+        let mut frame = BytesMut::new();
+        let mut parser = RequestParser::new(LIMITS);
         batch.encode(1, &mut frame);
         parser.parse(&frame).expect("a frame");
         let decoded = MessageBatch::decode(parser.args(&frame)).expect("a batch");
@@ -172,7 +173,8 @@ fn subscribers_are_closed_when_a_node_dies_while_it_publishes_or_their_own_start
 #[test]
 fn a_snapshot_replaces_changes_that_pile_up_and_a_replica_that_was_lost() {
     let [a, b] = unsynced_nodes();
-    let (mailbox, name) = (b.subscribe(), vec![b'n'; 100_000]);
+    let mailbox = b.subscribe();
+    let name = vec![b'n'; 100_000];
     for _ in 0..100 {
         b.channels.subscribe(ChannelKind::Named, &name, &mailbox);
         b.channels.unsubscribe(ChannelKind::Named, &name, &mailbox);
@@ -334,7 +336,8 @@ fn changes_for_a_stalled_node_hold_no_writer_back() {
 #[tokio::test]
 async fn a_failover_a_reset_and_a_departure_invalidate_all_keys_and_a_migration_none() {
     let [me, a, b] = [1, 2, 3].map(|it| Member::new(it, Default::default()).0);
-    let (all, slots) = ([&me, &a, &b], SlotSet::from_iter([Slot::FIRST]));
+    let all = [&me, &a, &b];
+    let slots = SlotSet::from_iter([Slot::FIRST]);
     let owned = |epoch, owner| decision(&slots, epoch, Some(owner), &[]);
     me.configure(&all[..2], &owned(1, &a));
     let node = TestNode { me: me.node.me(), channels: Arc::clone(&me.node.channels) };

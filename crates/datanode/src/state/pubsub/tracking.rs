@@ -209,7 +209,8 @@ impl PubSubState {
 
     /// Applies a message of the scope [`DeliveryScope::KeyChange`]. [`broadcast`](Self::broadcast) must follow before the unlock.
     pub(super) fn apply_key_change(&mut self, message: &Arc<Publication>) {
-        let (key, writer) = (&message.channel, number(&message.text).unwrap_or(0));
+        let key = &message.channel;
+        let writer = number(&message.text).unwrap_or(0);
         if !self.tracking.has_trackers() {
             return;
         }
@@ -268,7 +269,8 @@ impl PubSubState {
     /// Sends an invalidation to a tracker, or to the client to which it redirects.
     fn notify(&mut self, id: u64, invalidation: Invalidation<'_>) {
         let Some(tracker) = self.tracking.trackers.get(&id) else { return };
-        let (target, keyspace) = (tracker.options.redirect.unwrap_or(id), tracker.keyspace);
+        let target = tracker.options.redirect.unwrap_or(id);
+        let keyspace = tracker.keyspace;
         if self.tracking.put(target, invalidation) {
             return;
         }
@@ -296,7 +298,8 @@ impl PubSubState {
     /// Adds a reader of a qualified key. A full table does not grow.
     fn add_reader(&mut self, id: u64, key: Vec<u8>) {
         let TrackingState { table, trackers, .. } = &mut self.tracking;
-        let (keys_before, bytes_before) = (table.len(), table.bytes());
+        let keys_before = table.len();
+        let bytes_before = table.bytes();
         table.insert(key, id, |id| trackers.contains_key(&id));
         self.evict_while(|table| table.len() > keys_before || table.bytes() > bytes_before);
     }
@@ -392,7 +395,8 @@ impl PubSubBroker {
 
     /// Returns whether another node has a subscriber of [`INVALIDATE_CHANNEL`] with this id.
     pub(crate) fn is_remote_redirect_target(&self, id: u64) -> bool {
-        let (state, channel) = (self.state.lock(), redirect_channel(id));
+        let state = self.state.lock();
+        let channel = redirect_channel(id);
         state.peers.values().any(|peer| peer.counts.receivers(ChannelKind::Redirect, &channel) > 0)
     }
 

@@ -279,7 +279,8 @@ mod tests {
 
     #[test]
     fn the_table_stays_within_its_limit() {
-        let (table, reply) = (table(), vec![b'x'; REPLY_BYTES_MAX]);
+        let table = table();
+        let reply = vec![b'x'; REPLY_BYTES_MAX];
         for client in 0..100 {
             insert(&table, id(client, 0), &reply, client);
             assert!(table.records.lock().bytes <= TABLE_BYTES_MAX);

@@ -136,7 +136,8 @@ impl Replication {
     /// record, a removed replica would count as in sync again if this node crashed and the NameNode lost its store (R20). Must be
     /// called before the stream leaves the list.
     pub(super) fn hold_replies_until_logged(&self, stream: &ReplicationStream) {
-        let (first, last) = (stream.oldest_unacknowledged(), self.position.load(SeqCst));
+        let first = stream.oldest_unacknowledged();
+        let last = self.position.load(SeqCst);
         let Some(log) = self.log.as_ref().filter(|_| first <= last) else { return };
         let mut removed = self.removed_streams.lock();
         if log.has_acknowledged(removed.log) {
@@ -283,7 +284,8 @@ impl Replication {
     /// Returns whether a slot has replicas and the leases of all of them, so that reads need no round trip.
     #[cfg(annulet_sim)]
     pub(crate) fn has_leases(&self, slot: annulet_ring::Slot) -> bool {
-        let (state, now_ms) = (self.slot(slot), annulet_net::clock::boot_millis());
+        let state = self.slot(slot);
+        let now_ms = annulet_net::clock::boot_millis();
         !state.streams.is_empty() && state.streams.iter().all(|stream| stream.has_lease(now_ms))
     }
 

@@ -145,7 +145,8 @@ impl Node {
 
     /// Returns whether this node has a copy of a slot that has lost its owner and is not served again yet.
     fn awaits_promotion(&self) -> bool {
-        let (view, me) = (self.view(), self.me());
+        let view = self.view();
+        let me = self.me();
         self.replication.is_promoting.load(SeqCst)
             || Slot::all().any(|it| view.owner(it).is_none() && view.replicas(it).contains(&me))
     }
@@ -189,7 +190,8 @@ impl Node {
 
     /// Publishes the held messages whose barriers have passed. Returns a number that is not below that of any such message.
     pub(crate) fn release_messages(&self) -> u64 {
-        let (replication, held) = (&self.replication, &self.replication.held_messages);
+        let replication = &self.replication;
+        let held = &self.replication.held_messages;
         if held.bytes.load(SeqCst) > 0 {
             let MessageQueue { groups, last_barriers } = &mut *held.queue.lock();
             let was_full = replication.holds_too_many_messages();

@@ -133,7 +133,8 @@ impl<'a> Record<'a> {
 }
 
 fn put_numbers(numbers: [u64; 7], out: &mut Vec<u8>) {
-    let (mut bytes, mut length) = ([0; 70], 0);
+    let mut bytes = [0; 70];
+    let mut length = 0;
     for mut number in numbers {
         while number >= 0x80 {
             bytes[length] = number as u8 | 0x80;
@@ -163,13 +164,16 @@ mod tests {
 
     #[test]
     fn a_stream_that_is_cut_at_any_byte_yields_whole_records_only() {
-        let (slot, term, mut bytes) = (Slot::LAST, Epoch(1 << 40), Vec::new());
+        let slot = Slot::LAST;
+        let term = Epoch(1 << 40);
+        let mut bytes = Vec::new();
         let base = SlotVersion { term: Some(Epoch(0)), sequence: u64::MAX };
         let attach = Attach { base, began: Epoch(3), topology: 300 };
         Record::encode_attach(slot, term, &attach, &mut bytes);
         let first_bytes = bytes.len();
         let effects = &std::sync::Arc::new(vec![7; 200]);
-        let (offloaded, annotation) = (Some(effects), &[&b"a"[..], b"b"]);
+        let offloaded = Some(effects);
+        let annotation = &[&b"a"[..], b"b"];
         let record = ChangeRecord { slot, sequence: 130, effects, offloaded, annotation };
         Record::encode_changes_header(&record, term, 128, &mut bytes);
         bytes.extend(effects.iter().chain(b"ab"));

@@ -29,7 +29,8 @@ fn node_ref(index: usize) -> NodeRef {
 impl Owner {
     fn new() -> Self {
         let config = Config::default();
-        let (resolved, workers) = (config.resolve().expect("settings"), Workers::start(1));
+        let resolved = config.resolve().expect("settings");
+        let workers = Workers::start(1);
         let control = tokio::sync::mpsc::channel(1).0;
         let node = Node::new((config, None), resolved, workers.expect("a thread"), control);
         let streams = [0, 1].map(|index| {
@@ -42,14 +43,16 @@ impl Owner {
 
     /// Writes to the slots with these indices, publishes `text`, and returns the barrier of the reply.
     fn write(&self, indices: &[usize], text: &str) -> ReplyBarrier {
-        let (slots, mut barrier) = (indices.iter().map(|&it| SLOTS[it]), ReplyBarrier::default());
+        let slots = indices.iter().map(|&it| SLOTS[it]);
+        let mut barrier = ReplyBarrier::default();
         for slot in slots.clone() {
             let record =
                 ChangeRecord { slot, sequence: 1, effects: b"x", offloaded: None, annotation: &[] };
             self.node.replication.append(record, true);
             barrier.merge(self.node.replication.slot_barrier(slot));
         }
-        let (audience, channel) = (DeliveryScope::Channel, b"news".to_vec());
+        let audience = DeliveryScope::Channel;
+        let channel = b"news".to_vec();
         let message = Publication { audience, channel, text: text.into() };
         self.node.publish_after(barrier, slots, vec![message], None)
     }
@@ -106,14 +109,17 @@ fn messages_for_an_unresponsive_replica_are_discarded_before_they_pause_other_sl
 #[test]
 fn a_replica_reports_pending_messages_as_lost_whether_it_hears_of_them_or_the_failover_first() {
     // `None` is the failover in version 8, and the others are frames.
-    let (pending, delivered, later) = (Some(Some(7)), Some(None), Some(Some(8)));
+    let pending = Some(Some(7));
+    let delivered = Some(None);
+    let later = Some(Some(8));
     for (steps, is_lost) in [
         (vec![pending, None], true),
         (vec![None, pending], true),
         (vec![pending, delivered, None], false),
         (vec![None, later], false),
     ] {
-        let (replica, failed) = (Owner::new(), node_ref(9));
+        let replica = Owner::new();
+        let failed = node_ref(9);
         for step in &steps {
             match *step {
                 Some(pending_at) => replica.node.note_pending_messages(&failed, pending_at),
@@ -127,7 +133,8 @@ fn a_replica_reports_pending_messages_as_lost_whether_it_hears_of_them_or_the_fa
 #[test]
 fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promotion_is_complete() {
     for is_promoting in [true, false] {
-        let (replica, failed) = (Owner::new(), node_ref(9));
+        let replica = Owner::new();
+        let failed = node_ref(9);
         replica.node.note_pending_messages(&failed, Some(7));
         replica.node.note_failover_of(&failed, 8);
         replica.node.replication.is_promoting.store(is_promoting, SeqCst);

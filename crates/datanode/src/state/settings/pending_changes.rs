@@ -110,7 +110,8 @@ pub(crate) async fn change_cluster(
     change: ConfigChange,
 ) -> Result<ChangeOutcome, Error> {
     let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
-    let (base_version, settings) = (change.base_version, change.into_texts(node));
+    let base_version = change.base_version;
+    let settings = change.into_texts(node);
     // Limits are checked here first: larger values might exceed those of the link.
     Settings::default().set(settings.clone(), 0).map_err(refused)?;
     let (guard, mut answered) = node.config_changes.begin();
@@ -168,7 +169,8 @@ mod tests {
     #[test]
     fn a_lost_link_ends_the_wait_for_what_was_sent_on_it() {
         let changes = PendingConfigChanges::default();
-        let ((sent, mut lost), (unsent, mut answered)) = (changes.begin(), changes.begin());
+        let (sent, mut lost) = changes.begin();
+        let (unsent, mut answered) = changes.begin();
         assert!(changes.start_sending(&message(sent.number)));
         changes.link_lost();
         assert_eq!(lost.try_recv(), Err(oneshot::error::TryRecvError::Closed));

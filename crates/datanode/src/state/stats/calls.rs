@@ -129,7 +129,8 @@ impl CommandCounters {
 
     #[cold]
     fn measure(&self, sampled: Option<&WorkerCalls>, began: u64) -> Timing {
-        let (now_nanos, mut weight) = (clock::monotonic_nanos(), 1);
+        let now_nanos = clock::monotonic_nanos();
+        let mut weight = 1;
         if let Some(line) = sampled {
             let interval = SampleInterval::from_bits(line.interval.load(Relaxed));
             weight += interval.length;
@@ -158,7 +159,8 @@ impl CommandCounters {
     /// Counts calls with their outcome and time.
     pub(crate) fn add(&self, calls: &CallCount) {
         let Some(number) = calls.number else { return };
-        let (command, timing) = (&self.commands[number], calls.timing);
+        let command = &self.commands[number];
+        let timing = calls.timing;
         if calls.is_rejected {
             return super::add(&command.rejected, calls.count);
         }
@@ -262,8 +264,8 @@ mod tests {
     /// Counts `times` calls of a command; returns how many were measured.
     fn call(calls: &CommandCounters, times: u64) -> u64 {
         let is_measured = |_: &u64| {
-            let (spec, args) =
-                (annulet_commands::find(b"get").unwrap(), annulet_resp::OwnedArgs::default());
+            let spec = annulet_commands::find(b"get").unwrap();
+            let args = annulet_resp::OwnedArgs::default();
             let began = calls.start_timer(spec, args.as_args());
             calls.add(&CallCount::new(
                 spec,

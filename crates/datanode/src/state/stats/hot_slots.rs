@@ -65,7 +65,8 @@ impl HotSlots {
         if (now_nanos.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % WEIGHT_MIN >= weight {
             return;
         }
-        let (slot, key) = (db.slot_of(key), &key[..key.len().min(KEY_BYTES_MAX)]);
+        let slot = db.slot_of(key);
+        let key = &key[..key.len().min(KEY_BYTES_MAX)];
         let Some(mut window) = self.window.try_lock() else { return };
         let samples = window.slots.entry(slot).or_default();
         samples.count += 1;
@@ -116,7 +117,8 @@ mod tests {
 
     #[test]
     fn rates_and_majority_keys_are_estimated_only_after_a_query() {
-        let (hot, db) = (HotSlots::default(), Db::new(0).expect("a database"));
+        let hot = HotSlots::default();
+        let db = Db::new(0).expect("a database");
         assert!(!hot.is_sampling(1));
         assert_eq!(hot.hottest(0), []);
         assert!(hot.is_sampling(1) && !hot.is_sampling(SAMPLING_NANOS));

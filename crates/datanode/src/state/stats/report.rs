@@ -319,7 +319,8 @@ impl CallReport {
                 continue;
             }
             if name == b"+" {
-                let (is_in_script, length) = (integer(bytes)? > 0, integer(bytes)? as usize);
+                let is_in_script = integer(bytes)? > 0;
+                let length = integer(bytes)? as usize;
                 nested.monitored.push(MonitoredCall {
                     is_in_script,
                     text: bytes.split_off(..length)?.to_vec(),
@@ -362,7 +363,8 @@ mod tests {
     fn a_report_survives_encoding_and_no_prefix_of_it_panics() {
         let args = OwnedArgs::from_iter(["GET", &"k".repeat(1000)]);
         let spec = annulet_commands::find(b"get").unwrap();
-        let (timing, mut calls) = (Timing { nanos: 1 << 40, weight: 2 }, NestedCalls::default());
+        let timing = Timing { nanos: 1 << 40, weight: 2 };
+        let mut calls = NestedCalls::default();
         for (timing, reply) in [(Some(timing), "+OK"), (Some(timing), "+OK"), (None, "-OOM full")] {
             calls.add(&SlowLog::default(), spec, args.as_args(), timing, reply.as_bytes());
         }

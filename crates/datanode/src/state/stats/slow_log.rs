@@ -69,7 +69,8 @@ impl SlowLog {
 
     /// Adds a command that has just ended. `client` is the address and the name of its connection.
     pub(crate) fn add(&self, call: SlowCall, now_seconds: u64, client: (String, Vec<u8>)) {
-        let (SlowCall { micros, args }, (client, mut client_name)) = (call, client);
+        let SlowCall { micros, args } = call;
+        let (client, mut client_name) = client;
         client_name.truncate(WORD_BYTES_MAX);
         let mut entries = self.entries.lock();
         let id = entries.issued;
@@ -163,7 +164,8 @@ mod tests {
     #[test]
     fn long_requests_are_cut_and_say_so() {
         let log = SlowLog::default();
-        let (word, mut words) = ("x".repeat(130), vec!["DEL"; 40]);
+        let word = "x".repeat(130);
+        let mut words = vec!["DEL"; 40];
         words[1] = &word;
         enter(&log, &words);
         let args = &log.latest(1)[0].args;

@@ -105,8 +105,8 @@ async fn until_empty(node: &Node) -> bool {
             tracing::info!("the node stays in the cluster");
             return false;
         }
-        let (version, is_stopping) =
-            (node.view().version(), node.is_stopping.load(Ordering::Relaxed));
+        let version = node.view().version();
+        let is_stopping = node.is_stopping.load(Ordering::Relaxed);
         let has_changed =
             counted_at.replace((version, is_stopping)) != Some((version, is_stopping));
         // The drain is cancelled if its replicas fit nowhere, and the clients must not have been closed then. That of a node that

@@ -48,7 +48,8 @@ impl<'a> Backpressure<'a> {
     /// Pauses or resumes writes, now that the batch has sent `sent_bytes` in all.
     pub(super) fn adjust(&mut self, sent_bytes: u64) {
         let node = self.node;
-        let (mut added_bytes, mut log_bytes) = (0, 0);
+        let mut added_bytes = 0;
+        let mut log_bytes = 0;
         for writes in &mut self.slots {
             if let Some(mut guard) = node.lock(writes.slot) {
                 writes.added_bytes += guard.entries().take_added_bytes();

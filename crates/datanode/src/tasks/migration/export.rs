@@ -105,7 +105,8 @@ impl<'a> BatchExport<'a> {
     /// Begins the export of every slot.
     pub(super) fn start(&self, target: &NodeRef) -> Result<(), String> {
         for exported in &self.slots {
-            let (slot, epoch) = (exported.slot, exported.epoch);
+            let slot = exported.slot;
+            let epoch = exported.epoch;
             let event =
                 SlotEvent::StartExport { attempt: self.attempt, target: target.clone(), epoch };
             if !self.node.slot_event(slot, event) {
@@ -148,8 +149,9 @@ impl<'a> BatchExport<'a> {
                 break;
             }
             let before = self.data.len();
-            let (attempt, slot, mut spilled) =
-                (self.attempt, exported.slot, SpilledEntries::default());
+            let attempt = self.attempt;
+            let slot = exported.slot;
+            let mut spilled = SpilledEntries::default();
             let mut read_locked = |out: &mut Vec<u8>, spilled: &mut SpilledEntries| {
                 let Some(mut guard) = self.node.lock(slot) else { return Ok(ExportProgress::More) };
                 check(guard.companion().state(), attempt, slot)?;
@@ -203,8 +205,9 @@ impl<'a> BatchExport<'a> {
 
     /// Freezes every slot, and writes its last changes.
     pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<FrozenBatch, String> {
-        let (mut batch, mut fins, mut barrier) =
-            (Digest::default(), BytesMut::new(), ReplyBarrier::default());
+        let mut batch = Digest::default();
+        let mut fins = BytesMut::new();
+        let mut barrier = ReplyBarrier::default();
         for exported in &mut self.slots {
             let slot = exported.slot;
             let mut guard = self.node.lock(slot).ok_or_else(|| busy(slot))?;

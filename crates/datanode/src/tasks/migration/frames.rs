@@ -61,13 +61,15 @@ impl ImportOfferFrame {
         let mut offers = Vec::new();
         for at in (6..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
-            let (epoch, slots) = (Epoch(epoch.parse().ok()?), slots.parse::<SlotSet>().ok()?);
+            let epoch = Epoch(epoch.parse().ok()?);
+            let slots = slots.parse::<SlotSet>().ok()?;
             let (sizes, rest) = args.get(at + 1)?.as_chunks::<SIZE_BYTES>();
             if !rest.is_empty() || sizes.len() != slots.len() {
                 return None;
             }
             for (slot, size) in slots.iter().zip(sizes) {
-                let (keys, bytes) = (u64_at(size, 0)?, u64_at(size, 8)?);
+                let keys = u64_at(size, 0)?;
+                let bytes = u64_at(size, 8)?;
                 offers.push(SlotOffer { slot, epoch, keys, bytes });
             }
         }
@@ -75,7 +77,8 @@ impl ImportOfferFrame {
         let overcommit_bytes = number(args.get(3)?)?;
         let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
         let kind = kinds.into_iter().find(|kind| args.get(4) == Some(kind_word(*kind)))?;
-        let (attempt, is_urgent) = (decode_attempt(args.get(1)?)?, args.get(5)? == b"1");
+        let attempt = decode_attempt(args.get(1)?)?;
+        let is_urgent = args.get(5)? == b"1";
         Some(Self { attempt, now, overcommit_bytes, kind, is_urgent, offers })
     }
 }

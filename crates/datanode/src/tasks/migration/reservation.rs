@@ -103,8 +103,8 @@ impl<'a> MemoryReservation<'a> {
         let was_spilling = spill::is_active(self.node);
         let capacity = ImportCapacity::of(self.node);
         self.relies_on_spilling = was_spilling || spill::is_active(self.node);
-        let (mut limit, used) =
-            (capacity.limit_bytes(self.overcommit_bytes), capacity.used_bytes());
+        let mut limit = capacity.limit_bytes(self.overcommit_bytes);
+        let used = capacity.used_bytes();
         if self.kind == MigrationKind::FullSync {
             limit -= limit / FULL_SYNC_HEADROOM_SHARE;
         }

@@ -56,7 +56,8 @@ pub(crate) struct MigrationOrder {
 
 /// Starts to migrate a batch of slots.
 pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
-    let (workers, node) = (Arc::clone(&node.workers), Arc::clone(node));
+    let workers = Arc::clone(&node.workers);
+    let node = Arc::clone(node);
     tokio::spawn(async move {
         let span = tracing::info_span!("migration", attempt = %order.attempt);
         workers.spawn_migration(move || run(node, order).instrument(span)).await;
@@ -115,7 +116,8 @@ impl SourceTask<'_> {
         let target = self.stream.target.clone();
         let mut batch =
             MigrationSource::new(self.attempt, target, clock::boot_millis(), &mut effects);
-        let (mut control_link, mut changes) = (node.control_link.subscribe(), node.changes());
+        let mut control_link = node.control_link.subscribe();
+        let mut changes = node.changes();
         let mut stop = node.stop.subscribe();
         loop {
             for effect in std::mem::take(&mut effects) {
@@ -160,7 +162,8 @@ impl SourceTask<'_> {
 
     /// Carries out an effect of the state machine. Returns an event if the outcome is known at once.
     async fn perform(&mut self, effect: MigrationEffect) -> Option<MigrationEvent> {
-        let (node, stream) = (self.stream.node, &mut self.stream);
+        let node = self.stream.node;
+        let stream = &mut self.stream;
         match effect {
             MigrationEffect::Connect => stream.task = MigrationStreamStep::Connect,
             MigrationEffect::Export => {
@@ -186,7 +189,8 @@ impl SourceTask<'_> {
                 return Some(MigrationEvent::Prepared { all: stream.export.ask() });
             }
             MigrationEffect::Commit => {
-                let (target, slots) = (stream.target.clone(), stream.export.groups());
+                let target = stream.target.clone();
+                let slots = stream.export.groups();
                 // The control link sends it as soon as it is up; the node holds the receiver.
                 let commit = ToNameNode::Commit { attempt: self.attempt, target, slots };
                 let _ = node.control.send(commit).await;
@@ -206,7 +210,8 @@ impl SourceTask<'_> {
     }
 
     async fn abort(&mut self, reason: String, cause: AbortCause) {
-        let (node, stream) = (self.stream.node, &mut self.stream);
+        let node = self.stream.node;
+        let stream = &mut self.stream;
         stream.export.cancel();
         stream.backpressure.release();
         self.freeze_ticket.withdraw();
@@ -222,7 +227,8 @@ impl SourceTask<'_> {
     }
 
     fn end(&mut self, committed: bool) {
-        let (node, stream) = (self.stream.node, &mut self.stream);
+        let node = self.stream.node;
+        let stream = &mut self.stream;
         if !committed {
             stats::add(&node.stats.migrations_aborted, 1);
             tracing::info!(

@@ -341,7 +341,8 @@ impl Importer<'_> {
 
     /// Compares a slot with its FIN. Returns the promise for READY when it was the last slot of the batch.
     fn fin(&mut self, fin: FinFrame) -> Result<Option<ImportReceipt>, String> {
-        let (batch, slot) = (self.batch.as_mut().ok_or("FIN without LEARN")?, fin.slot);
+        let batch = self.batch.as_mut().ok_or("FIN without LEARN")?;
+        let slot = fin.slot;
         let learned = *batch.open.get(&slot).ok_or("FIN for a slot that is not being imported")?;
         if learned != fin.digest {
             return Err(format!("slot {slot}: checksum mismatch"));
@@ -384,7 +385,8 @@ impl Importer<'_> {
         stats::add(&self.node.stats.bytes_received, batch.bytes);
         self.node.migration.slots_arriving.fetch_sub(batch.sealed.len() as u64, Relaxed);
         batch.reservation.release();
-        let (attempt, digest) = (batch.attempt, batch.digest.0);
+        let attempt = batch.attempt;
+        let digest = batch.digest.0;
         let promise = ImportReceipt { attempt, target: self.node.me(), digest };
         #[cfg(annulet_sim)]
         crate::state::sim_hooks::ready(&promise, &batch.sealed);
@@ -417,7 +419,8 @@ impl Importer<'_> {
 impl SwitchoverSlot {
     /// Checks that the replica has the source's last write, which has this sequence number, and takes over the watched keys.
     fn prepare(&self, guard: &mut SlotLock<'_>, sequence: u64) -> Result<(), String> {
-        let (slot, role) = (guard.slot(), guard.companion());
+        let slot = guard.slot();
+        let role = guard.companion();
         // An abort raises the epoch, so the frames of an earlier attempt change nothing.
         let is_replica = matches!(role.state(), SlotState::Replica { is_attached: true, .. })
             && role.epoch() == self.epoch;

@@ -32,7 +32,9 @@ fn slots_of(keys: &[&str]) -> SlotSet {
 
 fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet) {
     let node = Arc::clone(&source.node);
-    let (kind, target, slots) = (Default::default(), target.clone(), slots.clone());
+    let kind = Default::default();
+    let target = target.clone();
+    let slots = slots.clone();
     super::source::start(
         &node,
         super::source::MigrationOrder {

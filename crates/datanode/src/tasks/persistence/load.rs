@@ -35,7 +35,8 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
             end = &mut loading => break end.map_err(|it| it.to_string())?.transpose()?,
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                 let progress = &persistence.load_progress;
-                let (loaded, total) = (progress.loaded_bytes.load(Relaxed), progress.total_bytes.load(Relaxed));
+                let loaded = progress.loaded_bytes.load(Relaxed);
+                let total = progress.total_bytes.load(Relaxed);
                 tracing::info!("loading: {} % of {} MB", loaded * 100 / total.max(1), total / 1_000_000);
             }
         }
@@ -45,8 +46,9 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
 }
 
 fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
-    let (log, started_ms, now) =
-        (&persistence.log, clock::boot_millis(), UnixMillis(clock::unix_millis()));
+    let log = &persistence.log;
+    let started_ms = clock::boot_millis();
+    let now = UnixMillis(clock::unix_millis());
     // Deadlines stay as they are, so the time for which the node was down counts.
     let shift = ClockShift { sender_now: now, receiver_now: now };
     if node.spill.is_some() {
@@ -71,7 +73,8 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
     if view.members().len() > 1 || view.replication().replicas > 0 {
         node.replication.grants.lock().assume_granted_at(started_ms);
     }
-    let (mut slots, mut keys) = (0, 0);
+    let mut slots = 0;
+    let mut keys = 0;
     for slot in Slot::all() {
         let mut guard = node.keyspace().lock(slot);
         match log.term(slot) {
@@ -87,8 +90,8 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
         guard.set_persistent();
     }
     persistence.load_progress.keys.store(keys as u64, Relaxed);
-    let (path, took_ms) =
-        (persistence.directory.path().display(), clock::boot_millis() - started_ms);
+    let path = persistence.directory.path().display();
+    let took_ms = clock::boot_millis() - started_ms;
     tracing::info!("loaded {keys} keys in {slots} slots from {path} in {took_ms} ms");
     Ok(end)
 }

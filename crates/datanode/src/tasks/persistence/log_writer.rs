@@ -157,7 +157,8 @@ impl Writer<'_> {
         }
         let is_closing = self.queue.is_closing();
         let policy = if is_closing { FsyncPolicy::Always } else { self.queue.policy() };
-        let (now_ms, shared) = (clock::boot_millis(), self.queue.take(self.buffer));
+        let now_ms = clock::boot_millis();
+        let shared = self.queue.take(self.buffer);
         if !shared.is_empty() || !self.buffer.is_empty() {
             self.log.append(shared, self.buffer);
             if self.buffer.capacity() > KEPT_BYTES_MAX {

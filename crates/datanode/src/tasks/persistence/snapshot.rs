@@ -38,7 +38,8 @@ const EXPORT_BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
     let (Some(persistence), mut stop) = (&node.persistence, node.stop.subscribe()) else { return };
     let work = async {
-        let (mut measured_at, mut retry_ms) = (None, 0);
+        let mut measured_at = None;
+        let mut retry_ms = 0;
         let mut saved_bytes = memory::content_bytes(&node);
         let mut rotator = LogRotator { requests: rotations, start: None };
         loop {
@@ -97,7 +98,8 @@ fn space_limit(position: u64, usage: DiskUsage) -> u64 {
 
 /// Writes one snapshot and keeps its status. Returns whether it has succeeded.
 async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) -> bool {
-    let (started_ms, changes) = (clock::boot_millis(), persistence.log.changes());
+    let started_ms = clock::boot_millis();
+    let changes = persistence.log.changes();
     {
         let mut status = persistence.snapshots.lock();
         (status.started, status.started_ms) = (status.requested, started_ms);
@@ -113,7 +115,8 @@ async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) 
         pause_at: u64::MAX,
     };
     let outcome = snapshot.write_all(rotator).await;
-    let (usage, duration_ms) = (measure(persistence), clock::boot_millis() - started_ms);
+    let usage = measure(persistence);
+    let duration_ms = clock::boot_millis() - started_ms;
     pause_writes_at(node, space_limit(persistence.log.position(), usage));
     let mut status = persistence.snapshots.lock();
     match &outcome {
@@ -224,7 +227,8 @@ impl Snapshot<'_> {
         export_id: &mut Option<u64>,
         file: &mut SnapshotWriter<'_>,
     ) -> Result<(), String> {
-        let (mut has_overflowed, mut polls) = (false, 0_u64);
+        let mut has_overflowed = false;
+        let mut polls = 0_u64;
         loop {
             let node = self.node;
             let step = measured(&node.stats, || {
@@ -268,13 +272,15 @@ impl Snapshot<'_> {
 
     /// Reads the next part of a locked slot. `export_id` is that of the slot's export, if this snapshot has started one.
     fn read_slot(&mut self, guard: &mut SlotLock<'_>, export_id: &mut Option<u64>) -> SlotStep {
-        let (slot, log) = (guard.slot(), &self.persistence.log);
+        let slot = guard.slot();
+        let log = &self.persistence.log;
         let is_migrating = matches!(
             guard.companion().state(),
             SlotState::Exporting { .. } | SlotState::Frozen { .. } | SlotState::InDoubt { .. }
         );
         let mut entries = guard.entries();
-        let (keys, sequence) = (entries.total_len() as u64, entries.sequence());
+        let keys = entries.total_len() as u64;
+        let sequence = entries.sequence();
         self.sequence = sequence;
         // A migration replaces the export, and dropping the slot ends it. Then the slot starts over.
         if export_id.is_none() || entries.export_id() != *export_id {

@@ -65,7 +65,8 @@ pub(super) fn try_pin_inputs(
 
 /// Prefetches the first key of each of the next few records of `input`. Returns their length in bytes.
 pub(super) fn prefetch(node: &Node, input: &[u8]) -> usize {
-    let (keyspace, mut rest) = (node.keyspace(), input);
+    let keyspace = node.keyspace();
+    let mut rest = input;
     let mut keys = SmallVec::<[(Slot, KeyHash); PREFETCHED_RECORDS]>::new();
     for _ in 0..PREFETCHED_RECORDS {
         let Ok(Record { slot, body, .. }) = Record::decode(&mut rest) else { break };
@@ -172,7 +173,8 @@ fn begin_term(
     // The owner has received the decision, so the stream does not wait for the NameNode to tell this node.
     let decision =
         Assignment { epoch: term, role: Role::Replica, attempt: None, began, failover: Epoch(0) };
-    let (mut guard, mut effects) = (node.keyspace().lock(slot), Vec::new());
+    let mut guard = node.keyspace().lock(slot);
+    let mut effects = Vec::new();
     let was_owner = guard.companion().access(false) != Access::NotOwner;
     let dropped = node.assign_slot(&mut guard, decision, topology, &mut effects);
     let sequence = sequence_unless_checked_out(&mut guard);

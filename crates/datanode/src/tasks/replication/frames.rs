@@ -87,7 +87,8 @@ impl<'a> RecordsFrame<'a> {
     pub(super) fn decode(args: Args<'a>) -> Option<Self> {
         (args.len() == 3 && args.name() == b"RECORDS").then_some(())?;
         let [stream, offset, topology, now, sent_ms, pending] = words(args.at(1))?;
-        let (now, has_pending_messages) = (UnixMillis(now), pending != 0);
+        let now = UnixMillis(now);
+        let has_pending_messages = pending != 0;
         Some(Self {
             stream,
             offset,

@@ -27,9 +27,11 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Renews the leases of all streams until the node stops. Must be called inside the control runtime.
 pub(crate) async fn renew_all(node: Arc<Node>) {
-    let (mut changes, mut stop) = (node.changes(), node.stop.subscribe());
+    let mut changes = node.changes();
+    let mut stop = node.stop.subscribe();
     // Dropping the set ends its tasks.
-    let (mut tasks, mut started) = (tokio::task::JoinSet::new(), 0);
+    let mut tasks = tokio::task::JoinSet::new();
+    let mut started = 0;
     loop {
         for stream in node.replication.streams_after(&mut started) {
             tasks.spawn(renew(Arc::clone(&node), stream));

@@ -46,7 +46,8 @@ pub(crate) async fn serve(
     owner: NodeRef,
     handshake_at: UnixMillis,
 ) {
-    let (me, clock) = (node.me(), ClockOffset::after_handshake(handshake_at));
+    let me = node.me();
+    let clock = ClockOffset::after_handshake(handshake_at);
     let mut receiver = Receiver { node, me, owner, socket, clock, last_refusal: None };
     let mut stop = node.stop.subscribe();
     let ended = tokio::select! {
@@ -87,7 +88,8 @@ impl Receiver<'_> {
     async fn receive(&mut self) -> Result<(), String> {
         let inbound =
             Arc::clone(self.node.replication.inbound.lock().entry(self.owner.clone()).or_default());
-        let (mut parser, mut missing) = (RequestParser::new(LIMITS), 0);
+        let mut parser = RequestParser::new(LIMITS);
+        let mut missing = 0;
         let mut silence = pin!(tokio::time::sleep(SILENCE_MAX));
         loop {
             tokio::select! {
@@ -219,8 +221,8 @@ impl Receiver<'_> {
 
     /// Applies the record at the start of `bytes` on a background thread.
     async fn apply_slow(&mut self, shift: ClockShift, bytes: Bytes) -> Result<(), RefusedRecord> {
-        let (node, applier) =
-            (Arc::clone(self.node), Applier::new(shift, !make_room_for_replica(self.node)));
+        let node = Arc::clone(self.node);
+        let applier = Applier::new(shift, !make_room_for_replica(self.node));
         let applying = task::blocking(move || {
             Record::decode(&mut &bytes[..]).map_or(Ok(()), |record| applier.apply(&node, record))
         });
@@ -234,7 +236,8 @@ impl Receiver<'_> {
     /// Awaits `work`. While this node applies a slow record, sends keepalives: acknowledgements of nothing, which grant no lease. Any
     /// other stall has to look like silence, so that the owner's replies do not wait for ever.
     async fn with_keepalives<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let (mut work, interval) = (pin!(work), Duration::from_millis(LEASE_RENEWAL_MS));
+        let mut work = pin!(work);
+        let interval = Duration::from_millis(LEASE_RENEWAL_MS);
         loop {
             match tokio::time::timeout(interval, &mut work).await {
                 Ok(result) => return result,
@@ -248,8 +251,8 @@ impl Receiver<'_> {
     /// Waits until a record that was refused is worth another attempt. It may be from the successor of a failed owner, and continue
     /// records that are still being applied. `topology` is the version that its sender has applied.
     async fn handle_refusal(&mut self, refused: RefusedRecord, topology: u64) {
-        let (mut changes, is_repeated) =
-            (self.node.changes(), self.last_refusal.take() == Some(refused));
+        let mut changes = self.node.changes();
+        let is_repeated = self.last_refusal.take() == Some(refused);
         if self.node.view().version() < topology {
             let deadline = clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS;
             self.with_keepalives(notify::for_change(&mut changes, deadline)).await;
@@ -265,7 +268,8 @@ impl Receiver<'_> {
 
     /// Returns a stream that is applying records of an owner that has lost all its slots. Such a stream waits for no other one.
     fn busy_stream_of_failed_owner(&self) -> Option<Arc<tokio::sync::Mutex<InboundStream>>> {
-        let (view, inbound) = (self.node.view(), self.node.replication.inbound.lock());
+        let view = self.node.view();
+        let inbound = self.node.replication.inbound.lock();
         // A demoted owner is still a member.
         let has_slots = |owner| Slot::all().any(|slot| view.owner(slot) == Some(owner));
         let mut others = inbound.iter().filter(|_| has_slots(&self.owner));
@@ -276,12 +280,13 @@ impl Receiver<'_> {
     /// Asks the NameNode to remove this node from the in-sync replicas of a slot, and waits for a decision about it. Once it is
     /// removed, the record is skipped.
     async fn request_removal(&self, RefusedRecord { slot, reason }: RefusedRecord) {
-        let (mut changes, deadline) =
-            (self.node.changes(), clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS);
+        let mut changes = self.node.changes();
+        let deadline = clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS;
         let epoch = || self.node.keyspace().lock(slot).companion().epoch();
         let before = epoch();
         if self.node.has_namenode() {
-            let (replica, slots) = (self.me.clone(), SlotSet::from_iter([slot]));
+            let replica = self.me.clone();
+            let slots = SlotSet::from_iter([slot]);
             // Repeated after the interval if the queue is full.
             let _ = self.node.control.try_send(ToNameNode::RemoveReplica {
                 replica,
@@ -299,7 +304,8 @@ fn apply_short_records(
     applier: Applier,
     input: &[u8],
 ) -> Result<(usize, BatchEnd), String> {
-    let (mut rest, mut prefetched_bytes) = (input, 0);
+    let mut rest = input;
+    let mut prefetched_bytes = 0;
     loop {
         let applied_bytes = input.len() - rest.len();
         if applied_bytes >= prefetched_bytes {

@@ -33,7 +33,8 @@ const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Sends a stream until it is closed or the node stops.
 pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
-    let (unanswered, mut stop) = (AckTimer::default(), node.stop.subscribe());
+    let unanswered = AckTimer::default();
+    let mut stop = node.stop.subscribe();
     let mut sender = Sender {
         node: &node,
         stream: &stream,
@@ -71,7 +72,8 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, unanswered: &Ack
         unanswered.tick.notify_one();
         let silent_ms = unanswered.ms.replace(unanswered.ms.get() + LEASE_RENEWAL_MS);
         if silent_ms >= node.config.replica_timeout_ms && node.has_namenode() {
-            let (replica, slots) = (stream.replica.clone(), stream.slots.lock().clone());
+            let replica = stream.replica.clone();
+            let slots = stream.slots.lock().clone();
             let reason = format!("it has not answered {} for {silent_ms} ms", node.me().id);
             // Repeated at the next tick if the queue is full.
             let _ = node.control.try_send(ToNameNode::RemoveReplica { replica, slots, reason });
@@ -118,7 +120,8 @@ impl Sender<'_> {
 
     /// Sends the stream on one connection, from the first byte that is not acknowledged.
     async fn send(&mut self, mut socket: Socket) -> Result<(), String> {
-        let (mut parser, mut needs_frame) = (RequestParser::new(LIMITS), true);
+        let mut parser = RequestParser::new(LIMITS);
+        let mut needs_frame = true;
         // A connection can break without notice, and a new one may work before the replica is given up.
         let mut reconnect_after_ms =
             self.unanswered.ms.get() + self.node.config.replica_timeout_ms / 2;
@@ -171,7 +174,8 @@ impl Sender<'_> {
             self.unacknowledged.get(index).map_or(&[][..], |batch| &batch.bytes()[skipped..]);
         let bytes = &rest[..rest.len().min(FRAME_BYTES_MAX)];
         if needs_frame || !bytes.is_empty() {
-            let (now, sent_ms) = (UnixMillis(clock::unix_millis()), clock::boot_millis());
+            let now = UnixMillis(clock::unix_millis());
+            let sent_ms = clock::boot_millis();
             let topology = self.node.view().version();
             RecordsFrame {
                 stream: self.stream.id,
@@ -206,7 +210,8 @@ impl Sender<'_> {
             socket.input.advance(length);
         }
         let Some(ack) = latest else { return Ok(false) };
-        let (before, was_full) = (self.start, self.stream.is_full());
+        let before = self.start;
+        let was_full = self.stream.is_full();
         // After a reconnect the replica may have more than this connection has repeated.
         let offset = ack.offset.min(self.sent);
         while let Some(batch) =

@@ -82,7 +82,8 @@ impl ReplicaSet {
 
     /// Runs `test` in the state of a replica that applies a slow record of the owner.
     async fn during_slow_record<T>(&self, test: impl Future<Output = T>) -> T {
-        let (node, call) = (&self.replica.node, Arc::new(OffloadedCall::new(None)));
+        let node = &self.replica.node;
+        let call = Arc::new(OffloadedCall::new(None));
         let stream =
             Arc::clone(node.replication.inbound.lock().entry(self.owner.node.me()).or_default());
         let _stream = stream.lock().await;
@@ -100,7 +101,8 @@ async fn is_keepalive(peer: &mut FakePeer) -> bool {
 
 /// Returns the record with which the successor begins its term after so many writes.
 fn attach_record(sequence: u64) -> Vec<u8> {
-    let (base, mut bytes) = (SlotVersion { term: None, sequence }, Vec::new());
+    let base = SlotVersion { term: None, sequence };
+    let mut bytes = Vec::new();
     Record::encode_attach(
         slot(),
         Epoch(2),
@@ -175,7 +177,8 @@ async fn pending_messages_are_lost_when_their_slot_is_left_without_an_owner() {
 async fn a_read_of_a_busy_slot_waits_for_the_replicas() {
     let ReplicaSet { owner, replica, .. } = &ReplicaSet::new();
     owner.configure(&[owner, replica], &decision(&slots(), 1, Some(owner), &[replica]));
-    let (node, call) = (&owner.node, Arc::new(OffloadedCall::new(Some(Db::default()))));
+    let node = &owner.node;
+    let call = Arc::new(OffloadedCall::new(Some(Db::default())));
     let _entries = node.busy.check_out(&call, &mut [node.keyspace().lock(slot())]);
     let confirming = pin!(node.confirm_read(slot()));
     assert!(confirming.poll(&mut Context::from_waker(Waker::noop())).is_pending());
@@ -184,7 +187,8 @@ async fn a_read_of_a_busy_slot_waits_for_the_replicas() {
 #[tokio::test]
 async fn an_offloaded_write_fails_if_its_slot_falls_below_min_replicas_to_write_meanwhile() {
     let ReplicaSet { owner, replica, .. } = &ReplicaSet::new();
-    let (node, others) = (&owner.node, SlotSet::from_iter([Slot::FIRST]));
+    let node = &owner.node;
+    let others = SlotSet::from_iter([Slot::FIRST]);
     owner.configure(&[owner, replica], &decision(&slots(), 1, Some(owner), &[]));
     owner.configure(&[owner, replica], &decision(&others, 1, Some(owner), &[replica]));
     let script = "for i = 1, 100000 do redis.call('INCR', KEYS[1]) end";
@@ -212,15 +216,17 @@ async fn an_offloaded_write_fails_if_its_slot_falls_below_min_replicas_to_write_
 #[tokio::test]
 async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publishes() {
     let ReplicaSet { owner, successor, replica } = &ReplicaSet::new();
-    let (node, members) = (&owner.node, [owner, successor, replica]);
+    let node = &owner.node;
+    let members = [owner, successor, replica];
     let other = SlotSet::from_iter([Slot::of_key(b"other")]);
     owner.configure(&members, &decision(&slots(), 1, Some(owner), &[replica]));
     owner.configure(&members, &decision(&other, 1, Some(owner), &[successor]));
     node.key_events.set_classes(EventClasses::parse("E$").expect("classes"));
     let execute = |args: &[&str]| {
-        let (head, args) = (head_of(args[0]), OwnedArgs::from_iter(args));
-        let (call, slots) =
-            (head.call(args.as_args()), slots_of(head.spec, head.db, args.as_args()));
+        let head = head_of(args[0]);
+        let args = OwnedArgs::from_iter(args);
+        let call = head.call(args.as_args());
+        let slots = slots_of(head.spec, head.db, args.as_args());
         execute_buffered(node, &call, &slots, &mut BytesMut::new(), head.version)
             .expect("it runs")
             .barrier
@@ -241,7 +247,8 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
 async fn a_reply_waits_until_a_replica_that_has_restarted_from_disk_is_removed() {
     let ReplicaSet { owner, replica, .. } = &ReplicaSet::new();
     owner.configure(&[owner, replica], &decision(&slots(), 1, Some(owner), &[replica]));
-    let (head, args) = (head_of("SET"), OwnedArgs::from_iter(["SET", KEY, "1"]));
+    let head = head_of("SET");
+    let args = OwnedArgs::from_iter(["SET", KEY, "1"]);
     let call = head.call(args.as_args());
     let barrier =
         execute_buffered(&owner.node, &call, &[slot()], &mut BytesMut::new(), head.version)

@@ -153,7 +153,8 @@ mod tests {
     fn whatever_one_write_takes_all_bytes_go_out_in_order() {
         let values: Vec<_> = (0..40_u8).map(|n| Arc::new(vec![n; 16_384 + 7])).collect();
         let mut expected = Vec::new();
-        let (mut output_queue, mut output) = (OutputQueue::default(), BytesMut::new());
+        let mut output_queue = OutputQueue::default();
+        let mut output = BytesMut::new();
         for value in &values {
             let mut attached = Attachments::default();
             let mut reply = Reply::attaching(&mut output, &mut attached, Version::Resp2);

@@ -59,7 +59,8 @@ impl Etcd for FlakyEtcd {
 impl FlakyEtcd {
     /// Removes the former leader's key, and returns the store of a new leader, not loaded yet.
     fn elect(self: &Arc<Self>, number: u64) -> EtcdStore {
-        let (keys, mut memory) = (EtcdKeys::new("/test"), self.memory.lock().unwrap());
+        let keys = EtcdKeys::new("/test");
+        let mut memory = self.memory.lock().unwrap();
         let key = keys.candidate(number);
         let success = vec![
             Operation::Delete(keys.candidate(0)..key.clone()),

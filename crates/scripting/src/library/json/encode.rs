@@ -81,7 +81,9 @@ impl Encoder<'_> {
 
     /// Returns the last index, if there are only indices and the gaps between them are small.
     fn array_len(&mut self, table: &Table) -> mlua::Result<Option<usize>> {
-        let (mut len, mut last, mut is_array) = (0_usize, 0_usize, true);
+        let mut len = 0_usize;
+        let mut last = 0_usize;
+        let mut is_array = true;
         // Most tables show at their first element that they are objects.
         if table.raw_len() == 0 && !table.is_empty() && is_object(table) {
             return Ok(None);

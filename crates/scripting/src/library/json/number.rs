@@ -76,7 +76,11 @@ fn read_decimal(text: &[u8]) -> Option<(f64, usize)> {
 /// `0x1F`, with a fraction and a power of two if need be: `0x1.8p3`.
 fn read_hex(text: &[u8]) -> Option<(f64, usize)> {
     let [b'0', b'x' | b'X', digits @ ..] = text else { return None };
-    let (mut number, mut scale, mut has_point, mut digits_len, mut len) = (0.0, 0, false, 0, 0);
+    let mut number = 0.0;
+    let mut scale = 0;
+    let mut has_point = false;
+    let mut digits_len = 0;
+    let mut len = 0;
     for &byte in digits {
         match char::from(byte).to_digit(16) {
             Some(digit) => {

@@ -22,8 +22,10 @@ pub(super) fn gsub(
     state: &EngineState,
     helpers: &GsubHelpers,
 ) -> mlua::Result<(LuaString, usize)> {
-    let (text, pattern) = (args.string(0)?, args.string(1)?);
-    let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
+    let text = args.string(0)?;
+    let pattern = args.string(1)?;
+    let text = text.as_bytes();
+    let pattern = pattern.as_bytes();
     let count_max = match args.get(3) {
         Value::Nil => usize::MAX,
         _ => usize::try_from(args.int(3)?).unwrap_or(0),
@@ -39,7 +41,9 @@ pub(super) fn gsub(
         None => (false, pattern),
     };
     let mut matcher = Matcher::new(args.lua(), &text, pattern);
-    let (mut replaced, mut at, mut count) = (StringBuilder::new(args.lua(), state), 0, 0);
+    let mut replaced = StringBuilder::new(args.lua(), state);
+    let mut at = 0;
+    let mut count = 0;
     while count < count_max {
         let found = matcher.find_at(at)?;
         let end = found.as_ref().map_or(at, |found| found.end);

@@ -55,7 +55,8 @@ pub(super) fn linearize(
     let unobserved = unknown.iter().filter(is_unobserved).map(|it| it.id).collect();
     let mut search =
         Search { key, replied, unknown, unobserved, visited: BTreeMap::new(), configurations: 0 };
-    let (mut stack, mut furthest) = (vec![Configuration::default()], Prefix::default());
+    let mut stack = vec![Configuration::default()];
+    let mut furthest = Prefix::default();
     while !stack.is_empty() && !search.is_exhausted() {
         let mut explored = Vec::new();
         while let Some(configuration) = stack.pop() {
@@ -113,7 +114,8 @@ impl Search<'_> {
             .map(|(index, _)| index)
             .collect();
         for index in candidates.into_iter().rev() {
-            let ((operation, reply), mut to) = (self.replied[index], from.clone());
+            let (operation, reply) = self.replied[index];
+            let mut to = from.clone();
             if to.prefix.state.apply(operation.command, &self.key) == *reply {
                 to.prefix.ahead.insert(index);
                 while to.prefix.ahead.remove(&to.prefix.next) {

@@ -76,13 +76,15 @@ fn a_write_of_any_type_is_neither_lost_nor_run_twice_nor_run_when_refused() {
         (ObjectKind::Bank, Command::Transfer { from: 0, to: 1, amount: 5, by: Atomicity::Script }),
     ];
     for (kind, write) in writes {
-        let (read, mut state) = (Command::read(kind), ObjectState::default());
+        let read = Command::read(kind);
+        let mut state = ObjectState::default();
         let [never, acknowledged, once, _, twice] =
             [read, write, read, write, read].map(|command| state.apply(command, ""));
         let accepts = |reply: &RawReply, found: &RawReply| {
             Story::new(kind).call(write, reply.clone()).call(read, found.clone()).is_linearizable()
         };
-        let (unknown, refused) = (error("INDETERMINATE gone"), error("TRYAGAIN moving"));
+        let unknown = error("INDETERMINATE gone");
+        let refused = error("TRYAGAIN moving");
         assert!(accepts(&acknowledged, &once) && !accepts(&acknowledged, &never), "{kind:?}");
         assert!(accepts(&refused, &never) && !accepts(&refused, &once), "{kind:?}");
         assert!(accepts(&unknown, &never) && accepts(&unknown, &once), "{kind:?}");
@@ -161,7 +163,8 @@ fn an_element_is_delivered_once_and_only_if_it_was_pushed() {
 
 #[test]
 fn a_transfer_is_never_half_applied() {
-    let (read, mut story) = (Command::read(ObjectKind::Bank), Story::new(ObjectKind::Bank));
+    let read = Command::read(ObjectKind::Bank);
+    let mut story = Story::new(ObjectKind::Bank);
     story.invoke(&[Command::Transfer { from: 0, to: 1, amount: 5, by: Atomicity::Transaction }]);
     story.call(read, RawReply::Array(vec![bulk("-5"), bulk("5"), RawReply::Null]));
     assert!(story.is_linearizable() && check_balances(&story.history.operations).is_ok());

@@ -30,8 +30,11 @@ fn content(entries: &Entries<'_>) -> Content {
 
 /// Makes the write that `draw` selects.
 fn write(entries: &mut Entries<'_>, draw: u64) {
-    let (key, list) = (format!("key:{}", draw / 16 % KEYS), format!("list:{}", draw / 16 % 40));
-    let (key, list, value) = (key.as_bytes(), list.as_bytes(), [draw as u8; 300]);
+    let key = format!("key:{}", draw / 16 % KEYS);
+    let list = format!("list:{}", draw / 16 % 40);
+    let key = key.as_bytes();
+    let list = list.as_bytes();
+    let value = [draw as u8; 300];
     match draw % 16 {
         0 => _ = entries.remove(NOW, DB, key),
         1 => _ = entries.append(NOW, DB, key, b"more"),
@@ -75,8 +78,10 @@ fn chunk(entries: &mut Entries<'_>, token: u64) -> Result<u64, DumpAborted> {
 fn a_dump_has_each_entry_once_and_as_it_was_at_the_beginning() {
     for seed in 0..4 {
         with_entries(seed, |entries| {
-            let (expected, mut dumped) = (content(entries), Content::new());
-            let (mut decoder, mut token) = (DumpDecoder::default(), 0);
+            let expected = content(entries);
+            let mut dumped = Content::new();
+            let mut decoder = DumpDecoder::default();
+            let mut token = 0;
             for round in 0.. {
                 let mut out = Vec::new();
                 token = entries.dump_chunk(NOW, DB.kind(), token, u64::MAX, &mut out).unwrap();

@@ -83,11 +83,13 @@ fn deleted_entries_leave_traces_in_the_table_that_hide_no_other() {
 
 #[test]
 fn a_scan_may_go_on_in_a_copy_of_another_size() {
-    let (large, small) = (Keyspace::new(1, |_| ()), Keyspace::new(1, |_| ()));
+    let large = Keyspace::new(1, |_| ());
+    let small = Keyspace::new(1, |_| ());
     (0..5000).for_each(|number| put(&large, number));
     (0..100).for_each(|number| put(&small, number));
     let mut shown: HashMap<Vec<u8>, u32> = HashMap::new();
-    let (mut position, mut steps) = (Some(0), 0);
+    let mut position = Some(0);
+    let mut steps = 0;
     while let Some(at) = position {
         let mut guard = if steps % 2 == 0 { large.lock(slot()) } else { small.lock(slot()) };
         let visit = |key: &[u8], _: EntryRef<'_>| *shown.entry(key.to_vec()).or_default() += 1;
@@ -146,7 +148,8 @@ proptest! {
     ) {
         let keyspace = Keyspace::new(seed, |_| ());
         (0..first).for_each(|number| put(&keyspace, number));
-        let (mut low, mut high) = (500, first);
+        let mut low = 500;
+        let mut high = first;
         let mut changes = changes.into_iter().cycle();
         let mut steps = 0_u32;
         let shown = walked(&keyspace, |keyspace, _| {

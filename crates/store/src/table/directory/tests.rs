@@ -111,7 +111,8 @@ impl Run<'_> {
     fn step(&mut self, step: &Step) {
         match *step {
             Step::Put { first, count, expires } => (first..first + count).for_each(|number| {
-                let (db, key) = (db(number), key(number));
+                let db = db(number);
+                let key = key(number);
                 let expires_at = (expires && number % 3 == 0).then_some(LATER);
                 self.entries.put(NOW, db, &key, &number.to_le_bytes(), expires_at);
                 self.model.insert((db, key), (number.to_le_bytes().into(), expires_at));
@@ -229,8 +230,10 @@ proptest! {
         steps in prop::collection::vec(step(), 0..40),
     ) {
         // Equal seeds give both nodes the same scan order, as in a cluster. Different seeds are tested too.
-        let (source, target) = (Keyspace::new(seed, |_| ()), Keyspace::new(seed & !1, |_| ()));
-        let (mut source, mut target) = (source.lock(slot()), target.lock(slot()));
+        let source = Keyspace::new(seed, |_| ());
+        let target = Keyspace::new(seed & !1, |_| ());
+        let mut source = source.lock(slot());
+        let mut target = target.lock(slot());
         let mut run = Run {
             entries: source.entries(),
             target: target.entries(),

@@ -122,7 +122,8 @@ pub(super) fn begin_push_back(out: &mut Vec<u8>) {
 }
 
 fn decode_positions(bytes: &[u8]) -> Option<ListPositions<'_>> {
-    let (mut reader, mut before) = (ByteReader(bytes), None);
+    let mut reader = ByteReader(bytes);
+    let mut before = None;
     while !reader.0.is_empty() {
         before = Some(next_position(&mut reader, before)?);
     }

@@ -73,7 +73,8 @@ impl Page {
     ) -> usize {
         let Page::Packed { bytes, len } = self else { return 0 };
         let old = PackedStrings::new(bytes).sizes();
-        let (mut count, mut sizes) = (0, PackedSizes::default());
+        let mut count = 0;
+        let mut sizes = PackedSizes::default();
         for member in *new {
             let with = sizes.with(member);
             if member.len() > PACKED_MEMBER_BYTES_MAX
@@ -123,7 +124,8 @@ impl Page {
     /// Removes the members from number `index` on and returns them as a page.
     pub(super) fn split_off(&mut self, index: usize) -> Page {
         let Page::Packed { bytes, len } = self else { return Page::default() };
-        let (mut right, right_members) = (Vec::new(), PackedStrings::new(bytes).after(index));
+        let mut right = Vec::new();
+        let right_members = PackedStrings::new(bytes).after(index);
         packed_strings::insert(
             &mut right,
             0,

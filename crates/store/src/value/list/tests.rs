@@ -113,7 +113,8 @@ fn check(list: &List, model: &[Vec<u8>]) {
     for position in (0..model.len() + 2).step_by(7) {
         assert_eq!(view.get(position), model.get(position).map(Vec::as_slice));
     }
-    let (from, to) = (model.len() / 3, model.len() / 2);
+    let from = model.len() / 3;
+    let to = model.len() / 2;
     assert!(view.range(from..to).eq(&model[from..to]));
     assert!(view.range(from..to).rev().eq(model[from..to].iter().rev()));
     assert_eq!(list.is_gone(), model.is_empty());
@@ -125,7 +126,9 @@ fn check(list: &List, model: &[Vec<u8>]) {
 
 /// Copies the list in segments, as when its slot migrates to another node.
 fn export(list: &List, bytes_max: usize) -> List {
-    let (mut copy, mut position, mut edit) = (List::default(), Some(0), Vec::new());
+    let mut copy = List::default();
+    let mut position = Some(0);
+    let mut edit = Vec::new();
     while let Some(from) = position {
         edit.clear();
         position = list.export_from(from, bytes_max, &mut edit);
@@ -139,7 +142,9 @@ proptest! {
 
     #[test]
     fn a_list_is_the_vector_that_is_changed_alike(steps in steps(), bytes_max in 1..5000_usize) {
-        let (mut list, mut target, mut model) = (List::default(), List::default(), Vec::new());
+        let mut list = List::default();
+        let mut target = List::default();
+        let mut model = Vec::new();
         let mut clones = Vec::new();
         for step in &steps {
             if let Step::Clone = step {

@@ -106,11 +106,13 @@ fn a_table_that_is_filled_from_a_copy_has_no_crowded_page_on_the_way() {
     for number in 0..ROWS {
         table.edit(&number.to_le_bytes(), put);
     }
-    let (mut copy, mut position, mut fullest) = (PagedTable::<false>::new(), Some(0), 0);
+    let mut copy = PagedTable::<false>::new();
+    let mut position = Some(0);
+    let mut fullest = 0;
     while let Some(from) = position {
         position = MembersView::Paged(&table).export(from, |row| {
             copy.edit(row.key, put);
-            copy.len() % 7 != 0
+            !copy.len().is_multiple_of(7)
         });
         let pages = copy.groups.iter().flat_map(|group| &group.list.pages);
         fullest = fullest.max(pages.map(|page| page.rows).max().unwrap_or(0));

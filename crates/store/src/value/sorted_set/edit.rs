@@ -83,7 +83,8 @@ impl<'a> SortedSetEdit<'a> {
             }
             REMOVE => ByteStrings::decode(bytes).map(SortedSetEdit::Remove),
             REMOVE_BETWEEN => {
-                let (first, last) = (read_member(&mut reader)?, read_member(&mut reader)?);
+                let first = read_member(&mut reader)?;
+                let last = read_member(&mut reader)?;
                 reader.0.is_empty().then_some(SortedSetEdit::RemoveBetween { first, last })
             }
             _ => None,

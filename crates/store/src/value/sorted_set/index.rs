@@ -142,7 +142,8 @@ impl ScoreIndex {
 
     /// Changes the score of a member, which must exist.
     pub(super) fn replace(&mut self, hash: MemberHash, old: u64, new: u64) {
-        let (old_row, new_row) = (hash.row(old), hash.row(new));
+        let old_row = hash.row(old);
+        let new_row = hash.row(new);
         let is_replaced = self.rows.edit_by(
             |separator| separator.key() <= old_row.key(),
             |page, _| (page.replace(&old_row, new_row), None),

@@ -148,8 +148,8 @@ impl ColumnBuffer {
 
     /// Compresses scores, which must be in ascending order.
     fn pack(&mut self, scores: &[u64]) {
-        let (smallest, largest) =
-            (scores.first().copied().unwrap_or(0), scores.last().copied().unwrap_or(0));
+        let smallest = scores.first().copied().unwrap_or(0);
+        let largest = scores.last().copied().unwrap_or(0);
         let used_bits = scores.iter().fold(0, |bits, score| bits | (score - smallest));
         let shift = if used_bits == 0 { 0 } else { used_bits.trailing_zeros() };
         let width =

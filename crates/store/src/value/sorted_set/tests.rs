@@ -140,7 +140,9 @@ fn check(set: &SortedSet, model: &Model) {
 
 /// Copies the set in segments, as when its slot migrates to another node.
 fn export(set: &SortedSet, bytes_max: usize) -> SortedSet {
-    let (mut copy, mut position, mut edit) = (SortedSet::default(), Some(0), Vec::new());
+    let mut copy = SortedSet::default();
+    let mut position = Some(0);
+    let mut edit = Vec::new();
     while let Some(from) = position {
         edit.clear();
         position = set.export_from(from, bytes_max, &mut edit);
@@ -154,7 +156,8 @@ proptest! {
 
     #[test]
     fn a_sorted_set_is_the_map_that_is_changed_alike(steps in steps(), bytes_max in 1..5000_usize) {
-        let (mut set, mut target) = (SortedSet::default(), SortedSet::default());
+        let mut set = SortedSet::default();
+        let mut target = SortedSet::default();
         let mut model = Model::default();
         let mut clones = Vec::new();
         for step in &steps {

@@ -69,7 +69,8 @@ impl EditWriter<'_> {
     fn group(&mut self, group: &StreamGroup, start: &mut u64) -> bool {
         let name = group.name();
         if self.position == *start {
-            let (last_id, entries_read) = (group.last_id(), group.entries_read());
+            let last_id = group.last_id();
+            let entries_read = group.entries_read();
             self.put(StreamEdit::SetGroup { group: name, last_id, entries_read }, 1);
         }
         *start += 1;
@@ -78,7 +79,8 @@ impl EditWriter<'_> {
                 return false;
             }
             if self.position == *start {
-                let (seen, active) = (consumer.seen(), consumer.active());
+                let seen = consumer.seen();
+                let active = consumer.active();
                 let consumer = consumer.name();
                 self.put(StreamEdit::SetConsumer { group: name, consumer, seen, active }, 1);
             }

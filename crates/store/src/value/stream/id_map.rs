@@ -132,7 +132,8 @@ impl<T: Member> IdMap<T> {
 /// Builds a map from members that are ordered by id.
 impl<T: Member> FromIterator<T> for IdMap<T> {
     fn from_iter<I: IntoIterator<Item = T>>(members: I) -> Self {
-        let (mut tree, mut members) = (Tree::default(), members.into_iter().peekable());
+        let mut tree = Tree::default();
+        let mut members = members.into_iter().peekable();
         while members.peek().is_some() {
             tree.push(Members(members.by_ref().take(PAGE_LEN_MAX).collect()));
         }

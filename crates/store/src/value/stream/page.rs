@@ -134,7 +134,8 @@ impl EntryPage {
         let page = self.entries();
         let mut names = page.names;
         let mut has_own_names = page.names_len != fields.len();
-        let (mut names_bytes, mut values_bytes) = (0, 0);
+        let mut names_bytes = 0;
+        let mut values_bytes = 0;
         for (name, value) in fields {
             names_bytes += bytes(name);
             values_bytes += bytes(value);
@@ -145,7 +146,8 @@ impl EntryPage {
         } else {
             names_bytes = 0;
         }
-        let (ms, seq) = (id.ms.saturating_sub(page.base.ms), id.seq ^ page.base.seq);
+        let ms = id.ms.saturating_sub(page.base.ms);
+        let seq = id.seq ^ page.base.seq;
         let seq_bytes = if seq == 0 { 0 } else { number_bytes(seq) };
         let length = number_bytes(ms) + seq_bytes + names_bytes + values_bytes;
         let flag = |is_set, flag| if is_set { flag } else { 0 };

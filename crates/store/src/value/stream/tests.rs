@@ -28,7 +28,9 @@ proptest! {
 
     #[test]
     fn a_stream_holds_what_a_model_holds(changes in changes(200), cloned_at in 0..200_usize) {
-        let (mut stream, mut follower, mut model) = (Stream::default(), Stream::default(), Model::default());
+        let mut stream = Stream::default();
+        let mut follower = Stream::default();
+        let mut model = Model::default();
         let mut clone = None;
         for (number, change) in changes.iter().enumerate() {
             if number == cloned_at {
@@ -63,7 +65,8 @@ proptest! {
 
     #[test]
     fn a_range_has_the_entries_between_two_ids(changes in changes(60), first in id(), last in id()) {
-        let (mut stream, mut model) = (Stream::default(), Model::default());
+        let mut stream = Stream::default();
+        let mut model = Model::default();
         for change in &changes {
             change.with_edit(&model, |edit| stream.apply(edit));
             model.apply(change);
@@ -93,7 +96,8 @@ proptest! {
 
     #[test]
     fn an_edit_with_a_damaged_byte_is_none_or_harmless(changes in changes(40), at in any::<prop::sample::Index>(), byte: u8) {
-        let (mut stream, mut model) = (Stream::default(), Model::default());
+        let mut stream = Stream::default();
+        let mut model = Model::default();
         for change in &changes {
             change.with_edit(&model, |edit| stream.apply(edit));
             model.apply(change);

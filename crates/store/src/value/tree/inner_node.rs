@@ -126,7 +126,8 @@ impl<P: Page> InnerNode<P> {
     /// Removes some of the members, but not all.
     pub(super) fn remove(&mut self, range: Range<usize>) {
         let (first, mut start) = PositionSearch(range.start).child(self, 0);
-        let (mut child, mut dropped) = (first, first..first);
+        let mut child = first;
+        let mut dropped = first..first;
         while child < self.nodes.len() && start < range.end {
             let end = start + self.lens[child];
             let part = range.start.max(start) - start..range.end.min(end) - start;
@@ -168,8 +169,9 @@ impl<P: Page> InnerNode<P> {
     }
 
     fn take(&mut self, child: usize) -> (P::Separator, Node<P>) {
-        let (len, separator, node) =
-            (self.lens.remove(child), self.separators.remove(child), self.nodes.remove(child));
+        let len = self.lens.remove(child);
+        let separator = self.separators.remove(child);
+        let node = self.nodes.remove(child);
         self.len -= len;
         self.bytes -= node.bytes() + P::separator_heap_bytes(&separator);
         (separator, node)

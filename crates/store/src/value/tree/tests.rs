@@ -33,7 +33,8 @@ impl Page for Numbers {
 
     fn separator(before: &Numbers, page: &Numbers) -> u32 {
         // Any separator between the neighbours is valid.
-        let (last, first) = (before.0[before.0.len() - 1], page.0[0]);
+        let last = before.0[before.0.len() - 1];
+        let first = page.0[0];
         if last < first { last + 1 } else { first }
     }
 
@@ -74,7 +75,8 @@ impl InnerNode<Numbers> {
     fn check(&self, from: u32, to: u32) -> (usize, usize) {
         let children: Vec<_> = self.children().collect();
         assert_eq!(self.len(), children.iter().map(|(_, _, node)| node.len()).sum::<usize>());
-        let (mut bytes, mut depths) = (0, BTreeSet::new());
+        let mut bytes = 0;
+        let mut depths = BTreeSet::new();
         for (child, (len, separator, node)) in children.iter().enumerate() {
             assert!(**len > 0);
             assert_eq!(**len, node.len());
@@ -127,7 +129,8 @@ fn numbers(tree: &Tree<Numbers>) -> Vec<u32> {
 proptest! {
     #[test]
     fn a_tree_has_the_members_of_a_vector_that_is_changed_alike(steps in steps()) {
-        let (mut tree, mut model) = (Tree::<Numbers>::default(), Vec::<u32>::new());
+        let mut tree = Tree::<Numbers>::default();
+        let mut model = Vec::<u32>::new();
         let mut clones = Vec::new();
         for step in steps {
             match step {
@@ -174,7 +177,8 @@ proptest! {
 fn what_comes_in_order_fills_its_nodes() {
     let mut tree = Tree::default();
     (0..10_000).for_each(|number| tree.push(Numbers(vec![number])));
-    let (mut node, mut children) = (&tree.root, 1);
+    let mut node = &tree.root;
+    let mut children = 1;
     while let Node::Inner(inner) = node {
         children *= inner.children().count();
         node = inner.child(0);

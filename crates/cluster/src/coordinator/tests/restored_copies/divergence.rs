@@ -14,7 +14,8 @@ struct AbandonedHistory {
 /// in the abandoned history, and `a` with it.
 fn restored_from_backups(starts: usize) -> (TestCluster, AbandonedHistory) {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (store, backup) = (world.stored.clone(), stop(&mut world, "a", 5));
+    let store = world.stored.clone();
+    let backup = stop(&mut world, "a", 5);
     start(&mut world, "a", backup.clone());
     for _ in 0..starts {
         world.run(LONG_WAIT_MS);
@@ -39,7 +40,8 @@ fn restored_from_backups(starts: usize) -> (TestCluster, AbandonedHistory) {
 /// Returns a cluster that has failed over to `a` on a backup of its store, and the directory of `b`, which had taken over from `a` before.
 fn failed_over_in_both_histories() -> (TestCluster, DataDirectory) {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    let backup = world.stored.clone();
+    let a = stop(&mut world, "a", 5);
     world.run(LONG_WAIT_MS);
     let b = stop(&mut world, "b", 9);
     world.stored = backup;
@@ -127,7 +129,8 @@ fn the_history_that_reports_first_to_an_empty_store_does_not_erase_the_other() {
 fn two_histories_are_merged_when_each_has_only_restored_its_own_slots() {
     for later_order in [None, Some(["a", "b"]), Some(["b", "a"])] {
         let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-        let (slots, backup) = (world.owned("b"), world.stored.clone());
+        let slots = world.owned("b");
+        let backup = world.stored.clone();
         let [a, b] = ["a", "b"].map(|name| stop(&mut world, name, 5));
         world.restart_name_node();
         start(&mut world, "b", b);
@@ -156,7 +159,8 @@ fn two_histories_are_merged_when_each_has_only_restored_its_own_slots() {
 #[test]
 fn a_late_node_gets_the_slots_that_have_waited_for_it() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    let backup = world.stored.clone();
+    let a = stop(&mut world, "a", 5);
     world.run(LONG_WAIT_MS);
     let b = stop(&mut world, "b", 7);
     world.restart_name_node();
@@ -187,7 +191,8 @@ fn a_failover_in_each_history_is_a_fork() {
 #[test]
 fn later_incarnations_keep_their_slots_although_the_store_has_named_their_predecessors_again() {
     let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    let backup = world.stored.clone();
+    let a = stop(&mut world, "a", 5);
     world.hold_after(0);
     world.run(LONG_WAIT_MS);
     let [b, c] = ["b", "c"].map(|name| stop(&mut world, name, 7));
@@ -230,7 +235,8 @@ fn a_late_node_is_refused_when_the_cluster_has_gone_on_with_an_older_directory()
 #[test]
 fn a_node_is_still_refused_when_the_cluster_has_issued_more_versions_than_it_knows() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (store, backup) = (world.stored.clone(), stop(&mut world, "a", 5));
+    let store = world.stored.clone();
+    let backup = stop(&mut world, "a", 5);
     // The backups were made while both ran, so the abandoned history has no timeline.
     world.process("a").running = true;
     world.connect("a");
@@ -319,7 +325,8 @@ fn a_node_that_had_no_slots_in_the_backup_and_was_declared_dead_keeps_its_disk()
 #[test]
 fn a_replica_that_was_promoted_is_refused_when_a_restored_store_has_removed_it() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (slots, backup) = (world.owned("a"), world.stored.clone());
+    let slots = world.owned("a");
+    let backup = world.stored.clone();
     let a = stop(&mut world, "a", 5);
     world.run(LONG_WAIT_MS);
     let b = stop(&mut world, "b", 9);
@@ -444,7 +451,8 @@ fn a_promotion_that_a_backup_lacks_is_not_undone_although_the_node_is_a_replica_
 #[test]
 fn no_slot_is_emptied_when_its_reported_holder_has_restarted_under_a_stale_store() {
     let mut world = persistent(&["a", "b"], 1, ReplicationMode::Sync);
-    let (backup, slots) = (world.stored.clone(), world.owned("b"));
+    let backup = world.stored.clone();
+    let slots = world.owned("b");
     let view = world.process("b").view.clone();
     world.hold_after(0);
     world.remove_replica("b", "a", &slots);

@@ -6,10 +6,13 @@ use crate::message::{Config, SlotsConfig};
 #[test]
 fn a_store_is_found_to_be_stale_although_it_has_issued_the_same_versions() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (backup, slots, disk) = (world.stored.clone(), world.owned("a"), stop(&mut world, "a", 5));
+    let backup = world.stored.clone();
+    let slots = world.owned("a");
+    let disk = stop(&mut world, "a", 5);
     start(&mut world, "a", disk);
     world.settle();
-    let (a, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
+    let a = stop(&mut world, "a", 9);
+    let b = stop(&mut world, "b", 9);
     world.stored = DurableState { version: a.view.version(), ..backup };
     world.restart_name_node();
     start(&mut world, "a", a);
@@ -24,7 +27,8 @@ fn a_name_node_without_its_store_waits_for_every_disk_or_for_an_administrator() 
     for returns in [true, false] {
         let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
         let slots = world.owned("a");
-        let (a, b) = (stop(&mut world, "a", 5), stop(&mut world, "b", 5));
+        let a = stop(&mut world, "a", 5);
+        let b = stop(&mut world, "b", 5);
         world.lose_store();
         start(&mut world, "a", a);
         world.run(2 * RECOVERY_WAIT_MS);
@@ -73,13 +77,15 @@ fn an_owner_that_only_a_lower_topology_has_is_waited_for() {
         let before_join = world.process("a").view.clone();
         start(&mut world, "c", empty());
         world.settle();
-        let (slots, kept) = (world.owned("c"), world.owned("a"));
+        let slots = world.owned("c");
+        let kept = world.owned("a");
         let [mut a, b, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
         // It has followed a NameNode whose store did not know of the join.
         let own =
             before_join.decisions().into_iter().find(|it| it.slots.intersects(&kept)).unwrap();
         let later = SlotsConfig { slots: kept, epoch: Epoch(1000), ..own };
-        let (version, from_version) = (before_join.version() + 1, Some(before_join.version()));
+        let version = before_join.version() + 1;
+        let from_version = Some(before_join.version());
         let config =
             Config { version, from_version, slots: vec![later], ..world.coordinator.full_config() };
         let config = Config { members: before_join.members().to_vec(), ..config };
@@ -115,7 +121,8 @@ fn a_directory_without_a_topology_waits_until_an_empty_store_has_its_cluster() {
 #[test]
 fn the_members_of_the_later_history_count_when_a_store_was_put_back_twice() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (backup, a) = (world.stored.clone(), stop(&mut world, "a", 5));
+    let backup = world.stored.clone();
+    let a = stop(&mut world, "a", 5);
     // Only b knows of these versions.
     world.run(1000);
     start(&mut world, "b", empty());
@@ -213,7 +220,8 @@ fn a_node_without_a_configuration_can_apply_the_one_that_ends_the_rebuild() {
 fn a_stale_disk_that_returns_first_to_a_stale_store_does_not_outrank_later_decisions() {
     for is_store_lost_later in [false, true] {
         let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
-        let (backup, mut c) = (world.stored.clone(), stop(&mut world, "c", 5));
+        let backup = world.stored.clone();
+        let mut c = stop(&mut world, "c", 5);
         world.run(LONG_WAIT_MS);
         start(&mut world, "d", empty());
         world.settle();
@@ -252,7 +260,8 @@ fn a_backup_from_before_the_nodes_had_disks_does_not_empty_their_slots() {
     world.kill("a");
     start(&mut world, "a", empty());
     world.settle();
-    let (began, a) = (world.stored.slots[Slot::FIRST].began, stop(&mut world, "a", 5));
+    let began = world.stored.slots[Slot::FIRST].began;
+    let a = stop(&mut world, "a", 5);
     world.stored = backup;
     world.restart_name_node();
     world.run(LONG_WAIT_MS);
@@ -364,7 +373,8 @@ fn a_node_with_a_data_directory_does_not_leave_while_no_other_is_connected() {
 #[test]
 fn a_reported_holder_becomes_the_member_again_after_a_restart_during_the_rebuild() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
-    let (slots, before) = (world.owned("b"), stop(&mut world, "b", 5));
+    let slots = world.owned("b");
+    let before = stop(&mut world, "b", 5);
     start(&mut world, "b", before.clone());
     world.settle();
     // A power loss cuts the topologies that name the second process of b from its log.
@@ -392,13 +402,16 @@ fn a_member_that_only_a_report_names_shows_that_the_store_is_stale() {
             world.settle();
             world.kill("c");
         }
-        let (backup, before) = (world.stored.clone(), world.process("a").view.clone());
+        let backup = world.stored.clone();
+        let before = world.process("a").view.clone();
         start(&mut world, "c", empty());
         world.settle();
-        let (slots, c, mut a) =
-            (world.owned("c"), stop(&mut world, "c", 9), stop(&mut world, "a", 5));
+        let slots = world.owned("c");
+        let c = stop(&mut world, "c", 9);
+        let mut a = stop(&mut world, "a", 5);
         // A power loss has left the source with the topology that names its target, and without the commits.
-        let (version, members) = (before.version() + 1, a.view.members().to_vec());
+        let version = before.version() + 1;
+        let members = a.view.members().to_vec();
         a.view = View::default().apply(&Config { version, members, ..before.to_config() }).unwrap();
         a.report.copies = Slot::all()
             .map(|it| (it, CopyVersion { term: before.began(it), sequence: 5 }))
@@ -440,7 +453,8 @@ fn an_old_directory_that_names_an_unknown_member_does_not_make_a_rebuilt_store_s
 #[test]
 fn a_node_without_slots_that_has_joined_a_restored_backup_does_not_make_the_current_store_stale() {
     let mut world = persistent(&["a"], 0, ReplicationMode::Sync);
-    let (mut current, a) = (world.stored.clone(), world.process("a").view.clone());
+    let mut current = world.stored.clone();
+    let a = world.process("a").view.clone();
     world.hold_after(0);
     ["x", "y"].into_iter().for_each(|name| start(&mut world, name, empty()));
     let (x, _) = (stop(&mut world, "x", 0), stop(&mut world, "y", 0));

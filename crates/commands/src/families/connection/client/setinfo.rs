@@ -24,7 +24,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (option, value) = (args.at(2), args.at(3));
+    let option = args.at(2);
+    let value = args.at(3);
     let field = match option.to_ascii_lowercase().as_slice() {
         b"lib-name" => &mut cx.session.lib_name,
         b"lib-ver" => &mut cx.session.lib_version,

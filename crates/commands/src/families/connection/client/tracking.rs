@@ -33,8 +33,11 @@ const PREFIX_BYTES_MAX: usize = 64 * 1024;
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let fail = |text: &str| Err(Error::Other(format!("ERR {text}")));
-    let (mut options, mut prefixes) = (TrackingOptions::default(), Vec::new());
-    let (mut is_broadcast, mut is_opt_in, mut is_opt_out) = (false, false, false);
+    let mut options = TrackingOptions::default();
+    let mut prefixes = Vec::new();
+    let mut is_broadcast = false;
+    let mut is_opt_in = false;
+    let mut is_opt_out = false;
     let mut words = args.iter().skip(3);
     while let Some(word) = words.next() {
         match word.to_ascii_lowercase().as_slice() {

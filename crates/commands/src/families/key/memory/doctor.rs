@@ -22,8 +22,8 @@ const OVERHEAD_BYTES_MIN: i64 = 32 * 1024 * 1024;
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let info = cx.server.info(&|heading, _| heading == "Memory");
     let number = |name| info_number(&info, name);
-    let (active, bytes_min) =
-        (number("allocator_active"), OVERHEAD_BYTES_MIN.max(number("used_memory") / 4));
+    let active = number("allocator_active");
+    let bytes_min = OVERHEAD_BYTES_MIN.max(number("used_memory") / 4);
     let overheads = [
         (
             active - number("allocator_allocated"),

@@ -57,9 +57,12 @@ fn fields(info: &str) -> Vec<(String, StatValue)> {
         let keys = counts.split(',').find_map(|count| count.strip_prefix("keys="));
         keys.and_then(|keys| keys.parse::<i64>().ok()).unwrap_or(0)
     };
-    let (used, dataset) = (number("used_memory"), number("used_memory_dataset"));
-    let (active, held) = (number("allocator_active"), number("allocator_resident"));
-    let (resident, peak) = (number("used_memory_rss"), number("used_memory_peak").max(used));
+    let used = number("used_memory");
+    let dataset = number("used_memory_dataset");
+    let active = number("allocator_active");
+    let held = number("allocator_resident");
+    let resident = number("used_memory_rss");
+    let peak = number("used_memory_peak").max(used);
     let keys = databases().map(keys_of).sum::<i64>();
     let ratio = |part: i64, whole: i64| StatValue::Ratio(part as f64 / whole.max(1) as f64);
     let percent =

@@ -40,7 +40,8 @@ impl<'a> SortOptions<'a> {
         let stores = args.name().eq_ignore_ascii_case(b"sort");
         let mut at = 2;
         while let Some(option) = args.get(at) {
-            let (first, second) = (args.get(at + 1), args.get(at + 2));
+            let first = args.get(at + 1);
+            let second = args.get(at + 2);
             at += match (option.to_ascii_lowercase().as_slice(), first, second) {
                 (b"asc", ..) => {
                     sort.is_descending = false;

@@ -34,7 +34,8 @@ fn value(cx: &mut Context<'_>, pattern: &[u8], member: &[u8]) -> Result<Option<V
         return Ok(Some(member.to_vec()));
     }
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else { return Ok(None) };
-    let (before, after) = (&pattern[..star], &pattern[star + 1..]);
+    let before = &pattern[..star];
+    let after = &pattern[star + 1..];
     let arrow = after.windows(2).position(|pair| pair == b"->");
     let (after, field) = match arrow {
         Some(arrow) if arrow + 2 < after.len() => (&after[..arrow], Some(&after[arrow + 2..])),

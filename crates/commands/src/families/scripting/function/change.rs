@@ -130,7 +130,8 @@ pub fn load_library(code: &[u8], cpu_micros: fn() -> u64) -> Result<Arc<Function
 /// # Errors
 /// When the payload is damaged, or its libraries cannot be loaded.
 pub fn load_libraries(payload: &[u8], cpu_micros: fn() -> u64) -> Result<FunctionLibraries, Error> {
-    let (mut loaded, deadline) = (FunctionLibraries::default(), cpu_micros() + RESTORE_MICROS_MAX);
+    let mut loaded = FunctionLibraries::default();
+    let deadline = cpu_micros() + RESTORE_MICROS_MAX;
     for code in read_libraries(payload)? {
         if cpu_micros() > deadline {
             return Err(Error::Other(

@@ -39,7 +39,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     let mut named: Vec<&str> = Vec::new();
     let mut changes: Vec<(&str, &[u8])> = Vec::new();
     for position in (2..args.len()).step_by(2) {
-        let (word, value) = (args.at(position), args.at(position + 1));
+        let word = args.at(position);
+        let value = args.at(position + 1);
         let known = |(name, _): &&(&str, &str)| {
             let normalized =
                 |byte: &u8| if *byte == b'_' { b'-' } else { byte.to_ascii_lowercase() };

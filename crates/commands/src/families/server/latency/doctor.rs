@@ -21,7 +21,9 @@ pub(crate) const SPEC: Spec = Spec {
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut text = String::new();
     for event in cx.server.latency_events() {
-        let (name, max, spikes) = (event.name, event.millis_max, event.samples.len());
+        let name = event.name;
+        let max = event.millis_max;
+        let spikes = event.samples.len();
         // Writing to memory does not fail.
         let _ = writeln!(text, "{name}: {spikes} spikes, the longest took {max} ms");
     }

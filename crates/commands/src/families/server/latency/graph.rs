@@ -31,7 +31,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
         )));
     };
     let times = || event.samples.iter().map(|(_, millis)| *millis);
-    let (high, low) = (times().max().unwrap_or(0), times().min().unwrap_or(0));
+    let high = times().max().unwrap_or(0);
+    let low = times().min().unwrap_or(0);
     let mut text = format!(
         "{} - high {high} ms, low {low} ms (all time high {} ms)\n",
         event.name, event.millis_max

@@ -29,7 +29,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let position = GroupPosition::parse(args, &SPEC)?;
-    let (key, group) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let group = args.at(3);
     if !position.is_made {
         super::stream(cx, key)?;
     }

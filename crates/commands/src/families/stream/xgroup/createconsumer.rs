@@ -25,7 +25,10 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, group, consumer, seen) = (args.at(2), args.at(3), args.at(4), cx.now());
+    let key = args.at(2);
+    let group = args.at(3);
+    let consumer = args.at(4);
+    let seen = cx.now();
     super::check_group(cx, key, group)?;
     let mut stream = cx.edit::<Stream>(key)?;
     let is_new = stream.view().group(group).is_some_and(|group| group.consumer(consumer).is_none());

@@ -25,7 +25,9 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, group, consumer) = (args.at(2), args.at(3), args.at(4));
+    let key = args.at(2);
+    let group = args.at(3);
+    let consumer = args.at(4);
     super::check_group(cx, key, group)?;
     cx.budget_members::<Stream>(key, Cost::Lookups, |stream| {
         let consumer = stream.group(group).and_then(|group| group.consumer(consumer));

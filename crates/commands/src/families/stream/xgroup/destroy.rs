@@ -25,7 +25,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, group) = (args.at(2), args.at(3));
+    let key = args.at(2);
+    let group = args.at(3);
     let freed = super::stream(cx, key)?
         .group(group)
         .map_or(0, |group| group.pending_len() as usize + group.consumers_len());

@@ -35,7 +35,9 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let (key, name, now) = (args.at(2), args.at(3), cx.now());
+    let key = args.at(2);
+    let name = args.at(3);
+    let now = cx.now();
     cx.budget_members::<Stream>(key, Cost::Lookups, |stream| {
         stream.group(name).map_or(0, StreamGroup::consumers_len)
     })?;

@@ -31,7 +31,8 @@ pub(super) fn find(a: &[u8], b: &[u8]) -> Vec<Match> {
     let mut skips_a = vec![0_u64; (a.len() * b.len()).div_ceil(64)];
     let mut cell = 0;
     for byte in long {
-        let (mut diagonal, mut left) = (0, 0);
+        let mut diagonal = 0;
+        let mut left = 0;
         for (other, length) in short.iter().zip(&mut lengths) {
             let above = *length;
             let skips = if a_is_longer { above > left } else { left > above };
@@ -42,9 +43,12 @@ pub(super) fn find(a: &[u8], b: &[u8]) -> Vec<Match> {
         }
     }
 
-    let (mut a_end, mut b_end, mut matches) = (a.len(), b.len(), Vec::<Match>::new());
+    let mut a_end = a.len();
+    let mut b_end = b.len();
+    let mut matches = Vec::<Match>::new();
     while a_end > 0 && b_end > 0 {
-        let (a_start, b_start) = (a_end - 1, b_end - 1);
+        let a_start = a_end - 1;
+        let b_start = b_end - 1;
         let cell =
             if a_is_longer { a_start * b.len() + b_start } else { b_start * a.len() + a_start };
         if a[a_start] == b[b_start] {
@@ -89,7 +93,9 @@ mod tests {
                 };
             }
         }
-        let (mut i, mut j, mut found) = (a.len(), b.len(), Vec::new());
+        let mut i = a.len();
+        let mut j = b.len();
+        let mut found = Vec::new();
         while i > 0 && j > 0 {
             if a[i - 1] == b[j - 1] {
                 (i, j) = (i - 1, j - 1);

@@ -43,7 +43,8 @@ pub(super) enum Event {
 
 impl Event {
     pub(super) fn any() -> impl Strategy<Value = Self> {
-        let (slot, node) = (0..SLOTS, 1..NODES);
+        let slot = 0..SLOTS;
+        let node = 1..NODES;
         prop_oneof![
             8 => (slot.clone(), any::<bool>())
                 .prop_map(|(slot, write)| Self::Command { slot, write }),
@@ -145,7 +146,8 @@ impl World {
         frame: Travelling,
         may_wait: bool,
     ) -> (Verdicts, Option<Travelling>) {
-        let (mut verdicts, mut rest) = (Vec::new(), Vec::new());
+        let mut verdicts = Vec::new();
+        let mut rest = Vec::new();
         let mut stopped = DeferredSlots::default();
         for (index, number) in frame.commands {
             let known = self.commands[number];
@@ -279,9 +281,11 @@ impl Model {
             let execution = self.world.run(number);
             return self.world.reply(number, Some(execution));
         }
-        let (reply_index, head) = (self.replies.reserve(), head(if write { "set" } else { "get" }));
+        let reply_index = self.replies.reserve();
+        let head = head(if write { "set" } else { "get" });
         self.places.insert(reply_index, number);
-        let (owner, topology) = (self.world.owner(0, known.slot), self.world.heard[0] as u64);
+        let owner = self.world.owner(0, known.slot);
+        let topology = self.world.heard[0] as u64;
         let route = || (owner != 0).then_some((Route { owner, topology }, 0));
         let write = |out: &mut BytesMut| out.extend_from_slice(&number.to_le_bytes());
         if !self.order.join(slot(known.slot), (reply_index, head, 1), route, write) {
@@ -305,7 +309,8 @@ impl Model {
             self.world.commands.push(Known { slot, write: true });
         }
         let number = self.world.commands.len() - 2;
-        let (reply_index, head) = (self.replies.reserve(), head("set"));
+        let reply_index = self.replies.reserve();
+        let head = head("set");
         let request = number.to_le_bytes().to_vec();
         self.order.wait(PendingCommand {
             reply_index,
@@ -331,7 +336,8 @@ impl Model {
         self.order.advance(&mut self.world);
         while let Some(id) = self.order.next_to_send() {
             let frame = self.order.frame(id).expect("it leaves");
-            let (topology, owner) = (frame.topology as usize, frame.owner);
+            let topology = frame.topology as usize;
+            let owner = frame.owner;
             let numbers = (0..frame.commands.len()).map(|index| number(frame.request(index)));
             let commands = numbers.enumerate().collect();
             self.peers[owner].frames.push_back(Travelling { id, topology, commands });

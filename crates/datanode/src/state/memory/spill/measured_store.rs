@@ -79,8 +79,8 @@ impl MeasuredStore {
 
 impl ValueStore for MeasuredStore {
     fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
-        let (count, bytes) =
-            (values.len() as u64, values.iter().map(|it| it.bytes.len() as u64).sum());
+        let count = values.len() as u64;
+        let bytes = values.iter().map(|it| it.bytes.len() as u64).sum();
         let outcome = self.pending_writes.track(bytes, || self.store.write(values));
         outcome.inspect_err(|_| stats::add(&self.counters.write_errors, 1))?;
         stats::add(&self.counters.writes, count);
@@ -90,7 +90,8 @@ impl ValueStore for MeasuredStore {
 
     fn read(&self, id: u64) -> io::Result<Vec<u8>> {
         static LOG: LogRateLimiter = LogRateLimiter::new();
-        let (counters, began_nanos) = (&self.counters, clock::monotonic_nanos());
+        let counters = &self.counters;
+        let began_nanos = clock::monotonic_nanos();
         let outcome = self.pending_reads.track(0, || self.store.read(id));
         let micros = clock::monotonic_nanos().saturating_sub(began_nanos) / 1000;
         stats::add(&counters.reads, 1);

@@ -61,7 +61,8 @@ mod tests {
     use super::*;
 
     fn pass(candidate_bytes: u64) -> EvictionResult {
-        let (slots, is_exhausted) = (SLOT_COUNT as u64, candidate_bytes == 0);
+        let slots = SLOT_COUNT as u64;
+        let is_exhausted = candidate_bytes == 0;
         EvictionResult { slots, candidate_bytes, is_exhausted, ..EvictionResult::default() }
     }
 

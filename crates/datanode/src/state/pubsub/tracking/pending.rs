@@ -44,7 +44,8 @@ pub(crate) struct PendingInvalidations {
 impl KeyBatch {
     /// Collects sorted keys, each once.
     pub(super) fn new<'k>(keys: impl Iterator<Item = &'k [u8]>) -> Arc<Self> {
-        let (mut last, mut encoded) = (None, BytesMut::new());
+        let mut last = None;
+        let mut encoded = BytesMut::new();
         let keys: OwnedArgs = keys.filter(|key| last.replace(*key) != Some(key)).collect();
         write_request(&mut encoded, keys.as_args().iter());
         Arc::new(Self { keys, encoded })

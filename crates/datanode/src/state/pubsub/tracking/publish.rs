@@ -34,7 +34,8 @@ impl PubSubBroker {
 
     /// Publishes that a database was flushed. Returns a number like [`publish_changes`](Self::publish_changes).
     pub(crate) fn publish_flush(&self, keyspace: DbKind) -> u64 {
-        let (audience, channel) = (DeliveryScope::InvalidateAll, qualified(keyspace, b""));
+        let audience = DeliveryScope::InvalidateAll;
+        let channel = qualified(keyspace, b"");
         self.publish_invalidations(std::iter::once(Publication {
             audience,
             channel,
@@ -43,7 +44,8 @@ impl PubSubBroker {
     }
 
     fn publish_invalidations(&self, messages: impl Iterator<Item = Publication>) -> u64 {
-        let (mut messages, mut last) = (messages.peekable(), 0);
+        let mut messages = messages.peekable();
+        let mut last = 0;
         while self.has_trackers() && messages.peek().is_some() {
             // One lock for many keys, so that a tracker in broadcast mode gets those of a command together.
             let mut state = self.state.lock();

@@ -62,7 +62,8 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
 #[test]
 fn data_carries_parts_of_several_slots_and_its_buffer_is_used_again() {
     let mut data = DataFrame::default();
-    let (mut digests, mut out) = ([Digest::default(); 2], BytesMut::new());
+    let mut digests = [Digest::default(); 2];
+    let mut out = BytesMut::new();
     data.part(slot(7), &mut digests[0], |out| out.extend_from_slice(b"seven"));
     data.part(slot(8), &mut digests[1], |_| ());
     data.part(slot(9), &mut digests[1], |out| out.extend_from_slice(b"nine\r\n"));
@@ -119,7 +120,8 @@ fn the_digest_of_a_batch_shows_every_difference_between_its_slots() {
         digest
     };
     let fin = |number| FinFrame { slot: slot(number), keys: 2, sequence: 5, digest: Digest(3) };
-    let (one, two) = (fin(1), fin(2));
+    let one = fin(1);
+    let two = fin(2);
     let right = digest(&[one, two]);
     let changed = [
         FinFrame { keys: 3, ..two },

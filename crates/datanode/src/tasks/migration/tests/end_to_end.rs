@@ -4,8 +4,8 @@ use super::*;
 
 /// Creates two members, of which the first owns all slots.
 fn pair() -> (Member, Member) {
-    let (source, target) =
-        (Member::serving(1, Config::default()), Member::serving(2, Config::default()));
+    let source = Member::serving(1, Config::default());
+    let target = Member::serving(2, Config::default());
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     (source, target)
 }

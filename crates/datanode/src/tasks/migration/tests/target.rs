@@ -38,7 +38,8 @@ impl FakePeer {
     }
 
     async fn data(&mut self, now: u64, slot: Slot, effects: &[u8]) {
-        let (now, slot) = (now.to_string(), slot.to_string());
+        let now = now.to_string();
+        let slot = slot.to_string();
         let args: [&[u8]; 4] = [b"DATA", now.as_bytes(), slot.as_bytes(), effects];
         write_request(&mut self.0.output, args);
         self.flush().await;
@@ -52,8 +53,8 @@ impl FakePeer {
 }
 
 async fn pair() -> (Member, Member, FakePeer) {
-    let (source, target) =
-        (Member::serving(1, Config::default()), Member::serving(2, Config::default()));
+    let source = Member::serving(1, Config::default());
+    let target = Member::serving(2, Config::default());
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     (source, target, peer)
@@ -167,7 +168,8 @@ async fn a_deadline_is_not_late_by_the_time_its_frame_has_waited() {
     peer.answer_is(&["LEARNING"]).await;
     let written = theirs();
     let deadline = UnixMillis(written + 60_000);
-    let (stream, expected) = (effects(&[put("{a}", b"value", Some(deadline))]), deadline.0 - ahead);
+    let stream = effects(&[put("{a}", b"value", Some(deadline))]);
+    let expected = deadline.0 - ahead;
     // Pretends that the frame has waited in a buffer for five seconds.
     peer.data(written - 5_000, Slot::of_key(b"{a}"), &stream).await;
     peer.send(&["MARK", "1"]).await;
@@ -186,7 +188,8 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
         maxmemory_policy: "noeviction".to_owned(),
         ..Config::default()
     };
-    let (source, target) = (Member::serving(1, Config::default()), Member::serving(2, config()));
+    let source = Member::serving(1, Config::default());
+    let target = Member::serving(2, config());
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let mut peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let large = |bytes| SlotOffer { keys: 1_000, bytes, ..offer("{a}", 1) };
@@ -235,7 +238,8 @@ async fn what_a_source_declares_takes_no_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict_nothing() {
     let config = Config { maxmemory: "1000000".to_owned(), ..Config::default() };
-    let (source, target) = (Member::serving(1, Config::default()), Member::serving(2, config));
+    let source = Member::serving(1, Config::default());
+    let target = Member::serving(2, config);
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let mut peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let slots: Vec<Slot> = Db::all().filter_map(Db::slot).take(2).collect();
@@ -265,7 +269,8 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
 
 #[tokio::test]
 async fn a_full_sync_leaves_memory_for_writes_that_a_move_may_take() {
-    let (maxmemory, maxmemory_policy) = ("32mb".to_owned(), "noeviction".to_owned());
+    let maxmemory = "32mb".to_owned();
+    let maxmemory_policy = "noeviction".to_owned();
     let node = Member::serving(1, Config { maxmemory, maxmemory_policy, ..Config::default() }).node;
     let fits =
         |kind, mebibytes: u64| MemoryReservation::new(&node, kind, mebibytes << 20, 0).is_ok();

@@ -134,7 +134,8 @@ impl Change {
             Self::Trim(last) => with(StreamEdit::Trim { last: *last }),
             Self::TrimToLength(_) => with(StreamEdit::Trim { last: model.last_to_trim(self) }),
             Self::SetCounters(added) => {
-                let (last_id, max_deleted_id) = (model.last_id, StreamId::new(*added, 1));
+                let last_id = model.last_id;
+                let max_deleted_id = StreamId::new(*added, 1);
                 with(StreamEdit::SetCounters { last_id, entries_added: *added, max_deleted_id })
             }
             _ => self.with_edit_of_group(with),
@@ -326,7 +327,8 @@ impl Group {
                 before.is_none().into()
             }
             Change::RemoveConsumer(_, consumer) => {
-                let (name, before) = (consumer_name(*consumer), self.pending.len());
+                let name = consumer_name(*consumer);
+                let before = self.pending.len();
                 self.consumers.remove(&name);
                 self.pending.retain(|_, pending| pending.0 != name);
                 (before - self.pending.len()) as u64
