@@ -15,12 +15,20 @@
 //! | `config` | the table of settings |
 //! | `util` | sockets, signals and counters that know nothing of a node |
 
+mod blocked_clients;
 mod config;
+mod durability;
 mod exec;
 mod info;
+mod memory;
+mod node;
 mod peer;
+mod pubsub;
+mod reconfiguration;
 mod server;
 mod session;
+#[cfg(annulet_sim)]
+pub mod sim_hooks;
 mod state;
 mod tasks;
 #[cfg(test)]
@@ -29,6 +37,4 @@ mod util;
 
 pub use config::{Config, ConfigError, ListenAddresses, Password, ResolvedAddresses};
 pub use server::start::{DataNode, DrainError, StartError};
-#[cfg(annulet_sim)]
-pub use state::sim_hooks;
 pub use state::workers::Workers;

@@ -7,30 +7,11 @@
 //! replication, log, pub/sub, clients). No such lock is held across an `await`.
 
 pub(crate) mod acl;
-mod assignment;
-pub(crate) mod blocked_clients;
-pub(crate) mod busy_slots;
-pub(crate) mod client_pause;
 pub(crate) mod clients;
-pub(crate) mod fence;
-pub(crate) mod health;
-pub(crate) mod key_events;
 pub(crate) mod lifecycle;
 pub(crate) mod lock_time;
-pub(crate) mod memory;
 pub(crate) mod migration;
-pub(crate) mod monitor;
-pub(crate) mod node;
-pub(crate) mod paused_slots;
-pub(crate) mod persistence;
-pub(crate) mod pubsub;
-pub(crate) mod recently_migrated;
-pub(crate) mod replication;
-pub(crate) mod settings;
-#[cfg(annulet_sim)]
-pub mod sim_hooks;
-pub(crate) mod slot_stats;
+pub(crate) mod network;
+pub(crate) mod slots;
 pub(crate) mod stats;
-pub(crate) mod unreachable_peers;
-pub(crate) mod unsharded_db_sizes;
 pub(crate) mod workers;

@@ -31,12 +31,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
+use crate::memory::spill::Spill;
+use crate::node::{Node, WAITING_BYTES_MAX};
 use crate::peer;
 use crate::server::start::accept;
 use crate::state::lifecycle::ControlLinkState;
-use crate::state::memory::spill::Spill;
-use crate::state::node::{Node, WAITING_BYTES_MAX};
-use crate::state::paused_slots::WritePause;
+use crate::state::slots::paused::WritePause;
 use crate::state::stats;
 use crate::state::workers::Workers;
 

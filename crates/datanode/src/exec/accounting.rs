@@ -7,8 +7,8 @@ use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
 use annulet_resp::{Args, Limits, Progress, RequestParser};
 
-use crate::state::monitor;
-use crate::state::node::Node;
+use crate::node::Node;
+use crate::pubsub::monitor;
 use crate::state::stats::{CallCount, CallReport, SlowCall};
 
 /// The arguments of a request, which only the slow log needs.

@@ -7,12 +7,12 @@ use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
+use crate::durability::persistence::DiskFault;
 use crate::exec::invoke::Invocation;
-use crate::state::busy_slots::busy_error;
-use crate::state::memory;
-use crate::state::memory::spill::{self, SpillRoom};
-use crate::state::node::{Node, SlotLock};
-use crate::state::persistence::DiskFault;
+use crate::memory;
+use crate::memory::spill::{self, SpillRoom};
+use crate::node::{Node, SlotLock};
+use crate::state::slots::busy::busy_error;
 use crate::state::stats::CallReport;
 
 /// Why a command is not admitted.

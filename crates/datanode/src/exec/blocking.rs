@@ -26,11 +26,11 @@ use super::call::{Call, NotRun, OwnedCall, RequestHead, Slots};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::{offload, run};
+use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
-use crate::state::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
-use crate::state::memory::spill;
-use crate::state::node::Node;
-use crate::state::paused_slots::PauseMode;
+use crate::memory::spill;
+use crate::node::Node;
+use crate::state::slots::paused::PauseMode;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::lazy_free;
 

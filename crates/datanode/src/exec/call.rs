@@ -7,8 +7,8 @@ use annulet_ring::Slot;
 use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
-use crate::state::fence::NOT_FORWARDED;
-use crate::state::replication::dedup::DedupRequest;
+use crate::durability::dedup::DedupRequest;
+use crate::state::slots::fence::NOT_FORWARDED;
 
 /// Slots of a command, in ascending order without duplicates.
 pub(crate) type Slots = SmallVec<[Slot; 2]>;
@@ -59,7 +59,7 @@ pub(crate) struct OwnedCall {
 pub(crate) enum NotRun {
     /// Another node owns one of the slots.
     NotOwner,
-    /// A slot is migrating or busy, or there is backpressure: try again after a [change](crate::state::node::Node::changes).
+    /// A slot is migrating or busy, or there is backpressure: try again after a [change](crate::node::Node::changes).
     Unavailable,
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,

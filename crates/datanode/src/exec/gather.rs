@@ -11,9 +11,9 @@ use annulet_store::DbKind;
 use super::admission::{Refusal, admit, no_replicas};
 use super::call::{Call, NotRun};
 use super::scan::COMPARED_BYTES_MAX;
+use crate::durability::replication::ReplyBarrier;
 use crate::exec::invoke::Invocation;
-use crate::state::node::Node;
-use crate::state::replication::ReplyBarrier;
+use crate::node::Node;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
 

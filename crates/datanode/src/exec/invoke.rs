@@ -6,11 +6,11 @@ use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledVa
 
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
-use crate::state::busy_slots::{OffloadedCall, StopReason};
-use crate::state::memory::spill::{self, Readmission};
-use crate::state::node::{Node, SlotLock};
-use crate::state::pubsub::Publication;
-use crate::state::replication::{PUBLISHED_LATER, PendingMessagesGuard};
+use crate::durability::replication::{PUBLISHED_LATER, PendingMessagesGuard};
+use crate::memory::spill::{self, Readmission};
+use crate::node::{Node, SlotLock};
+use crate::pubsub::broker::Publication;
+use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats::CallReport;
 use crate::util::lazy_free;
 

@@ -14,8 +14,8 @@ use tokio::sync::SemaphorePermit;
 use super::call::{NotRun, OwnedCall};
 use super::invoke::Invocation;
 use super::run::run_any;
-use crate::state::memory::spill::{self, PINNED_BYTES_MAX, Readmission};
-use crate::state::node::Node;
+use crate::memory::spill::{self, PINNED_BYTES_MAX, Readmission};
+use crate::node::Node;
 use crate::state::stats::Completion;
 
 /// A script or SORT finds its undeclared keys one by one, and starts over for each. After this many attempts it counts as slow.

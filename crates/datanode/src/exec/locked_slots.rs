@@ -8,8 +8,8 @@ use bytes::BytesMut;
 use super::blocking::is_null;
 use super::call::{Call, NotRun, outcome_unknown};
 use super::invoke::Invocation;
-use crate::state::node::SlotLock;
-use crate::state::replication::dedup::PriorOutcome;
+use crate::durability::dedup::PriorOutcome;
+use crate::node::SlotLock;
 use crate::state::stats::{CallReport, Completion};
 
 /// Values of at least this many bytes are read after their slot is unlocked.
@@ -33,7 +33,7 @@ impl<'n> LockedSlots<'_, 'n> {
     #[inline(always)]
     pub(super) fn run(&mut self, call: &Call<'_>, reply: &mut Reply<'_>) -> Result<(), NotRun> {
         #[cfg(annulet_sim)]
-        let before = crate::state::sim_hooks::sequences(self.guards);
+        let before = crate::sim_hooks::sequences(self.guards);
         let start = reply.position();
         let result = self.invocation.invoke(call, &mut context(self.guards, call), reply);
         if call.dedup.is_some() && result.is_ok() {
@@ -41,13 +41,13 @@ impl<'n> LockedSlots<'_, 'n> {
         }
         // An attempt that has to be repeated counts as a run only if it has changed something, which would be a fault.
         #[cfg(annulet_sim)]
-        if result.is_ok() || before != crate::state::sim_hooks::sequences(self.guards) {
+        if result.is_ok() || before != crate::sim_hooks::sequences(self.guards) {
             self.sim_record(call, before);
         }
         result
     }
 
-    /// Seals the command's changes together with its [deduplication record](crate::state::replication::dedup).
+    /// Seals the command's changes together with its [deduplication record](crate::durability::dedup).
     #[inline(never)]
     pub(super) fn record_reply(&mut self, call: &Call<'_>, reply: Option<&[u8]>) {
         let (Some(dedup), [guard]) = (call.dedup, &mut *self.guards) else { return };
@@ -93,7 +93,7 @@ impl<'n> LockedSlots<'_, 'n> {
         step: impl FnOnce(&mut SlotContext<'_>) -> T,
     ) -> T {
         #[cfg(annulet_sim)]
-        let before = crate::state::sim_hooks::sequences(self.guards);
+        let before = crate::sim_hooks::sequences(self.guards);
         self.collect_published_changes();
         let entries = self.guards[0].entries();
         let Call { now, db, .. } = *call;
@@ -173,7 +173,7 @@ impl<'n> LockedSlots<'_, 'n> {
     #[cfg(annulet_sim)]
     pub(super) fn sim_record(&mut self, call: &Call<'_>, before: Vec<u64>) {
         for (guard, before) in self.guards.iter_mut().zip(before) {
-            crate::state::sim_hooks::ran(
+            crate::sim_hooks::ran(
                 self.invocation.node,
                 guard,
                 before,

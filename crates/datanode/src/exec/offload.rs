@@ -15,12 +15,12 @@ use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
 use super::load::{self, PinnedValues};
 use super::run::await_sendable;
+use crate::durability::replication::ReplyBarrier;
 use crate::exec::call::Call;
 use crate::exec::invoke::Invocation;
 use crate::exec::locked_slots::LockedSlots;
-use crate::state::busy_slots::{OffloadedCall, busy_error};
-use crate::state::node::Node;
-use crate::state::replication::ReplyBarrier;
+use crate::node::Node;
+use crate::state::slots::busy::{OffloadedCall, busy_error};
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify;
 

@@ -9,9 +9,9 @@ use bytes::BytesMut;
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
+use crate::memory::spill::Readmission;
+use crate::node::Node;
 use crate::state::lock_time::measured;
-use crate::state::memory::spill::Readmission;
-use crate::state::node::Node;
 use crate::state::stats::{CallReport, Completion};
 
 /// Size of an argument from which on it is copied before the slot is locked, if it has no buffer of its own.

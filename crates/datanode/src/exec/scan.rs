@@ -6,10 +6,10 @@ use annulet_ring::Slot;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
+use crate::durability::replication::ReplyBarrier;
 use crate::exec::invoke::Invocation;
-use crate::state::busy_slots::busy_error;
-use crate::state::node::Node;
-use crate::state::replication::ReplyBarrier;
+use crate::node::Node;
+use crate::state::slots::busy::busy_error;
 use crate::util::time_slice::TimeSlice;
 
 /// Bytes of keys that are compared with a pattern in one step.

@@ -15,11 +15,11 @@ use annulet_store::{Db, Entries};
 use super::admission::disk_error;
 use super::call::Call;
 use super::invoke::Invocation;
-use crate::state::busy_slots::{OffloadedCall, StopReason};
+use crate::durability::persistence::LogQueue;
+use crate::node::Node;
+use crate::pubsub::monitor::MonitoredCalls;
 use crate::state::lock_time::recent_cpu_micros;
-use crate::state::monitor::MonitoredCalls;
-use crate::state::node::Node;
-use crate::state::persistence::LogQueue;
+use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats;
 use crate::state::stats::NestedCalls;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use annulet_ring::SlotSet;
 
-use crate::state::node::Node;
-use crate::state::replication::ReplyBarrier;
+use crate::durability::replication::ReplyBarrier;
+use crate::node::Node;
 
 /// Waits until the replicas of these slots have all records so far, for `budget_ms` at most. Returns the lowest number of replicas that
 /// have those of one slot; a slot that this node does not own counts 0.

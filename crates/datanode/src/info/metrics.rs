@@ -25,8 +25,8 @@ pub(crate) use self::commands::latency_histograms;
 pub(crate) use self::endpoints::pages;
 pub(crate) use self::snapshot::MetricsSnapshot;
 use super::server_view::host_and_port;
-use crate::state::node::{Node, ScriptInfo};
-use crate::state::slot_stats::SlotStats;
+use crate::node::{Node, ScriptInfo};
+use crate::state::slots::slot_stats::SlotStats;
 
 /// The heading of the section of INFO that lists the databases.
 pub(crate) const KEYSPACE: &str = "Keyspace";

@@ -16,9 +16,9 @@ use annulet_store::{DATABASES, Db, UnixMillis};
 
 use super::metrics;
 use super::metrics::MetricsSnapshot;
-use crate::state::node::Node;
-use crate::state::settings;
-use crate::state::settings::ConfigChange;
+use crate::node::Node;
+use crate::reconfiguration::settings;
+use crate::reconfiguration::settings::ConfigChange;
 
 /// The server as seen by a client on one of its ports.
 pub(crate) struct ServerView<'a> {

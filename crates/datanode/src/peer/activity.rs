@@ -6,7 +6,7 @@ use annulet_net::clock;
 use annulet_resp::{OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
-use crate::state::node::Node;
+use crate::node::Node;
 
 /// The largest number of slow commands in an answer.
 const SLOW_COMMANDS_MAX: usize = 8;

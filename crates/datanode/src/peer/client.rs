@@ -18,7 +18,7 @@ use super::in_flight::InFlightRequests;
 use super::link_clock::SenderClock;
 use super::wire::{ForwardResponse, GatherResponse, LIMITS, LinkPurpose, PeerGreeting};
 use super::{reachability, wire};
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 use crate::util::parse::number;

@@ -16,8 +16,8 @@ use tokio::sync::{Notify, watch};
 
 use super::forwarded::{FrameHeader, HeldAnswer, PendingRequests};
 use super::fragments::FrameWriter;
-use crate::state::node::Node;
-use crate::state::replication::NotAcknowledged;
+use crate::durability::replication::NotAcknowledged;
+use crate::node::Node;
 use crate::state::stats;
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};

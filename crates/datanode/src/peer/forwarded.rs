@@ -22,11 +22,11 @@ use super::wire::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardStatus, LIMITS, ResultWriter, parse_request,
 };
 use super::wire_dedup::decode_id;
+use crate::durability::dedup::DedupRequest;
+use crate::durability::replication::ReplyBarrier;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
-use crate::state::node::Node;
-use crate::state::replication::ReplyBarrier;
-use crate::state::replication::dedup::DedupRequest;
+use crate::node::Node;
 use crate::state::stats::Completion;
 
 /// The most bytes of replies in one answer; requests that have not run by then have to be sent again.
@@ -159,7 +159,7 @@ pub(super) struct FrameHeader {
     db: Db,
     version: Version,
     topology: u64,
-    /// The sender, as [`RequestId`](crate::state::replication::dedup::RequestId) names it.
+    /// The sender, as [`RequestId`](crate::durability::dedup::RequestId) names it.
     origin: u64,
     /// See [`Call::tracker_id`].
     tracker_id: u64,

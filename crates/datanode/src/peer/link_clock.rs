@@ -1,6 +1,6 @@
 //! Tells the receiver of a link how old a request is, so that one which was held up in the network does not run (R24).
 //!
-//! The [fence](crate::state::fence) stops a late request whose slot has had another owner. This module stops the others: for example a
+//! The [fence](crate::state::slots::fence) stops a late request whose slot has had another owner. This module stops the others: for example a
 //! FLUSHALL that has got `-INDETERMINATE` during a partition, and arrives after the client has written new keys.
 //!
 //! The *link time* is the time since the receiver has accepted the link, in milliseconds by the receiver's clock. The sender puts a frame

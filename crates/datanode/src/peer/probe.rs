@@ -10,7 +10,7 @@ use bytes::BytesMut;
 use tokio::task::JoinSet;
 
 use super::client::{OPEN_TIMEOUT, next_frame};
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::util::socket::Socket;
 
 /// The fourth word of the answer of a process that was told to stop.

@@ -9,9 +9,9 @@ use annulet_net::{Backoff, clock};
 use annulet_ring::NodeRef;
 
 use super::{PeerLinks, PeerResponse, exchange};
-use crate::state::node::Node;
-use crate::state::pubsub::batch::{Acknowledgement, MessageBatch};
-use crate::state::pubsub::peer::{HEARTBEAT_MS, IDLE_MS, PubSubPeer};
+use crate::node::Node;
+use crate::pubsub::broker::batch::{Acknowledgement, MessageBatch};
+use crate::pubsub::broker::peer::{HEARTBEAT_MS, IDLE_MS, PubSubPeer};
 use crate::state::workers::Worker;
 
 /// How long one attempt to send a batch may take, in milliseconds. The link notices a silent node much sooner.

@@ -9,7 +9,7 @@ use tokio::task::JoinSet;
 
 use super::client;
 use super::wire::LinkPurpose;
-use crate::state::node::Node;
+use crate::node::Node;
 
 /// Time between two attempts to connect to an unreachable node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);

@@ -5,8 +5,8 @@ use annulet_store::Db;
 use bytes::{BufMut, BytesMut};
 
 use super::wire::{DIGITS_MAX, decimal, optional_args, parse_request};
+use crate::blocked_clients::ArrivalOrder;
 use crate::exec::blocking::WaitOutcome;
-use crate::state::blocked_clients::ArrivalOrder;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::parse::number;
 

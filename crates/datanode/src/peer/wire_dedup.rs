@@ -1,4 +1,4 @@
-//! The ids of forwarded requests, for [deduplication](crate::state::replication::dedup). All numbers have 64 bits, little endian.
+//! The ids of forwarded requests, for [deduplication](crate::durability::dedup). All numbers have 64 bits, little endian.
 //!
 //! ```text
 //! ids     = client answered-below topology boot-ms  index...  [retry...]
@@ -7,7 +7,7 @@
 
 use smallvec::SmallVec;
 
-use crate::state::replication::dedup::{DedupRequest, RequestId, SendTime};
+use crate::durability::dedup::{DedupRequest, RequestId, SendTime};
 use crate::util::parse::words;
 
 const HEADER_BYTES: usize = 4 * 8;

@@ -17,11 +17,11 @@ use annulet_store::UnixMillis;
 use bytes::{Buf, BytesMut};
 
 use super::start::next_connection;
+use crate::node::Node;
 use crate::peer::activity::answer_activity;
 use crate::peer::probe::answer_probe;
 use crate::peer::server::serve_link;
 use crate::peer::wire::{LinkPurpose, PeerGreeting};
-use crate::state::node::Node;
 use crate::tasks::{migration, replication};
 use crate::util::socket::{IoOutcome, Socket};
 

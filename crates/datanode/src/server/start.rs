@@ -16,15 +16,15 @@ use tokio::sync::{mpsc, watch};
 use super::ports::{BoundPorts, ClientPort};
 use super::{handshake, ports};
 use crate::config::{Config, ConfigError};
+use crate::durability::persistence::Persistence;
 use crate::info::metrics;
+use crate::memory;
+use crate::memory::spill::{self, Spill};
+use crate::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
 use crate::peer::scripts;
 use crate::session::ClientAcceptor;
 use crate::state::acl::Acl;
 use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
-use crate::state::memory;
-use crate::state::memory::spill::{self, Spill};
-use crate::state::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
-use crate::state::persistence::Persistence;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{control, drain, housekeeping, replication, watchdog};
@@ -187,8 +187,8 @@ impl DataNode {
 
     /// Returns a handle to read this node's state for as long as the node lives.
     #[cfg(annulet_sim)]
-    pub fn inspector(&self) -> crate::state::sim_hooks::NodeInspector {
-        crate::state::sim_hooks::NodeInspector(Arc::downgrade(&self.node))
+    pub fn inspector(&self) -> crate::sim_hooks::NodeInspector {
+        crate::sim_hooks::NodeInspector(Arc::downgrade(&self.node))
     }
 
     /// Waits until the client ports are open.

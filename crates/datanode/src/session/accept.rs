@@ -13,8 +13,8 @@ use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, Stream, clock};
 use annulet_resp::{Error, Reply, Version};
 
+use crate::node::Node;
 use crate::state::clients::{BufferUsage, Client};
-use crate::state::node::Node;
 use crate::state::stats;
 use crate::util::socket::Socket;
 

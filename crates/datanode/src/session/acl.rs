@@ -12,9 +12,9 @@ use annulet_resp::{Args, Error, OwnedArgs};
 use super::Connection;
 use super::batch::BatchFlow;
 use super::connection_state::Request;
+use crate::node::Node;
+use crate::reconfiguration::settings::ConfigChange;
 use crate::state::acl;
-use crate::state::node::Node;
-use crate::state::settings::ConfigChange;
 
 /// The blocking command in which a client waits.
 pub(super) struct BlockedCall {

@@ -20,7 +20,7 @@ use bytes::{Buf, BytesMut};
 use super::Connection;
 use super::connection_state::Request;
 use crate::exec::run;
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::util::socket::BufferPool;
 
 /// The size of a batch. It is limited so that the first replies of a long pipeline are sent early.

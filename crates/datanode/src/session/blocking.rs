@@ -15,15 +15,15 @@ use super::connection_state::{ConnectionState, Request};
 use super::failover::InDoubtRequest;
 use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
+use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
+use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
 use crate::peer::{PeerLink, PeerResponse, exchange};
-use crate::state::blocked_clients::{ArrivalOrder, BlockedRequest};
-use crate::state::fence::NOT_FORWARDED;
-use crate::state::replication::dedup::LONG_POLL_MS_MAX;
+use crate::state::slots::fence::NOT_FORWARDED;
 use crate::util::notify::Cancellation;
 
 /// Most keys on which a command blocks: each takes memory at the owner of the slot, which cannot close the client.

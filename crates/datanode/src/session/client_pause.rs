@@ -12,9 +12,9 @@ use annulet_resp::{Args, Error};
 
 use super::connection_state::{ConnectionState, Request};
 use super::{Connection, settings, subscriptions};
-use crate::state::client_pause::{StoredPause, extended};
-use crate::state::node::Node;
-use crate::state::settings::ConfigChange;
+use crate::node::Node;
+use crate::reconfiguration::settings::ConfigChange;
+use crate::state::clients::pause::{StoredPause, extended};
 
 /// The longest sleep of a paused connection, in milliseconds: the wall clock may be set meanwhile.
 const SLEEP_MS_MAX: u64 = 1000;

@@ -20,10 +20,10 @@ use super::retry::{Retry, WaitReason};
 use super::split::SplitRequest;
 use super::watch::WatchRegistration;
 use super::{barrier, forward, persistence, split, watch};
+use crate::durability::persistence::DiskRequest;
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{OwnedCall, RequestHead, slots_of};
 use crate::peer::PeerResponse;
-use crate::state::persistence::DiskRequest;
 
 /// How often a key is moved anew because it has changed meanwhile.
 const TRIES_MAX: usize = 100;

@@ -15,8 +15,8 @@ use super::{
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
 use crate::exec::run;
-use crate::state::fence::NOT_FORWARDED;
-use crate::state::node::Node;
+use crate::node::Node;
+use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::CallReport;
 
 impl Connection {

@@ -1,7 +1,7 @@
 //! Retries forwarded commands whose owner has failed before it answered, so that they run exactly once (R18).
 //!
 //! A command is retried only when its slot has another owner: until then the first attempt may still take effect, and from then on it
-//! is [fenced](crate::state::fence). The new owner [deduplicates](crate::state::replication::dedup) the retry. A command that cannot be retried
+//! is [fenced](crate::state::slots::fence). The new owner [deduplicates](crate::durability::dedup) the retry. A command that cannot be retried
 //! in time gets `-INDETERMINATE`.
 
 use std::collections::BTreeMap;
@@ -12,8 +12,8 @@ use annulet_ring::{NodeRef, Slot};
 
 use super::connection_state::ConnectionState;
 use super::replies::ReplyIndex;
+use crate::durability::dedup::{DedupRequest, RequestId, SendTime};
 use crate::peer::wire_dedup::{EncodedIds, IdsHeader};
-use crate::state::replication::dedup::{DedupRequest, RequestId, SendTime};
 
 /// An attempt whose answer was lost.
 #[derive(Clone)]

@@ -9,9 +9,9 @@ use annulet_store::Db;
 use bytes::BytesMut;
 
 use super::replies::ReplyIndex;
+use crate::durability::dedup::SendTime;
 use crate::exec::call::RequestHead;
 use crate::peer::wire::FRAME_COMMANDS_MAX;
-use crate::state::replication::dedup::SendTime;
 
 /// Bytes after which a frame takes no more commands.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;

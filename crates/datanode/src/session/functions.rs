@@ -12,7 +12,7 @@ use bytes::BytesMut;
 use super::connection_state::ConnectionState;
 use super::settings;
 use crate::peer::scripts;
-use crate::state::settings::{ChangeOutcome, ConfigChange};
+use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange};
 
 /// Runs FUNCTION LOAD, RESTORE, DELETE or FLUSH. Returns the reply when every member has the new libraries.
 pub(super) async fn change(

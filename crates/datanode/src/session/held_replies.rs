@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 
 use super::connection_state::{ConnectionState, encode};
 use super::replies::ReplyIndex;
-use crate::state::replication::{GateRegistration, ReplyBarrier};
+use crate::durability::replication::{GateRegistration, ReplyBarrier};
 use crate::state::stats::CallReport;
 
 /// Memory that a connection keeps for its next held replies, in bytes.

@@ -15,9 +15,9 @@ use super::owners::by_owner;
 use crate::info::metrics;
 use crate::info::metrics::{KEYSPACE, MetricsSnapshot};
 use crate::info::server_view::host_and_port;
+use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::peer::wire::GatherRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::unsharded_db_sizes::UnshardedDbSizes;
 
 /// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
 /// check a new connection.

@@ -10,7 +10,7 @@ use super::{
     Connection, acl, barrier, client_pause, dispatch, persistence, scripts, settings, transaction,
 };
 use crate::info::server_view::{DeferredAction, ServerView};
-use crate::state::settings::ChangeOutcome;
+use crate::reconfiguration::settings::ChangeOutcome;
 
 impl Connection {
     /// Runs a command without keys: at once, or as a barrier if it may have to wait.

@@ -5,8 +5,8 @@ use annulet_commands::{Run, Spec, Transaction, find};
 use super::batch::BatchFlow;
 use super::connection_state::Request;
 use super::{Connection, subscriptions, transaction};
-use crate::state::monitor::MonitoredCall;
-use crate::state::node::Node;
+use crate::node::Node;
+use crate::pubsub::monitor::MonitoredCall;
 use crate::util::parse::number;
 
 impl Connection {

@@ -9,8 +9,8 @@ use annulet_resp::{Error, Reply, Version, write_request};
 use bytes::BytesMut;
 
 use super::connection_state::ConnectionState;
+use crate::durability::persistence::{DiskReply, DiskRequest};
 use crate::peer::{PeerLinks, PeerResponse, exchange};
-use crate::state::persistence::{DiskReply, DiskRequest};
 
 /// How often nodes are asked whether their snapshots have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

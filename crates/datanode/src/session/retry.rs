@@ -4,8 +4,8 @@ use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
+use crate::node::Node;
 use crate::peer::wire::OVERLOADED;
-use crate::state::node::Node;
 use crate::util::notify;
 
 /// The reason why a command cannot run now.

@@ -18,9 +18,9 @@ use super::retry::{Retry, WaitReason};
 use super::{barrier, forward};
 use crate::exec::call::NotRun;
 use crate::exec::scan::scan_local;
+use crate::node::Node;
 use crate::peer::wire::ScanRequest;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::node::Node;
 
 /// Runs one call of SCAN.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {

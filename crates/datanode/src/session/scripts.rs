@@ -10,9 +10,9 @@ use bytes::BytesMut;
 
 use super::connection_state::{ConnectionState, Request};
 use super::{functions, keyless};
+use crate::node::Node;
 use crate::peer::scripts;
-use crate::state::busy_slots::KillScope;
-use crate::state::node::Node;
+use crate::state::slots::busy::KillScope;
 use crate::util::notify::Cancellation;
 
 /// How often SCRIPT KILL checks scripts that are not busy yet, in milliseconds.

@@ -9,7 +9,7 @@ use annulet_resp::{Error, write_request};
 
 use super::connection_state::ConnectionState;
 use crate::peer::{PeerLinks, PeerResponse, exchange};
-use crate::state::settings::{ChangeOutcome, ConfigChange, change_cluster};
+use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 use crate::util::notify::until;
 use crate::util::parse::words;
 

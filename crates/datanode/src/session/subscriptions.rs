@@ -14,10 +14,10 @@ use super::batch::BatchFlow;
 use super::connection_state::{ConnectionState, Request};
 use super::{Connection, barrier};
 use crate::exec::call::slots_of;
+use crate::node::Node;
+use crate::pubsub::broker::{Mailbox, PubSubBroker};
+use crate::pubsub::monitor;
 use crate::state::clients::Client;
-use crate::state::monitor;
-use crate::state::node::Node;
-use crate::state::pubsub::{Mailbox, PubSubBroker};
 use crate::util::time_slice::TimeSlice;
 
 /// Subscriptions that end before other clients of the worker are served.

@@ -17,7 +17,7 @@ use super::batch::BatchFlow;
 use super::connection_state::Request;
 use super::replies::ReplyIndex;
 use super::{Connection, blocking};
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::state::stats::ReadKeys;
 
 /// Most keys of a command that are tracked. After a larger read all keys are invalidated.

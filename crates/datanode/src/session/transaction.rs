@@ -27,9 +27,9 @@ use super::watch::WatchRegistration;
 use super::{Connection, barrier, chunked, info, keyless, scripts, split, watch};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
+use crate::node::Node;
 use crate::peer::wire::parse_request;
-use crate::state::monitor::{self, MonitoredCall};
-use crate::state::node::Node;
+use crate::pubsub::monitor::{self, MonitoredCall};
 use crate::state::stats::CallReport;
 
 /// Memory that the queue of a transaction may take, in bytes: it has to fit into one frame between nodes. The queue also

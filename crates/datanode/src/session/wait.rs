@@ -12,9 +12,9 @@ use smallvec::SmallVec;
 use super::connection_state::{ConnectionState, Request};
 use super::owners::{OwnerGroups, by_owner};
 use super::{barrier, keyless, persistence};
+use crate::durability::persistence::DiskRequest;
 use crate::exec::wait::count_acknowledgements;
 use crate::peer::{PeerResponse, exchange};
-use crate::state::persistence::DiskRequest;
 use crate::util::notify;
 use crate::util::parse::{number, words};
 

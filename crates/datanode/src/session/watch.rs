@@ -17,7 +17,7 @@ use super::connection_state::{ConnectionState, Request};
 use super::split::SplitRequest;
 use super::{barrier, chunked, split};
 use crate::exec::call::RequestHead;
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::state::stats;
 use crate::util::time_slice::TimeSlice;
 

@@ -13,8 +13,8 @@ use annulet_net::{clock, fs};
 use annulet_resp::OwnedArgs;
 use arc_swap::ArcSwap;
 
-use super::node::Node;
 use crate::config::{Config, ConfigError};
+use crate::node::Node;
 
 /// The users and the ACL log of a node.
 pub(crate) struct Acl {
@@ -86,7 +86,7 @@ impl Acl {
 }
 
 /// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
-pub(super) fn apply(node: &Node, settings: &Settings) {
+pub(crate) fn apply(node: &Node, settings: &Settings) {
     let acl = &node.acl;
     let version = settings.version_of(ACL);
     if version == acl.users().version && !acl.is_provisional() {
@@ -132,7 +132,7 @@ pub(super) fn apply(node: &Node, settings: &Settings) {
 }
 
 /// Returns the cluster settings that store `users`.
-pub(super) fn to_settings(users: &Users) -> BTreeMap<String, String> {
+pub(crate) fn to_settings(users: &Users) -> BTreeMap<String, String> {
     let request = OwnedArgs::from_iter(["CLUSTER", "SLOTS"]);
     let spec = annulet_commands::resolve(request.as_args()).expect("the table has this command");
     let watchers = users

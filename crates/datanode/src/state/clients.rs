@@ -1,6 +1,7 @@
 //! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
 
 mod output_limit_exemptions;
+pub(crate) mod pause;
 mod unblock;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,7 @@
 //! The states of a node between its start and its stop: link to the NameNode, drain, client ports.
 
+pub(crate) mod health;
+
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 

@@ -1,5 +1,7 @@
 //! The state that all slot migrations of a node share.
 
+pub(crate) mod recently_migrated;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicU64;
 
@@ -7,7 +9,7 @@ use annulet_cluster::message::AttemptId;
 use annulet_ring::{NodeRef, SlotSet};
 use parking_lot::Mutex;
 
-use super::recently_migrated::RecentlyMigrated;
+use self::recently_migrated::RecentlyMigrated;
 use crate::util::rate_limiter::RateLimiter;
 use crate::util::socket_pool::SocketPool;
 

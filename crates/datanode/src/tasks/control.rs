@@ -30,10 +30,11 @@ use super::drain::shutdown;
 use super::migration::source::{self, MigrationOrder};
 use super::persistence;
 use crate::config::fsync_policy::FsyncPolicy;
+use crate::durability::persistence::LogQueue;
+use crate::memory::{self, database_sizes};
+use crate::node::Node;
 use crate::state::lifecycle::{ControlLinkState, DrainState, SuspensionCause};
-use crate::state::node::Node;
-use crate::state::persistence::LogQueue;
-use crate::state::{memory, stats, unsharded_db_sizes};
+use crate::state::stats;
 use crate::util::job_thread::JobThread;
 use crate::util::lazy_free::free;
 use crate::util::rate_meter::RateMeter;
@@ -455,7 +456,7 @@ impl ControlLink<'_> {
             spill: memory::spill::heartbeat_stats(node),
             unreachable: node.unreachable.ids(&node.view()),
             health: *node.health.report.lock(),
-            is_full: unsharded_db_sizes::is_full(node, &databases),
+            is_full: database_sizes::is_full(node, &databases),
             databases,
             crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
             oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),

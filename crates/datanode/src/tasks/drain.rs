@@ -13,8 +13,8 @@ use annulet_resp::ForeignProtocol;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
+use crate::node::Node;
 use crate::state::lifecycle::{ControlLinkState, DrainState};
-use crate::state::node::Node;
 use crate::state::stats;
 
 /// Drain connections at a time.

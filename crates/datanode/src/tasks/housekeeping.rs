@@ -10,12 +10,13 @@ use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{DetachedEntries, UnixMillis};
 
+use crate::memory::{self, database_sizes};
+use crate::node::Node;
+use crate::pubsub::broker::tracking::TrackingLimits;
 use crate::state::lifecycle::DrainState;
 use crate::state::lock_time::measured;
-use crate::state::node::Node;
-use crate::state::pubsub::tracking::TrackingLimits;
+use crate::state::stats;
 use crate::state::stats::RateBaseline;
-use crate::state::{memory, stats, unsharded_db_sizes};
 use crate::util::lazy_free::free_here;
 
 /// How often expired keys are removed.
@@ -184,7 +185,7 @@ fn measure(node: &Node) {
     node.stats.keys.store(served.keys, Relaxed);
     node.stats.used_bytes.store(served.bytes, Relaxed);
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
-    let databases = unsharded_db_sizes::database_loads(node);
+    let databases = database_sizes::database_loads(node);
     *node.stats.databases.lock() = databases;
     *node.replication.replica_bytes.lock() = served.replica_bytes;
     *node.unevictable.lock() = served.unevictable;

@@ -16,8 +16,8 @@ use annulet_net::task;
 use tokio::sync::mpsc;
 
 pub(crate) use self::load::load;
-use crate::state::node::Node;
-use crate::state::persistence::Persistence;
+use crate::durability::persistence::Persistence;
+use crate::node::Node;
 
 /// How many incarnations before the latest accepted one the identity file keeps.
 const EARLIER_INCARNATIONS_MAX: usize = 16;

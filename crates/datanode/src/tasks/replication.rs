@@ -29,10 +29,10 @@ use annulet_ring::NodeRef;
 use annulet_store::UnixMillis;
 
 use self::frames::TailFrame;
+use crate::durability::replication::TailRecipient;
+use crate::node::Node;
 use crate::peer::reachability;
 use crate::peer::wire::LinkPurpose;
-use crate::state::node::Node;
-use crate::state::replication::TailRecipient;
 use crate::util::notify;
 use crate::util::socket::Socket;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use annulet_cluster::message::HealthReport;
 use annulet_net::clock;
 
-use crate::state::node::Node;
-use crate::state::persistence::{DiskFault, LogQueue};
+use crate::durability::persistence::{DiskFault, LogQueue};
+use crate::node::Node;
 
 /// The time between two measurements, in milliseconds.
 const TICK_MS: u64 = 100;

@@ -18,11 +18,11 @@ use bytes::Buf;
 use tokio::sync::mpsc;
 
 use crate::config::Config;
+use crate::node::Node;
 use crate::peer::wire::{LIMITS, LinkPurpose};
+use crate::pubsub::broker::{Mailbox, PubSubBroker};
 use crate::state::clients::Clients;
 use crate::state::lifecycle::ControlLinkState;
-use crate::state::node::Node;
-use crate::state::pubsub::{Mailbox, PubSubBroker};
 use crate::state::workers::Workers;
 use crate::util::socket::{IoOutcome, Socket};
 

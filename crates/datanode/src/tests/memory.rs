@@ -5,7 +5,7 @@ use annulet_store::{Db, DbKind, UnixMillis};
 use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
-use crate::state::memory;
+use crate::memory;
 
 const LIMIT: u64 = 8_000_000;
 
@@ -142,7 +142,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
             .or_else(|| annulet_commands::find_internal(args.name()));
         let call = Call {
             tracker_id: 0,
-            routed_by: crate::state::fence::NOT_FORWARDED,
+            routed_by: crate::state::slots::fence::NOT_FORWARDED,
             spec: spec.expect("a command"),
             args,
             db,

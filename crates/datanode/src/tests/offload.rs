@@ -3,8 +3,8 @@
 use std::cell::Cell;
 
 use super::*;
-use crate::state::busy_slots::{CHECKOUT_THREADS_MAX, SNAPSHOT_THREADS_MAX};
-use crate::state::paused_slots::WritePause;
+use crate::state::slots::busy::{CHECKOUT_THREADS_MAX, SNAPSHOT_THREADS_MAX};
+use crate::state::slots::paused::WritePause;
 
 /// More than are looked up at once.
 const MEMBERS: usize = 60_000;

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use super::member::until;
 use super::offload::with_sets_and;
 use super::*;
-use crate::state::memory::spill::pinned_bytes;
+use crate::memory::spill::pinned_bytes;
 
 fn spilling() -> Config {
     Config { spill_dir: Some("unused".into()), spill_max: 1 << 30, ..Config::default() }

@@ -4,7 +4,7 @@ use annulet_commands::LatencyHistogram;
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::MetricsSnapshot;
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::state::stats::CommandStats;
 
 /// Reads one metric of a command.

@@ -10,8 +10,8 @@ use annulet_net::http::Response;
 use tokio::sync::watch;
 
 use super::{MetricsSnapshot, exposition};
+use crate::node::Node;
 use crate::state::lifecycle::DrainState;
-use crate::state::node::Node;
 
 /// Metrics are computed at most this often, in milliseconds, since that locks every slot once.
 const INTERVAL_MS: u64 = 100;

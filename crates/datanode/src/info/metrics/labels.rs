@@ -5,7 +5,7 @@ use annulet_net::process;
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::MetricsSnapshot;
-use crate::state::slot_stats::KeyCounts;
+use crate::state::slots::slot_stats::KeyCounts;
 
 /// Appends one line for each database of the client's keyspace that holds keys.
 pub(super) fn write_databases(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {

@@ -6,7 +6,7 @@ use annulet_disk::LoadProgress;
 use annulet_net::clock;
 
 use super::{MetricRow, MetricsSnapshot};
-use crate::state::persistence::{LogQueue, SnapshotStatus};
+use crate::durability::persistence::{LogQueue, SnapshotStatus};
 
 pub(super) const PERSISTENCE: &[MetricRow] = &[
     MetricRow::gauge("loading", |it| it.node.is_loading().into()).exported(

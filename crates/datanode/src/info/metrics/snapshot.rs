@@ -10,11 +10,11 @@ use annulet_net::{clock, process};
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
 
-use crate::state::memory;
-use crate::state::node::Node;
-use crate::state::slot_stats::{KeyCounts, SlotStats};
+use crate::memory;
+use crate::memory::database_sizes::UnshardedDbSizes;
+use crate::node::Node;
+use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
 use crate::state::stats::ConnectionCounters;
-use crate::state::unsharded_db_sizes::UnshardedDbSizes;
 
 /// The metrics of a node at one time.
 pub(crate) struct MetricsSnapshot {

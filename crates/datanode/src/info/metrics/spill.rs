@@ -5,7 +5,7 @@ use std::sync::atomic::AtomicU64;
 use annulet_store::ValueStore;
 
 use super::{MetricRow, MetricsSnapshot};
-use crate::state::memory::spill::{self, Spill, SpillCounters};
+use crate::memory::spill::{self, Spill, SpillCounters};
 use crate::state::stats;
 
 pub(super) const SPILL: &[MetricRow] = &[

@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 
 use super::*;
 use crate::config::Config;
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::state::stats::{CallCount, ConnectionCounters, Timing, add, set_worker};
 use crate::state::workers::Workers;
 

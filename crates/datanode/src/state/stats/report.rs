@@ -9,8 +9,8 @@ use annulet_store::ColdBox;
 use bytes::{Buf, BufMut, BytesMut};
 
 use super::slow_log::{SlowCall, SlowLog};
-use crate::state::monitor::MonitoredCall;
-use crate::state::replication::ReplyBarrier;
+use crate::durability::replication::ReplyBarrier;
+use crate::pubsub::monitor::MonitoredCall;
 
 /// Longest error code that is counted by its name, in bytes.
 const CODE_BYTES_MAX: usize = 32;

@@ -11,8 +11,8 @@ use annulet_net::clock;
 use tokio::sync::watch;
 use tracing::Instrument as _;
 
+use crate::node::Node;
 use crate::state::lifecycle::{ClientPortState, DrainState};
-use crate::state::node::Node;
 
 /// How long a node without slots waits for active clients, and later for other nodes, to close their connections.
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);

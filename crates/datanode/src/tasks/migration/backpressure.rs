@@ -5,9 +5,9 @@
 
 use annulet_ring::{Slot, SlotSet};
 
+use crate::node::Node;
 use crate::state::lifecycle::DrainState;
-use crate::state::node::Node;
-use crate::state::paused_slots::WritePause;
+use crate::state::slots::paused::WritePause;
 
 /// Bytes that writes may add to a batch before it has sent anything.
 const BURST_BYTES: u64 = 4 * 1024 * 1024;

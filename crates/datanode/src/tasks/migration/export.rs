@@ -11,10 +11,10 @@ use super::backpressure::note_overrun;
 use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, SlotOffer, encode_mark, encode_watched,
 };
+use crate::durability::replication::ReplyBarrier;
+use crate::node::Node;
 use crate::state::lock_time::measured;
-use crate::state::node::Node;
-use crate::state::replication::ReplyBarrier;
-use crate::state::slot_stats::SlotStats;
+use crate::state::slots::slot_stats::SlotStats;
 
 /// Size of a DATA frame, and of the part of a slot that is copied under one lock, in bytes.
 const DATA_BYTES_MAX: usize = 64 * 1024;

@@ -7,7 +7,7 @@ use annulet_cluster::coordinator::BUSY_COMMANDS_PER_SECOND;
 use annulet_net::clock;
 use tokio::sync::MutexGuard;
 
-use crate::state::node::Node;
+use crate::node::Node;
 use crate::state::stats;
 
 /// The longest time for which initial exports pause for closed slots, in milliseconds.

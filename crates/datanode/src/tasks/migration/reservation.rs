@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering::SeqCst;
 use annulet_cluster::message::{AbortCause, MigrationKind};
 
 use super::frames::ImportRefusal;
-use crate::state::memory::capacity::ImportCapacity;
-use crate::state::memory::spill;
-use crate::state::node::Node;
+use crate::memory::capacity::ImportCapacity;
+use crate::memory::spill;
+use crate::node::Node;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;

@@ -18,10 +18,10 @@ use super::backpressure::Backpressure;
 use super::export::{BatchExport, FrozenBatch};
 use super::frames::{ImportRefusal, TargetResponse};
 use super::freeze_permit::FreezeTicket;
+use crate::node::Node;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::peer::{open, scripts};
 use crate::state::lifecycle::ControlLinkState;
-use crate::state::node::Node;
 use crate::state::stats;
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -181,7 +181,7 @@ impl SourceTask<'_> {
                 let frozen = stream.freeze();
                 #[cfg(annulet_sim)]
                 if let MigrationEvent::Finished { digest } = frozen {
-                    crate::state::sim_hooks::sent(self.attempt, digest);
+                    crate::sim_hooks::sent(self.attempt, digest);
                 }
                 return Some(frozen);
             }

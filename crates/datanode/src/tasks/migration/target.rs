@@ -22,13 +22,14 @@ use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
 };
 use super::reservation::MemoryReservation;
+use crate::durability::persistence::LogQueue;
+use crate::memory;
+use crate::memory::capacity::ImportCapacity;
+use crate::memory::spill;
+use crate::node::{Node, SlotLock};
 use crate::peer::wire::LIMITS;
 use crate::state::lock_time::measured;
-use crate::state::memory::capacity::ImportCapacity;
-use crate::state::memory::spill;
-use crate::state::node::{Node, SlotLock};
-use crate::state::persistence::LogQueue;
-use crate::state::{memory, stats};
+use crate::state::stats;
 use crate::util::clock_offset::ClockOffset;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
@@ -389,7 +390,7 @@ impl Importer<'_> {
         let digest = batch.digest.0;
         let promise = ImportReceipt { attempt, target: self.node.me(), digest };
         #[cfg(annulet_sim)]
-        crate::state::sim_hooks::ready(&promise, &batch.sealed);
+        crate::sim_hooks::ready(&promise, &batch.sealed);
         Ok(Some(promise))
     }
 

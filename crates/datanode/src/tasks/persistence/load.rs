@@ -12,9 +12,9 @@ use annulet_net::{clock, task};
 use annulet_ring::Slot;
 use annulet_store::{ClockShift, UnixMillis, ValueStore};
 
-use crate::state::memory::{self, spill};
-use crate::state::node::Node;
-use crate::state::persistence::Persistence;
+use crate::durability::persistence::Persistence;
+use crate::memory::{self, spill};
+use crate::node::Node;
 
 /// How often the progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -15,8 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::fsync_policy::FsyncPolicy;
-use crate::state::node::Node;
-use crate::state::persistence::{DiskFault, InlineWriter, LogQueue};
+use crate::durability::persistence::{DiskFault, InlineWriter, LogQueue};
+use crate::node::Node;
 
 /// How often the writer looks at the clock, and tries again after an error.
 const TICK: Duration = Duration::from_millis(100);

@@ -14,10 +14,10 @@ use annulet_store::{ExportProgress, SpilledEntries};
 use tokio::sync::{mpsc, oneshot};
 
 use super::log_writer::Rotation;
+use crate::durability::persistence::Persistence;
+use crate::memory;
+use crate::node::{Node, SlotLock};
 use crate::state::lock_time::measured;
-use crate::state::memory;
-use crate::state::node::{Node, SlotLock};
-use crate::state::persistence::Persistence;
 
 /// How often the size of the log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);

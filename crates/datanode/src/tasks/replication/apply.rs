@@ -8,10 +8,10 @@ use annulet_ring::{Epoch, Slot};
 use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue, ValuePin};
 use smallvec::SmallVec;
 
-use crate::state::busy_slots::OffloadedCall;
-use crate::state::node::{Node, SlotLock};
-use crate::state::replication::NO_SEQUENCE;
-use crate::state::replication::record::{Attach, Changes, Record, RecordBody};
+use crate::durability::replication::NO_SEQUENCE;
+use crate::durability::replication::record::{Attach, Changes, Record, RecordBody};
+use crate::node::{Node, SlotLock};
+use crate::state::slots::busy::OffloadedCall;
 use crate::util::lazy_free;
 
 /// Effects of more bytes are applied on a background thread, with the slot checked out.

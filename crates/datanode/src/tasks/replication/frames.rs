@@ -4,7 +4,7 @@ use annulet_resp::{Args, write_request};
 use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
-use crate::state::replication::memory_pressure::MemoryPressure;
+use crate::durability::replication::memory_pressure::MemoryPressure;
 use crate::util::parse::words;
 
 /// `RECORDS header bytes`

@@ -14,9 +14,9 @@ use bytes::Buf;
 
 use super::connect;
 use super::frames::LeaseFrame;
+use crate::durability::replication::ReplicationStream;
+use crate::node::Node;
 use crate::peer::wire::{LIMITS, LinkPurpose};
-use crate::state::node::Node;
-use crate::state::replication::ReplicationStream;
 use crate::util::socket::{IoOutcome, Socket};
 
 /// A connection is closed when its next frame takes longer.

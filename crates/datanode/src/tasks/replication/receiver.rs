@@ -14,12 +14,12 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::apply::{Applier, RefusedRecord, is_slow, prefetch, try_pin_inputs};
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
+use crate::durability::replication::InboundStream;
+use crate::durability::replication::record::{DecodeError, Record, RecordBody};
+use crate::memory::replicas::{make_room_for_replica, pressure_on};
+use crate::memory::spill;
+use crate::node::Node;
 use crate::peer::wire::LIMITS;
-use crate::state::memory::replicas::{make_room_for_replica, pressure_on};
-use crate::state::memory::spill;
-use crate::state::node::Node;
-use crate::state::replication::InboundStream;
-use crate::state::replication::record::{DecodeError, Record, RecordBody};
 use crate::util::clock_offset::ClockOffset;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::{notify, time_slice};

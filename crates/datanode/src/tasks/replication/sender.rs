@@ -17,9 +17,9 @@ use tokio::time::MissedTickBehavior;
 
 use super::connect;
 use super::frames::{AckFrame, RecordsFrame};
+use crate::durability::replication::{RecordBatch, ReplicationStream};
+use crate::node::Node;
 use crate::peer::wire::{LIMITS, LinkPurpose};
-use crate::state::node::Node;
-use crate::state::replication::{RecordBatch, ReplicationStream};
 use crate::state::stats;
 use crate::util::socket::{IoOutcome, Socket};
 

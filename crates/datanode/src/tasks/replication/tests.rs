@@ -14,14 +14,14 @@ use bytes::BytesMut;
 
 use super::frames::{AckFrame, RecordsFrame};
 use super::*;
+use crate::blocked_clients::BlockedRequest;
 use crate::config::Config;
+use crate::durability::replication::record::{Attach, Record};
 use crate::exec::blocking::{self, WaitOutcome};
 use crate::exec::call::{OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::offload;
 use crate::exec::run::execute_buffered;
-use crate::state::blocked_clients::BlockedRequest;
-use crate::state::busy_slots::OffloadedCall;
-use crate::state::replication::record::{Attach, Record};
+use crate::state::slots::busy::OffloadedCall;
 use crate::tests::member::{FakePeer, Member, decision, subscribe, until};
 use crate::util::notify::Cancellation;
 
@@ -276,7 +276,7 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
     let (_guard, cancellation) = Cancellation::new();
     let request = BlockedRequest {
         tracker_id: 0,
-        routed_by: crate::state::fence::NOT_FORWARDED,
+        routed_by: crate::state::slots::fence::NOT_FORWARDED,
         spec,
         db,
         version,

@@ -1,0 +1,229 @@
+//! The state of a node's data directory.
+//!
+//! ```text
+//! write -> change record -> log queue -> log writer -> log file        snapshot writer -> snapshot files
+//!            |                               |
+//!            reply waits at the gate <-------+  written, or with `fsync always` synced
+//! ```
+//!
+//! Every change of every slot is logged, whether this node is its owner, a replica or the target of its migration (R20).
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+
+use annulet_cluster::message::{Config as Topology, CopyVersion, DiskReport, MemberState};
+use annulet_cluster::slot::SlotState;
+use annulet_cluster::view::View;
+use annulet_disk::{DataDirectory, DiskUsage, Identity, LoadProgress, LogEnd, Record};
+use annulet_net::clock;
+use annulet_ring::Slot;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+pub(crate) use super::log_queue::{DiskFault, InlineWriter, LogQueue};
+use crate::node::Node;
+
+/// The data directory of a node, and what its tasks share.
+pub(crate) struct Persistence {
+    pub(crate) directory: Arc<DataDirectory>,
+    pub(crate) log: Arc<LogQueue>,
+    pub(crate) load_progress: LoadProgress,
+    /// The content of the identity file.
+    pub(crate) identity: Mutex<Option<Identity>>,
+    /// Where the log continues, from loading until the log writer starts.
+    pub(crate) log_end: Mutex<Option<LogEnd>>,
+    /// The topology that an earlier process has applied last.
+    pub(crate) loaded_view: Mutex<Arc<View>>,
+    /// The log position after the latest topology.
+    pub(crate) topology_position: AtomicU64,
+    pub(crate) snapshots: Mutex<SnapshotStatus>,
+    /// Wakes the snapshot writer.
+    pub(crate) snapshot_requested: Notify,
+}
+
+/// The snapshots of this process. They are numbered from 1.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct SnapshotStatus {
+    /// The numbers of the latest snapshots that were requested, have started, have ended, and have succeeded.
+    pub(crate) requested: u64,
+    pub(crate) started: u64,
+    pub(crate) ended: u64,
+    pub(crate) succeeded: u64,
+    /// The number of snapshots that have succeeded.
+    pub(crate) success_count: u64,
+    /// When the latest one started, in boot milliseconds.
+    pub(crate) started_ms: u64,
+    /// How long the latest one that has ended took, in milliseconds.
+    pub(crate) duration_ms: Option<u64>,
+    /// When the latest one succeeded, or else the process started, in Unix seconds.
+    pub(crate) saved_at_s: u64,
+    /// The number of change records before the latest one that has succeeded.
+    pub(crate) saved_changes: u64,
+    /// The last measurement of the directory.
+    pub(crate) usage: DiskUsage,
+}
+
+/// What another node, or a client of this one, asks of the data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DiskRequest {
+    /// Only the reply.
+    Status,
+    /// Start a snapshot.
+    Save,
+    /// Reply when all records so far are durable.
+    Sync,
+}
+
+/// The reply to a [`DiskRequest`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct DiskReply {
+    /// See [`SnapshotStatus`].
+    pub(crate) requested: u64,
+    pub(crate) ended: u64,
+    pub(crate) succeeded: u64,
+    pub(crate) saved_at_s: u64,
+}
+
+impl DiskRequest {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Status => "STATUS",
+            Self::Save => "SAVE",
+            Self::Sync => "SYNC",
+        }
+    }
+
+    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
+        [Self::Status, Self::Save, Self::Sync].into_iter().find(|it| it.name().as_bytes() == name)
+    }
+}
+
+impl DiskReply {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        let Self { requested, ended, succeeded, saved_at_s } = self;
+        [requested, ended, succeeded, saved_at_s].map(u64::to_le_bytes).concat()
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
+        let [requested, ended, succeeded, saved_at_s] = crate::util::parse::words(bytes)?;
+        Some(Self { requested, ended, succeeded, saved_at_s })
+    }
+}
+
+impl SnapshotStatus {
+    /// Returns whether a snapshot is under way, or about to start.
+    pub(crate) fn is_in_progress(&self) -> bool {
+        self.requested > self.ended
+    }
+
+    pub(crate) fn has_last_failed(&self) -> bool {
+        self.succeeded < self.ended
+    }
+}
+
+impl Persistence {
+    pub(crate) fn new(directory: DataDirectory) -> Self {
+        let status =
+            SnapshotStatus { saved_at_s: clock::unix_millis() / 1000, ..SnapshotStatus::default() };
+        Self {
+            identity: Mutex::new(directory.initial_identity().cloned()),
+            directory: Arc::new(directory),
+            log: Arc::default(),
+            load_progress: LoadProgress::default(),
+            log_end: Mutex::default(),
+            loaded_view: Mutex::default(),
+            topology_position: AtomicU64::new(0),
+            snapshots: Mutex::new(status),
+            snapshot_requested: Notify::new(),
+        }
+    }
+
+    /// Appends a topology to the log. `view` is its result.
+    pub(crate) fn log_topology(&self, topology: &Topology, view: &View) {
+        self.log.append(Record::Topology(topology.encode().as_bytes()));
+        self.topology_position.store(self.log.position(), SeqCst);
+        // The end of a drain waits for this sync.
+        if view.members().iter().any(|it| it.state == MemberState::Draining) {
+            self.log.request_sync();
+        }
+    }
+
+    /// Returns whether the latest topology in the log is not durable yet.
+    pub(crate) fn has_unsynced_topology(&self) -> bool {
+        self.log.synced() < self.topology_position.load(SeqCst)
+    }
+
+    /// Asks for a snapshot that starts after this call. Several requests may share one.
+    pub(crate) fn request_snapshot(&self) {
+        let mut status = self.snapshots.lock();
+        status.requested = status.started + 1;
+        self.snapshot_requested.notify_one();
+    }
+}
+
+impl Node {
+    /// Carries out a request to the data directory. Returns `None` if there is none, or its log cannot be synced.
+    pub(crate) async fn answer_disk_request(&self, request: DiskRequest) -> Option<DiskReply> {
+        let persistence = self.persistence.as_ref()?;
+        match request {
+            DiskRequest::Status => {}
+            DiskRequest::Save => persistence.request_snapshot(),
+            DiskRequest::Sync => persistence.log.sync().await.ok()?,
+        }
+        let SnapshotStatus { requested, ended, succeeded, saved_at_s, .. } =
+            *persistence.snapshots.lock();
+        Some(DiskReply { requested, ended, succeeded, saved_at_s })
+    }
+
+    /// Returns the queue of the log, if the node has a data directory.
+    #[inline]
+    pub(crate) fn log(&self) -> Option<&LogQueue> {
+        self.replication.log.as_deref()
+    }
+
+    /// Returns whether clients get `-LOADING`.
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(Relaxed)
+    }
+
+    /// Returns the latest topology that this process has applied, or else an earlier one.
+    pub(crate) fn latest_known_view(&self) -> Arc<View> {
+        match (self.view(), &self.persistence) {
+            (view, Some(persistence)) if view.version() == 0 => {
+                Arc::clone(&persistence.loaded_view.lock())
+            }
+            (view, _) => view,
+        }
+    }
+
+    /// Returns the [latest known view](Self::latest_known_view) when it has all configurations that are in the log.
+    pub(crate) fn view_after_pending_config(&self) -> Arc<View> {
+        let _not_during_one = self.configuring.lock();
+        self.latest_known_view()
+    }
+
+    /// Returns the copies that are still as they were loaded from disk. Locks each slot.
+    pub(crate) fn restored_copies(&self) -> impl Iterator<Item = (Slot, CopyVersion)> {
+        // A node has no keyspace before it knows its cluster.
+        self.cluster_id().into_iter().flat_map(|_| Slot::all()).filter_map(|slot| {
+            let mut guard = self.keyspace().lock(slot);
+            let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
+            Some((slot, CopyVersion { term, sequence: guard.sequence() }))
+        })
+    }
+
+    /// Returns what the NameNode has to know of the data directory, if there is one. Locks each slot.
+    pub(crate) fn disk_report(&self) -> Option<DiskReport> {
+        let persistence = self.persistence.as_ref()?;
+        let identity = persistence.identity.lock().clone()?;
+        let log_position = persistence.log_end.lock().as_ref().map(LogEnd::durable_position_max);
+        Some(DiskReport {
+            incarnations: identity.incarnations,
+            copies: self.restored_copies().collect(),
+            log_position,
+            accepts_loss_of: self.config.accept_data_loss.as_ref().and_then(|it| it.parse().ok()),
+        })
+    }
+}

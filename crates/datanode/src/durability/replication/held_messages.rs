@@ -1,0 +1,265 @@
+//! Keyspace events and messages of scripts that wait at the reply gate, like the reply of their command.
+//!
+//! A write may survive although its messages do not, and then their subscribers are closed:
+//! - If its reply fails, the owner discards the messages.
+//! - If the owner fails, its replicas report the loss. Each frame of a stream says whether messages are *pending*: they have subscribers
+//!   on other nodes and have not reached them. They become so before their write is sealed, so no record overtakes the flag.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::task::Poll;
+
+use annulet_ring::{NodeRef, Slot, SlotSet};
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+use super::{NotAcknowledged, Replication, ReplyBarrier};
+use crate::node::Node;
+use crate::pubsub::broker::Publication;
+
+/// Bytes of held messages above which commands that may publish wait.
+const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// Bytes of held messages above which those that wait for an unresponsive replica are discarded, so that other slots go on.
+const UNRESPONSIVE_BYTES_MAX: usize = 1024 * 1024;
+
+/// Stands for the number of a command's last message while that is held.
+pub(crate) const PUBLISHED_LATER: u64 = u64::MAX;
+
+#[derive(Debug, Default)]
+pub(super) struct HeldMessages {
+    queue: Mutex<MessageQueue>,
+    /// The memory of the queue. Written under its lock.
+    bytes: AtomicUsize,
+    /// The highest number that a message of a command got when it was published or discarded.
+    published: AtomicU64,
+    /// A number up to which the messages are known to have reached their subscribers.
+    delivered: AtomicU64,
+    /// The number of [`PendingMessagesGuard`].
+    pending: Arc<AtomicUsize>,
+    /// What this node knows as a replica, by owner.
+    pub(super) owners: Mutex<BTreeMap<NodeRef, LossDetector>>,
+}
+
+#[derive(Debug, Default)]
+struct MessageQueue {
+    /// In the order of their commands.
+    groups: Vec<MessageGroup>,
+    /// By slot: the barrier of its last group.
+    last_barriers: BTreeMap<Slot, ReplyBarrier>,
+}
+
+/// The messages of one command.
+#[derive(Debug)]
+struct MessageGroup {
+    barrier: ReplyBarrier,
+    slots: SmallVec<[Slot; 4]>,
+    messages: Vec<Publication>,
+    bytes: usize,
+    _pending: Option<PendingMessagesGuard>,
+}
+
+/// Marks messages as pending until it is dropped, by when they must be published or discarded.
+#[derive(Debug)]
+pub(crate) struct PendingMessagesGuard(Arc<AtomicUsize>);
+
+/// Detects that an owner has failed with pending messages.
+#[derive(Debug, Default)]
+pub(super) struct LossDetector {
+    /// The topology version of the owner's latest frame, if that says that messages are pending.
+    pending_at: Option<u64>,
+    /// The topology version of the latest failover of its slots.
+    failed_at: u64,
+    /// The topology version of the latest failover for which a loss was reported.
+    reported_at: u64,
+}
+
+impl Drop for PendingMessagesGuard {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, SeqCst);
+    }
+}
+
+impl Replication {
+    /// Returns whether commands that may publish have to wait. The node's `changes` say when that is over.
+    #[inline]
+    pub(crate) fn holds_too_many_messages(&self) -> bool {
+        self.held_messages.bytes.load(SeqCst) >= HELD_BYTES_MAX
+    }
+
+    /// Returns a guard under which messages count as pending, whether or not they have subscribers.
+    pub(crate) fn pending_guard(&self) -> PendingMessagesGuard {
+        self.held_messages.pending.fetch_add(1, SeqCst);
+        PendingMessagesGuard(Arc::clone(&self.held_messages.pending))
+    }
+}
+
+impl Node {
+    /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
+    pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessagesGuard> {
+        (!messages.is_empty() && self.channels.has_remote_subscribers(messages))
+            .then(|| self.replication.pending_guard())
+    }
+
+    /// Returns whether messages of the records that are sealed by now may be pending.
+    pub(crate) fn has_pending_messages(&self) -> bool {
+        let held = &self.replication.held_messages;
+        // Read first: a guard is dropped after its messages have got their numbers.
+        if held.pending.load(SeqCst) > 0 {
+            return true;
+        }
+        let published = held.published.load(SeqCst);
+        if published > held.delivered.load(SeqCst) {
+            if !self.channels.has_delivered(published) {
+                return true;
+            }
+            held.delivered.fetch_max(published, SeqCst);
+        }
+        false
+    }
+
+    /// Notes the topology version of an owner's frame if that says that messages are pending, and else `None`.
+    pub(crate) fn note_pending_messages(&self, owner: &NodeRef, pending_at: Option<u64>) {
+        self.check_for_lost_messages(owner, |it| it.pending_at = pending_at);
+    }
+
+    /// Notes that slots of an owner have had a failover in this topology version.
+    pub(crate) fn note_failover_of(&self, owner: &NodeRef, version: u64) {
+        self.check_for_lost_messages(owner, |it| it.failed_at = version);
+    }
+
+    /// Updates what is known of an owner, and reports a loss if it failed with pending messages. Its last frame may arrive before its failover or after it.
+    fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut LossDetector)) {
+        let mut owners = self.replication.held_messages.owners.lock();
+        let state = owners.entry(owner.clone()).or_default();
+        update(state);
+        // An owner that has not heard of its failover goes on sending frames, whose records count only until the promotion is complete.
+        if state.pending_at.take_if(|version| *version < state.failed_at).is_some()
+            && (std::mem::replace(&mut state.reported_at, state.failed_at) < state.failed_at
+                || self.awaits_promotion())
+        {
+            self.channels.report_loss();
+        }
+    }
+
+    /// Returns whether this node has a copy of a slot that has lost its owner and is not served again yet.
+    fn awaits_promotion(&self) -> bool {
+        let view = self.view();
+        let me = self.me();
+        self.replication.is_promoting.load(SeqCst)
+            || Slot::all().any(|it| view.owner(it).is_none() && view.replicas(it).contains(&me))
+    }
+
+    /// Publishes the messages of a command on `slots` when a barrier has passed, and discards them if it fails. The messages of a slot
+    /// stay in order if it is locked. Returns the barrier that they wait for, which includes those of earlier messages.
+    pub(crate) fn publish_after(
+        &self,
+        mut barrier: ReplyBarrier,
+        slots: impl Iterator<Item = Slot>,
+        messages: Vec<Publication>,
+        pending: Option<PendingMessagesGuard>,
+    ) -> ReplyBarrier {
+        let held = &self.replication.held_messages;
+        if messages.is_empty() || barrier.is_empty() && held.bytes.load(SeqCst) == 0 {
+            messages.into_iter().for_each(|message| self.publish_now(message));
+            return barrier;
+        }
+        let slots: SmallVec<_> = slots.collect();
+        let bytes = messages.iter().map(|it| size_of_val(it) + it.channel.len() + it.text.len());
+        let bytes = size_of::<MessageGroup>() + bytes.sum::<usize>();
+        let mut queue = held.queue.lock();
+        // An earlier command may wait for other replicas: it had further slots, or ran in another mode.
+        for earlier in slots.iter().filter_map(|slot| queue.last_barriers.get(slot)) {
+            barrier.merge(self.replication.unacknowledged_part(*earlier));
+        }
+        queue.last_barriers.extend(slots.iter().map(|&slot| (slot, barrier)));
+        queue.groups.push(MessageGroup { barrier, slots, messages, bytes, _pending: pending });
+        held.bytes.fetch_add(bytes, SeqCst);
+        drop(queue);
+        // No reply may wait for their records, and only the log writer releases them.
+        self.log()
+            .filter(|log| !log.has_acknowledged(barrier.log_position()))
+            .inspect(|log| log.wake.notify_one());
+        // An acknowledgement from now on finds the messages.
+        if self.replication.check(barrier).is_ready() {
+            self.release_messages();
+        }
+        barrier
+    }
+
+    /// Publishes the held messages whose barriers have passed. Returns a number that is not below that of any such message.
+    pub(crate) fn release_messages(&self) -> u64 {
+        let replication = &self.replication;
+        let held = &self.replication.held_messages;
+        if held.bytes.load(SeqCst) > 0 {
+            let MessageQueue { groups, last_barriers } = &mut *held.queue.lock();
+            let was_full = replication.holds_too_many_messages();
+            let can_wait = held.bytes.load(SeqCst) <= UNRESPONSIVE_BYTES_MAX;
+            // A barrier that passes meanwhile must not let a later message of a slot overtake an earlier one.
+            let mut blocked = SlotSet::new();
+            groups.retain_mut(|group| {
+                match replication.check(group.barrier) {
+                    Poll::Ready(Ok(())) if !group.slots.iter().any(|&it| blocked.contains(it)) => {
+                        group.messages.drain(..).for_each(|it| self.publish_now(it));
+                    }
+                    // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
+                    Poll::Ready(Err(_)) if !can_wait || replication.has_failed(group.barrier) => {
+                        for message in &group.messages {
+                            held.published.fetch_max(self.channels.discard(message), SeqCst);
+                        }
+                    }
+                    Poll::Ready(_) | Poll::Pending => {
+                        blocked.extend(group.slots.iter().copied());
+                        return true;
+                    }
+                }
+                for slot in &group.slots {
+                    if last_barriers.get(slot) == Some(&group.barrier) {
+                        last_barriers.remove(slot);
+                    }
+                }
+                held.bytes.fetch_sub(group.bytes, SeqCst);
+                false
+            });
+            if was_full && !replication.holds_too_many_messages() {
+                self.changed();
+            }
+        }
+        held.published.load(SeqCst)
+    }
+
+    fn publish_now(&self, message: Publication) {
+        let number = self.channels.publish(message).number;
+        self.replication.held_messages.published.fetch_max(number, SeqCst);
+    }
+
+    /// Releases the messages and replies whose barriers have passed or failed. To be called after each change that can cause that.
+    pub(crate) fn release_held_replies(&self) {
+        self.release_messages();
+        self.replication.wake_waiters();
+    }
+
+    /// Waits until a reply may be sent: its barrier has passed, and the messages of its command have reached all nodes, through any of
+    /// which the client may publish next. `published` is from the command's report.
+    pub(crate) async fn until_sendable(
+        &self,
+        barrier: ReplyBarrier,
+        published: u64,
+    ) -> Result<(), NotAcknowledged> {
+        self.replication.wait_for_acks(barrier).await?;
+        if published > 0 {
+            self.channels.arrived(self.resolve_published(published)).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the number of the last message of a command whose barrier has passed, from that in its report.
+    pub(crate) fn resolve_published(&self, published: u64) -> u64 {
+        if published == PUBLISHED_LATER {
+            self.release_messages().max(self.channels.last_invalidation())
+        } else {
+            published
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! The records of a replication stream.
+//!
+//! ```text
+//! attach  = 1 slot term base-term+1 base-sequence began topology
+//! changes = 2 slot term base-sequence writes effects-length annotation-length effects annotation
+//! slow    = 3 followed by the same as changes
+//! ```
+//!
+//! All numbers are LEB128. The annotation is empty or a [deduplication record](crate::durability::dedup).
+
+use annulet_cluster::replication::SlotVersion;
+use annulet_ring::{Epoch, Slot};
+use annulet_store::ChangeRecord;
+
+const ATTACH: u64 = 1;
+const CHANGES: u64 = 2;
+const SLOW_CHANGES: u64 = 3;
+
+/// One record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Record<'a> {
+    pub(crate) slot: Slot,
+    /// The epoch at which the owner attached the slot's replicas.
+    pub(crate) term: Epoch,
+    pub(crate) body: RecordBody<'a>,
+}
+
+/// What a record says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum RecordBody<'a> {
+    Attach(Attach),
+    Changes(Changes<'a>),
+}
+
+/// The beginning of a term. It also tells a replica of the decision that makes it one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Attach {
+    /// The version of the owner's content.
+    pub(crate) base: SlotVersion,
+    /// The epoch at which the slot last became empty.
+    pub(crate) began: Epoch,
+    /// A topology version that contains the decision.
+    pub(crate) topology: u64,
+}
+
+/// Everything that one command, script or transaction has changed in the slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Changes<'a> {
+    /// The slot's sequence numbers before and after.
+    pub(crate) base: u64,
+    pub(crate) sequence: u64,
+    pub(crate) effects: &'a [u8],
+    pub(crate) annotation: &'a [u8],
+    /// Whether the owner has offloaded the command. A few bytes may remove millions of members.
+    pub(crate) is_slow: bool,
+}
+
+/// Why no record could be decoded.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DecodeError {
+    /// `missing_bytes` is a lower bound.
+    Incomplete {
+        missing_bytes: u64,
+    },
+    Malformed,
+}
+
+impl<'a> Record<'a> {
+    pub(crate) fn encode_attach(slot: Slot, term: Epoch, attach: &Attach, out: &mut Vec<u8>) {
+        let Attach { base, began, topology } = *attach;
+        let base_term = base.term.map_or(0, |term| term.0 + 1);
+        put_numbers(
+            [ATTACH, slot.get().into(), term.0, base_term, base.sequence, began.0, topology],
+            out,
+        );
+    }
+
+    /// Encodes what precedes the effects and the annotation.
+    pub(super) fn encode_changes_header(
+        record: &ChangeRecord<'_>,
+        term: Epoch,
+        base: u64,
+        out: &mut Vec<u8>,
+    ) {
+        let ChangeRecord { slot, sequence, effects, offloaded, annotation } = *record;
+        let annotation_bytes = annotation.iter().map(|part| part.len() as u64).sum();
+        let writes = sequence.wrapping_sub(base);
+        put_numbers(
+            [
+                if offloaded.is_some() { SLOW_CHANGES } else { CHANGES },
+                slot.get().into(),
+                term.0,
+                base,
+                writes,
+                effects.len() as u64,
+                annotation_bytes,
+            ],
+            out,
+        );
+    }
+
+    /// Takes the first record from `input`, which is undefined after an error.
+    pub(crate) fn decode(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
+        let mut numbers = [0; 7];
+        for number in &mut numbers {
+            *number = take_number(input)?;
+        }
+        let mut take = |length: u64| {
+            let missing_bytes = length.saturating_sub(input.len() as u64);
+            let length = usize::try_from(length).map_err(|_| DecodeError::Malformed)?;
+            input.split_off(..length).ok_or(DecodeError::Incomplete { missing_bytes })
+        };
+        let body = match numbers {
+            [ATTACH, _, _, term, sequence, began, topology] => {
+                let base = SlotVersion { term: term.checked_sub(1).map(Epoch), sequence };
+                RecordBody::Attach(Attach { base, began: Epoch(began), topology })
+            }
+            [kind @ (CHANGES | SLOW_CHANGES), _, _, base, writes, effects, annotation] => {
+                RecordBody::Changes(Changes {
+                    base,
+                    sequence: base.wrapping_add(writes),
+                    effects: take(effects)?,
+                    annotation: take(annotation)?,
+                    is_slow: kind == SLOW_CHANGES,
+                })
+            }
+            _ => return Err(DecodeError::Malformed),
+        };
+        let slot =
+            u16::try_from(numbers[1]).ok().and_then(Slot::new).ok_or(DecodeError::Malformed)?;
+        Ok(Self { slot, term: Epoch(numbers[2]), body })
+    }
+}
+
+fn put_numbers(numbers: [u64; 7], out: &mut Vec<u8>) {
+    let mut bytes = [0; 70];
+    let mut length = 0;
+    for mut number in numbers {
+        while number >= 0x80 {
+            bytes[length] = number as u8 | 0x80;
+            (number, length) = (number >> 7, length + 1);
+        }
+        bytes[length] = number as u8;
+        length += 1;
+    }
+    out.extend_from_slice(&bytes[..length]);
+}
+
+fn take_number(input: &mut &[u8]) -> Result<u64, DecodeError> {
+    let mut number = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = *input.split_off_first().ok_or(DecodeError::Incomplete { missing_bytes: 1 })?;
+        number |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Ok(number);
+        }
+    }
+    Err(DecodeError::Malformed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_that_is_cut_at_any_byte_yields_whole_records_only() {
+        let slot = Slot::LAST;
+        let term = Epoch(1 << 40);
+        let mut bytes = Vec::new();
+        let base = SlotVersion { term: Some(Epoch(0)), sequence: u64::MAX };
+        let attach = Attach { base, began: Epoch(3), topology: 300 };
+        Record::encode_attach(slot, term, &attach, &mut bytes);
+        let first_bytes = bytes.len();
+        let effects = &std::sync::Arc::new(vec![7; 200]);
+        let offloaded = Some(effects);
+        let annotation = &[&b"a"[..], b"b"];
+        let record = ChangeRecord { slot, sequence: 130, effects, offloaded, annotation };
+        Record::encode_changes_header(&record, term, 128, &mut bytes);
+        bytes.extend(effects.iter().chain(b"ab"));
+        let changes =
+            Changes { base: 128, sequence: 130, effects, annotation: b"ab", is_slow: true };
+        let all = [RecordBody::Attach(attach), RecordBody::Changes(changes)].map(|body| Record {
+            slot,
+            term,
+            body,
+        });
+
+        for cut in 0..=bytes.len() {
+            let mut input = &bytes[..cut];
+            let mut decoded = Vec::new();
+            let end = loop {
+                match Record::decode(&mut input) {
+                    Ok(record) => decoded.push(record),
+                    Err(error) => break error,
+                }
+            };
+            let whole = usize::from(cut >= first_bytes) + usize::from(cut == bytes.len());
+            assert_eq!(&decoded[..], &all[..whole], "{cut}");
+            assert!(matches!(end, DecodeError::Incomplete { .. }), "{cut}");
+        }
+        assert_eq!(Record::decode(&mut &[9; 7][..]), Err(DecodeError::Malformed));
+    }
+}

@@ -1,0 +1,164 @@
+//! The capacity of a node for slots of other nodes. Only unevictable keys count: the others make room when slots arrive.
+//! Spilled values count like those in memory, and the spill file adds to the limit.
+
+use annulet_cluster::message::{SlotSize, UnevictableMemory};
+use annulet_commands::Mode;
+use annulet_net::process;
+use annulet_ring::Slot;
+use annulet_store::{Db, EvictionRule};
+
+use super::spill;
+use crate::node::Node;
+use crate::state::slots::slot_stats::SlotStats;
+
+/// Percentage of the system's memory that slots may fill on a node without an effective `maxmemory`. The rest is for
+/// clients, and for memory that the allocator cannot use.
+const SYSTEM_DEFAULT_PERCENT: u64 = 75;
+/// The highest percentage of the system's memory that `maxmemory` and overcommit can give to slots.
+const SYSTEM_LIMIT_PERCENT: u64 = 90;
+/// Percentage of the system's memory above which the process accepts no keys at all, evictable or not.
+const SYSTEM_EXHAUSTED_PERCENT: u64 = 95;
+/// The NameNode is told the size of a slot that has this many bytes, if it holds an unsharded database or
+/// 1/[`LARGE_SLOT_SHARE`] of the node's unevictable keys.
+const LARGE_SLOT_BYTES_MIN: u64 = 256 * 1024;
+const LARGE_SLOT_SHARE: u64 = 64;
+
+/// The memory limit and the eviction rules of a node at one moment.
+pub(crate) struct ImportCapacity<'a> {
+    node: &'a Node,
+    limit_bytes: u64,
+    /// Bytes of values that fit on disk, besides `limit_bytes`.
+    spill_bytes: u64,
+    /// What is evicted from the sharded keyspace; `None`: nothing.
+    sharded: Option<EvictionRule>,
+    /// What is evicted from unsharded databases; `None`: nothing.
+    unsharded: Option<EvictionRule>,
+}
+
+impl<'a> ImportCapacity<'a> {
+    /// Reads the settings of a node.
+    pub(crate) fn of(node: &'a Node) -> Self {
+        let max = node.memory.max();
+        // Else the system runs out of memory before anything is evicted.
+        let is_effective = max > 0 && max <= system_bytes(SYSTEM_LIMIT_PERCENT);
+        let rule = |mode| node.memory.policy_of(mode).rule().filter(|_| is_effective);
+        Self {
+            node,
+            limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
+            spill_bytes: if is_effective {
+                spill::capacity_bytes(node)
+            } else {
+                spill::spilled_bytes(node)
+            },
+            sharded: rule(Mode::Standalone),
+            unsharded: rule(Mode::Unsharded),
+        }
+    }
+
+    /// Returns whether the process is about to run out of memory.
+    pub(crate) fn is_system_exhausted(node: &Node) -> bool {
+        // The allocator counts everything, but its figure may be a second old.
+        let allocated = process::allocator().map_or(0, |stats| stats.allocated_bytes);
+        allocated.max(super::used_bytes(node)) > system_bytes(SYSTEM_EXHAUSTED_PERCENT)
+    }
+
+    /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has. Must not
+    /// be called with a locked slot.
+    pub(crate) fn limit_bytes(&self, overcommit_bytes: u64) -> u64 {
+        let memory = self
+            .limit_bytes
+            .saturating_add(overcommit_bytes)
+            .min(system_bytes(SYSTEM_LIMIT_PERCENT));
+        memory.saturating_add(self.disk_limit_bytes())
+    }
+
+    /// Returns approximately the bytes that unevictable keys may take on disk. Must not be called with a locked slot.
+    fn disk_limit_bytes(&self) -> u64 {
+        if !spill::is_unwritable(self.node) {
+            return self.spill_bytes;
+        }
+        // Unevictable values cannot replace evictable ones in the file, so only what they have there counts.
+        let spilled_bytes = |slot| {
+            let mut on_disk = self.node.slot_stats(slot);
+            on_disk.content_bytes -= on_disk.bytes;
+            self.slot_bytes(slot, &on_disk)
+        };
+        Slot::all().filter(|slot| self.may_keep(*slot)).map(spilled_bytes).sum()
+    }
+
+    /// Returns whether a slot may have unevictable keys.
+    pub(crate) fn may_keep(&self, slot: Slot) -> bool {
+        let keeps = |rule: Option<EvictionRule>| rule.is_none_or(|rule| rule.volatile_only);
+        keeps(if Db::is_unsharded_slot(slot) { self.unsharded } else { self.sharded })
+    }
+
+    /// Returns approximately the bytes of unevictable keys, including those of slots that are arriving. Must not be
+    /// called with a locked slot.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        let figures = |slot| self.node.slot_stats(slot);
+        let databases = Db::all().filter_map(Db::slot);
+        let bytes = |slot| self.slot_bytes(slot, &figures(slot));
+        match self.sharded {
+            None => {
+                let evictable = databases.map(|slot| self.slot_size(slot, &figures(slot)));
+                let evictable = evictable.map(|size| size.evictable_bytes).sum();
+                super::content_bytes(self.node).saturating_sub(evictable)
+            }
+            Some(rule) if rule.volatile_only => Slot::all().map(bytes).sum(),
+            Some(_) => databases.map(bytes).sum(),
+        }
+    }
+
+    /// Returns approximately the size of a slot, for its placement.
+    pub(crate) fn slot_size(&self, slot: Slot, figures: &SlotStats) -> SlotSize {
+        let bytes = self.slot_bytes(slot, figures);
+        let is_database = figures.keys > 0 && Db::is_unsharded_slot(slot);
+        let evictable_bytes = if is_database { figures.content_bytes - bytes } else { 0 };
+        SlotSize { slot, bytes, evictable_bytes }
+    }
+
+    /// Returns approximately the bytes of a slot's unevictable keys.
+    fn slot_bytes(&self, slot: Slot, figures: &SlotStats) -> u64 {
+        if figures.keys == 0 || !self.may_keep(slot) {
+            return 0;
+        }
+        let (rule, mode) = match Db::is_unsharded_slot(slot) {
+            true => (self.unsharded, Mode::Unsharded),
+            false => (self.sharded, Mode::Standalone),
+        };
+        if rule.is_none() {
+            return figures.content_bytes;
+        }
+        // As if all keys of the slot were of the same size.
+        let volatile = mode.first_db().siblings().map(|db| figures.database(db).expires).sum();
+        figures.content_bytes / figures.keys * figures.keys.saturating_sub(volatile)
+    }
+
+    /// Returns the summary for the NameNode. The node serves `served` slots, of which `slots` have a size. Must not be
+    /// called with a locked slot.
+    pub(crate) fn summary(&self, slots: &[SlotSize], served: u64) -> UnevictableMemory {
+        let total: u64 = slots.iter().map(|slot| slot.bytes).sum();
+        let mut large_slots = Vec::new();
+        let mut other_bytes = 0;
+        for slot in slots {
+            let is_database = Db::is_unsharded_slot(slot.slot);
+            let stands_out = is_database || slot.bytes >= total / LARGE_SLOT_SHARE;
+            if stands_out && slot.total_bytes() >= LARGE_SLOT_BYTES_MIN {
+                large_slots.push(*slot);
+            } else if !is_database {
+                other_bytes += slot.bytes;
+            }
+        }
+        let slot_bytes = other_bytes / (served - large_slots.len() as u64).max(1);
+        UnevictableMemory {
+            limit_bytes: self.limit_bytes.saturating_add(self.disk_limit_bytes()),
+            slot_bytes,
+            large_slots,
+        }
+    }
+}
+
+/// Returns a percentage of the memory that the machine or container gives to the process, in bytes.
+fn system_bytes(percent: u64) -> u64 {
+    process::memory_limit_bytes() / 100 * percent
+}

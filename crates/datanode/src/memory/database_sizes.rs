@@ -1,0 +1,83 @@
+//! The sizes of the unsharded databases: for heartbeats, and for INFO through any node.
+
+use annulet_cluster::message::DatabaseLoad;
+use annulet_commands::Mode;
+use annulet_ring::Slot;
+use annulet_store::{DATABASES, Db};
+
+use super::spill;
+use crate::config::eviction_policy::EvictionPolicy;
+use crate::node::Node;
+use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
+use crate::state::stats;
+
+/// Percentage of the memory limit from which a node is reported as full.
+const FULL_PERCENT: u64 = 90;
+
+/// The key counts of the unsharded databases by number; `None` for a database that has not been counted.
+#[derive(Debug, Default, Clone)]
+pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as usize]);
+
+impl UnshardedDbSizes {
+    /// Counts the databases that this node serves. Does not wait for slow commands.
+    pub(crate) fn count_local(&mut self, node: &Node) {
+        self.count_with(|slot| node.slot_stats(slot));
+    }
+
+    /// Counts the databases whose slots are served according to `stats_of`.
+    pub(crate) fn count_with(&mut self, stats_of: impl Fn(Slot) -> SlotStats) {
+        for (db, counts) in databases().zip(&mut self.0) {
+            let figures = db.slot().map(&stats_of).filter(|it| it.serves);
+            *counts = figures.map(|figures| figures.database(db)).or(*counts);
+        }
+    }
+
+    /// Returns the slots of the databases that have not been counted.
+    pub(crate) fn missing_slots(&self) -> impl Iterator<Item = Slot> {
+        databases().zip(self.0).filter(|(_, it)| it.is_none()).filter_map(|(db, _)| db.slot())
+    }
+
+    /// Encodes the counted databases for another node: number, keys and expiring keys of each, as 64 bits little endian.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let rows = (0..).zip(self.0).filter_map(|(db, it)| Some([db, it?.keys, it?.expires]));
+        rows.flatten().flat_map(u64::to_le_bytes).collect()
+    }
+
+    /// Adds the counts that another node has encoded. Invalid rows are ignored.
+    pub(crate) fn merge_encoded(&mut self, bytes: &[u8]) {
+        for row in bytes.as_chunks().0.as_chunks::<3>().0 {
+            let [db, keys, expires] = row.map(u64::from_le_bytes);
+            if let Some(counts) = self.0.get_mut(db as usize) {
+                *counts = Some(KeyCounts { keys, expires });
+            }
+        }
+    }
+}
+
+fn databases() -> impl Iterator<Item = Db> {
+    Mode::Unsharded.first_db().siblings()
+}
+
+/// Returns the sizes of the unsharded databases that this node serves. Locks their slots, one after another.
+pub(crate) fn database_loads(node: &Node) -> Vec<DatabaseLoad> {
+    let load = |db: Db| {
+        let figures = node.slot_stats(db.slot()?);
+        let keys = figures.database(db).keys;
+        let bytes = if keys > 0 { figures.bytes } else { 0 };
+        figures.serves.then_some(DatabaseLoad { db: db.number(), keys, bytes })
+    };
+    databases().filter_map(load).collect()
+}
+
+/// Returns whether the keyspaces whose policy is `noeviction` took nearly all of the memory limit at the last measurement.
+/// `databases` are the unsharded ones of this node. Locks no slot.
+pub(crate) fn is_full(node: &Node, databases: &[DatabaseLoad]) -> bool {
+    let unsharded: u64 = databases.iter().map(|database| database.bytes).sum();
+    let sharded = stats::get(&node.stats.used_bytes).saturating_sub(unsharded);
+    let kept = |mode, bytes| {
+        if node.memory.policy_of(mode) == EvictionPolicy::NoEviction { bytes } else { 0 }
+    };
+    let kept = kept(Mode::Unsharded, unsharded) + kept(Mode::Standalone, sharded);
+    let max = node.memory.max();
+    max > 0 && kept >= max / 100 * FULL_PERCENT && !spill::is_active(node)
+}

@@ -1,0 +1,135 @@
+//! The memory of replicas: [reports](crate::durability::replication::memory_pressure) this node's excess to owners, and evicts for theirs.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+
+use annulet_net::{clock, random};
+use annulet_ring::{NodeRef, Slot};
+use annulet_store::{DbKind, Evictor};
+
+use super::capacity::ImportCapacity;
+use super::usage::MemoryUsage;
+use super::{
+    OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
+    eviction_rule, exceeds_limit_by, is_below_limit, mark_evictions_pending, select_and_evict,
+    spill,
+};
+use crate::durability::replication::memory_pressure::MemoryPressure;
+use crate::node::Node;
+
+/// A node that holds replicas shares its excess from 1/32 below its limit on, and is full 1/32 above it.
+const MARGIN_SHARE: u64 = 32;
+
+/// Returns whether the node has no room for a new replica.
+pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
+    exceeds_limit_by(node, MARGIN_SHARE) && !spill::is_active(node)
+}
+
+/// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the
+/// process is about to run out of memory.
+///
+/// Being above the limit is no reason to drop a replica: owners stop writing when they hear of it, so only what is on its way is added.
+pub(crate) fn make_room_for_replica(node: &Node) -> bool {
+    if !exceeds_limit_by(node, 2 * OVERDRAFT_SHARE) {
+        return true;
+    }
+    for db in DbKind::ALL.into_iter().filter_map(|kind| kind.databases().next()) {
+        if !is_below_limit(node, db, None) {
+            evict_to_fit(node, db, None);
+        }
+    }
+    !ImportCapacity::is_system_exhausted(node)
+}
+
+/// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.
+pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
+    let max = node.memory.max();
+    let soft_limit = max - max / MARGIN_SHARE;
+    let has_room = max == 0 || counted_bytes(node) <= soft_limit || spill::is_active(node);
+    // Read after `is_active`: a failed flush sets this flag before it ends spilling. A report that races with a flush may still lack it.
+    let is_spill_unwritable = spill::is_unwritable(node);
+    if has_room {
+        return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
+    }
+    let usage = MemoryUsage::of(node);
+    let replicas = node.replication.replica_bytes.lock();
+    let own_bytes = crate::state::stats::get(&node.stats.used_bytes);
+    let all_bytes = replicas.values().sum::<u64>() + own_bytes;
+    let held_bytes = owner.map_or(own_bytes, |owner| replicas.get(owner).copied().unwrap_or(0));
+    DbKind::ALL.map(|kind| {
+        let is_full = MemoryUsage { wasted: 0, ..usage }
+            .excess_bytes(kind, max.saturating_add(max / MARGIN_SHARE))
+            > 0;
+        let excess_bytes = usage.excess_bytes(kind, soft_limit);
+        let share = (u128::from(excess_bytes) * u128::from(held_bytes)
+            / u128::from(all_bytes.max(1))) as u64;
+        // The shares were measured up to a second ago, and may not know of this owner yet.
+        MemoryPressure {
+            excess_bytes: if is_full { share.max(excess_bytes / 4) } else { share },
+            is_full,
+            is_spill_unwritable,
+        }
+    })
+}
+
+/// Evicts keys for the replicas of this node's slots, and this node's share of its own excess.
+#[derive(Default)]
+pub(super) struct SharedEviction {
+    /// By the id of a stream, and by [`DbKind`].
+    evictors: BTreeMap<(u64, usize), Evictor>,
+}
+
+impl SharedEviction {
+    /// Acts on the latest reports, for a few milliseconds at most. Returns whether there were any.
+    pub(super) fn run(&mut self, node: &Node) -> bool {
+        let streams = node.replication.streams();
+        self.evictors.retain(|(id, _), _| streams.iter().any(|stream| stream.id == *id));
+        let mut is_active = false;
+        for kind in DbKind::ALL {
+            if !node.replication.replica_bytes.lock().is_empty() {
+                let own_bytes = pressure_on(node, None)[kind as usize].excess_bytes;
+                is_active |= own_bytes > 0 && evict_from(node, kind, own_bytes);
+            }
+            for stream in streams.iter() {
+                let mut bytes = stream.memory.take_excess_bytes(kind);
+                if bytes == 0 {
+                    continue;
+                }
+                is_active = true;
+                let evictor = self
+                    .evictors
+                    .entry((stream.id, kind as usize))
+                    .or_insert_with(|| Evictor::new(kind, random::u64()));
+                let slots = stream.slots.lock().clone();
+                let until_ms = clock::boot_millis() + TIME_SLICE_MS;
+                // Keys of a slot that is busy or frozen can be evicted later.
+                let has_skipped = Cell::new(false);
+                let lock = |slot: Slot| {
+                    let guard = slots
+                        .contains(slot)
+                        .then(|| node.lock(slot).filter(|it| it.companion().may_write()))?;
+                    has_skipped.set(has_skipped.get() || guard.is_none());
+                    guard
+                };
+                // The replica has had the same writes, so it has mostly spilled the same values.
+                let rule = eviction_rule(node, kind, stream.memory.is_spill_unwritable());
+                let mut can_evict = rule.is_some();
+                while let Some(rule) = rule
+                    && can_evict
+                    && bytes > 0
+                    && clock::boot_millis() < until_ms
+                {
+                    let _pending = mark_evictions_pending(node);
+                    let round = select_and_evict(node, evictor, rule, bytes, lock);
+                    (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
+                    dispose_of_evicted(node, round);
+                }
+                if stream.memory.set_can_evict(kind, can_evict || has_skipped.get()) {
+                    // Writes that have waited for the eviction get `-OOM` now.
+                    node.changed();
+                }
+            }
+        }
+        is_active
+    }
+}

@@ -1,0 +1,313 @@
+//! Applies settings to a running node: CONFIG GET, CONFIG SET, and the cluster settings that the NameNode distributes.
+//! Names, defaults and parsers are in `config/table.rs`.
+//!
+//! A change on the sharded or unsharded port holds for the whole cluster: this node checks it and sends it to the
+//! NameNode, which stores it and distributes it to every node, also to those that start later. A change on a cluster port
+//! holds for this node only, until it stops. The latest change wins, and any change wins over the settings file. The
+//! value `default` undoes a change.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::settings::{
+    CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive,
+};
+use annulet_commands::{EventClasses, FunctionLibraries, Mode, Users};
+use annulet_net::settings::{Setting, SettingsTable};
+use annulet_resp::Error;
+use annulet_store::DbKind;
+
+use crate::config::Config;
+use crate::config::fsync_policy::FsyncPolicy;
+use crate::memory;
+use crate::node::Node;
+pub(crate) use crate::state::network::pending_changes::{
+    ChangeOutcome, PendingConfigChanges, change_cluster,
+};
+use crate::state::{acl, clients};
+
+/// What CONFIG GET shows for a password of which only the hash is known.
+const REDACTED: &str = "(redacted)";
+
+/// Returns the function that puts a setting into effect on a node that has joined a cluster; `None`: the setting cannot
+/// change at run time. These functions run while `Node::current_config` is locked, and wait for no slot.
+fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
+    Some(match setting.name() {
+        "acllog-max-len" => |node, new| node.acl.log.set_len_max(new.acllog_max_len),
+        "busy-reply-threshold" => {
+            |node, new| node.busy_reply_threshold_ms.store(new.busy_reply_threshold, Relaxed)
+        }
+        // The snapshot writer reads the current settings.
+        "compaction-min-size" => |_, _| {},
+        "fsync" => |node, new| {
+            node.log()
+                .inspect(|log| log.set_policy(FsyncPolicy::parse(&new.fsync).unwrap_or_default()));
+        },
+        "latency-monitor-threshold" => {
+            |node, new| node.stats.spikes.millis_min.store(new.latency_monitor_threshold, Relaxed)
+        }
+        "maxclients" => {
+            |node, new| node.clients.set_max(new.maxclients.min(node.clients.ceiling()))
+        }
+        "maxmemory" => memory::set_limit,
+        "maxmemory-clients" => |node, new| {
+            node.clients.set_buffer_bytes_max(clients::buffers_max(new.maxmemory_clients))
+        },
+        "maxmemory-policy" => {
+            |node, new| memory::set_policy(node, DbKind::Sharded, &new.maxmemory_policy)
+        }
+        "maxmemory-samples" => |node, new| node.memory.set_samples(new.maxmemory_samples),
+        "migration-rate-limit" => {
+            |node, new| node.migration.rate_limiter.set(new.migration_rate_limit)
+        }
+        "min-replicas-to-write" => |node, new| {
+            node.replication.min_replicas_to_write.store(new.min_replicas_to_write, Relaxed)
+        },
+        "notify-keyspace-events" => |node, new| {
+            let classes = EventClasses::parse(&new.notify_keyspace_events).unwrap_or_default();
+            node.key_events.set_classes(classes);
+        },
+        "protected-mode" => |node, new| node.is_protected.store(new.protected_mode, Relaxed),
+        "slowlog-log-slower-than" => {
+            |node, new| node.stats.set_slow_log_micros(new.slowlog_log_slower_than.cast_unsigned())
+        }
+        "slowlog-max-len" => {
+            |node, new| node.stats.slow_log.len_max.store(new.slowlog_max_len, Relaxed)
+        }
+        "stream-node-max-entries" => |node, new| {
+            node.memory.commands.stream_node_max_entries.store(new.stream_node_max_entries, Relaxed)
+        },
+        "tracking-table-max-keys" => {
+            |node, new| node.tracked_keys_max.store(new.tracking_table_max_keys, Relaxed)
+        }
+        "timeout" => |node, new| {
+            node.idle_timeout_s.store(new.timeout, Relaxed);
+            node.clients.wake_all();
+        },
+        "unsharded-maxmemory-policy" => {
+            |node, new| memory::set_policy(node, DbKind::Unsharded, &new.unsharded_maxmemory_policy)
+        }
+        // Only CONFIG GET reads the encoding thresholds.
+        "hash-max-listpack-entries"
+        | "hash-max-listpack-value"
+        | "list-max-listpack-size"
+        | "list-compress-depth"
+        | "set-max-intset-entries"
+        | "set-max-listpack-entries"
+        | "set-max-listpack-value"
+        | "zset-max-listpack-entries"
+        | "zset-max-listpack-value" => |_, _| {},
+        _ => return None,
+    })
+}
+
+/// Whether CONFIG SET can change the setting with this name or alias.
+pub(crate) fn is_mutable(name: &str) -> bool {
+    ReplicationPolicy::SETTINGS.contains(&name)
+        || name == "requirepass"
+        || Config::setting(name).and_then(apply_hook).is_some()
+}
+
+/// Puts the node's own settings into effect when it has joined a cluster. `maxmemory` follows when the node knows the
+/// other members, on which "auto" depends.
+pub(crate) fn apply_initial(node: &Node) {
+    let config = node.current_config.lock();
+    let settings = Config::settings().iter().filter(|setting| setting.name() != "maxmemory");
+    settings.filter_map(apply_hook).for_each(|apply| apply(node, &config));
+}
+
+/// Returns every name and alias with the value in effect, as CONFIG GET shows it on a port of this mode.
+pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, String)> {
+    let user = node.acl.users().default_user().clone();
+    let configured =
+        node.config.requirepass.clone().filter(|it| user.accepts(it.reveal().as_bytes()));
+    let effective = Config {
+        requirepass: (!user.is_passwordless())
+            .then(|| configured.unwrap_or_else(|| REDACTED.to_owned().into())),
+        threads: node.workers.count(),
+        maxclients: node.clients.max(),
+        maxmemory: node.memory.max().to_string(),
+        maxmemory_clients: node.clients.buffer_bytes_max() as u64,
+        maxmemory_policy: node.memory.policy_of(mode).name().to_owned(),
+        ..node.current_config.lock().clone()
+    };
+    let rows = |setting: &'static Setting<Config>| {
+        setting.names.iter().map(|name| (name.as_str(), (setting.get)(&effective)))
+    };
+    Config::settings().iter().flat_map(rows).chain(node.view().replication().values()).collect()
+}
+
+/// The checked values of one CONFIG SET, or new users or functions.
+#[derive(Default)]
+pub(crate) struct ConfigChange {
+    /// By the names of their settings.
+    values: BTreeMap<String, String>,
+    /// The version of the users or functions from which new ones were derived.
+    pub(crate) base_version: u64,
+}
+
+impl ConfigChange {
+    /// Returns the change that replaces the users of the cluster.
+    pub(crate) fn of_users(users: &Users) -> Self {
+        Self { values: acl::to_settings(users), base_version: users.version }
+    }
+
+    /// Returns the change that replaces the function libraries of the cluster.
+    pub(crate) fn of_functions(libraries: &FunctionLibraries) -> Self {
+        const { assert!(FunctionLibraries::BYTES_MAX <= FUNCTIONS_BYTES_MAX) };
+        Self {
+            values: [(FUNCTIONS.to_owned(), libraries.encode())].into(),
+            base_version: libraries.version,
+        }
+    }
+
+    /// Returns the change that stores the state of CLIENT PAUSE.
+    pub(crate) fn of_pause(text: String) -> Self {
+        Self { values: [(CLIENT_PAUSE.to_owned(), text)].into(), ..Self::default() }
+    }
+
+    /// Checks all new values that a client on a port of this mode has sent; changes nothing.
+    ///
+    /// # Errors
+    /// [`Error::ConfigSet`] for the first value that is not valid.
+    pub(crate) fn check(node: &Node, mode: Mode, values: &[(&str, &[u8])]) -> Result<Self, Error> {
+        let refused = |reason: &str| {
+            Err(Error::ConfigSet { name: "requirepass".into(), reason: reason.into() })
+        };
+        let mut change = match values.iter().find(|(name, _)| *name == "requirepass") {
+            None => Self::default(),
+            Some(_) if mode == Mode::Cluster && values.len() > 1 => {
+                return refused("it holds for the whole cluster; on a cluster port set it alone");
+            }
+            Some((_, password)) if *password == REDACTED.as_bytes() => {
+                return refused("that is the placeholder which CONFIG GET shows, and no password");
+            }
+            Some((_, password)) if password.eq_ignore_ascii_case(DEFAULT.as_bytes()) => {
+                return refused(
+                    "'default' cannot undo a password; set the previous one, or use \"annulet reset-users\"",
+                );
+            }
+            Some(&(_, password)) => Self::of_users(
+                &node.acl.users().with_default_password(Some(password).filter(|it| !it.is_empty())),
+            ),
+        };
+        let wrong_port = "it holds for the whole cluster; set it on the sharded or unsharded port";
+        let checked =
+            values.iter().filter(|(name, _)| *name != "requirepass").map(|&(name, value)| {
+                // The value of every setting is text, so that a replaced character is refused like any invalid one.
+                let text = String::from_utf8_lossy(value).into_owned();
+                if ReplicationPolicy::SETTINGS.contains(&name) {
+                    let checked = match mode {
+                        Mode::Cluster => Err(wrong_port.to_owned()),
+                        Mode::Standalone | Mode::Unsharded => {
+                            ReplicationPolicy::default().with(name, &text)
+                        }
+                    };
+                    checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
+                    return Ok((name.to_owned(), text));
+                }
+                let meant = match (mode, name) {
+                    (Mode::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
+                    _ => name,
+                };
+                let setting = parse_into(&mut Config::default(), node, meant, &text)
+                    .map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
+                Ok((setting.name().to_owned(), text))
+            });
+        change.values.append(&mut checked.collect::<Result<_, Error>>()?);
+        Ok(change)
+    }
+
+    /// Returns whether the setting with this name is among the changes. An alias does not match.
+    pub(crate) fn sets(&self, name: &str) -> bool {
+        self.values.contains_key(name)
+    }
+
+    /// Applies the changes to this node.
+    pub(crate) fn apply(self, node: &Node) {
+        let values: Vec<_> = self.values.iter().map(|(name, text)| (&**name, &**text)).collect();
+        apply(node, &values);
+    }
+
+    /// Returns the changes as they are sent to the NameNode. A value that an earlier release has stored there under an
+    /// alias changes too: otherwise it would override the new one on nodes that start later.
+    pub(crate) fn into_texts(mut self, node: &Node) -> BTreeMap<String, String> {
+        for stored in node.view().settings().names() {
+            if let Some(text) = Config::setting(stored).and_then(|it| self.values.get(it.name())) {
+                self.values.insert(stored.to_owned(), text.clone());
+            }
+        }
+        self.values
+    }
+}
+
+/// Applies new values to this node. One that it cannot take, which only another node can have accepted, is logged.
+pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
+    // Locked throughout, so that of two concurrent changes the one that CONFIG GET shows is the one in effect.
+    let mut current = node.current_config.lock();
+    // The NameNode applies the replication policy, and publishes it in each configuration. `acl::apply` applies the users.
+    for &(name, value) in values
+        .iter()
+        .filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name) && !is_sensitive(name))
+    {
+        if name == CLIENT_PAUSE {
+            node.client_pause.apply_stored(value, &node.clients);
+            continue;
+        }
+        let mut new = current.clone();
+        match parse_into(&mut new, node, name, value) {
+            Ok(setting) => {
+                apply_hook(setting).inspect(|apply| apply(node, &new));
+                *current = new;
+                tracing::info!(name, value, "setting changed");
+            }
+            Err(reason) => {
+                tracing::warn!(name, value, %reason, "cannot apply a cluster setting; keeping the previous value");
+            }
+        }
+    }
+}
+
+/// Adopts the function libraries in the cluster's settings. One call runs at a time.
+pub(super) fn apply_functions(node: &Node, settings: &Settings) {
+    let version = settings.version_of(FUNCTIONS);
+    if version == node.scripts.functions().version {
+        return;
+    }
+    let mut libraries = FunctionLibraries::decode(settings.get(FUNCTIONS).unwrap_or_default())
+        .unwrap_or_else(|| {
+            tracing::error!("cannot read the functions of the cluster; load them again");
+            FunctionLibraries::default()
+        });
+    libraries.version = version;
+    node.scripts.set_functions(libraries);
+}
+
+/// Parses a new value of a mutable setting into `config`, and returns the setting. [`DEFAULT`] is the value with which
+/// the node was started. The error is worded as in Redis; `config` must be discarded after one.
+fn parse_into(
+    config: &mut Config,
+    node: &Node,
+    name: &str,
+    text: &str,
+) -> Result<&'static Setting<Config>, String> {
+    let setting = Config::setting(name).filter(|setting| apply_hook(setting).is_some());
+    let setting = setting.ok_or(match name {
+        "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
+            "the path cannot change while a node runs; replace the file, which is reloaded within a second"
+        }
+        _ => "can't set immutable config",
+    })?;
+    if text.eq_ignore_ascii_case(DEFAULT) {
+        return (setting.set)(config, &(setting.get)(&node.config)).map(|()| setting);
+    }
+    (setting.set)(config, text)?;
+    let ceiling = node.clients.ceiling();
+    if setting.name() == "maxclients" && config.maxclients > ceiling {
+        return Err(format!(
+            "The operating system is not able to handle the specified number of clients, try with {ceiling}"
+        ));
+    }
+    Ok(setting)
+}

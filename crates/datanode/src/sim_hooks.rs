@@ -1,0 +1,283 @@
+//! What the simulator reads of a node: the state of its slots, and every command that runs on them. Only in its build.
+
+use std::cell::RefCell;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Weak;
+use std::time::Duration;
+
+use annulet_cluster::message::AttemptId;
+use annulet_cluster::migration::ImportReceipt;
+use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
+use annulet_net::sim;
+use annulet_resp::Args;
+use annulet_ring::{Epoch, NodeRef, Slot};
+use annulet_store::value::{Stream, StreamId};
+use annulet_store::{Db, SlotGuard, UnixMillis, Value};
+
+use crate::memory::spill::PINNED_BYTES_MAX;
+use crate::node::Node;
+use crate::state::stats;
+
+thread_local! {
+    static RAN: RefCell<Vec<ExecutedCommand>> = const { RefCell::new(Vec::new()) };
+    static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
+    static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
+}
+
+/// A command that a node let run on one of its slots.
+#[derive(Debug, Clone)]
+pub struct ExecutedCommand {
+    /// Virtual time.
+    pub at: Duration,
+    /// Number and start of the simulated host: one process.
+    pub process: (u32, u32),
+    /// The node that the process registered as.
+    pub node: NodeRef,
+    /// The slot.
+    pub slot: Slot,
+    /// The slot's epoch when the command ran.
+    pub epoch: Epoch,
+    /// Whether the command may write.
+    pub write: bool,
+    /// The number of the slot's latest effect before it, and after it.
+    pub sequence: (u64, u64),
+    /// The command's name and first two arguments.
+    pub args: [Vec<u8>; 3],
+}
+
+/// Takes the commands that have run on this thread's nodes since the last call.
+pub fn take_executed() -> Vec<ExecutedCommand> {
+    RAN.take()
+}
+
+/// Returns the number of the latest effect of each slot.
+pub(crate) fn sequences(guards: &mut [SlotGuard<'_, SlotRole>]) -> Vec<u64> {
+    guards.iter_mut().map(|guard| guard.entries().sequence()).collect()
+}
+
+/// Notes a command that has run, under the slot's lock. `before` is the number of the slot's latest effect before it.
+pub(crate) fn ran(
+    node: &Node,
+    guard: &mut SlotGuard<'_, SlotRole>,
+    before: u64,
+    write: bool,
+    args: Args<'_>,
+) {
+    let arg = |index| args.get(index).unwrap_or_default().to_vec();
+    let ran = ExecutedCommand {
+        at: sim::elapsed(),
+        process: (sim::host(), sim::boot_number()),
+        node: node.me(),
+        slot: guard.slot(),
+        epoch: guard.companion().epoch(),
+        write,
+        sequence: (before, guard.entries().sequence()),
+        args: [arg(0), arg(1), arg(2)],
+    };
+    RAN.with_borrow_mut(|all| all.push(ran));
+}
+
+/// What each side of a migration reports when a batch is complete.
+#[derive(Debug, Clone)]
+pub enum MigrationReport {
+    /// The source has sent all of it.
+    Sent {
+        /// The attempt.
+        attempt: AttemptId,
+        /// Digest of everything that was sent.
+        digest: u64,
+    },
+    /// The target holds all of it: READY.
+    Ready {
+        /// The READY that was sent.
+        promise: ImportReceipt,
+        /// Number and start of the simulated host of the target.
+        process: (u32, u32),
+        /// The slots of the batch.
+        slots: Vec<Slot>,
+    },
+}
+
+/// Takes the reports of migrations on this thread's nodes since the last call.
+pub fn take_migration_reports() -> Vec<MigrationReport> {
+    SAID.take()
+}
+
+/// Notes that a source has sent a whole batch.
+pub(crate) fn sent(attempt: AttemptId, digest: u64) {
+    SAID.with_borrow_mut(|all| all.push(MigrationReport::Sent { attempt, digest }));
+}
+
+/// Notes that a target holds a whole batch.
+pub(crate) fn ready(promise: &ImportReceipt, slots: &[Slot]) {
+    let process = (sim::host(), sim::boot_number());
+    let said = MigrationReport::Ready { promise: promise.clone(), process, slots: slots.to_vec() };
+    SAID.with_borrow_mut(|all| all.push(said));
+}
+
+/// A summary of one copy of a slot. It is equal for the owner and a replica that has caught up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlotContent {
+    /// The number of the latest effect.
+    pub sequence: u64,
+    /// The number of entries, including expired ones.
+    pub entries: usize,
+    /// Digest of the keys and values, and of which keys expire. Expiry times depend on the node's clock and are left out.
+    pub digest: u64,
+}
+
+/// A copy that a node has loaded from disk, at the moment of its promotion.
+#[derive(Debug, Clone, Copy)]
+pub struct RestoredCopy {
+    /// Virtual time.
+    pub at: Duration,
+    /// Number of the simulated host.
+    pub host: u32,
+    /// The slot.
+    pub slot: Slot,
+    /// The epoch of the promotion.
+    pub epoch: Epoch,
+    /// What was loaded.
+    pub content: SlotContent,
+}
+
+/// Takes the copies from disk that this thread's nodes have been promoted with since the last call.
+pub fn take_restored() -> Vec<RestoredCopy> {
+    RESTORED.take()
+}
+
+/// Notes a decision that is about to be applied to a locked slot, if it promotes a copy from disk.
+pub(crate) fn assigning(guard: &mut SlotGuard<'_, SlotRole>, decision: Assignment) {
+    let role = guard.companion();
+    if matches!(role.state(), SlotState::Restored { .. })
+        && decision.role == Role::Owner
+        && decision.epoch > role.epoch()
+    {
+        let at = sim::elapsed();
+        let host = sim::host();
+        let slot = guard.slot();
+        let epoch = decision.epoch;
+        let copy = RestoredCopy { at, host, slot, epoch, content: summarize(guard) };
+        RESTORED.with_borrow_mut(|all| all.push(copy));
+    }
+}
+
+fn summarize(guard: &mut SlotGuard<'_, SlotRole>) -> SlotContent {
+    let entries = guard.entries();
+    let mut digest = 0_u64;
+    for db in Db::all().filter(|&db| entries.len(db) > 0) {
+        entries.for_each(UnixMillis(0), db, |key, entry| {
+            let mut hasher = DefaultHasher::new();
+            (db.code(), key, entry.expires_at().is_some()).hash(&mut hasher);
+            hash_value(entry.value(), &mut hasher);
+            digest = digest.wrapping_add(hasher.finish());
+        });
+    }
+    SlotContent { sequence: entries.sequence(), entries: entries.total_len(), digest }
+}
+
+/// Hashes a value. A stream is hashed by its entries and counters, since the bytes of its pages depend on its history.
+fn hash_value(value: Value<'_>, hasher: &mut DefaultHasher) {
+    if let Value::Spilled(spilled) = value {
+        return hash_value(spilled.pin().value().expect("a spilled value is readable"), hasher);
+    }
+    if let Some(stream) = value.view::<Stream>() {
+        (stream.last_id(), stream.entries_added(), stream.max_deleted_id()).hash(hasher);
+        for entry in stream.range(StreamId::MIN, StreamId::MAX) {
+            (entry.id, entry.fields.collect::<Vec<_>>()).hash(hasher);
+        }
+        return;
+    }
+    let mut members = Vec::new();
+    value.collection().inspect(|collection| collection.encode(&mut members));
+    (value.as_string(), members).hash(hasher);
+}
+
+/// Reads the state of a node without keeping it alive.
+#[derive(Debug, Clone)]
+pub struct NodeInspector(pub(crate) Weak<Node>);
+
+impl NodeInspector {
+    /// The node's id and incarnation; `None` when its process has ended.
+    pub fn me(&self) -> Option<NodeRef> {
+        self.0.upgrade().map(|node| node.me())
+    }
+
+    /// A number that rises whenever a slot begins or ceases to be served.
+    pub fn changes(&self) -> Option<u64> {
+        self.0.upgrade().map(|node| *node.changes().borrow())
+    }
+
+    /// The node's own count of slots that are frozen, in doubt, or about to be.
+    pub fn slots_in_doubt(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| stats::get(&node.migration.slots_in_doubt))
+    }
+
+    /// The number of slots that the node came to own without the entries it should have imported.
+    pub fn migration_slots_lost(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| stats::get(&node.stats.migration_slots_lost))
+    }
+
+    /// Names and amounts of what an idle node must not hold any more; only those above 0.
+    pub fn leftovers(&self) -> Vec<(&'static str, u64)> {
+        let Some(node) = self.0.upgrade().filter(|node| node.cluster_id().is_some()) else {
+            return Vec::new();
+        };
+        let leftovers = [
+            ("migrations under way", node.migration.attempts.lock().len() as u64),
+            ("slots admitted to be in doubt", stats::get(&node.migration.slots_in_doubt)),
+            ("slots that leave", stats::get(&node.migration.slots_leaving)),
+            ("slots that arrive", stats::get(&node.migration.slots_arriving)),
+            ("promised bytes", stats::get(&node.migration.reserved_bytes)),
+            ("bytes of logs", node.keyspace().log_bytes() as u64),
+            ("waiting commands", stats::get(&node.stats.waiting)),
+            ("held replies", node.replication.held_replies() as u64),
+            ("bytes of replication backlog", node.replication.lag_bytes()),
+            (
+                "bytes of pinned values",
+                node.spill.as_ref().map_or(0, |it| {
+                    u64::from(PINNED_BYTES_MAX) - it.pin_budget.available_permits() as u64
+                }),
+            ),
+        ];
+        leftovers.into_iter().filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// Returns a summary of this node's copy of a slot; `None` when its process has ended.
+    pub fn content(&self, slot: Slot) -> Option<SlotContent> {
+        let node = self.0.upgrade()?;
+        Some(summarize(&mut node.keyspace().lock(slot)))
+    }
+
+    /// Returns the epoch at which this node serves a slot; `None` if it does not serve it.
+    pub fn served_epoch(&self, slot: Slot) -> Option<Epoch> {
+        let node = self.0.upgrade().filter(|node| node.cluster_id().is_some())?;
+        let guard = node.keyspace().lock(slot);
+        guard.companion().serves().then(|| guard.companion().epoch())
+    }
+
+    /// Returns whether this node has the leases of all replicas of a slot. Must be called on its host, whose clock counts.
+    pub fn has_leases(&self, slot: Slot) -> bool {
+        self.0.upgrade().is_some_and(|node| node.replication.has_leases(slot))
+    }
+
+    /// Returns the nodes to which this node sends the changes of a slot.
+    pub fn attached_replicas(&self, slot: Slot) -> Vec<NodeRef> {
+        let streams = self.0.upgrade().map(|node| node.replication.streams()).unwrap_or_default();
+        let attached = streams.iter().filter(|stream| stream.slots.lock().contains(slot));
+        attached.map(|stream| stream.replica.clone()).collect()
+    }
+
+    /// Calls `show` for each slot with the number of its entries, served or not. Does nothing before the node has
+    /// joined.
+    pub fn slots(&self, mut show: impl FnMut(Slot, &SlotRole, usize)) {
+        let Some(node) = self.0.upgrade().filter(|node| node.cluster_id().is_some()) else {
+            return;
+        };
+        for slot in Slot::all() {
+            let mut guard = node.keyspace().lock(slot);
+            let entries = guard.entries().total_len();
+            show(slot, guard.companion(), entries);
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! The state of CLIENT PAUSE on a node, and as a cluster setting (decision 0064).
+
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicU32, AtomicU64};
+
+use annulet_commands::ClientPause;
+use annulet_net::clock;
+use tokio::sync::watch;
+
+use super::Clients;
+
+/// The pause of the cluster, as the NameNode stores it.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct StoredPause {
+    /// The number of CLIENT UNPAUSE so far. Pauses with the same number add up, also if one has overwritten the other.
+    pub(crate) unpauses: u64,
+    pub(crate) pause: ClientPause,
+}
+
+impl StoredPause {
+    /// Parses the value of the setting. An invalid one is no pause.
+    pub(crate) fn decode(text: &str) -> Self {
+        let mut numbers = text.split(' ').map(|word| word.parse().unwrap_or(0));
+        let [unpauses, until_ms, reads] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        Self { unpauses, pause: ClientPause { until_ms, includes_reads: reads > 0 } }
+    }
+
+    /// Returns the value of the setting.
+    pub(crate) fn encode(self) -> String {
+        format!("{} {} {}", self.unpauses, self.pause.until_ms, u8::from(self.pause.includes_reads))
+    }
+}
+
+/// Returns the later end and the stricter mode of two pauses, or `new` if `old` has ended.
+pub(crate) fn extended(old: ClientPause, new: ClientPause) -> ClientPause {
+    if old.until_ms <= clock::unix_millis() {
+        return new;
+    }
+    ClientPause {
+        until_ms: old.until_ms.max(new.until_ms),
+        includes_reads: old.includes_reads || new.includes_reads,
+    }
+}
+
+/// The pause that holds for the clients of one node.
+#[derive(Debug, Default)]
+pub(crate) struct PauseState {
+    pub(crate) current: watch::Sender<ClientPause>,
+    /// A copy of the end in `current`, which is read without a lock.
+    until_ms: AtomicU64,
+    /// Rises after each change.
+    generation: AtomicU32,
+    /// The last [`StoredPause::unpauses`] that was applied.
+    unpauses: AtomicU64,
+}
+
+impl PauseState {
+    /// Returns whether there is a pause at `now_ms`, in milliseconds since the epoch.
+    #[inline]
+    pub(crate) fn is_on(&self, now_ms: u64) -> bool {
+        now_ms < self.until_ms.load(SeqCst)
+    }
+
+    /// Returns the number of changes.
+    #[inline]
+    pub(crate) fn generation(&self) -> u32 {
+        self.generation.load(SeqCst)
+    }
+
+    /// Returns whether the writes that began before the pause have ended, or there is no pause.
+    pub(crate) fn is_confirmed(&self, clients: &Clients) -> bool {
+        !self.is_on(clock::unix_millis()) || clients.have_confirmed_pause(self.generation())
+    }
+
+    /// Applies a new value of the cluster setting.
+    pub(crate) fn apply_stored(&self, text: &str, clients: &Clients) {
+        let StoredPause { unpauses, pause } = StoredPause::decode(text);
+        let has_ended = self.unpauses.swap(unpauses, SeqCst) != unpauses;
+        self.change(clients, |old| if has_ended { pause } else { extended(old, pause) });
+    }
+
+    /// Changes the pause, and wakes the connections so that they confirm it.
+    pub(crate) fn change(
+        &self,
+        clients: &Clients,
+        change: impl FnOnce(ClientPause) -> ClientPause,
+    ) {
+        self.current.send_modify(|pause| {
+            *pause = change(*pause);
+            self.until_ms.store(pause.until_ms, SeqCst);
+        });
+        self.generation.fetch_add(1, SeqCst);
+        clients.wake_all();
+    }
+}

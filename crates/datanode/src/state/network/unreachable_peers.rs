@@ -1,0 +1,88 @@
+//! The other nodes that this one cannot reach: for error replies, for the log, and for `annulet status`.
+
+use std::collections::BTreeMap;
+
+use annulet_cluster::message::MemberInfo;
+use annulet_cluster::view::View;
+use annulet_ring::{NodeId, NodeRef};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::node::Node;
+
+/// The largest number of nodes that a heartbeat names.
+const NAMED_MAX: usize = 16;
+
+/// The members that could not be reached at the last attempt, with the reasons.
+#[derive(Debug, Default)]
+pub(crate) struct UnreachablePeers {
+    nodes: Mutex<BTreeMap<NodeRef, String>>,
+    /// The members that the NameNode asks this node to try.
+    suspects: Mutex<Vec<NodeId>>,
+    /// Notified when there is a new member to try.
+    pub(crate) some: Notify,
+}
+
+impl UnreachablePeers {
+    /// Notes that `member` cannot be reached, and logs it the first time.
+    pub(crate) fn add(&self, node: &Node, member: &MemberInfo, reason: &str) {
+        // A node that has left or was declared dead is not reported.
+        if *node.stop.borrow() || !node.view().knows(&member.node) {
+            return;
+        }
+        let known = self.nodes.lock().insert(member.node.clone(), reason.to_owned());
+        if known.is_none() {
+            let peer = &member.node.id;
+            let address = &member.addresses.peer;
+            tracing::warn!(%peer, %address, %reason, "another node cannot be reached from here: commands for its slots fail on this node");
+            self.some.notify_one();
+            node.heartbeat_requested.notify_one();
+        }
+    }
+
+    /// Notes that a node can be reached, and logs it if it was unreachable before.
+    pub(crate) fn remove(&self, node: &NodeRef) {
+        if self.nodes.lock().remove(node).is_some() {
+            tracing::info!(peer = %node.id, "the other node can be reached again");
+        }
+    }
+
+    /// Forgets the failures of an incarnation of this node that was declared dead.
+    pub(crate) fn clear(&self) {
+        self.nodes.lock().clear();
+    }
+
+    /// Sets the members that the NameNode asks this node to try.
+    pub(crate) fn set_suspects(&self, suspects: Vec<NodeId>) {
+        if !suspects.is_empty() {
+            self.some.notify_one();
+        }
+        *self.suspects.lock() = suspects;
+    }
+
+    /// Returns the members that are unreachable or suspected, and forgets the nodes that have left.
+    pub(crate) fn members_to_try(&self, view: &View) -> Vec<MemberInfo> {
+        let mut nodes = self.nodes.lock();
+        nodes.retain(|node, _| view.knows(node));
+        let suspects = self.suspects.lock();
+        let is_due =
+            |it: &&MemberInfo| nodes.contains_key(&it.node) || suspects.contains(&it.node.id);
+        view.members().iter().filter(is_due).cloned().collect()
+    }
+
+    /// Returns why a node cannot be reached; `None`: it can, as far as is known.
+    pub(crate) fn reason(&self, node: &NodeRef) -> Option<String> {
+        self.nodes.lock().get(node).cloned()
+    }
+
+    /// Returns the ids of the unreachable members, [`NAMED_MAX`] at most.
+    pub(crate) fn ids(&self, view: &View) -> Vec<NodeId> {
+        self.nodes
+            .lock()
+            .keys()
+            .filter(|node| view.knows(node))
+            .take(NAMED_MAX)
+            .map(|node| node.id.clone())
+            .collect()
+    }
+}

@@ -1,0 +1,79 @@
+//! Slots whose commands wait, so that their migration can catch up, or a blocked client gets its elements first.
+
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+
+use annulet_ring::Slot;
+use parking_lot::Mutex;
+
+use crate::node::Node;
+
+/// Which commands wait, as in CLIENT PAUSE.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PauseMode {
+    Write,
+    All,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+struct Pause {
+    slot: Slot,
+    mode: PauseMode,
+}
+
+/// The slots whose commands wait, except for those of clients that are blocked already.
+#[derive(Debug, Default)]
+pub(crate) struct PausedSlots {
+    /// Whether `slots` has any, so that commands need not lock it.
+    has_any: AtomicBool,
+    slots: Mutex<Vec<Pause>>,
+}
+
+impl PausedSlots {
+    /// Returns whether a command on the slot has to wait for a [change](Node::changes).
+    #[inline]
+    pub(crate) fn delays(&self, slot: Slot, is_write: bool) -> bool {
+        let applies = move |it: &Pause| it.slot == slot && (is_write || it.mode == PauseMode::All);
+        self.has_any.load(SeqCst) && self.update(move |slots| slots.iter().any(applies))
+    }
+
+    #[cold]
+    fn update<T>(&self, update: impl FnOnce(&mut Vec<Pause>) -> T) -> T {
+        let mut slots = self.slots.lock();
+        let result = update(&mut slots);
+        self.has_any.store(!slots.is_empty(), SeqCst);
+        result
+    }
+}
+
+/// Pauses the writes to a slot until it is dropped.
+pub(crate) struct WritePause<'n> {
+    node: &'n Node,
+    slot: Slot,
+}
+
+impl<'n> WritePause<'n> {
+    pub(crate) fn new(node: &'n Node, slot: Slot) -> Self {
+        node.pause(slot, PauseMode::Write);
+        Self { node, slot }
+    }
+}
+
+impl Drop for WritePause<'_> {
+    fn drop(&mut self) {
+        self.node.resume(self.slot, PauseMode::Write);
+    }
+}
+
+impl Node {
+    /// Pauses a slot, until [`resume`](Self::resume) has been called as often.
+    pub(crate) fn pause(&self, slot: Slot, mode: PauseMode) {
+        self.paused_slots.update(|slots| slots.push(Pause { slot, mode }));
+    }
+
+    pub(crate) fn resume(&self, slot: Slot, mode: PauseMode) {
+        self.paused_slots
+            .update(|slots| slots.extract_if(.., |it| *it == Pause { slot, mode }).next());
+        self.changed();
+    }
+}

@@ -1,0 +1,75 @@
+//! Counts of one slot, also while it is busy.
+
+use annulet_cluster::slot::Slot as SlotRole;
+use annulet_ring::Slot;
+use annulet_store::{DATABASES, Db, Entries, SlotGuard};
+
+use crate::node::Node;
+
+/// Counts of a slot at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SlotStats {
+    /// Whether this node serves the slot.
+    pub(crate) serves: bool,
+    pub(crate) keys: u64,
+    /// Bytes of entries and tables.
+    pub(crate) bytes: u64,
+    /// `bytes`, and the memory that the spilled values would take.
+    pub(crate) content_bytes: u64,
+    /// Number of keys that have expired since the start, removed by commands or in the background.
+    pub(crate) expired: u64,
+    /// The contents of all databases of both kinds, by their codes.
+    databases: [KeyCounts; 2 * DATABASES as usize],
+}
+
+/// The contents of one database.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct KeyCounts {
+    pub(crate) keys: u64,
+    /// Keys that have a deadline.
+    pub(crate) expires: u64,
+}
+
+impl SlotStats {
+    /// Reads the counts of a locked slot.
+    pub(crate) fn of(guard: &mut SlotGuard<'_, SlotRole>) -> Self {
+        let serves = guard.companion().serves();
+        Self::of_entries(&guard.entries(), serves)
+    }
+
+    /// Reads the counts of a locked or checked-out slot.
+    pub(crate) fn of_entries(entries: &Entries<'_>, serves: bool) -> Self {
+        let mut databases = [KeyCounts::default(); 2 * DATABASES as usize];
+        let mut left = entries.total_len() as u64;
+        for (db, database) in (0..).map_while(Db::of_code).zip(&mut databases) {
+            if left == 0 {
+                break;
+            }
+            *database =
+                KeyCounts { keys: entries.len(db) as u64, expires: entries.expires(db) as u64 };
+            left -= database.keys;
+        }
+        Self {
+            serves,
+            keys: entries.total_len() as u64,
+            bytes: entries.used_bytes(),
+            content_bytes: entries.used_bytes() + entries.spilled_bytes(),
+            expired: entries.expired_total(),
+            databases,
+        }
+    }
+
+    /// Returns the contents of a database in the slot.
+    pub(crate) fn database(&self, db: Db) -> KeyCounts {
+        self.databases[usize::from(db.code())]
+    }
+}
+
+impl Node {
+    /// Returns the counts of a slot. While it is busy, they are those from before.
+    pub(crate) fn slot_stats(&self, slot: Slot) -> SlotStats {
+        let mut guard = self.keyspace().lock(slot);
+        let before = if guard.is_checked_out() { self.busy.stats(slot) } else { None };
+        before.unwrap_or_else(|| SlotStats::of(&mut guard))
+    }
+}
