@@ -14,6 +14,7 @@ mod headroom;
 pub(crate) mod replicas;
 mod resident;
 pub(crate) mod spill;
+pub(crate) mod totals;
 mod usage;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
+use annulet_cluster::message::UnevictableMemory;
 use annulet_commands::{CommandLimits, Mode};
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
@@ -32,13 +34,21 @@ use tokio::sync::Notify;
 use self::headroom::EvictionHeadroom;
 use self::replicas::SharedEviction;
 use self::resident::ResidentMemory;
+use self::spill::Spill;
 use self::usage::{MemoryUsage, RESERVE_SHARE};
 use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
-use crate::durability::replication::PendingMessagesGuard;
-use crate::node::{Node, SlotLock};
+use crate::durability::Durability;
+use crate::pubsub::PubSub;
+use crate::pubsub::held_messages::PendingMessagesGuard;
 use crate::state::clients::Clients;
+use crate::state::lifecycle::Lifecycle;
+use crate::state::settings::NodeSettings;
+use crate::state::slots::LocalSlots;
+use crate::state::slots::SlotLock;
 use crate::state::stats;
+use crate::state::stats::Stats;
+use crate::state::topology::LocalTopology;
 use crate::util::lazy_free::free_here;
 use crate::util::notify;
 
@@ -50,7 +60,7 @@ const INTERVAL: Duration = Duration::from_millis(10);
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Writes may exceed the limit by 1/8 while the keys that would be evicted are in busy or migrating slots.
 const OVERDRAFT_SHARE: u64 = 8;
-/// A request counts as at most 1/8 of the limit: see [`limit_for`].
+/// A request counts as at most 1/8 of the limit: see [`Memory::limit_for`].
 const REQUEST_SHARE: u64 = 8;
 /// How long the background thread evicts before its other tasks run, in milliseconds.
 const TIME_SLICE_MS: u64 = 5;
@@ -65,9 +75,8 @@ const DEFRAG_GAIN_SHARE: u64 = 50;
 /// Under a lower limit even an empty node is full, as a Redis is. Tools set such a limit to provoke `-OOM`.
 const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 
-/// The memory limit of a node and its counters.
-#[derive(Debug)]
-pub(crate) struct MemoryLimit {
+/// The memory of a node's keys: its limit, eviction and spilling.
+pub(crate) struct Memory {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
     /// The bytes in use below which every write fits.
@@ -85,6 +94,28 @@ pub(crate) struct MemoryLimit {
     evicted_bytes: AtomicU64,
     /// Resident memory of the process compared with the bytes in use.
     pub(crate) resident: ResidentMemory,
+    /// The values on disk, if there is a `spill_dir`.
+    pub(crate) spill: Option<Box<Spill>>,
+    /// The last measurement of unevictable keys, for heartbeats.
+    pub(crate) unevictable: Mutex<UnevictableMemory>,
+    settings: Arc<NodeSettings>,
+    topology: Arc<LocalTopology>,
+    slots: Arc<LocalSlots>,
+    clients: Arc<Clients>,
+    stats: Arc<Stats>,
+    durability: Arc<Durability>,
+    pubsub: Arc<PubSub>,
+}
+
+/// The other parts of a node that [`Memory`] works with.
+pub(crate) struct MemoryDependencies {
+    pub(crate) settings: Arc<NodeSettings>,
+    pub(crate) topology: Arc<LocalTopology>,
+    pub(crate) slots: Arc<LocalSlots>,
+    pub(crate) clients: Arc<Clients>,
+    pub(crate) stats: Arc<Stats>,
+    pub(crate) durability: Arc<Durability>,
+    pub(crate) pubsub: Arc<PubSub>,
 }
 
 /// The eviction policy of one keyspace, and the progress of its eviction.
@@ -109,9 +140,12 @@ impl KeyspaceEviction {
     }
 }
 
-impl MemoryLimit {
-    /// Creates the limit that the settings name. "auto" means none until [`set_limit`] has worked it out.
-    pub(crate) fn of(config: &Config) -> Self {
+impl Memory {
+    /// Creates the limit that the settings name. "auto" means none until [`Self::set_limit`] has worked it out.
+    pub(crate) fn new(dependencies: MemoryDependencies, spill: Option<Spill>) -> Self {
+        let MemoryDependencies { settings, topology, slots, clients, stats, durability, pubsub } =
+            dependencies;
+        let config = &settings.initial;
         let max = config.maxmemory_bytes().unwrap_or(0);
         Self {
             max: AtomicU64::new(max),
@@ -126,6 +160,15 @@ impl MemoryLimit {
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             resident: ResidentMemory::default(),
+            spill: spill.map(Box::new),
+            unevictable: Mutex::default(),
+            settings,
+            topology,
+            slots,
+            clients,
+            stats,
+            durability,
+            pubsub,
         }
     }
 
@@ -147,12 +190,12 @@ impl MemoryLimit {
         self.shortage.notify_one();
     }
 
-    /// Sets the limit, and from it the limit for the buffers of `clients`.
-    pub(crate) fn set_max(&self, bytes: u64, clients: &Clients) {
+    /// Sets the limit, and from it the limit for the buffers of clients.
+    pub(crate) fn set_max(&self, bytes: u64) {
         self.max.store(bytes, Relaxed);
         self.ample_below.store(ample_below(bytes), Relaxed);
         self.commands.maxmemory.store(usable(bytes), Relaxed);
-        clients.follow_memory_limit(usable(bytes));
+        self.clients.follow_memory_limit(usable(bytes));
     }
 
     /// Returns the eviction policy of a keyspace.
@@ -173,6 +216,306 @@ impl MemoryLimit {
     pub(crate) fn set_samples(&self, samples: u32) {
         self.samples.store(samples, Relaxed);
     }
+
+    /// Sets the eviction policy of one keyspace. The node must have joined a cluster.
+    pub(crate) fn set_policy(&self, kind: DbKind, name: &str) {
+        let policy = EvictionPolicy::parse(name).unwrap_or_default();
+        let eviction = &self.evictions[kind as usize];
+        eviction.policy.store(policy as u8, Relaxed);
+        eviction.backoff_until_ms.store(0, Relaxed);
+        self.slots.keyspace().track_frequency(kind, policy.is_lfu());
+    }
+
+    /// Sets the limit to `maxmemory`. "auto" depends on the members that the node knows now, and stays when others start later.
+    pub(crate) fn set_limit(&self, config: &Config) {
+        self.set_max(config.maxmemory_bytes().unwrap_or_else(|| self.auto_max()));
+    }
+
+    /// Returns the limit in bytes that "auto" means: the node's share of the memory for all DataNodes that run on this machine
+    /// now. 0 if the memory of the machine is unknown.
+    fn auto_max(&self) -> u64 {
+        let limit = process::memory_limit_bytes();
+        if limit == u64::MAX {
+            return 0;
+        }
+        let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
+        let here = host(&self.settings.resolved.announce.client);
+        let view = self.topology.view();
+        let neighbours =
+            view.members().iter().filter(|member| host(&member.addresses.client) == here);
+        limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
+    }
+
+    /// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policies evict nothing.
+    pub(crate) fn free_bytes(&self) -> Option<u64> {
+        let max = self.max();
+        let evicts = max > 0 && DbKind::ALL.iter().any(|kind| self.policy(*kind).rule().is_some());
+        (evicts && self.slots.has_keyspace()).then(|| {
+            max.saturating_add(spill::capacity_bytes(self)).saturating_sub(self.content_bytes())
+        })
+    }
+
+    /// Returns the bytes that the keys would take if no value were spilled.
+    pub(crate) fn content_bytes(&self) -> u64 {
+        self.slots.keyspace().used_bytes() + spill::spilled_bytes(self)
+    }
+
+    /// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.
+    pub(crate) fn used_bytes(&self) -> u64 {
+        self.slots.keyspace().used_bytes() + self.clients.buffer_bytes()
+    }
+
+    /// Returns the bytes that must not exceed the limit: those of the keys, and those that removed keys have left unused in
+    /// pages which the system cannot get back yet.
+    #[inline]
+    fn counted_bytes(&self) -> u64 {
+        self.slots.keyspace().used_bytes() + self.resident.wasted()
+    }
+
+    /// Returns whether the keys alone exceed the limit by more than `1 / share` of it.
+    fn exceeds_limit_by(&self, share: u64) -> bool {
+        let max = self.max();
+        max > 0 && self.slots.keyspace().used_bytes() > max.saturating_add(max / share)
+    }
+
+    /// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
+    ///
+    /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
+    /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
+    fn limit_for(&self, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
+        let max = request.map_or(max, |request| spill::admission_limit(self, request, max));
+        if self.policy(db.kind()) != EvictionPolicy::NoEviction {
+            return max;
+        }
+        max - (2 * request.map_or(0, request_bytes) as u64).min(max / REQUEST_SHARE)
+    }
+
+    /// Returns whether a command that needs memory in `db` may run without evicting.
+    #[inline(always)]
+    pub(crate) fn is_below_limit(&self, db: Db, request: Option<Args<'_>>) -> bool {
+        let max = self.max();
+        max == 0
+            || self.counted_bytes() < self.ample_below.load(Relaxed)
+            || self.fits_near_limit(db, request, max)
+    }
+
+    #[inline(never)]
+    fn fits_near_limit(&self, db: Db, request: Option<Args<'_>>, max: u64) -> bool {
+        !is_always_full(max)
+            && MemoryUsage::of(self).excess_bytes(db.kind(), self.limit_for(db, request, max)) == 0
+    }
+
+    /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
+    /// locked slot.
+    #[cold]
+    pub(crate) fn evict_to_fit(&self, db: Db, request: Option<Args<'_>>) -> bool {
+        let max = self.limit_for(db, request, self.max());
+        let kind = db.kind();
+        if max == 0 {
+            // The limit was removed after the command had checked it.
+            return true;
+        }
+        self.note_shortage();
+        if is_always_full(self.max()) {
+            return false;
+        }
+        let mut has_retried = false;
+        let started_ms = clock::boot_millis();
+        while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
+            // One measurement for all decisions: writes of other threads in between must not cause a refusal.
+            let usage = MemoryUsage::of(self);
+            // Evictions may have made room on the disk. Then the next write waits for the spiller.
+            if usage.excess_bytes(kind, max) == 0 || spill::is_active(self) {
+                break;
+            }
+            if !self.evict(usage, max) {
+                let evicts_later = DbKind::ALL.into_iter().any(|kind| {
+                    self.policy(kind) != EvictionPolicy::NoEviction
+                        && usage.excess_bytes(kind, max) > 0
+                        && self.evictions[kind as usize].has_skipped.load(Relaxed)
+                });
+                let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
+                // Memory that is resident but unused does not count: no client could free it.
+                let fits = |usage| MemoryUsage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
+                if fits(usage) || fits(MemoryUsage::of(self)) {
+                    return true;
+                }
+                if !evicts_later || std::mem::replace(&mut has_retried, true) {
+                    // A command whose own database is busy does not run now: it waits, and is checked again.
+                    return evicts_later
+                        && db.slot().is_some_and(|slot| self.slots.busy.await_slot(slot));
+                }
+                // The slots that were skipped may be free by now.
+                self.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));
+            }
+        }
+        true
+    }
+
+    /// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
+    /// evicted, or none can be.
+    fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
+        let evict = |kind, target| self.evict_from(kind, usage.excess_bytes(kind, target));
+        if usage.unsharded <= usage.sharded {
+            return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
+        }
+        if evict(DbKind::Unsharded, target) {
+            return true;
+        }
+        // The cache does not pay for a database that is only busy, until the overdraft is used up.
+        let is_busy = usage.evicts_unsharded
+            && self.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
+        let max = self.max();
+        evict(
+            DbKind::Sharded,
+            if is_busy { max.saturating_add(max / OVERDRAFT_SHARE) } else { target },
+        )
+    }
+
+    /// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
+    fn evict_from(&self, kind: DbKind, bytes: u64) -> bool {
+        let eviction = &self.evictions[kind as usize];
+        let Some(rule) = self.eviction_rule(kind, spill::is_unwritable(self)) else { return false };
+        if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
+            return false;
+        }
+        // Waits for short commands only, which never take the evictor's lock while they hold a slot.
+        let lock = |slot| self.slots.lock(slot).filter(|guard| guard.companion().may_write());
+        let mut evictor = eviction.evictor.lock();
+        let _pending = self.mark_evictions_pending();
+        let round = self.select_and_evict(&mut evictor, rule, bytes, lock);
+        // To find nothing takes long: all slots are examined.
+        let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
+        eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
+        eviction.has_skipped.store(round.has_skipped, Relaxed);
+        drop(evictor);
+        let is_exhausted = round.is_exhausted;
+        self.dispose_of_evicted(round);
+        !is_exhausted
+    }
+
+    /// Returns the rule for the policy of a keyspace; `None`: it evicts nothing.
+    fn eviction_rule(&self, kind: DbKind, skips_spilled: bool) -> Option<EvictionRule> {
+        self.policy(kind).rule().map(|rule| EvictionRule { skips_spilled, ..rule })
+    }
+
+    /// Lets an evictor remove up to `bytes` from the slots that `lock` returns.
+    fn select_and_evict<'n>(
+        &'n self,
+        evictor: &mut Evictor,
+        rule: EvictionRule,
+        bytes: u64,
+        lock: impl Fn(Slot) -> Option<SlotLock<'n>>,
+    ) -> EvictionResult {
+        let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: self.samples() };
+        evictor.round(self.slots.keyspace(), rule, UnixMillis(clock::unix_millis()), lock, goal)
+    }
+
+    /// Marks the events of evictions as pending until they are published: their records are sealed before they are known.
+    fn mark_evictions_pending(&self) -> Option<PendingMessagesGuard> {
+        self.pubsub.key_events.has_evictions().then(|| self.pubsub.pending_guard())
+    }
+
+    /// Counts and frees evicted entries, and publishes their events.
+    fn dispose_of_evicted(&self, round: EvictionResult) {
+        stats::add(&self.evicted, round.garbage.len() as u64);
+        stats::add(&self.evicted_bytes, round.bytes);
+        self.pubsub.publish_evicted(round.garbage.evicted());
+        free_here(vec![round.garbage]);
+    }
+
+    /// Keeps memory free for writes, until the node stops.
+    pub(crate) async fn run_background_eviction(&self, lifecycle: &Lifecycle) {
+        if !self.slots.joined(lifecycle).await {
+            return;
+        }
+        let mut stop = lifecycle.stop.subscribe();
+        let mut headroom = EvictionHeadroom::default();
+        self.resident.note_empty(process::resident_bytes());
+        let mut key_bytes = 0;
+        let mut active_at = clock::boot_millis();
+        let mut woken_at = active_at;
+        let mut shared_eviction = SharedEviction::default();
+        loop {
+            let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
+            let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => return,
+                () = tokio::time::sleep(notify::until(woken_at + pause.as_millis() as u64)) => {}
+                () = self.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
+                () = self.clients.large_requests() => {}
+            }
+            woken_at = clock::boot_millis();
+            if self.clients.pause.is_on(clock::unix_millis()) {
+                continue;
+            }
+            if shared_eviction.run(self) {
+                active_at = woken_at;
+            }
+            let max = self.max();
+            if max == 0 {
+                self.resident.measure_waste(0, 0, max, || 0);
+                continue;
+            }
+            if is_idle {
+                // Growth during a long pause says nothing about that between two short ones.
+                headroom = EvictionHeadroom::default();
+            }
+            self.check_resident_memory(max);
+            let before = std::mem::replace(&mut key_bytes, self.slots.keyspace().used_bytes());
+            if key_bytes != before {
+                active_at = woken_at;
+            }
+            let target = max - headroom.bytes(key_bytes + stats::get(&self.evicted_bytes), max);
+            let started_ms = clock::boot_millis();
+            while !spill::is_active(self) && self.evict(MemoryUsage::of(self), target) {
+                active_at = woken_at;
+                if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
+                    tokio::task::yield_now().await;
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
+    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
+    fn check_resident_memory(&self, max: u64) {
+        let mut now = process::resident_bytes();
+        let used = self.used_bytes();
+        let own = if self.settings.initial.shares_process { used } else { now };
+        let resident = &self.resident;
+        if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
+            process::release_free_memory();
+            now = process::resident_bytes();
+            resident.released(now);
+        }
+        let mut lasting = None;
+        if self.slots.busy.has_temporary_memory() {
+            lasting = resident
+                .lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis());
+            if lasting.is_none() {
+                return;
+            }
+        }
+        let may_waste = !self.settings.initial.shares_process && used >= max / 4;
+        resident.measure_waste(if may_waste { now } else { 0 }, used, max, || {
+            lasting.unwrap_or_else(process::fragmentation_bytes)
+        });
+    }
+
+    /// Returns whether entries should be defragmented because evictions have left room in many pages. To be called about once a
+    /// second.
+    pub(crate) fn is_defrag_due(&self) -> bool {
+        let max = self.max();
+        let now = process::resident_bytes();
+        let knows = max > 0 && !self.settings.initial.shares_process;
+        knows
+        && self.resident.is_defrag_due(now, self.used_bytes(), max, clock::boot_millis())
+        // Resident memory includes the caches of the spill file, which defragmentation cannot free.
+        && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
+    }
 }
 
 /// Returns whether no write fits under the limit `max`.
@@ -190,302 +533,6 @@ fn ample_below(max: u64) -> u64 {
     if is_always_full(max) { 0 } else { max - max / RESERVE_SHARE - max / REQUEST_SHARE }
 }
 
-/// Sets the eviction policy of one keyspace. The node must have joined a cluster.
-pub(crate) fn set_policy(node: &Node, kind: DbKind, name: &str) {
-    let policy = EvictionPolicy::parse(name).unwrap_or_default();
-    let eviction = &node.memory.evictions[kind as usize];
-    eviction.policy.store(policy as u8, Relaxed);
-    eviction.backoff_until_ms.store(0, Relaxed);
-    node.keyspace().track_frequency(kind, policy.is_lfu());
-}
-
-/// Sets the limit to `maxmemory`. "auto" depends on the members that the node knows now, and stays when others start later.
-pub(crate) fn set_limit(node: &Node, config: &Config) {
-    node.memory.set_max(config.maxmemory_bytes().unwrap_or_else(|| auto_max(node)), &node.clients);
-}
-
-/// Returns the limit in bytes that "auto" means: the node's share of the memory for all DataNodes that run on this machine
-/// now. 0 if the memory of the machine is unknown.
-fn auto_max(node: &Node) -> u64 {
-    let limit = process::memory_limit_bytes();
-    if limit == u64::MAX {
-        return 0;
-    }
-    let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
-    let here = host(&node.resolved.announce.client);
-    let view = node.view();
-    let neighbours = view.members().iter().filter(|member| host(&member.addresses.client) == here);
-    limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
-}
-
-/// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policies evict nothing.
-pub(crate) fn free_bytes(node: &Node) -> Option<u64> {
-    let max = node.memory.max();
-    let evicts =
-        max > 0 && DbKind::ALL.iter().any(|kind| node.memory.policy(*kind).rule().is_some());
-    (evicts && node.cluster_id().is_some()).then(|| {
-        max.saturating_add(spill::capacity_bytes(node)).saturating_sub(content_bytes(node))
-    })
-}
-
-/// Returns the bytes that the keys would take if no value were spilled.
-pub(crate) fn content_bytes(node: &Node) -> u64 {
-    node.keyspace().used_bytes() + spill::spilled_bytes(node)
-}
-
-/// Returns the bytes of the keys and of the buffers of clients: `used_memory` of INFO.
-pub(crate) fn used_bytes(node: &Node) -> u64 {
-    node.keyspace().used_bytes() + node.clients.buffer_bytes()
-}
-
-/// Returns the bytes that must not exceed the limit: those of the keys, and those that removed keys have left unused in
-/// pages which the system cannot get back yet.
-#[inline]
-fn counted_bytes(node: &Node) -> u64 {
-    node.keyspace().used_bytes() + node.memory.resident.wasted()
-}
-
-/// Returns whether the keys alone exceed the limit by more than `1 / share` of it.
-fn exceeds_limit_by(node: &Node, share: u64) -> bool {
-    let max = node.memory.max();
-    max > 0 && node.keyspace().used_bytes() > max.saturating_add(max / share)
-}
-
-/// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
-///
-/// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
-/// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
-fn limit_for(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
-    let max = request.map_or(max, |request| spill::admission_limit(node, request, max));
-    if node.memory.policy(db.kind()) != EvictionPolicy::NoEviction {
-        return max;
-    }
-    max - (2 * request.map_or(0, request_bytes) as u64).min(max / REQUEST_SHARE)
-}
-
 fn request_bytes(request: Args<'_>) -> usize {
     request.iter().map(<[u8]>::len).sum()
-}
-
-/// Returns whether a command that needs memory in `db` may run without evicting.
-#[inline(always)]
-pub(crate) fn is_below_limit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
-    let max = node.memory.max();
-    max == 0
-        || counted_bytes(node) < node.memory.ample_below.load(Relaxed)
-        || fits_near_limit(node, db, request, max)
-}
-
-#[inline(never)]
-fn fits_near_limit(node: &Node, db: Db, request: Option<Args<'_>>, max: u64) -> bool {
-    !is_always_full(max)
-        && MemoryUsage::of(node).excess_bytes(db.kind(), limit_for(node, db, request, max)) == 0
-}
-
-/// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
-/// locked slot.
-#[cold]
-pub(crate) fn evict_to_fit(node: &Node, db: Db, request: Option<Args<'_>>) -> bool {
-    let max = limit_for(node, db, request, node.memory.max());
-    let kind = db.kind();
-    if max == 0 {
-        // The limit was removed after the command had checked it.
-        return true;
-    }
-    node.memory.note_shortage();
-    if is_always_full(node.memory.max()) {
-        return false;
-    }
-    let mut has_retried = false;
-    let started_ms = clock::boot_millis();
-    while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
-        // One measurement for all decisions: writes of other threads in between must not cause a refusal.
-        let usage = MemoryUsage::of(node);
-        // Evictions may have made room on the disk. Then the next write waits for the spiller.
-        if usage.excess_bytes(kind, max) == 0 || spill::is_active(node) {
-            break;
-        }
-        if !evict(node, usage, max) {
-            let evicts_later = DbKind::ALL.into_iter().any(|kind| {
-                node.memory.policy(kind) != EvictionPolicy::NoEviction
-                    && usage.excess_bytes(kind, max) > 0
-                    && node.memory.evictions[kind as usize].has_skipped.load(Relaxed)
-            });
-            let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
-            // Memory that is resident but unused does not count: no client could free it.
-            let fits = |usage| MemoryUsage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
-            if fits(usage) || fits(MemoryUsage::of(node)) {
-                return true;
-            }
-            if !evicts_later || std::mem::replace(&mut has_retried, true) {
-                // A command whose own database is busy does not run now: it waits, and is checked again.
-                return evicts_later && db.slot().is_some_and(|slot| node.busy.await_slot(slot));
-            }
-            // The slots that were skipped may be free by now.
-            node.memory.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));
-        }
-    }
-    true
-}
-
-/// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
-/// evicted, or none can be.
-fn evict(node: &Node, usage: MemoryUsage, target: u64) -> bool {
-    let evict = |kind, target| evict_from(node, kind, usage.excess_bytes(kind, target));
-    if usage.unsharded <= usage.sharded {
-        return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
-    }
-    if evict(DbKind::Unsharded, target) {
-        return true;
-    }
-    // The cache does not pay for a database that is only busy, until the overdraft is used up.
-    let is_busy = usage.evicts_unsharded
-        && node.memory.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
-    let max = node.memory.max();
-    evict(DbKind::Sharded, if is_busy { max.saturating_add(max / OVERDRAFT_SHARE) } else { target })
-}
-
-/// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
-fn evict_from(node: &Node, kind: DbKind, bytes: u64) -> bool {
-    let eviction = &node.memory.evictions[kind as usize];
-    let Some(rule) = eviction_rule(node, kind, spill::is_unwritable(node)) else { return false };
-    if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
-        return false;
-    }
-    // Waits for short commands only, which never take the evictor's lock while they hold a slot.
-    let lock = |slot| node.lock(slot).filter(|guard| guard.companion().may_write());
-    let mut evictor = eviction.evictor.lock();
-    let _pending = mark_evictions_pending(node);
-    let round = select_and_evict(node, &mut evictor, rule, bytes, lock);
-    // To find nothing takes long: all slots are examined.
-    let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
-    eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
-    eviction.has_skipped.store(round.has_skipped, Relaxed);
-    drop(evictor);
-    let is_exhausted = round.is_exhausted;
-    dispose_of_evicted(node, round);
-    !is_exhausted
-}
-
-/// Returns the rule for the policy of a keyspace; `None`: it evicts nothing.
-fn eviction_rule(node: &Node, kind: DbKind, skips_spilled: bool) -> Option<EvictionRule> {
-    node.memory.policy(kind).rule().map(|rule| EvictionRule { skips_spilled, ..rule })
-}
-
-/// Lets an evictor remove up to `bytes` from the slots that `lock` returns.
-fn select_and_evict<'n>(
-    node: &'n Node,
-    evictor: &mut Evictor,
-    rule: EvictionRule,
-    bytes: u64,
-    lock: impl Fn(Slot) -> Option<SlotLock<'n>>,
-) -> EvictionResult {
-    let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: node.memory.samples() };
-    evictor.round(node.keyspace(), rule, UnixMillis(clock::unix_millis()), lock, goal)
-}
-
-/// Marks the events of evictions as pending until they are published: their records are sealed before they are known.
-fn mark_evictions_pending(node: &Node) -> Option<PendingMessagesGuard> {
-    node.key_events.has_evictions().then(|| node.replication.pending_guard())
-}
-
-/// Counts and frees evicted entries, and publishes their events.
-fn dispose_of_evicted(node: &Node, round: EvictionResult) {
-    stats::add(&node.memory.evicted, round.garbage.len() as u64);
-    stats::add(&node.memory.evicted_bytes, round.bytes);
-    node.publish_evicted(round.garbage.evicted());
-    free_here(vec![round.garbage]);
-}
-
-/// Keeps memory free for writes, until the node stops.
-pub(crate) async fn run_background_eviction(node: Arc<Node>) {
-    if !node.joined().await {
-        return;
-    }
-    let mut stop = node.stop.subscribe();
-    let mut headroom = EvictionHeadroom::default();
-    node.memory.resident.note_empty(process::resident_bytes());
-    let mut key_bytes = 0;
-    let mut active_at = clock::boot_millis();
-    let mut woken_at = active_at;
-    let mut shared_eviction = SharedEviction::default();
-    loop {
-        let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
-        let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(notify::until(woken_at + pause.as_millis() as u64)) => {}
-            () = node.memory.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
-            () = node.clients.large_requests() => {}
-        }
-        woken_at = clock::boot_millis();
-        if node.client_pause.is_on(clock::unix_millis()) {
-            continue;
-        }
-        if shared_eviction.run(&node) {
-            active_at = woken_at;
-        }
-        let max = node.memory.max();
-        if max == 0 {
-            node.memory.resident.measure_waste(0, 0, max, || 0);
-            continue;
-        }
-        if is_idle {
-            // Growth during a long pause says nothing about that between two short ones.
-            headroom = EvictionHeadroom::default();
-        }
-        check_resident_memory(&node, max);
-        let before = std::mem::replace(&mut key_bytes, node.keyspace().used_bytes());
-        if key_bytes != before {
-            active_at = woken_at;
-        }
-        let target = max - headroom.bytes(key_bytes + stats::get(&node.memory.evicted_bytes), max);
-        let started_ms = clock::boot_millis();
-        while !spill::is_active(&node) && evict(&node, MemoryUsage::of(&node), target) {
-            active_at = woken_at;
-            if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
-                tokio::task::yield_now().await;
-                break;
-            }
-        }
-    }
-}
-
-/// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
-/// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
-fn check_resident_memory(node: &Node, max: u64) {
-    let mut now = process::resident_bytes();
-    let used = used_bytes(node);
-    let own = if node.config.shares_process { used } else { now };
-    let resident = &node.memory.resident;
-    if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
-        process::release_free_memory();
-        now = process::resident_bytes();
-        resident.released(now);
-    }
-    let mut lasting = None;
-    if node.busy.has_temporary_memory() {
-        lasting =
-            resident.lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis());
-        if lasting.is_none() {
-            return;
-        }
-    }
-    let may_waste = !node.config.shares_process && used >= max / 4;
-    resident.measure_waste(if may_waste { now } else { 0 }, used, max, || {
-        lasting.unwrap_or_else(process::fragmentation_bytes)
-    });
-}
-
-/// Returns whether entries should be defragmented because evictions have left room in many pages. To be called about once a
-/// second.
-pub(crate) fn is_defrag_due(node: &Node) -> bool {
-    let max = node.memory.max();
-    let now = process::resident_bytes();
-    let knows = max > 0 && !node.config.shares_process;
-    knows
-        && node.memory.resident.is_defrag_due(now, used_bytes(node), max, clock::boot_millis())
-        // Resident memory includes the caches of the spill file, which defragmentation cannot free.
-        && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
 }

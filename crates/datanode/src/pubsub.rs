@@ -1,5 +1,50 @@
 //! Messages for subscribers.
 
 pub(crate) mod broker;
+pub(crate) mod held_messages;
 pub(crate) mod key_events;
 pub(crate) mod monitor;
+
+use std::sync::Arc;
+
+use self::broker::PubSubBroker;
+use self::held_messages::HeldMessages;
+use self::key_events::KeyEvents;
+use crate::durability::Durability;
+use crate::state::slots::LocalSlots;
+use crate::state::topology::LocalTopology;
+
+/// Everything that a node sends to subscribers: messages, keyspace events, invalidations and the lines of MONITOR.
+pub(crate) struct PubSub {
+    /// The subscribers of channels, and the messages for them.
+    pub(crate) broker: Arc<PubSubBroker>,
+    /// The keyspace events that are published.
+    pub(crate) key_events: KeyEvents,
+    held: HeldMessages,
+    durability: Arc<Durability>,
+    slots: Arc<LocalSlots>,
+    topology: Arc<LocalTopology>,
+}
+
+impl PubSub {
+    pub(crate) fn new(
+        durability: Arc<Durability>,
+        slots: Arc<LocalSlots>,
+        topology: Arc<LocalTopology>,
+    ) -> Self {
+        Self {
+            broker: Arc::default(),
+            key_events: KeyEvents::default(),
+            held: HeldMessages::default(),
+            durability,
+            slots,
+            topology,
+        }
+    }
+
+    /// Returns whether commands that may publish have to wait for subscribers or for replicas.
+    #[inline]
+    pub(crate) fn is_publishing_paused(&self) -> bool {
+        self.broker.is_full() || self.holds_too_many_messages()
+    }
+}

@@ -154,7 +154,7 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
     connection.discard_transaction();
     connection.end_subscriptions();
     node.clients.forget(id);
-    node.channels.remove_client(id);
+    node.pubsub.broker.remove_client(id);
 }
 
 /// Returns the limits for requests, which are lower before authentication.
@@ -234,7 +234,7 @@ impl Connection {
                 Ok(false) | Err(_) => return,
             }
             if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
-                let delay_ms = self.shared.node.config.auth_failure_delay_ms;
+                let delay_ms = self.shared.node.settings.initial.auth_failure_delay_ms;
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
@@ -315,8 +315,9 @@ impl Connection {
             return None;
         }
         let now_ms = clock::boot_millis();
-        let until_ms =
-            *self.auth_deadline_ms.get_or_insert(now_ms + self.shared.node.config.auth_timeout_ms);
+        let until_ms = *self
+            .auth_deadline_ms
+            .get_or_insert(now_ms + self.shared.node.settings.initial.auth_timeout_ms);
         Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
     }
 
@@ -346,7 +347,8 @@ impl Connection {
             self.session.closing = true;
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
-        let timeout_s = self.shared.node.idle_timeout_s.load(std::sync::atomic::Ordering::Relaxed);
+        let timeout_s =
+            self.shared.node.settings.idle_timeout_s.load(std::sync::atomic::Ordering::Relaxed);
         if std::mem::replace(&mut self.idle_timeout_s, timeout_s) != timeout_s {
             // The wait begins again, with the new limit.
             return Poll::Ready(Ok(IoOutcome::Progress));

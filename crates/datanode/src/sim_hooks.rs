@@ -67,7 +67,7 @@ pub(crate) fn ran(
     let ran = ExecutedCommand {
         at: sim::elapsed(),
         process: (sim::host(), sim::boot_number()),
-        node: node.me(),
+        node: node.topology.me(),
         slot: guard.slot(),
         epoch: guard.companion().epoch(),
         write,
@@ -200,12 +200,12 @@ pub struct NodeInspector(pub(crate) Weak<Node>);
 impl NodeInspector {
     /// The node's id and incarnation; `None` when its process has ended.
     pub fn me(&self) -> Option<NodeRef> {
-        self.0.upgrade().map(|node| node.me())
+        self.0.upgrade().map(|node| node.topology.me())
     }
 
     /// A number that rises whenever a slot begins or ceases to be served.
     pub fn changes(&self) -> Option<u64> {
-        self.0.upgrade().map(|node| *node.changes().borrow())
+        self.0.upgrade().map(|node| *node.slots.changes().borrow())
     }
 
     /// The node's own count of slots that are frozen, in doubt, or about to be.
@@ -220,7 +220,8 @@ impl NodeInspector {
 
     /// Names and amounts of what an idle node must not hold any more; only those above 0.
     pub fn leftovers(&self) -> Vec<(&'static str, u64)> {
-        let Some(node) = self.0.upgrade().filter(|node| node.cluster_id().is_some()) else {
+        let Some(node) = self.0.upgrade().filter(|node| node.topology.cluster_id().is_some())
+        else {
             return Vec::new();
         };
         let leftovers = [
@@ -229,13 +230,13 @@ impl NodeInspector {
             ("slots that leave", stats::get(&node.migration.slots_leaving)),
             ("slots that arrive", stats::get(&node.migration.slots_arriving)),
             ("promised bytes", stats::get(&node.migration.reserved_bytes)),
-            ("bytes of logs", node.keyspace().log_bytes() as u64),
+            ("bytes of logs", node.slots.keyspace().log_bytes() as u64),
             ("waiting commands", stats::get(&node.stats.waiting)),
-            ("held replies", node.replication.held_replies() as u64),
-            ("bytes of replication backlog", node.replication.lag_bytes()),
+            ("held replies", node.durability.replication.held_replies() as u64),
+            ("bytes of replication backlog", node.durability.replication.lag_bytes()),
             (
                 "bytes of pinned values",
-                node.spill.as_ref().map_or(0, |it| {
+                node.memory.spill.as_ref().map_or(0, |it| {
                     u64::from(PINNED_BYTES_MAX) - it.pin_budget.available_permits() as u64
                 }),
             ),
@@ -246,24 +247,25 @@ impl NodeInspector {
     /// Returns a summary of this node's copy of a slot; `None` when its process has ended.
     pub fn content(&self, slot: Slot) -> Option<SlotContent> {
         let node = self.0.upgrade()?;
-        Some(summarize(&mut node.keyspace().lock(slot)))
+        Some(summarize(&mut node.slots.keyspace().lock(slot)))
     }
 
     /// Returns the epoch at which this node serves a slot; `None` if it does not serve it.
     pub fn served_epoch(&self, slot: Slot) -> Option<Epoch> {
-        let node = self.0.upgrade().filter(|node| node.cluster_id().is_some())?;
-        let guard = node.keyspace().lock(slot);
+        let node = self.0.upgrade().filter(|node| node.topology.cluster_id().is_some())?;
+        let guard = node.slots.keyspace().lock(slot);
         guard.companion().serves().then(|| guard.companion().epoch())
     }
 
     /// Returns whether this node has the leases of all replicas of a slot. Must be called on its host, whose clock counts.
     pub fn has_leases(&self, slot: Slot) -> bool {
-        self.0.upgrade().is_some_and(|node| node.replication.has_leases(slot))
+        self.0.upgrade().is_some_and(|node| node.durability.replication.has_leases(slot))
     }
 
     /// Returns the nodes to which this node sends the changes of a slot.
     pub fn attached_replicas(&self, slot: Slot) -> Vec<NodeRef> {
-        let streams = self.0.upgrade().map(|node| node.replication.streams()).unwrap_or_default();
+        let streams =
+            self.0.upgrade().map(|node| node.durability.replication.streams()).unwrap_or_default();
         let attached = streams.iter().filter(|stream| stream.slots.lock().contains(slot));
         attached.map(|stream| stream.replica.clone()).collect()
     }
@@ -271,11 +273,12 @@ impl NodeInspector {
     /// Calls `show` for each slot with the number of its entries, served or not. Does nothing before the node has
     /// joined.
     pub fn slots(&self, mut show: impl FnMut(Slot, &SlotRole, usize)) {
-        let Some(node) = self.0.upgrade().filter(|node| node.cluster_id().is_some()) else {
+        let Some(node) = self.0.upgrade().filter(|node| node.topology.cluster_id().is_some())
+        else {
             return;
         };
         for slot in Slot::all() {
-            let mut guard = node.keyspace().lock(slot);
+            let mut guard = node.slots.keyspace().lock(slot);
             let entries = guard.entries().total_len();
             show(slot, guard.companion(), entries);
         }

@@ -31,13 +31,15 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 
 use crate::config::Config;
-use crate::memory::spill::Spill;
-use crate::node::{Node, WAITING_BYTES_MAX};
+use crate::node::Node;
+use crate::node::NodeResources;
 use crate::peer;
+use crate::reconfiguration::assignment;
 use crate::server::start::accept;
-use crate::state::lifecycle::ControlLinkState;
+use crate::state::network::ControlLinkState;
 use crate::state::slots::paused::WritePause;
 use crate::state::stats;
+use crate::state::stats::WAITING_BYTES_MAX;
 use crate::state::workers::Workers;
 
 const ATTEMPT: AttemptId = AttemptId { generation: Generation(1), number: 1 };
@@ -68,12 +70,12 @@ impl Member {
         let resolved = config.resolve().expect("settings");
         let addresses = resolved.announce.clone();
         let workers = Workers::start(1).expect("a thread");
-        let mut node = Node::new((config, None), resolved, workers, mpsc::channel(64).0);
         // No spiller runs, as if the disk had stalled.
-        let store = node.config.spill_dir.as_ref().map(|_| MemoryValueStore::new(u64::MAX));
-        node.spill = store.map(|store| Box::new(Spill::new(&node, Box::new(store))));
-        let node = Arc::new(node);
-        node.join("c".repeat(32), 7);
+        let spill_store =
+            config.spill_dir.as_ref().map(|_| Box::new(MemoryValueStore::new(u64::MAX)) as _);
+        let resources = NodeResources { spill_store, ..NodeResources::default() };
+        let node = Arc::new(Node::new(config, resolved, resources, workers, mpsc::channel(64).0));
+        assignment::join(&node, "c".repeat(32), 7);
         let address = |listener: &tcp::TcpListener| listener.local_addr().expect("it").to_string();
         let member = Member { client: address(&client), peer: address(&peer), node };
         member.own_everything(addresses);
@@ -82,7 +84,7 @@ impl Member {
             SlotEvent::StartExport { attempt: ATTEMPT, target: another(), epoch: EPOCH },
             SlotEvent::Freeze { attempt: ATTEMPT },
         ] {
-            assert!(member.node.slot_event(slot, event));
+            assert!(assignment::slot_event(&member.node, slot, event));
         }
         accept(&member.node, client, Mode::Standalone);
         crate::server::handshake::listen(&member.node, peer);
@@ -90,7 +92,7 @@ impl Member {
     }
 
     fn own_everything(&self, addresses: Addresses) {
-        self.configure(addresses, self.node.me(), (1, EPOCH));
+        self.configure(addresses, self.node.topology.me(), (1, EPOCH));
     }
 
     /// Lets a node own every slot.
@@ -126,12 +128,16 @@ impl Member {
             settings: Settings::default(),
             replication: Default::default(),
         };
-        drop(self.node.configure(&topology).expect("a configuration"));
+        drop(assignment::configure(&self.node, &topology).expect("a configuration"));
     }
 
     /// Gives the migration up, so that waiting commands run.
     fn thaw(&self) {
-        assert!(self.node.slot_event(Slot::of_key(b"a"), SlotEvent::Cancel { attempt: ATTEMPT }));
+        assert!(assignment::slot_event(
+            &self.node,
+            Slot::of_key(b"a"),
+            SlotEvent::Cancel { attempt: ATTEMPT }
+        ));
     }
 
     /// Fills the room for waiting commands, or frees it.
@@ -182,7 +188,7 @@ impl Wire {
         let hello =
             ["PEER", &version, &"c".repeat(32), "another", &another().inc.to_string(), "link"];
         wire.send(&request(&hello)).await;
-        let welcome = ["PEER", "ok", "127.0.0.1:1", &member.node.me().inc.to_string()];
+        let welcome = ["PEER", "ok", "127.0.0.1:1", &member.node.topology.me().inc.to_string()];
         wire.receives(&request(&welcome)).await;
         wire
     }
@@ -329,7 +335,8 @@ async fn when_too_much_waits_what_another_node_forwards_goes_back_and_the_link_i
     link.send(&forward(2, &[OPEN, CLOSED, CLOSED])).await;
     link.receives(&answer(2, &[5, -4, -4], b"$-1\r\n")).await;
     link.send(&request(&["PROBE"])).await;
-    link.receives(&request(&["ALIVE", "127.0.0.1:1", &member.node.me().inc.to_string()])).await;
+    link.receives(&request(&["ALIVE", "127.0.0.1:1", &member.node.topology.me().inc.to_string()]))
+        .await;
     member.thaw();
     link.receives(&answer(1, &[4, 0], b":1\r\n")).await;
     member.waits(0).await;
@@ -342,10 +349,10 @@ async fn commands_wait_beyond_their_deadline_for_backpressure_and_for_a_namenode
     for is_backpressure in [false, true] {
         let member = Member::with(Config { forward_timeout_ms: 100, ..Config::default() });
         let node = &member.node;
-        let pause = is_backpressure.then(|| WritePause::new(node, Slot::of_key(b"a")));
+        let pause = is_backpressure.then(|| WritePause::new(&node.slots, Slot::of_key(b"a")));
         match is_backpressure {
             true => member.thaw(),
-            false => drop(node.control_link.send_replace(ControlLinkState::Linked)),
+            false => drop(node.network.control_link.send_replace(ControlLinkState::Linked)),
         }
         let mut client = Wire::to(&member.client).await;
         client.send(&[CLOSED, &request(&["DEL", "a", "b"]), CLOSED].concat()).await;

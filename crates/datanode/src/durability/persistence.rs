@@ -10,19 +10,16 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::message::{Config as Topology, CopyVersion, DiskReport, MemberState};
-use annulet_cluster::slot::SlotState;
+use annulet_cluster::message::{Config as Topology, MemberState};
 use annulet_cluster::view::View;
 use annulet_disk::{DataDirectory, DiskUsage, Identity, LoadProgress, LogEnd, Record};
 use annulet_net::clock;
-use annulet_ring::Slot;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub(crate) use super::log_queue::{DiskFault, InlineWriter, LogQueue};
-use crate::node::Node;
+use super::log_queue::LogQueue;
 
 /// The data directory of a node, and what its tasks share.
 pub(crate) struct Persistence {
@@ -159,71 +156,5 @@ impl Persistence {
         let mut status = self.snapshots.lock();
         status.requested = status.started + 1;
         self.snapshot_requested.notify_one();
-    }
-}
-
-impl Node {
-    /// Carries out a request to the data directory. Returns `None` if there is none, or its log cannot be synced.
-    pub(crate) async fn answer_disk_request(&self, request: DiskRequest) -> Option<DiskReply> {
-        let persistence = self.persistence.as_ref()?;
-        match request {
-            DiskRequest::Status => {}
-            DiskRequest::Save => persistence.request_snapshot(),
-            DiskRequest::Sync => persistence.log.sync().await.ok()?,
-        }
-        let SnapshotStatus { requested, ended, succeeded, saved_at_s, .. } =
-            *persistence.snapshots.lock();
-        Some(DiskReply { requested, ended, succeeded, saved_at_s })
-    }
-
-    /// Returns the queue of the log, if the node has a data directory.
-    #[inline]
-    pub(crate) fn log(&self) -> Option<&LogQueue> {
-        self.replication.log.as_deref()
-    }
-
-    /// Returns whether clients get `-LOADING`.
-    #[inline]
-    pub(crate) fn is_loading(&self) -> bool {
-        self.is_loading.load(Relaxed)
-    }
-
-    /// Returns the latest topology that this process has applied, or else an earlier one.
-    pub(crate) fn latest_known_view(&self) -> Arc<View> {
-        match (self.view(), &self.persistence) {
-            (view, Some(persistence)) if view.version() == 0 => {
-                Arc::clone(&persistence.loaded_view.lock())
-            }
-            (view, _) => view,
-        }
-    }
-
-    /// Returns the [latest known view](Self::latest_known_view) when it has all configurations that are in the log.
-    pub(crate) fn view_after_pending_config(&self) -> Arc<View> {
-        let _not_during_one = self.configuring.lock();
-        self.latest_known_view()
-    }
-
-    /// Returns the copies that are still as they were loaded from disk. Locks each slot.
-    pub(crate) fn restored_copies(&self) -> impl Iterator<Item = (Slot, CopyVersion)> {
-        // A node has no keyspace before it knows its cluster.
-        self.cluster_id().into_iter().flat_map(|_| Slot::all()).filter_map(|slot| {
-            let mut guard = self.keyspace().lock(slot);
-            let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
-            Some((slot, CopyVersion { term, sequence: guard.sequence() }))
-        })
-    }
-
-    /// Returns what the NameNode has to know of the data directory, if there is one. Locks each slot.
-    pub(crate) fn disk_report(&self) -> Option<DiskReport> {
-        let persistence = self.persistence.as_ref()?;
-        let identity = persistence.identity.lock().clone()?;
-        let log_position = persistence.log_end.lock().as_ref().map(LogEnd::durable_position_max);
-        Some(DiskReport {
-            incarnations: identity.incarnations,
-            copies: self.restored_copies().collect(),
-            log_position,
-            accepts_loss_of: self.config.accept_data_loss.as_ref().and_then(|it| it.parse().ok()),
-        })
     }
 }

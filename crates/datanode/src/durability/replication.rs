@@ -17,7 +17,6 @@
 //! - Without replicas and a log a slot makes no record, and its commands test one flag.
 
 mod gate;
-mod held_messages;
 pub(crate) mod memory_pressure;
 pub(crate) mod record;
 mod stream;
@@ -42,15 +41,13 @@ use smallvec::SmallVec;
 
 use self::gate::GateWaiters;
 pub(crate) use self::gate::{GateRegistration, NotAcknowledged, ReplyBarrier};
-use self::held_messages::HeldMessages;
-pub(crate) use self::held_messages::{PUBLISHED_LATER, PendingMessagesGuard};
 use self::record::Record;
 use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
 pub(crate) use self::tail::{RecordTail, TailRecipient};
 use super::dedup::DedupTable;
-use super::persistence::LogQueue;
-use crate::node::SlotLock;
+use super::log_queue::LogQueue;
+use crate::state::slots::SlotLock;
 
 /// The sequence number of a replica that cannot be used: no record continues it, and no owner attaches to it.
 pub(crate) const NO_SEQUENCE: u64 = u64::MAX / 2;
@@ -85,7 +82,6 @@ pub(crate) struct Replication {
     /// By slot; allocated with the first replica. Each is locked after its slot.
     slots: OnceLock<Box<[SlotCell]>>,
     waiters: Mutex<GateWaiters>,
-    held_messages: HeldMessages,
     /// The leases that this node has granted to owners.
     pub(crate) grants: Mutex<LeaseGrants>,
     /// Whether slots wait for the end of such a lease.
@@ -454,7 +450,6 @@ impl Replication {
                 || Arc::strong_count(stream) > 1
                 || !stream.try_lock().is_ok_and(|it| it.topology < view.version())
         });
-        self.held_messages.owners.lock().retain(|owner, _| inbound.contains_key(owner));
     }
 
     /// Returns the most bytes that a replica has not acknowledged.

@@ -64,10 +64,10 @@ fn record_details(
         }
         nested.slow.iter().cloned().for_each(log_slow);
         if !nested.monitored.is_empty() {
-            monitor::publish_all(node, client_id, &nested.monitored);
+            monitor::publish_all(&node.pubsub.broker, &node.clients, client_id, &nested.monitored);
         }
         if let Some(read) = &*nested.read_keys {
-            node.channels.track_reported(client_id, read.get().as_deref());
+            node.pubsub.broker.track_reported(client_id, read.get().as_deref());
         }
         for denial in &nested.denials {
             if let Some(client) = node.clients.get(client_id) {

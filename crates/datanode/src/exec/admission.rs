@@ -7,11 +7,11 @@ use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
-use crate::durability::persistence::DiskFault;
+use crate::durability::log_queue::DiskFault;
 use crate::exec::invoke::Invocation;
-use crate::memory;
 use crate::memory::spill::{self, SpillRoom};
-use crate::node::{Node, SlotLock};
+use crate::node::Node;
+use crate::state::slots::SlotLock;
 use crate::state::slots::busy::busy_error;
 use crate::state::stats::CallReport;
 
@@ -80,17 +80,17 @@ pub(super) fn admit<'n, T>(
     let node = invocation.node;
     let may_grow = call.spec.flags.contains(Flags::DENY_OOM) || call.spec.runs_other_commands();
     if may_grow
-        && (!memory::is_below_limit(node, call.db, Some(call.args))
-            || node.replication.is_replica_out_of_memory(slots, call.db.kind()))
+        && (!node.memory.is_below_limit(call.db, Some(call.args))
+            || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind()))
     {
         invocation.is_out_of_memory = make_room(invocation, call, slots)?;
     }
-    if node.is_publishing_paused() && may_publish(node, call) {
+    if node.pubsub.is_publishing_paused() && may_publish(node, call) {
         return lock_all(node, call, slots).and(Err(UNAVAILABLE));
     }
     let (mut one, mut many);
     let guards = if let [slot] = *slots {
-        one = node.keyspace().lock(slot);
+        one = node.slots.keyspace().lock(slot);
         check_slot(node, call, &one)?;
         std::slice::from_mut(&mut one)
     } else {
@@ -108,7 +108,7 @@ pub(super) fn admit<'n, T>(
 fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), Refusal> {
     let slot = guard.slot();
     let is_write = call.spec.is_write();
-    if node.fence.rejects(slot, call.routed_by) {
+    if node.slots.fence.rejects(slot, call.routed_by) {
         return Err(Refusal::NotRun(NotRun::NotOwner));
     }
     match guard.companion().access(is_write) {
@@ -116,11 +116,11 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         Access::Wait => Err(UNAVAILABLE),
         Access::Run if guard.is_checked_out() => {
             // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
-            node.busy.await_slot(slot);
-            let is_final = node.busy.replies_busy(slot) && !call.is_blocked;
+            node.slots.busy.await_slot(slot);
+            let is_final = node.slots.busy.replies_busy(slot) && !call.is_blocked;
             Err(if is_final { Refusal::BusyScript } else { UNAVAILABLE })
         }
-        Access::Run if node.paused_slots.delays(slot, is_write) && !call.is_blocked => {
+        Access::Run if node.slots.paused.delays(slot, is_write) && !call.is_blocked => {
             Err(UNAVAILABLE)
         }
         Access::Run
@@ -129,7 +129,7 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         {
             Err(refusal)
         }
-        Access::Run if is_write && node.replication.lacks_replicas(slot) => {
+        Access::Run if is_write && node.durability.replication.lacks_replicas(slot) => {
             // A client that is blocked already goes on waiting.
             Err(if call.is_blocked { UNAVAILABLE } else { Refusal::NoReplicas })
         }
@@ -145,7 +145,7 @@ fn check_log_and_replicas(
     guard: &SlotLock<'_>,
 ) -> Result<(), Refusal> {
     let is_write = call.spec.is_write();
-    if let Some(log) = node.log().filter(|_| is_write) {
+    if let Some(log) = node.durability.log().filter(|_| is_write) {
         match log.fault() {
             // It may only read. Its supervisor rolls it back if it writes.
             Some(DiskFault::Full) if call.spec.runs_other_commands() => {}
@@ -156,7 +156,9 @@ fn check_log_and_replicas(
             None => {}
         }
     }
-    match guard.is_replicated() && node.replication.stall_reason(guard.slot(), is_write).is_some() {
+    match guard.is_replicated()
+        && node.durability.replication.stall_reason(guard.slot(), is_write).is_some()
+    {
         true => Err(UNAVAILABLE),
         false => Ok(()),
     }
@@ -171,7 +173,7 @@ fn lock_all<'n>(
 ) -> Result<Vec<SlotLock<'n>>, Refusal> {
     let mut guards = Vec::with_capacity(slots.len());
     for &slot in slots {
-        let guard = node.keyspace().lock(slot);
+        let guard = node.slots.keyspace().lock(slot);
         match check_slot(node, call, &guard) {
             Ok(()) => guards.push(guard),
             // A later slot may have another owner, and then waiting would not help.
@@ -192,15 +194,20 @@ fn make_room(
     let node = invocation.node;
     // This node's memory does not matter for a command that cannot run here now. Eviction locks slots, so these are unlocked first.
     drop(lock_all(node, call, slots)?);
-    let fits = match spill::room_for_write(node) {
+    let fits = match spill::room_for_write(&node.memory) {
         SpillRoom::Available => true,
-        SpillRoom::Pending if memory::is_below_limit(node, call.db, Some(call.args)) => true,
-        SpillRoom::Pending if invocation.readmission.is_some_and(|it| it.is_valid(node)) => true,
-        SpillRoom::Pending if spill::take_write_credit(node, call.args) => true,
+        SpillRoom::Pending if node.memory.is_below_limit(call.db, Some(call.args)) => true,
+        SpillRoom::Pending
+            if invocation.readmission.is_some_and(|it| it.is_valid(&node.memory)) =>
+        {
+            true
+        }
+        SpillRoom::Pending if spill::take_write_credit(&node.memory, call.args) => true,
         SpillRoom::Pending => return Err(UNAVAILABLE),
-        SpillRoom::Exhausted => memory::evict_to_fit(node, call.db, Some(call.args)),
+        SpillRoom::Exhausted => node.memory.evict_to_fit(call.db, Some(call.args)),
     };
-    let is_full = !fits || node.replication.is_replica_out_of_memory(slots, call.db.kind());
+    let is_full =
+        !fits || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind());
     // Scripts and transactions decide by their own commands and flags, before their first write.
     if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
         return Err(Refusal::OutOfMemory);
@@ -211,8 +218,8 @@ fn make_room(
 /// Returns whether a command may publish messages, keyspace events or invalidations.
 #[cold]
 fn may_publish(node: &Node, call: &Call<'_>) -> bool {
-    let events = &node.key_events;
+    let events = &node.pubsub.key_events;
     call.spec.runs_other_commands()
-        || node.publishes_changes() && call.spec.is_write()
+        || node.pubsub.publishes_changes() && call.spec.is_write()
         || events.is_on() && events.classes().contains(EventClass::Miss)
 }

@@ -28,6 +28,7 @@ use super::locked_slots::LockedSlots;
 use super::{offload, run};
 use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
+use crate::exec::stall;
 use crate::memory::spill;
 use crate::node::Node;
 use crate::state::slots::paused::PauseMode;
@@ -64,10 +65,12 @@ pub(crate) async fn wait(
     match wait_for_element(node, slot, request, budget_ms).await {
         WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
         // The client may be told next that there is no element, which only the owner can know.
-        WaitOutcome::Again(args) if node.replication.is_gating() || node.log().is_some() => {
-            match node.confirm_read(slot).await {
+        WaitOutcome::Again(args)
+            if node.durability.replication.is_gating() || node.durability.log().is_some() =>
+        {
+            match node.durability.confirm_read(&node.slots, slot).await {
                 // A former owner has no replicas to ask, so its answer must not pass for a timeout.
-                Ok(()) if node.holds(slot) || clock::boot_millis() < end_ms => {
+                Ok(()) if node.slots.holds(slot) || clock::boot_millis() < end_ms => {
                     WaitOutcome::Again(args)
                 }
                 Ok(()) | Err(_) => WaitOutcome::NotRun,
@@ -84,15 +87,15 @@ async fn wait_for_element(
     request: BlockedRequest,
     budget_ms: u64,
 ) -> WaitOutcome {
-    let mut changes = node.changes();
+    let mut changes = node.slots.changes();
     let mut turn = None;
     let mut pinned = PinnedValues::default();
     let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
-    let has_disk_fault = || node.log().is_some_and(|log| log.fault().is_some());
+    let has_disk_fault = || node.durability.log().is_some_and(|log| log.fault().is_some());
     let waiter = loop {
-        let refuses_writes =
-            (has_disk_fault() || node.replication.lacks_replicas(slot)) && node.holds(slot);
+        let refuses_writes = (has_disk_fault() || node.durability.replication.lacks_replicas(slot))
+            && node.slots.holds(slot);
         // A retry is not refused: `-OOM` or `-BUSY` would say that it did not run.
         let mut call = call_of(&request);
         call.is_blocked |= is_retry;
@@ -117,7 +120,9 @@ async fn wait_for_element(
                 }
             }
             Err(Refusal::NotRun(NotRun::Unavailable))
-                if refuses_writes || node.will_reopen(slot) || node.is_open(slot) => {}
+                if refuses_writes
+                    || stall::will_reopen(node, slot)
+                    || stall::is_open(node, slot) => {}
             Err(refusal) => {
                 let mut done = Completion::default();
                 let answered = refusal.answer(
@@ -147,8 +152,8 @@ async fn wait_for_element(
     let mut is_due = false;
     let mut is_woken = false;
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
-        && node.holds(slot)
-        && !node.fence.rejects(slot, request.routed_by)
+        && node.slots.holds(slot)
+        && !node.slots.fence.rejects(slot, request.routed_by)
         && !is_orphaned(node, request)
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
@@ -157,7 +162,7 @@ async fn wait_for_element(
             retry(node, &waiter);
         }
         // An element may have come in time, and backpressure has kept it from this request. A faulty disk's backpressure may never end.
-        let is_delayed = is_woken && node.will_reopen(slot) && !has_disk_fault();
+        let is_delayed = is_woken && stall::will_reopen(node, slot) && !has_disk_fault();
         tokio::select! {
             biased;
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
@@ -218,12 +223,12 @@ enum Arrival {
 fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest) -> Arrival {
     let node = locked.invocation.node;
     let slot = locked.guards[0].slot();
-    if node.spill.is_some() {
+    if node.memory.spill.is_some() {
         // Loaded first: an offload would pause the slot for the time of the read.
         let mut context = locked.context(&call_of(&request));
         context.limit_cost();
         context.set_limits(&node.memory.commands);
-        if !request.has_waited && spill::is_overdrawn(node) {
+        if !request.has_waited && spill::is_overdrawn(&node.memory) {
             context.refuse_loads();
         }
         match context.load_values(request.spec, request.args.as_args()) {
@@ -277,7 +282,7 @@ fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterStat
             // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
             let node = locked.invocation.node;
             let slot = locked.guards[0].slot();
-            node.pause(slot, PauseMode::All);
+            node.slots.pause(slot, PauseMode::All);
             node.blocked.begin_offload(slot);
             WaiterState::Offloaded
         }
@@ -396,13 +401,13 @@ pub(super) fn is_null(reply: &[u8]) -> bool {
 fn predates_replica(node: &Node, slot: Slot, request: &BlockedRequest) -> bool {
     let sent_at = request.dedup.map_or(0, |dedup| dedup.sent.topology);
     request.origin.is_some()
-        && node.replication.is_gating()
-        && sent_at < node.replication.attached_at(slot)
+        && node.durability.replication.is_gating()
+        && sent_at < node.durability.replication.attached_at(slot)
 }
 
 /// Returns whether the node of the client has left the cluster, was declared dead, or is out of service.
 fn is_orphaned(node: &Node, request: &BlockedRequest) -> bool {
-    request.origin.as_ref().is_some_and(|origin| !node.view().is_in_service(origin))
+    request.origin.as_ref().is_some_and(|origin| !node.topology.view().is_in_service(origin))
 }
 
 /// Removes a request from the queues when its wait ends, also if its task is dropped.
@@ -419,7 +424,7 @@ impl Drop for WaiterGuard<'_> {
             let mut keys = self.node.blocked.end_offload(self.waiter.slot);
             keys.extend(self.waiter.request.keys());
             serve_keys(self.node, keys.into_iter().collect());
-            self.node.resume(self.waiter.slot, PauseMode::All);
+            self.node.slots.resume(self.waiter.slot, PauseMode::All);
         }
     }
 }

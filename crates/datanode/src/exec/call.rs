@@ -59,7 +59,7 @@ pub(crate) struct OwnedCall {
 pub(crate) enum NotRun {
     /// Another node owns one of the slots.
     NotOwner,
-    /// A slot is migrating or busy, or there is backpressure: try again after a [change](crate::node::Node::changes).
+    /// A slot is migrating or busy, or there is backpressure: try again after a [change](crate::state::slots::LocalSlots::changes).
     Unavailable,
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,

@@ -41,7 +41,7 @@ struct FlushGuard<'n> {
 
 impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
-        self.node.channels.publish_flush(self.keyspace);
+        self.node.pubsub.broker.publish_flush(self.keyspace);
     }
 }
 
@@ -64,7 +64,11 @@ pub(crate) async fn gather_local(
     let mut time_slice = TimeSlice::new();
     let mut barrier = ReplyBarrier::default();
     let pass_gate = async |barrier| {
-        node.replication.wait_for_acks(barrier).await.map_err(|it| it.error(call.spec.is_write()))
+        node.durability
+            .replication
+            .wait_for_acks(barrier)
+            .await
+            .map_err(|it| it.error(call.spec.is_write()))
     };
     let flush = (call.spec.is_flush() && !slots.is_empty())
         .then(|| FlushGuard { node, keyspace: call.db.kind() });
@@ -79,16 +83,16 @@ pub(crate) async fn gather_local(
             invocation.finish();
             barrier.merge(invocation.report.barrier);
             match stepped.or_else(|refusal| {
-                node.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
+                node.slots.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
             }) {
                 Ok(Some(position)) => next = Some(position),
                 Ok(None) => {
                     part.done.insert(slot);
                     next = None;
                 }
-                Err(_) if node.busy.await_slot(slot) => {
+                Err(_) if node.slots.busy.await_slot(slot) => {
                     let interval = Duration::from_millis(PROGRESS_INTERVAL_MS);
-                    match tokio::time::timeout(interval, node.until_not_busy(slot)).await {
+                    match tokio::time::timeout(interval, node.slots.until_not_busy(slot)).await {
                         Ok(outcome) => outcome?,
                         Err(_) => progress(PartialGather::default()),
                     }
@@ -128,7 +132,7 @@ pub(crate) async fn gather_local(
     free(std::mem::take(&mut part.gather.garbage));
     if let Some(flush) = flush {
         drop(flush);
-        node.channels.arrived(node.channels.last_invalidation()).await;
+        node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;
     }
     pass_gate(barrier).await?;
     Ok(part)

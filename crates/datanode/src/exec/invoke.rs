@@ -6,10 +6,11 @@ use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledVa
 
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
-use crate::durability::replication::{PUBLISHED_LATER, PendingMessagesGuard};
 use crate::memory::spill::{self, Readmission};
-use crate::node::{Node, SlotLock};
+use crate::node::Node;
 use crate::pubsub::broker::Publication;
+use crate::pubsub::held_messages::{PUBLISHED_LATER, PendingMessagesGuard};
+use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats::CallReport;
 use crate::util::lazy_free;
@@ -81,7 +82,7 @@ impl<'n> Invocation<'n> {
     /// Marks the command's messages as pending. To be called before its changes are sealed.
     pub(super) fn mark_messages_pending(&mut self) {
         if let Some(deferred) = self.deferred.as_mut().filter(|it| it.pending.is_none()) {
-            deferred.pending = self.node.mark_pending(&deferred.messages);
+            deferred.pending = self.node.pubsub.mark_pending(&deferred.messages);
         }
     }
 
@@ -93,13 +94,17 @@ impl<'n> Invocation<'n> {
         };
         let slots = guards.iter().map(SlotLock::slot);
         let messages = std::mem::take(&mut deferred.messages);
-        let barrier =
-            self.node.publish_after(self.report.barrier, slots, messages, deferred.pending.take());
+        let barrier = self.node.pubsub.publish_after(
+            self.report.barrier,
+            slots,
+            messages,
+            deferred.pending.take(),
+        );
         // The reply of a command that only causes keyspace events must not wait for the replicas of other slots.
         if deferred.has_published {
             self.report.barrier = barrier;
             let is_held = !self.report.barrier.is_empty();
-            let last = if is_held { PUBLISHED_LATER } else { self.node.release_messages() };
+            let last = if is_held { PUBLISHED_LATER } else { self.node.pubsub.release_messages() };
             self.report.published = self.report.published.max(last);
         }
     }
@@ -132,8 +137,8 @@ impl<'n> Invocation<'n> {
     {
         let node = self.node;
         let spec = call.spec;
-        if node.publishes_changes() {
-            context.collect_events(node.key_events.collect());
+        if node.pubsub.publishes_changes() {
+            context.collect_events(node.pubsub.key_events.collect());
         }
         context.set_limits(&node.memory.commands);
         if self.offloaded.is_none() {
@@ -144,7 +149,7 @@ impl<'n> Invocation<'n> {
         if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
             reply.limit(node.memory.read_reply_bytes_max());
         }
-        let mut outcome = if node.spill.is_some() {
+        let mut outcome = if node.memory.spill.is_some() {
             self.load_and_run(call, context, reply)
         } else {
             self.run(call, context, reply)
@@ -199,7 +204,7 @@ impl<'n> Invocation<'n> {
     ) -> Outcome {
         let node = self.node;
         let only_reads = call.spec.only_reads_values();
-        if !only_reads && !call.is_blocked && spill::is_overdrawn(node) {
+        if !only_reads && !call.is_blocked && spill::is_overdrawn(&node.memory) {
             context.refuse_loads();
         }
         let outcome =
@@ -208,11 +213,13 @@ impl<'n> Invocation<'n> {
         if context.has_values_to_unload()
             && (only_reads || call.spec.runs_other_commands() && outcome.is_ok())
         {
-            context.unload_values(spill::promotion_budget(node, call.spec));
+            context.unload_values(spill::promotion_budget(&node.memory, call.spec));
         }
         if matches!(outcome, Err(Error::NeedsOffload)) {
             self.deferred.get_or_insert_default().missing_values = context.take_missing_values();
-        } else if let Some(spill) = node.spill.as_ref().filter(|_| node.config.spill_eagerly) {
+        } else if let Some(spill) =
+            node.memory.spill.as_ref().filter(|_| node.settings.initial.spill_eagerly)
+        {
             context.spill_all();
             // With the slots locked, so that the next command has to read from the store.
             spill.flush();
@@ -239,12 +246,12 @@ impl<'n> Invocation<'n> {
         }
         // The reply waits for these, so that a client that learns of the write finds the caches invalidated.
         let last = match events.has_flushed {
-            true => self.node.channels.publish_flush(call.db.kind()),
-            false => self.node.invalidate(&events.changes, call.tracker_id),
+            true => self.node.pubsub.broker.publish_flush(call.db.kind()),
+            false => self.node.pubsub.invalidate(&events.changes, call.tracker_id),
         };
         self.report.published = self.report.published.max(last);
         let deferred = self.deferred.get_or_insert_default();
-        deferred.messages.append(&mut self.node.key_events.messages(events.list));
+        deferred.messages.append(&mut self.node.pubsub.key_events.messages(events.list));
         deferred.changes.append(&mut events.changes);
     }
 }

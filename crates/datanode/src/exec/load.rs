@@ -44,7 +44,7 @@ impl<'n> PinnedValues<'n> {
         missing: Vec<SpilledValue>,
         needs_room: bool,
     ) {
-        let Some(spill) = &node.spill else { return };
+        let Some(spill) = &node.memory.spill else { return };
         self.values.extend(missing);
         self.values.sort_unstable_by_key(SpilledValue::id);
         self.values.dedup_by_key(|value| value.id());
@@ -52,7 +52,7 @@ impl<'n> PinnedValues<'n> {
         let permits = bytes.min(PERMITS_MAX.into()) as u32;
         if needs_room {
             // Before further permits are taken, which reads can use meanwhile. The earlier permit stays, since its pins do.
-            spill::until_room(node).await;
+            spill::until_room(&node.memory).await;
         }
         self.permit = None;
         self.permit = match spill.pin_budget.try_acquire_many(permits) {
@@ -65,12 +65,12 @@ impl<'n> PinnedValues<'n> {
         };
         if needs_room {
             // Earlier holders of the permits may have taken the room. The spiller needs no permit.
-            spill::until_room(node).await;
+            spill::until_room(&node.memory).await;
         }
         if !self.values.is_empty() {
             self.readmission.pinned_bytes = if needs_room { spill::pinned_bytes(spill) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
-            self.pins = spill::pin(node, self.values.clone()).await;
+            self.pins = spill::pin(&node.memory, self.values.clone()).await;
         }
     }
 
@@ -83,18 +83,19 @@ impl<'n> PinnedValues<'n> {
         slots: &[Slot],
         checks_out: bool,
     ) {
-        if node.spill.is_none() || slots.is_empty() {
+        if node.memory.spill.is_none() || slots.is_empty() {
             return;
         }
         let has_stubs =
-            |&slot| node.lock(slot).is_none_or(|mut it| it.entries().spilled_bytes() > 0);
+            |&slot| node.slots.lock(slot).is_none_or(|mut it| it.entries().spilled_bytes() > 0);
         let values =
             if slots.iter().any(has_stubs) { declared_values(node, call) } else { Vec::new() };
         // A blocked client never waits here, since its slot is paused for all other clients. A read keeps no memory, so it waits only
         // if the spiller needs a slot that slow commands keep busy.
         let needs_room = checks_out
             && !call.is_blocked
-            && (!call.head.spec.only_reads_values() || spill::is_blocked_by_busy_slots(node));
+            && (!call.head.spec.only_reads_values()
+                || spill::is_blocked_by_busy_slots(&node.memory));
         self.add(node, values, needs_room).await;
         // A script may run for ever. What it loads counts towards the memory limit of running scripts.
         self.permit.take_if(|_| call.head.spec.runs_other_commands());
@@ -160,7 +161,7 @@ fn declared_values(node: &Node, call: &OwnedCall) -> Vec<SpilledValue> {
         keys += 1;
         if spec.needs_values(args) || spec.runs_other_commands() {
             for key in spec.keys.positions(args).map(|at| args.at(at)) {
-                let guard = node.lock(db.slot_of(key));
+                let guard = node.slots.lock(db.slot_of(key));
                 let value = guard.and_then(|mut it| it.entries().spilled(db, key).cloned());
                 (keys, bytes) = (keys + 1, bytes + value.as_ref().map_or(0, SpilledValue::bytes));
                 if keys > READ_AHEAD_KEYS_MAX || bytes > bytes_max {

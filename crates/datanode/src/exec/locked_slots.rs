@@ -9,7 +9,7 @@ use super::blocking::is_null;
 use super::call::{Call, NotRun, outcome_unknown};
 use super::invoke::Invocation;
 use crate::durability::dedup::PriorOutcome;
-use crate::node::SlotLock;
+use crate::state::slots::SlotLock;
 use crate::state::stats::{CallReport, Completion};
 
 /// Values of at least this many bytes are read after their slot is unlocked.
@@ -70,7 +70,7 @@ impl<'n> LockedSlots<'_, 'n> {
     #[cold]
     pub(super) fn replay(&mut self, call: &Call<'_>) -> Option<BytesMut> {
         let dedup = call.dedup?;
-        let table = &self.invocation.node.replication.dedup;
+        let table = &self.invocation.node.durability.replication.dedup;
         match table.look_up(self.guards.first()?.slot(), dedup.id, dedup.first_attempt?) {
             PriorOutcome::NotRun => None,
             PriorOutcome::Replied(reply) => Some(reply[..].into()),
@@ -132,7 +132,7 @@ impl<'n> LockedSlots<'_, 'n> {
     /// Starts recording which keys change, if that is published. Any access can remove a key that has expired.
     #[inline]
     fn collect_published_changes(&mut self) {
-        if self.invocation.node.publishes_changes() {
+        if self.invocation.node.pubsub.publishes_changes() {
             self.collect_changes();
         }
     }
@@ -158,7 +158,7 @@ impl<'n> LockedSlots<'_, 'n> {
                     self.invocation.mark_messages_pending();
                 }
                 let Invocation { node, report, has_sealed, .. } = &mut *self.invocation;
-                report.barrier.merge(node.replication.reply_barrier(
+                report.barrier.merge(node.durability.replication.reply_barrier(
                     guard,
                     *has_sealed,
                     call.spec.is_write(),
@@ -198,19 +198,19 @@ fn defer_work_of(guard: &mut SlotLock<'_>, invocation: &mut Invocation<'_>, call
     let mut changes = guard.entries().take_changes();
     // A flush invalidates all keys when it ends.
     if !call.spec.is_flush() {
-        node.invalidate(&changes, 0);
+        node.pubsub.invalidate(&changes, 0);
     }
-    if node.key_events.is_on() && !changes.is_empty() {
+    if node.pubsub.key_events.is_on() && !changes.is_empty() {
         // The command has collected its own events. These keys have expired in the checks around it.
-        let mut events = node.key_events.collect();
+        let mut events = node.pubsub.key_events.collect();
         events.add_expired(changes);
         invocation
             .deferred
             .get_or_insert_default()
             .messages
-            .append(&mut node.key_events.messages(events.list));
+            .append(&mut node.pubsub.key_events.messages(events.list));
         changes = events.changes;
-    } else if !node.publishes_changes() && !node.blocked.has(guard.slot()) {
+    } else if !node.pubsub.publishes_changes() && !node.blocked.has(guard.slot()) {
         // Clients block only under the slot's lock, so none is missed.
         guard.entries().collect_changes(false);
     }

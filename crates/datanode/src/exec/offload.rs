@@ -42,7 +42,7 @@ pub(crate) async fn run(
     deadline: impl Fn() -> u64,
 ) -> Result<Completion, NotRun> {
     let mut pinned = PinnedValues::default();
-    if node.spill.is_some() && !slots.is_empty() {
+    if node.memory.spill.is_some() && !slots.is_empty() {
         let result = load::run(node, &mut pinned, &call, &slots, &deadline).await;
         if result != Err(NotRun::NeedsOffload) {
             drop(pinned);
@@ -71,7 +71,7 @@ pub(crate) async fn run(
     let spec = call.head.spec;
     let shared_node = Arc::clone(node);
     let deadline = deadline();
-    let mut changes = node.changes();
+    let mut changes = node.slots.changes();
     let readmission = Some(pinned.readmission);
     task::blocking(move || {
         let node = &*shared_node;
@@ -91,7 +91,7 @@ pub(crate) async fn run(
             }
             // Also for a read: a frozen slot may change its owner at any moment.
             let is_open = locked.guards.iter().all(|guard| guard.companion().may_write());
-            is_open.then(|| node.busy.check_out(&offloaded, locked.guards))
+            is_open.then(|| node.slots.busy.check_out(&offloaded, locked.guards))
         });
         let result = match admitted {
             Err(refusal) => refusal.answer(&mut invocation.report, &call, reply),
@@ -133,23 +133,23 @@ async fn wait_for_turn(
 ) -> OffloadTurn {
     let (queue, threads) = if call.is_blocked {
         // Its slot is paused, so no other slow command is admitted there.
-        (None, &node.busy.unblock_threads)
+        (None, &node.slots.busy.unblock_threads)
     } else if reads_snapshot {
-        (None, &node.busy.snapshot_threads)
+        (None, &node.slots.busy.snapshot_threads)
     } else {
-        if node.busy.defers_scripts.load(Relaxed)
+        if node.slots.busy.defers_scripts.load(Relaxed)
             && call.head.spec.runs_other_commands()
             && !slots.is_empty()
         {
             // Until the slots have migrated.
             std::future::pending::<()>().await;
         }
-        let queue = node.busy.queue(slots.first().copied()).lock_owned().await;
+        let queue = node.slots.busy.queue(slots.first().copied()).lock_owned().await;
         let pause = Duration::from_nanos(queue.saturating_sub(clock::monotonic_nanos()));
         if pause >= PAUSE_MIN {
             tokio::time::sleep(pause).await;
         }
-        (Some(queue), &node.busy.checkout_threads)
+        (Some(queue), &node.slots.busy.checkout_threads)
     };
     OffloadTurn { queue, permit: Arc::clone(threads).acquire_owned().await }
 }
@@ -169,14 +169,14 @@ fn run_checked_out(
     // All slots stay locked until the last is back, so that no command sees a part of the changes.
     let mut guards = Vec::new();
     for entries in slots {
-        let mut guard = node.keyspace().lock(entries.slot());
+        let mut guard = node.slots.keyspace().lock(entries.slot());
         let sequence_before = guard.sequence();
         match guard.check_in(entries) {
             Ok(()) => {
                 // A replica that `min-replicas-to-write` needs may have been removed while the command ran.
-                if node.replication.lacks_replicas(guard.slot())
+                if node.durability.replication.lacks_replicas(guard.slot())
                     && guard.sequence() != sequence_before
-                    && node.view().replication().is_sync()
+                    && node.topology.view().replication().is_sync()
                 {
                     invocation.report.barrier = ReplyBarrier::LOST;
                 }
@@ -184,13 +184,13 @@ fn run_checked_out(
             }
             Err(lost) => {
                 invocation.deferred.get_or_insert_default().garbage.push(lost);
-                if node.view().replication().is_sync() {
+                if node.topology.view().replication().is_sync() {
                     invocation.report.barrier = ReplyBarrier::LOST;
                 }
             }
         }
     }
-    let is_awaited = node.busy.remove(offloaded);
+    let is_awaited = node.slots.busy.remove(offloaded);
     let mut locked = LockedSlots { guards: &mut guards, invocation };
     #[cfg(annulet_sim)]
     locked.sim_record(call, before);
@@ -202,16 +202,17 @@ fn run_checked_out(
     // Blocked clients come before the commands that have waited.
     invocation.finish();
     if is_awaited {
-        node.changed();
+        node.slots.changed();
     }
     result
 }
 
 /// Waits until one of the slots has another owner, or answers `-BUSY`. Scripts without keys count as having one slot in common.
 async fn until_refused(node: &Node, slots: &[Slot]) {
-    let mut changes = node.changes();
-    let is_refused = |&slot: &Slot| node.busy.replies_busy(slot) || !node.holds(slot);
-    while !(slots.iter().any(is_refused) || slots.is_empty() && node.busy.has_busy_keyless_script())
+    let mut changes = node.slots.changes();
+    let is_refused = |&slot: &Slot| node.slots.busy.replies_busy(slot) || !node.slots.holds(slot);
+    while !(slots.iter().any(is_refused)
+        || slots.is_empty() && node.slots.busy.has_busy_keyless_script())
         && changes.changed().await.is_ok()
     {}
 }

@@ -139,7 +139,7 @@ pub(super) fn replay(
 /// Waits until the reply of a command may be sent, and replaces it with an error if it never may.
 pub(crate) async fn await_sendable(node: &Node, spec: &Spec, mut done: Completion) -> Completion {
     let barrier = std::mem::take(&mut done.report.barrier);
-    match node.until_sendable(barrier, std::mem::take(&mut done.report.published)).await {
+    match node.pubsub.until_sendable(barrier, std::mem::take(&mut done.report.published)).await {
         Ok(()) => done,
         Err(failure) => Completion::error(&failure.error(spec.is_write()), done.report),
     }
@@ -157,8 +157,8 @@ fn large_argument(args: Args<'_>) -> Option<usize> {
 /// Prefetches the buckets of keys whose slots are prefetched already, then their entries.
 #[inline]
 pub(crate) fn prefetch(node: &Node, keys: impl Iterator<Item = (Slot, KeyHash)> + Clone) {
-    let keyspace = node.keyspace();
-    node.replication.prefetch(keys.clone().map(|(slot, _)| slot));
+    let keyspace = node.slots.keyspace();
+    node.durability.replication.prefetch(keys.clone().map(|(slot, _)| slot));
     // A single request would only wait for its bucket here instead of later.
     if keys.clone().inspect(|&(slot, hash)| keyspace.prefetch_bucket(slot, hash)).count() > 1 {
         keys.for_each(|(slot, hash)| keyspace.prefetch_entry(slot, hash));

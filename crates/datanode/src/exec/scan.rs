@@ -42,7 +42,7 @@ pub(crate) async fn scan_local(
         barrier.merge(invocation.report.barrier);
         match stepped {
             Ok(()) => {}
-            Err(_) if node.busy.is_irrelevant_to(cursor.slot(), call.db) => {
+            Err(_) if node.slots.busy.is_irrelevant_to(cursor.slot(), call.db) => {
                 page.next = cursor.next_slot()
             }
             Err(Refusal::NotRun(reason)) => {
@@ -56,6 +56,10 @@ pub(crate) async fn scan_local(
         }
         slice.step().await;
     }
-    node.replication.wait_for_acks(barrier).await.map_err(|failure| failure.error(false))?;
+    node.durability
+        .replication
+        .wait_for_acks(barrier)
+        .await
+        .map_err(|failure| failure.error(false))?;
     Ok(obstacle)
 }

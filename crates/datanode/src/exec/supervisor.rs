@@ -15,13 +15,13 @@ use annulet_store::{Db, Entries};
 use super::admission::disk_error;
 use super::call::Call;
 use super::invoke::Invocation;
-use crate::durability::persistence::LogQueue;
+use crate::durability::log_queue::LogQueue;
 use crate::node::Node;
-use crate::pubsub::monitor::MonitoredCalls;
 use crate::state::lock_time::recent_cpu_micros;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats;
 use crate::state::stats::NestedCalls;
+use crate::state::stats::monitored_calls::MonitoredCalls;
 
 /// CPU time after which a script or a transaction leaves its worker, in microseconds.
 const WORKER_MICROS_MAX: u64 = 5_000;
@@ -87,7 +87,8 @@ pub(super) fn run(
     };
     let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
-        if let Some(fault) = node.log().and_then(LogQueue::fault).filter(|_| context.has_written())
+        if let Some(fault) =
+            node.durability.log().and_then(LogQueue::fault).filter(|_| context.has_written())
         {
             return Err(disk_error(call, fault));
         }
@@ -129,12 +130,16 @@ impl NodeSupervisor<'_> {
         if bytes < self.reported_bytes.get() + GROWTH_STEP_BYTES || max == 0 {
             return Ok(());
         }
-        stats::adjust(&node.busy.uncommitted_bytes, self.reported_bytes.replace(bytes), bytes);
+        stats::adjust(
+            &node.slots.busy.uncommitted_bytes,
+            self.reported_bytes.replace(bytes),
+            bytes,
+        );
         let allowed = max
-            .saturating_sub(node.keyspace().used_bytes())
+            .saturating_sub(node.slots.keyspace().used_bytes())
             .saturating_add((max / 8).max(OVERSHOOT_BYTES_MIN))
             .saturating_add(OVERSHOOT_PER_REQUEST_BYTE * self.request_bytes);
-        if stats::get(&node.busy.uncommitted_bytes) <= allowed {
+        if stats::get(&node.slots.busy.uncommitted_bytes) <= allowed {
             return Ok(());
         }
         let text = "OOM the script or transaction wrote far beyond 'maxmemory' and was rolled back. Write less at a time";
@@ -145,18 +150,18 @@ impl NodeSupervisor<'_> {
 impl Drop for NodeSupervisor<'_> {
     fn drop(&mut self) {
         if self.reported_bytes.get() > 0 {
-            self.node.busy.release_uncommitted(self.reported_bytes.get());
+            self.node.slots.busy.release_uncommitted(self.reported_bytes.get());
         }
     }
 }
 
 impl Supervisor for NodeSupervisor<'_> {
     fn scripts(&self) -> &ScriptCache {
-        &self.node.scripts
+        &self.node.scripts.cache
     }
 
     fn functions(&self) -> Arc<FunctionLibraries> {
-        Arc::clone(self.functions.get_or_init(|| self.node.scripts.functions()))
+        Arc::clone(self.functions.get_or_init(|| self.node.scripts.cache.functions()))
     }
 
     fn note_fcall(&self, request: Option<Args<'_>>) {
@@ -180,16 +185,16 @@ impl Supervisor for NodeSupervisor<'_> {
         if offloaded.stop_reason().is_some() {
             return Err(Error::Other("ERR Script killed by user with SCRIPT KILL...".to_owned()));
         }
-        let threshold_ms = node.busy_reply_threshold_ms.load(Relaxed);
+        let threshold_ms = node.settings.busy_reply_threshold_ms.load(Relaxed);
         if offloaded.note_progress(progress, threshold_ms) {
             tracing::warn!(
                 threshold_ms,
                 "slow script: commands on its slots get -BUSY until it ends. SCRIPT KILL FORCE rolls it back"
             );
-            node.changed();
+            node.slots.changed();
         }
-        if node.is_stopping.load(Relaxed) {
-            node.busy.stop_for_shutdown();
+        if node.lifecycle.is_stopping.load(Relaxed) {
+            node.slots.busy.stop_for_shutdown();
         }
         Ok(())
     }
@@ -203,19 +208,19 @@ impl Supervisor for NodeSupervisor<'_> {
                 "ERR a script or a transaction publishes at most {MESSAGES_BYTES_MAX} bytes; it was rolled back"
             )));
         }
-        let receivers = self.node.channels.receivers(&message);
+        let receivers = self.node.pubsub.broker.receivers(&message);
         pending.messages.push(message);
         Ok(receivers)
     }
 
     fn inspect_channels(&self, command: PubSub, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-        self.node.channels.inspect(command, args, Mode::Standalone, reply)
+        self.node.pubsub.broker.inspect(command, args, Mode::Standalone, reply)
     }
 
     fn info(&self, args: Args<'_>, db: Db, slots: &[Entries<'_>]) -> Result<String, Error> {
         // INFO locks every slot in turn. Only an offloaded script holds no lock.
         self.offloaded.ok_or(Error::NeedsOffload)?;
-        let text = self.node.script_info.get().and_then(|info| info(args, db, slots));
+        let text = self.node.scripts.info.get().and_then(|info| info(args, db, slots));
         text.ok_or_else(|| Error::Other("ERR the node is not running".to_owned()))
     }
 
@@ -223,7 +228,7 @@ impl Supervisor for NodeSupervisor<'_> {
         if self.reports_reads && is_in_script && spec.flags.contains(Flags::READ) {
             self.report_read(spec, args);
         }
-        if self.node.channels.has_monitors() {
+        if self.node.pubsub.broker.has_monitors() {
             self.pending.borrow_mut().monitored.add(spec, args, is_in_script);
         }
     }

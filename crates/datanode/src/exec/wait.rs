@@ -10,7 +10,7 @@ use crate::node::Node;
 /// Waits until the replicas of these slots have all records so far, for `budget_ms` at most. Returns the lowest number of replicas that
 /// have those of one slot; a slot that this node does not own counts 0.
 pub(crate) async fn count_acknowledgements(node: &Node, slots: &SlotSet, budget_ms: u64) -> u64 {
-    let replication = &node.replication;
+    let replication = &node.durability.replication;
     let mut barrier = ReplyBarrier::default();
     slots.iter().for_each(|slot| barrier.merge(replication.slot_barrier(slot)));
     let outcome =

@@ -25,7 +25,8 @@ pub(crate) use self::commands::latency_histograms;
 pub(crate) use self::endpoints::pages;
 pub(crate) use self::snapshot::MetricsSnapshot;
 use super::server_view::host_and_port;
-use crate::node::{Node, ScriptInfo};
+use crate::node::Node;
+use crate::state::scripts::ScriptInfo;
 use crate::state::slots::slot_stats::SlotStats;
 
 /// The heading of the section of INFO that lists the databases.
@@ -108,8 +109,8 @@ pub(crate) fn script_info(node: &Arc<Node>) -> ScriptInfo {
     Box::new(move |args, db, slots| {
         let node = node.upgrade()?;
         let (mode, address) = match db.is_unsharded() {
-            true => (Mode::Unsharded, &node.resolved.announce.unsharded),
-            false => (Mode::Standalone, &node.resolved.announce.client),
+            true => (Mode::Unsharded, &node.settings.resolved.announce.unsharded),
+            false => (Mode::Standalone, &node.settings.resolved.announce.client),
         };
         let mut snapshot = MetricsSnapshot::new(&node, mode, host_and_port(address).1);
         snapshot.script_slots =

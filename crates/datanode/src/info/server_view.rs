@@ -65,7 +65,7 @@ impl Server for ServerView<'_> {
     }
 
     fn scripts(&self) -> &ScriptCache {
-        &self.node.scripts
+        &self.node.scripts.cache
     }
 
     fn clients(&self) -> Vec<ClientSnapshot> {
@@ -77,11 +77,11 @@ impl Server for ServerView<'_> {
     }
 
     fn is_redirect_target(&self, id: u64) -> bool {
-        self.node.clients.get(id).is_some() || self.node.channels.is_remote_redirect_target(id)
+        self.node.clients.get(id).is_some() || self.node.pubsub.broker.is_remote_redirect_target(id)
     }
 
     fn is_redirect_broken(&self, id: u64) -> bool {
-        self.node.channels.is_redirect_broken(id)
+        self.node.pubsub.broker.is_redirect_broken(id)
     }
 
     fn users(&self) -> Arc<Users> {
@@ -120,7 +120,8 @@ impl Server for ServerView<'_> {
             (
                 "dir",
                 self.node
-                    .config
+                    .settings
+                    .initial
                     .data_dir
                     .as_ref()
                     .map_or_else(|| text("/"), |it| it.display().to_string()),
@@ -133,7 +134,7 @@ impl Server for ServerView<'_> {
             ("save", String::new()),
             ("slave-read-only", text("yes")),
             ("tcp-keepalive", text("300")),
-            ("tls-port", if self.node.tls.is_enabled() { port } else { text("0") }),
+            ("tls-port", if self.node.network.tls.is_enabled() { port } else { text("0") }),
         ];
         settings.extend(settings::current_values(self.node, self.mode));
         settings.sort_unstable_by_key(|(name, _)| *name);
@@ -168,7 +169,7 @@ impl Server for ServerView<'_> {
     }
 
     fn is_persistent(&self) -> bool {
-        self.node.persistence.is_some()
+        self.node.durability.persistence.is_some()
     }
 
     fn save(&self, action: SaveAction) {
@@ -176,7 +177,7 @@ impl Server for ServerView<'_> {
     }
 
     fn shutdown(&self) {
-        self.node.shutdown_requested.notify_one();
+        self.node.lifecycle.shutdown_requested.notify_one();
     }
 
     fn reset_stats(&self) {
@@ -205,12 +206,12 @@ impl Server for ServerView<'_> {
 
     fn slot_len(&self, db: Db, slot: Slot) -> usize {
         self.deferred_action.set(Some(DeferredAction::ConfirmRead(slot)));
-        let snapshot = self.node.slot_stats(slot);
+        let snapshot = self.node.slots.stats(slot);
         if snapshot.serves { snapshot.database(db).keys as usize } else { 0 }
     }
 
     fn served_keys(&self, slot: Slot) -> Option<u64> {
-        let stats = self.node.slot_stats(slot);
+        let stats = self.node.slots.stats(slot);
         stats.serves.then(|| Db::default().siblings().map(|db| stats.database(db).keys).sum())
     }
 
@@ -225,7 +226,7 @@ impl Server for ServerView<'_> {
         let now = UnixMillis(clock::unix_millis());
         // Unlocked after each step, so that other commands can use the slot.
         while let Some(position) = next.filter(|_| keys.len() < keys_max) {
-            let Some(mut guard) = self.node.lock(slot) else {
+            let Some(mut guard) = self.node.slots.lock(slot) else {
                 self.deferred_action.set(Some(DeferredAction::AwaitSlot(slot)));
                 break;
             };
@@ -240,8 +241,8 @@ impl Server for ServerView<'_> {
     }
 
     fn topology(&self) -> ClusterTopology {
-        let view = self.node.view();
-        let me = self.node.me();
+        let view = self.node.topology.view();
+        let me = self.node.topology.me();
         let members = view.members().iter().map(|member| {
             let slots: SlotSet =
                 Slot::all().filter(|&slot| view.owner(slot) == Some(&member.node)).collect();

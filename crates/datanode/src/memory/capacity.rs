@@ -7,8 +7,8 @@ use annulet_net::process;
 use annulet_ring::Slot;
 use annulet_store::{Db, EvictionRule};
 
+use super::Memory;
 use super::spill;
-use crate::node::Node;
 use crate::state::slots::slot_stats::SlotStats;
 
 /// Percentage of the system's memory that slots may fill on a node without an effective `maxmemory`. The rest is for
@@ -25,7 +25,7 @@ const LARGE_SLOT_SHARE: u64 = 64;
 
 /// The memory limit and the eviction rules of a node at one moment.
 pub(crate) struct ImportCapacity<'a> {
-    node: &'a Node,
+    memory: &'a Memory,
     limit_bytes: u64,
     /// Bytes of values that fit on disk, besides `limit_bytes`.
     spill_bytes: u64,
@@ -37,18 +37,18 @@ pub(crate) struct ImportCapacity<'a> {
 
 impl<'a> ImportCapacity<'a> {
     /// Reads the settings of a node.
-    pub(crate) fn of(node: &'a Node) -> Self {
-        let max = node.memory.max();
+    pub(crate) fn of(memory: &'a Memory) -> Self {
+        let max = memory.max();
         // Else the system runs out of memory before anything is evicted.
         let is_effective = max > 0 && max <= system_bytes(SYSTEM_LIMIT_PERCENT);
-        let rule = |mode| node.memory.policy_of(mode).rule().filter(|_| is_effective);
+        let rule = |mode| memory.policy_of(mode).rule().filter(|_| is_effective);
         Self {
-            node,
+            memory,
             limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
             spill_bytes: if is_effective {
-                spill::capacity_bytes(node)
+                spill::capacity_bytes(memory)
             } else {
-                spill::spilled_bytes(node)
+                spill::spilled_bytes(memory)
             },
             sharded: rule(Mode::Standalone),
             unsharded: rule(Mode::Unsharded),
@@ -56,10 +56,10 @@ impl<'a> ImportCapacity<'a> {
     }
 
     /// Returns whether the process is about to run out of memory.
-    pub(crate) fn is_system_exhausted(node: &Node) -> bool {
+    pub(crate) fn is_system_exhausted(memory: &Memory) -> bool {
         // The allocator counts everything, but its figure may be a second old.
         let allocated = process::allocator().map_or(0, |stats| stats.allocated_bytes);
-        allocated.max(super::used_bytes(node)) > system_bytes(SYSTEM_EXHAUSTED_PERCENT)
+        allocated.max(memory.used_bytes()) > system_bytes(SYSTEM_EXHAUSTED_PERCENT)
     }
 
     /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has. Must not
@@ -74,12 +74,12 @@ impl<'a> ImportCapacity<'a> {
 
     /// Returns approximately the bytes that unevictable keys may take on disk. Must not be called with a locked slot.
     fn disk_limit_bytes(&self) -> u64 {
-        if !spill::is_unwritable(self.node) {
+        if !spill::is_unwritable(self.memory) {
             return self.spill_bytes;
         }
         // Unevictable values cannot replace evictable ones in the file, so only what they have there counts.
         let spilled_bytes = |slot| {
-            let mut on_disk = self.node.slot_stats(slot);
+            let mut on_disk = self.memory.slots.stats(slot);
             on_disk.content_bytes -= on_disk.bytes;
             self.slot_bytes(slot, &on_disk)
         };
@@ -95,14 +95,14 @@ impl<'a> ImportCapacity<'a> {
     /// Returns approximately the bytes of unevictable keys, including those of slots that are arriving. Must not be
     /// called with a locked slot.
     pub(crate) fn used_bytes(&self) -> u64 {
-        let figures = |slot| self.node.slot_stats(slot);
+        let figures = |slot| self.memory.slots.stats(slot);
         let databases = Db::all().filter_map(Db::slot);
         let bytes = |slot| self.slot_bytes(slot, &figures(slot));
         match self.sharded {
             None => {
                 let evictable = databases.map(|slot| self.slot_size(slot, &figures(slot)));
                 let evictable = evictable.map(|size| size.evictable_bytes).sum();
-                super::content_bytes(self.node).saturating_sub(evictable)
+                self.memory.content_bytes().saturating_sub(evictable)
             }
             Some(rule) if rule.volatile_only => Slot::all().map(bytes).sum(),
             Some(_) => databases.map(bytes).sum(),

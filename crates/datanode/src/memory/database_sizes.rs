@@ -5,9 +5,9 @@ use annulet_commands::Mode;
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
 
+use super::Memory;
 use super::spill;
 use crate::config::eviction_policy::EvictionPolicy;
-use crate::node::Node;
 use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
 use crate::state::stats;
 
@@ -20,8 +20,8 @@ pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as u
 
 impl UnshardedDbSizes {
     /// Counts the databases that this node serves. Does not wait for slow commands.
-    pub(crate) fn count_local(&mut self, node: &Node) {
-        self.count_with(|slot| node.slot_stats(slot));
+    pub(crate) fn count_local(&mut self, memory: &Memory) {
+        self.count_with(|slot| memory.slots.stats(slot));
     }
 
     /// Counts the databases whose slots are served according to `stats_of`.
@@ -59,9 +59,9 @@ fn databases() -> impl Iterator<Item = Db> {
 }
 
 /// Returns the sizes of the unsharded databases that this node serves. Locks their slots, one after another.
-pub(crate) fn database_loads(node: &Node) -> Vec<DatabaseLoad> {
+pub(crate) fn database_loads(memory: &Memory) -> Vec<DatabaseLoad> {
     let load = |db: Db| {
-        let figures = node.slot_stats(db.slot()?);
+        let figures = memory.slots.stats(db.slot()?);
         let keys = figures.database(db).keys;
         let bytes = if keys > 0 { figures.bytes } else { 0 };
         figures.serves.then_some(DatabaseLoad { db: db.number(), keys, bytes })
@@ -71,13 +71,13 @@ pub(crate) fn database_loads(node: &Node) -> Vec<DatabaseLoad> {
 
 /// Returns whether the keyspaces whose policy is `noeviction` took nearly all of the memory limit at the last measurement.
 /// `databases` are the unsharded ones of this node. Locks no slot.
-pub(crate) fn is_full(node: &Node, databases: &[DatabaseLoad]) -> bool {
+pub(crate) fn is_full(memory: &Memory, databases: &[DatabaseLoad]) -> bool {
     let unsharded: u64 = databases.iter().map(|database| database.bytes).sum();
-    let sharded = stats::get(&node.stats.used_bytes).saturating_sub(unsharded);
+    let sharded = stats::get(&memory.stats.used_bytes).saturating_sub(unsharded);
     let kept = |mode, bytes| {
-        if node.memory.policy_of(mode) == EvictionPolicy::NoEviction { bytes } else { 0 }
+        if memory.policy_of(mode) == EvictionPolicy::NoEviction { bytes } else { 0 }
     };
     let kept = kept(Mode::Unsharded, unsharded) + kept(Mode::Standalone, sharded);
-    let max = node.memory.max();
-    max > 0 && kept >= max / 100 * FULL_PERCENT && !spill::is_active(node)
+    let max = memory.max();
+    max > 0 && kept >= max / 100 * FULL_PERCENT && !spill::is_active(memory)
 }

@@ -7,53 +7,49 @@ use annulet_net::{clock, random};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{DbKind, Evictor};
 
+use super::Memory;
 use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
-use super::{
-    OVERDRAFT_SHARE, TIME_SLICE_MS, counted_bytes, dispose_of_evicted, evict_from, evict_to_fit,
-    eviction_rule, exceeds_limit_by, is_below_limit, mark_evictions_pending, select_and_evict,
-    spill,
-};
+use super::{OVERDRAFT_SHARE, TIME_SLICE_MS, spill};
 use crate::durability::replication::memory_pressure::MemoryPressure;
-use crate::node::Node;
 
 /// A node that holds replicas shares its excess from 1/32 below its limit on, and is full 1/32 above it.
 const MARGIN_SHARE: u64 = 32;
 
 /// Returns whether the node has no room for a new replica.
-pub(crate) fn is_too_full_for_replica(node: &Node) -> bool {
-    exceeds_limit_by(node, MARGIN_SHARE) && !spill::is_active(node)
+pub(crate) fn is_too_full_for_replica(memory: &Memory) -> bool {
+    memory.exceeds_limit_by(MARGIN_SHARE) && !spill::is_active(memory)
 }
 
 /// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the
 /// process is about to run out of memory.
 ///
 /// Being above the limit is no reason to drop a replica: owners stop writing when they hear of it, so only what is on its way is added.
-pub(crate) fn make_room_for_replica(node: &Node) -> bool {
-    if !exceeds_limit_by(node, 2 * OVERDRAFT_SHARE) {
+pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
+    if !memory.exceeds_limit_by(2 * OVERDRAFT_SHARE) {
         return true;
     }
     for db in DbKind::ALL.into_iter().filter_map(|kind| kind.databases().next()) {
-        if !is_below_limit(node, db, None) {
-            evict_to_fit(node, db, None);
+        if !memory.is_below_limit(db, None) {
+            memory.evict_to_fit(db, None);
         }
     }
-    !ImportCapacity::is_system_exhausted(node)
+    !ImportCapacity::is_system_exhausted(memory)
 }
 
 /// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.
-pub(crate) fn pressure_on(node: &Node, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
-    let max = node.memory.max();
+pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
+    let max = memory.max();
     let soft_limit = max - max / MARGIN_SHARE;
-    let has_room = max == 0 || counted_bytes(node) <= soft_limit || spill::is_active(node);
+    let has_room = max == 0 || memory.counted_bytes() <= soft_limit || spill::is_active(memory);
     // Read after `is_active`: a failed flush sets this flag before it ends spilling. A report that races with a flush may still lack it.
-    let is_spill_unwritable = spill::is_unwritable(node);
+    let is_spill_unwritable = spill::is_unwritable(memory);
     if has_room {
         return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
     }
-    let usage = MemoryUsage::of(node);
-    let replicas = node.replication.replica_bytes.lock();
-    let own_bytes = crate::state::stats::get(&node.stats.used_bytes);
+    let usage = MemoryUsage::of(memory);
+    let replicas = memory.durability.replication.replica_bytes.lock();
+    let own_bytes = crate::state::stats::get(&memory.stats.used_bytes);
     let all_bytes = replicas.values().sum::<u64>() + own_bytes;
     let held_bytes = owner.map_or(own_bytes, |owner| replicas.get(owner).copied().unwrap_or(0));
     DbKind::ALL.map(|kind| {
@@ -81,14 +77,14 @@ pub(super) struct SharedEviction {
 
 impl SharedEviction {
     /// Acts on the latest reports, for a few milliseconds at most. Returns whether there were any.
-    pub(super) fn run(&mut self, node: &Node) -> bool {
-        let streams = node.replication.streams();
+    pub(super) fn run(&mut self, memory: &Memory) -> bool {
+        let streams = memory.durability.replication.streams();
         self.evictors.retain(|(id, _), _| streams.iter().any(|stream| stream.id == *id));
         let mut is_active = false;
         for kind in DbKind::ALL {
-            if !node.replication.replica_bytes.lock().is_empty() {
-                let own_bytes = pressure_on(node, None)[kind as usize].excess_bytes;
-                is_active |= own_bytes > 0 && evict_from(node, kind, own_bytes);
+            if !memory.durability.replication.replica_bytes.lock().is_empty() {
+                let own_bytes = pressure_on(memory, None)[kind as usize].excess_bytes;
+                is_active |= own_bytes > 0 && memory.evict_from(kind, own_bytes);
             }
             for stream in streams.iter() {
                 let mut bytes = stream.memory.take_excess_bytes(kind);
@@ -107,26 +103,26 @@ impl SharedEviction {
                 let lock = |slot: Slot| {
                     let guard = slots
                         .contains(slot)
-                        .then(|| node.lock(slot).filter(|it| it.companion().may_write()))?;
+                        .then(|| memory.slots.lock(slot).filter(|it| it.companion().may_write()))?;
                     has_skipped.set(has_skipped.get() || guard.is_none());
                     guard
                 };
                 // The replica has had the same writes, so it has mostly spilled the same values.
-                let rule = eviction_rule(node, kind, stream.memory.is_spill_unwritable());
+                let rule = memory.eviction_rule(kind, stream.memory.is_spill_unwritable());
                 let mut can_evict = rule.is_some();
                 while let Some(rule) = rule
                     && can_evict
                     && bytes > 0
                     && clock::boot_millis() < until_ms
                 {
-                    let _pending = mark_evictions_pending(node);
-                    let round = select_and_evict(node, evictor, rule, bytes, lock);
+                    let _pending = memory.mark_evictions_pending();
+                    let round = memory.select_and_evict(evictor, rule, bytes, lock);
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
-                    dispose_of_evicted(node, round);
+                    memory.dispose_of_evicted(round);
                 }
                 if stream.memory.set_can_evict(kind, can_evict || has_skipped.get()) {
                     // Writes that have waited for the eviction get `-OOM` now.
-                    node.changed();
+                    memory.slots.changed();
                 }
             }
         }

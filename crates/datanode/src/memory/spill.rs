@@ -32,6 +32,7 @@ use annulet_commands::{PromotionBudget, Spec};
 use annulet_net::{LogRateLimiter, clock, random, task};
 use annulet_resp::Args;
 use annulet_ring::Slot;
+use annulet_store::ResidentKeys;
 use annulet_store::{
     EvictionGoal, EvictionOrder, EvictionRule, Evictor, SpillArea, SpilledValue, UnixMillis,
     ValuePin, ValueStore,
@@ -42,10 +43,9 @@ use tokio::sync::{Notify, Semaphore};
 pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
 use self::search_window::{SearchWindow, UnspillableMemory};
 use self::write_credit::WriteCredit;
-use super::{
-    IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, counted_bytes, exceeds_limit_by, request_bytes,
-};
-use crate::node::Node;
+use super::Memory;
+use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, request_bytes};
+use crate::state::lifecycle::Lifecycle;
 use crate::state::stats;
 
 /// The spiller keeps 1/16 of the limit free.
@@ -120,8 +120,8 @@ struct SearchResult {
 
 impl CandidateSearch {
     /// Moves cold values to the write buffer until they make a batch.
-    fn fill_batch(&mut self, node: &Node) -> SearchResult {
-        let max = node.memory.max();
+    fn fill_batch(&mut self, memory: &Memory) -> SearchResult {
+        let max = memory.max();
         let rule = EvictionRule {
             volatile_only: false,
             skips_spilled: false,
@@ -132,15 +132,15 @@ impl CandidateSearch {
         let mut unspillable = None;
         let busy_slots = RefCell::new(Vec::new());
         let lock = |slot| {
-            let guard = node.lock(slot);
+            let guard = memory.slots.lock(slot);
             busy_slots.borrow_mut().extend(guard.is_none().then_some(slot));
             guard
         };
         while bytes < batch_bytes && unspillable.is_none() {
-            let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: node.memory.samples() };
+            let goal = EvictionGoal { bytes: batch_bytes - bytes, samples: memory.samples() };
             let now = UnixMillis(clock::unix_millis());
-            let memory_bytes = counted_bytes(node);
-            let round = self.spiller.round(node.keyspace(), rule, now, lock, goal);
+            let memory_bytes = memory.counted_bytes();
+            let round = self.spiller.round(memory.slots.keyspace(), rule, now, lock, goal);
             bytes += round.bytes;
             // A search that finds candidates ends too if they cannot make room: clients may load them as fast as they are spilled.
             unspillable = (self.window.add(memory_bytes, &round, busy_slots.take()))
@@ -156,22 +156,27 @@ impl CandidateSearch {
 pub(crate) enum SpillRoom {
     /// There is room now.
     Available,
-    /// There will be room after a [change](Node::changes).
+    /// There will be room after a [change](crate::state::slots::LocalSlots::changes).
     Pending,
     /// The node does not spill, its disk is full or unwritable, or no value is left to spill: the eviction policy applies.
     Exhausted,
 }
 
 impl Spill {
-    pub(crate) fn new(node: &Node, store: Box<dyn ValueStore>) -> Self {
+    /// Creates the state for values of at least `value_bytes_min`. The values of `resident_keys` are never spilled.
+    pub(crate) fn new(
+        store: Box<dyn ValueStore>,
+        value_bytes_min: u64,
+        resident_keys: Arc<dyn ResidentKeys>,
+    ) -> Self {
         let store = Arc::new(MeasuredStore::new(store));
         let search = CandidateSearch {
-            spiller: Evictor::spiller(random::u64(), node.blocked.clone()),
+            spiller: Evictor::spiller(random::u64(), resident_keys),
             window: SearchWindow::default(),
             backoff_until_ms: 0,
         };
         Self {
-            area: SpillArea::new(store.clone(), node.config.spill_min_value_size),
+            area: SpillArea::new(store.clone(), value_bytes_min),
             store,
             pin_budget: Semaphore::new(PINNED_BYTES_MAX as usize),
             readers: Arc::new(Semaphore::new(READER_THREADS_MAX)),
@@ -189,8 +194,8 @@ impl Spill {
     }
 
     /// Returns whether the memory is full of what cannot be spilled.
-    fn lacks_candidates(&self, node: &Node) -> bool {
-        counted_bytes(node) < self.lacks_candidates_below_bytes.load(SeqCst)
+    fn lacks_candidates(&self, memory: &Memory) -> bool {
+        memory.counted_bytes() < self.lacks_candidates_below_bytes.load(SeqCst)
     }
 
     /// Returns whether a write has failed, and too little has been freed in the store since.
@@ -207,39 +212,39 @@ impl Spill {
     }
 
     /// Returns by how much the memory in use is above the low watermark.
-    fn excess_bytes(node: &Node) -> u64 {
-        match node.memory.max() {
+    fn excess_bytes(memory: &Memory) -> u64 {
+        match memory.max() {
             0 => 0,
-            max => counted_bytes(node).saturating_sub(max - max / HEADROOM_SHARE),
+            max => memory.counted_bytes().saturating_sub(max - max / HEADROOM_SHARE),
         }
     }
 
     /// Moves up to one batch of cold values to the write buffer, if that is empty and memory is short. Returns their bytes.
-    pub(crate) fn select_batch(&self, node: &Node) -> u64 {
+    pub(crate) fn select_batch(&self, memory: &Memory) -> u64 {
         let mut search = self.search.lock();
         let started_ms = clock::boot_millis();
-        if Self::excess_bytes(node) == 0 {
+        if Self::excess_bytes(memory) == 0 {
             search.window = SearchWindow::default();
             *self.write_credit.lock() = WriteCredit::default();
             // If only eviction has freed some memory, a search would again find nothing.
-            let max = node.memory.max();
+            let max = memory.max();
             if started_ms >= search.backoff_until_ms
-                || !exceeds(node, max - 2 * (max / HEADROOM_SHARE))
+                || !exceeds(memory, max - 2 * (max / HEADROOM_SHARE))
             {
                 search.backoff_until_ms = 0;
                 self.lacks_candidates_below_bytes.store(0, SeqCst);
             }
             return 0;
         }
-        let lacked_candidates = self.lacks_candidates(node);
+        let lacked_candidates = self.lacks_candidates(memory);
         let is_awaited = self.has_waiters.load(SeqCst) && !lacked_candidates;
         if self.area.buffered_bytes() > 0 || started_ms < search.backoff_until_ms && !is_awaited {
             return 0;
         }
-        let memory_before = counted_bytes(node);
-        let SearchResult { bytes, unspillable } = search.fill_batch(node);
+        let memory_before = memory.counted_bytes();
+        let SearchResult { bytes, unspillable } = search.fill_batch(memory);
         self.batches.fetch_add((bytes > 0).into(), Relaxed);
-        let credited_bytes = if exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE) { 0 } else { bytes };
+        let credited_bytes = if memory.exceeds_limit_by(SOFT_OVERDRAFT_SHARE) { 0 } else { bytes };
         self.write_credit.lock().grant(memory_before, credited_bytes);
         match unspillable {
             None => self.lacks_candidates_below_bytes.store(0, SeqCst),
@@ -247,7 +252,7 @@ impl Spill {
                 let now_ms = clock::boot_millis();
                 let backoff_ms = BACKOFF_FACTOR * (now_ms - started_ms);
                 search.backoff_until_ms = now_ms + backoff_ms.max(INTERVAL.as_millis() as u64);
-                self.record_unspillable(node, &unspillable, lacked_candidates);
+                self.record_unspillable(memory, &unspillable, lacked_candidates);
             }
         }
         bytes
@@ -256,13 +261,13 @@ impl Spill {
     /// Decides from a search whether the eviction policy applies. `lacked_candidates` is the outcome of the search before it.
     fn record_unspillable(
         &self,
-        node: &Node,
+        memory: &Memory,
         unspillable: &UnspillableMemory,
         lacked_candidates: bool,
     ) {
-        let max = node.memory.max();
+        let max = memory.max();
         let busy_bytes: u64 =
-            unspillable.busy_slots.iter().map(|it| node.slot_stats(it).bytes).sum();
+            unspillable.busy_slots.iter().map(|it| memory.slots.stats(it).bytes).sum();
         // Slots in which an earlier search has found nothing are not waited for.
         let was_exhausted = lacked_candidates && !self.has_skipped_candidates.load(Relaxed);
         let has_skipped_candidates = busy_bytes > 0
@@ -319,81 +324,83 @@ fn large_write_limit(max: u64) -> u64 {
 
 /// Returns the limit up to which a request is admitted, if that of the node is `max`.
 #[inline]
-pub(super) fn admission_limit(node: &Node, request: Args<'_>, max: u64) -> u64 {
+pub(super) fn admission_limit(memory: &Memory, request: Args<'_>, max: u64) -> u64 {
     let is_large = || request_bytes(request) >= LARGE_REQUEST_BYTES_MIN;
-    if is_active(node) && is_large() { large_write_limit(max) } else { max }
+    if is_active(memory) && is_large() { large_write_limit(max) } else { max }
 }
 
-fn exceeds(node: &Node, bytes: u64) -> bool {
-    node.memory.max() > 0 && counted_bytes(node) > bytes
+fn exceeds(memory: &Memory, bytes: u64) -> bool {
+    memory.max() > 0 && memory.counted_bytes() > bytes
 }
 
 /// Returns whether the node relies on spilling now, and so evicts nothing.
 #[inline]
-pub(crate) fn is_active(node: &Node) -> bool {
-    node.spill.as_ref().is_some_and(|spill| {
+pub(crate) fn is_active(memory: &Memory) -> bool {
+    memory.spill.as_ref().is_some_and(|spill| {
         !spill.has_write_failed()
-            && (!spill.lacks_candidates(node) || spill.has_skipped_candidates.load(Relaxed))
+            && (!spill.lacks_candidates(memory) || spill.has_skipped_candidates.load(Relaxed))
     })
 }
 
 /// Returns whether the spill file is [unwritable](SpillArea::is_unwritable).
-pub(crate) fn is_unwritable(node: &Node) -> bool {
-    node.spill.as_ref().is_some_and(|spill| spill.area.is_unwritable())
+pub(crate) fn is_unwritable(memory: &Memory) -> bool {
+    memory.spill.as_ref().is_some_and(|spill| spill.area.is_unwritable())
 }
 
 /// Returns whether the disk is full or unwritable, and memory so far above the limit that no value may be loaded to be changed.
 #[inline]
-pub(crate) fn is_overdrawn(node: &Node) -> bool {
-    let max = node.memory.max();
+pub(crate) fn is_overdrawn(memory: &Memory) -> bool {
+    let max = memory.max();
     let overdraft = (max / OVERDRAFT_SHARE).max(LOAD_OVERDRAFT_BYTES_MIN);
-    node.spill.as_ref().is_some_and(|spill| spill.has_write_failed())
-        && exceeds(node, max.saturating_add(overdraft))
+    memory.spill.as_ref().is_some_and(|spill| spill.has_write_failed())
+        && exceeds(memory, max.saturating_add(overdraft))
 }
 
 /// Returns which of the values that a command has only read may stay in memory.
-pub(crate) fn promotion_budget(node: &Node, spec: &Spec) -> PromotionBudget {
+pub(crate) fn promotion_budget(memory: &Memory, spec: &Spec) -> PromotionBudget {
     // While this node or a replica cannot write its spill file, a value that stayed in memory could be evicted.
     let has_unwritable_replica =
-        node.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
-    if is_unwritable(node) || has_unwritable_replica || node.config.spill_eagerly {
+        memory.durability.replication.streams().iter().any(|it| it.memory.is_spill_unwritable());
+    if is_unwritable(memory) || has_unwritable_replica || memory.settings.initial.spill_eagerly {
         return PromotionBudget { bytes: 0, only_warm: false };
     }
     // A script keeps its values, since it starts over for each undeclared key that it finds on disk.
-    let (Some(spill), max @ 1.., false) =
-        (&node.spill, node.memory.max(), spec.runs_other_commands())
+    let (Some(spill), max @ 1.., false) = (&memory.spill, memory.max(), spec.runs_other_commands())
     else {
         return PromotionBudget { bytes: u64::MAX, only_warm: false };
     };
     // A read must not cause evictions: another value has to be able to take its place on disk.
-    let has_room = if spill.lacks_candidates(node) {
+    let has_room = if spill.lacks_candidates(memory) {
         false
     } else if spill.has_write_failed() {
-        !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE)
+        !memory.exceeds_limit_by(SOFT_OVERDRAFT_SHARE)
     } else {
-        !exceeds(node, high_watermark(max))
+        !exceeds(memory, high_watermark(max))
     };
     let headroom = max / HEADROOM_SHARE;
     PromotionBudget {
         bytes: if has_room { headroom } else { 0 },
-        only_warm: exceeds(node, max - 2 * headroom),
+        only_warm: exceeds(memory, max - 2 * headroom),
     }
 }
 
 /// Returns whether spilling has made room for a write that is above its [limit](admission_limit). The caller must have subscribed to the
 /// node's changes.
-pub(crate) fn room_for_write(node: &Node) -> SpillRoom {
-    if super::is_always_full(node.memory.max()) {
+pub(crate) fn room_for_write(memory: &Memory) -> SpillRoom {
+    if super::is_always_full(memory.max()) {
         return SpillRoom::Exhausted;
     }
     // A large request counts against its own limit, and must still be admitted when the spiller has reached its target.
-    room(node, high_watermark)
+    room(memory, high_watermark)
 }
 
 /// Returns whether the [credit](WriteCredit) admits a write that has no room, and charges it.
-pub(crate) fn take_write_credit(node: &Node, request: Args<'_>) -> bool {
+pub(crate) fn take_write_credit(memory: &Memory, request: Args<'_>) -> bool {
     let bytes = request_bytes(request).max(LARGE_REQUEST_BYTES_MIN) as u64;
-    node.spill.as_ref().is_some_and(|it| it.write_credit.lock().take(bytes, counted_bytes(node)))
+    memory
+        .spill
+        .as_ref()
+        .is_some_and(|it| it.write_credit.lock().take(bytes, memory.counted_bytes()))
 }
 
 /// Returns the bytes that all commands together have pinned, or are about to.
@@ -411,21 +418,21 @@ pub(crate) struct Readmission {
 
 impl Readmission {
     /// Returns whether memory is still low enough for the write.
-    pub(crate) fn is_valid(self, node: &Node) -> bool {
-        let max = node.memory.max();
+    pub(crate) fn is_valid(self, memory: &Memory) -> bool {
+        let max = memory.max();
         let overdraft = max / SOFT_OVERDRAFT_SHARE + u64::from(self.pinned_bytes);
-        node.keyspace().used_bytes() <= max.saturating_add(overdraft)
+        memory.slots.keyspace().used_bytes() <= max.saturating_add(overdraft)
     }
 }
 
-fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
-    let Some(spill) = node.spill.as_ref().filter(|_| is_active(node)) else {
+fn room(memory: &Memory, limit: fn(u64) -> u64) -> SpillRoom {
+    let Some(spill) = memory.spill.as_ref().filter(|_| is_active(memory)) else {
         return SpillRoom::Exhausted;
     };
     // Other slots go on while the values to spill are in a busy one.
-    let is_spiller_blocked = is_blocked_by_busy_slots(node);
-    if !exceeds(node, limit(node.memory.max()))
-        || is_spiller_blocked && !exceeds_limit_by(node, OVERDRAFT_SHARE)
+    let is_spiller_blocked = is_blocked_by_busy_slots(memory);
+    if !exceeds(memory, limit(memory.max()))
+        || is_spiller_blocked && !memory.exceeds_limit_by(OVERDRAFT_SHARE)
     {
         return SpillRoom::Available;
     }
@@ -439,43 +446,44 @@ fn room(node: &Node, limit: fn(u64) -> u64) -> SpillRoom {
 }
 
 /// Returns whether writes may be waiting for the spiller.
-pub(crate) fn has_backpressure(node: &Node) -> bool {
-    is_active(node) && exceeds(node, high_watermark(node.memory.max()))
+pub(crate) fn has_backpressure(memory: &Memory) -> bool {
+    is_active(memory) && exceeds(memory, high_watermark(memory.max()))
 }
 
 /// Returns whether the spiller cannot make room because the values to spill are in busy slots.
-pub(crate) fn is_blocked_by_busy_slots(node: &Node) -> bool {
-    node.spill.as_ref().is_some_and(|spill| {
-        spill.lacks_candidates(node) && spill.has_skipped_candidates.load(Relaxed)
+pub(crate) fn is_blocked_by_busy_slots(memory: &Memory) -> bool {
+    memory.spill.as_ref().is_some_and(|spill| {
+        spill.lacks_candidates(memory) && spill.has_skipped_candidates.load(Relaxed)
     })
 }
 
 /// Waits while the spiller is making room for values from the disk, or for the records of a replica.
 #[inline]
-pub(crate) async fn until_room(node: &Node) {
-    until_below(node, large_write_limit).await;
+pub(crate) async fn until_room(memory: &Memory) {
+    until_below(memory, large_write_limit).await;
 }
 
 /// Waits while the spiller is making room for migrating slots.
-pub(crate) async fn until_room_for_import(node: &Node) {
-    until_below(node, high_watermark).await;
+pub(crate) async fn until_room_for_import(memory: &Memory) {
+    until_below(memory, high_watermark).await;
 }
 
-async fn until_below(node: &Node, limit: fn(u64) -> u64) {
-    let Some(spill) = &node.spill else { return };
-    let mut changes = node.changes();
+async fn until_below(memory: &Memory, limit: fn(u64) -> u64) {
+    let Some(spill) = &memory.spill else { return };
+    let mut changes = memory.slots.changes();
     let batches = spill.batches.load(Relaxed);
     // Clients that write faster than the disk may take the room of every batch first.
     let has_turn =
-        || spill.batches.load(Relaxed) > batches && !exceeds_limit_by(node, SOFT_OVERDRAFT_SHARE);
-    while room(node, limit) == SpillRoom::Pending && !has_turn() && changes.changed().await.is_ok()
-    {
-    }
+        || spill.batches.load(Relaxed) > batches && !memory.exceeds_limit_by(SOFT_OVERDRAFT_SHARE);
+    while room(memory, limit) == SpillRoom::Pending
+        && !has_turn()
+        && changes.changed().await.is_ok()
+    {}
 }
 
 /// Reads values on another thread. A pin holds the error of a read that has failed.
-pub(crate) async fn pin(node: &Node, values: Vec<SpilledValue>) -> Vec<ValuePin> {
-    let Some(spill) = &node.spill else { return Vec::new() };
+pub(crate) async fn pin(memory: &Memory, values: Vec<SpilledValue>) -> Vec<ValuePin> {
+    let Some(spill) = &memory.spill else { return Vec::new() };
     let permit = Arc::clone(&spill.readers).acquire_owned().await;
     let reading = task::spawn_on_disk(move || {
         let _permit = permit;
@@ -486,10 +494,10 @@ pub(crate) async fn pin(node: &Node, values: Vec<SpilledValue>) -> Vec<ValuePin>
 }
 
 /// Spills on the calling thread until there is room, or spilling is exhausted.
-pub(crate) fn make_room_blocking(node: &Node) {
-    let Some(spill) = &node.spill else { return };
-    while Spill::excess_bytes(node) > 0 {
-        if spill.select_batch(node) == 0 && !spill.is_flush_due() {
+pub(crate) fn make_room_blocking(memory: &Memory) {
+    let Some(spill) = &memory.spill else { return };
+    while Spill::excess_bytes(memory) > 0 {
+        if spill.select_batch(memory) == 0 && !spill.is_flush_due() {
             return;
         }
         spill.flush();
@@ -499,13 +507,13 @@ pub(crate) fn make_room_blocking(node: &Node) {
 /// Calls `apply` with consecutive parts of some effects, each with its spilled values pinned, and makes room between them. Waits for
 /// the disk. No slot may be locked.
 pub(crate) fn apply_in_parts<E>(
-    node: &Node,
+    memory: &Memory,
     slot: Slot,
     mut effects: &[u8],
     mut apply: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     loop {
-        let Some(mut guard) = node.spill.as_ref().and_then(|_| node.lock(slot)) else {
+        let Some(mut guard) = memory.spill.as_ref().and_then(|_| memory.slots.lock(slot)) else {
             return apply(effects);
         };
         let inputs = guard.entries().spilled_for_effects(effects, EFFECT_INPUT_BYTES_MAX);
@@ -517,32 +525,36 @@ pub(crate) fn apply_in_parts<E>(
             return Ok(());
         }
         drop((pins, inputs));
-        make_room_blocking(node);
+        make_room_blocking(memory);
         effects = rest;
     }
 }
 
 /// Returns the bytes that spilled values would take in memory.
-pub(crate) fn spilled_bytes(node: &Node) -> u64 {
-    node.spill.as_ref().map_or(0, |spill| spill.area.bytes())
+pub(crate) fn spilled_bytes(memory: &Memory) -> u64 {
+    memory.spill.as_ref().map_or(0, |spill| spill.area.bytes())
 }
 
 /// Returns roughly how many bytes of values the node can hold on disk, including those that it has.
-pub(crate) fn capacity_bytes(node: &Node) -> u64 {
+pub(crate) fn capacity_bytes(memory: &Memory) -> u64 {
     // A file that is written for the first time takes up to an eighth more than its values.
-    spilled_bytes(node).max(if is_active(node) { node.config.spill_max / 9 * 8 } else { 0 })
+    spilled_bytes(memory).max(if is_active(memory) {
+        memory.settings.initial.spill_max / 9 * 8
+    } else {
+        0
+    })
 }
 
 /// Returns the figures for the heartbeat.
-pub(crate) fn heartbeat_stats(node: &Node) -> Option<Box<SpillStats>> {
-    let spill = node.spill.as_ref()?;
+pub(crate) fn heartbeat_stats(memory: &Memory) -> Option<Box<SpillStats>> {
+    let spill = memory.spill.as_ref()?;
     let counters = &spill.store.counters;
     Some(Box::new(SpillStats {
         values: spill.area.values(),
         value_bytes: spill.area.bytes(),
-        free_bytes: capacity_bytes(node).saturating_sub(spill.area.bytes()),
+        free_bytes: capacity_bytes(memory).saturating_sub(spill.area.bytes()),
         disk_bytes: spill.store.size_bytes(),
-        disk_bytes_max: node.config.spill_max,
+        disk_bytes_max: memory.settings.initial.spill_max,
         reads: stats::get(&counters.reads),
         read_p99_micros: counters.read_latency.percentile(99.0),
         read_errors: stats::get(&counters.read_errors),
@@ -552,19 +564,19 @@ pub(crate) fn heartbeat_stats(node: &Node) -> Option<Box<SpillStats>> {
 }
 
 /// Keeps memory free by spilling, until the node stops.
-pub(crate) async fn run(node: Arc<Node>) {
-    let Some(spill) = &node.spill else { return };
-    if !node.joined().await {
+pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
+    let Some(spill) = &memory.spill else { return };
+    if !memory.slots.joined(lifecycle).await {
         return;
     }
-    let mut stop = node.stop.subscribe();
+    let mut stop = lifecycle.stop.subscribe();
     let mut used_bytes = 0;
     while !*stop.borrow() {
         let is_awaited = spill.has_waiters.load(SeqCst);
-        let mut has_worked = spill.select_batch(&node) > 0;
+        let mut has_worked = spill.select_batch(memory) > 0;
         if is_awaited {
             spill.has_waiters.store(false, SeqCst);
-            node.changed();
+            memory.slots.changed();
         }
         if spill.is_flush_due() {
             task::on_disk(|| spill.flush()).await;
@@ -574,7 +586,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             tokio::task::yield_now().await;
             continue;
         }
-        let is_idle = std::mem::replace(&mut used_bytes, node.keyspace().used_bytes())
+        let is_idle = std::mem::replace(&mut used_bytes, memory.slots.keyspace().used_bytes())
             == used_bytes
             && spill.lacks_candidates_below_bytes.load(Relaxed) == 0;
         tokio::select! {
@@ -583,9 +595,9 @@ pub(crate) async fn run(node: Arc<Node>) {
             () = spill.wake.notified() => {}
             () = tokio::time::sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
         }
-        if node.config.spill_eagerly {
+        if memory.settings.initial.spill_eagerly {
             Slot::all()
-                .filter_map(|slot| node.lock(slot))
+                .filter_map(|slot| memory.slots.lock(slot))
                 .for_each(|mut guard| guard.entries().spill_all());
         }
     }

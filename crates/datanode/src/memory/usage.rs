@@ -2,8 +2,8 @@
 
 use annulet_store::DbKind;
 
+use super::Memory;
 use crate::config::eviction_policy::EvictionPolicy;
-use crate::node::Node;
 
 /// The reserve of a keyspace is 1/32 of the limit.
 pub(super) const RESERVE_SHARE: u64 = 32;
@@ -23,12 +23,12 @@ pub(super) struct MemoryUsage {
 
 impl MemoryUsage {
     /// Measures a node. Takes no lock.
-    pub(super) fn of(node: &Node) -> Self {
+    pub(super) fn of(memory: &Memory) -> Self {
         Self {
-            sharded: node.keyspace().used_bytes_of(DbKind::Sharded),
-            unsharded: node.keyspace().used_bytes_of(DbKind::Unsharded),
-            wasted: node.memory.resident.wasted(),
-            evicts_unsharded: node.memory.policy(DbKind::Unsharded) != EvictionPolicy::NoEviction,
+            sharded: memory.slots.keyspace().used_bytes_of(DbKind::Sharded),
+            unsharded: memory.slots.keyspace().used_bytes_of(DbKind::Unsharded),
+            wasted: memory.resident.wasted(),
+            evicts_unsharded: memory.policy(DbKind::Unsharded) != EvictionPolicy::NoEviction,
         }
     }
 

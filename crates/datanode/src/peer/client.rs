@@ -128,7 +128,7 @@ impl PeerLinks {
         worker: &Rc<Worker>,
         member: &MemberInfo,
     ) -> Rc<PeerLink> {
-        let me = node.me();
+        let me = node.topology.me();
         let mut links = self.0.borrow_mut();
         let found = links.iter().find(|link| link.joins(&me, &member.node) && !link.is_broken());
         if let Some(link) = found {
@@ -137,7 +137,7 @@ impl PeerLinks {
         let link = Rc::new(PeerLink {
             from: me,
             to: member.node.clone(),
-            timeout_ms: node.config.peer_timeout_ms,
+            timeout_ms: node.settings.initial.peer_timeout_ms,
             state: RefCell::new(LinkState {
                 clock: SenderClock::new(0, clock::boot_millis()),
                 ..LinkState::default()
@@ -292,9 +292,12 @@ impl PeerLink {
     /// Waits until the other node has left the cluster or is out of service, or this node stops or starts over, and then for the
     /// last answers.
     async fn retired(&self, node: &Node) {
-        let mut changes = node.changes();
-        let mut stop = node.stop.subscribe();
-        while !*stop.borrow() && node.me() == self.from && node.view().is_in_service(&self.to) {
+        let mut changes = node.slots.changes();
+        let mut stop = node.lifecycle.stop.subscribe();
+        while !*stop.borrow()
+            && node.topology.me() == self.from
+            && node.topology.view().is_in_service(&self.to)
+        {
             tokio::select! {
                 _ = changes.changed() => {}
                 _ = stop.changed() => {}
@@ -303,7 +306,7 @@ impl PeerLink {
         self.retiring.set(true);
         self.wake.raise();
         // A node that has left after a drain sends its last answers at once. One that leaves a PROBE unanswered has failed: its requests are retried.
-        let has_failed = self.state.borrow().probed && node.view().replication().is_sync();
+        let has_failed = self.state.borrow().probed && node.topology.view().replication().is_sync();
         if !has_failed {
             tokio::time::sleep(RETIRE_GRACE).await;
         }
@@ -487,16 +490,17 @@ pub(crate) async fn open(
     member: &MemberInfo,
     purpose: LinkPurpose,
 ) -> Result<Socket, String> {
-    let cluster_id = node.cluster_id().ok_or("this node has not joined a cluster yet")?.clone();
+    let cluster_id =
+        node.topology.cluster_id().ok_or("this node has not joined a cluster yet")?.clone();
     let stream = tcp::connect(&member.addresses.peer, OPEN_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
     tcp::limit_unsent(&stream).map_err(|error| error.to_string())?;
-    let stream = node.tls.handshake(&member.addresses.peer, stream).await;
+    let stream = node.network.tls.handshake(&member.addresses.peer, stream).await;
     let mut socket = Socket::new(stream.map_err(|error| error.to_string())?);
     let greeting =
-        PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.me(), purpose };
-    if let Some(secret) = &node.secret {
+        PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.topology.me(), purpose };
+    if let Some(secret) = &node.network.secret {
         let mut caller = ClientHandshake::new(secret.clone(), greeting.identity());
         write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
         let answer = next_frame(&mut socket).await?;

@@ -31,7 +31,7 @@ const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
 /// may hold as much as the buffers of all clients.
 pub(super) fn fills_link(node: &Node, bytes: usize) -> bool {
     bytes >= OUTPUT_BYTES_MIN && {
-        let links = node.view().members().len().saturating_sub(1) * node.workers.count();
+        let links = node.topology.view().members().len().saturating_sub(1) * node.workers.count();
         bytes >= (node.clients.buffer_bytes_max() / links.max(1)).min(OUTPUT_BYTES_MAX)
     }
 }
@@ -67,7 +67,11 @@ pub(super) struct DeferredReplies {
 impl DeferredReplies {
     /// Returns the state of a new link from `caller` to `node`.
     pub(super) fn new(caller: NodeRef, node: &Node) -> Self {
-        Self { caller: Some(caller), deposed: Some(node.deposed.subscribe()), ..Self::default() }
+        Self {
+            caller: Some(caller),
+            deposed: Some(node.lifecycle.deposed.subscribe()),
+            ..Self::default()
+        }
     }
 
     /// Returns the node that has opened the link.
@@ -120,7 +124,7 @@ impl DeferredReplies {
     ) -> bool {
         let interval = Duration::from_millis(TIMEOUT_MS_MIN);
         let HeldAnswer { bytes, barrier, published } = answer;
-        let mut sendable = pin!(node.until_sendable(barrier, published));
+        let mut sendable = pin!(node.pubsub.until_sendable(barrier, published));
         let outcome = loop {
             match tokio::time::timeout(interval, &mut sendable).await {
                 Ok(outcome) => break outcome,
@@ -134,9 +138,9 @@ impl DeferredReplies {
                 let is_deposed =
                     self.deposed.as_ref().is_some_and(|it| it.has_changed().unwrap_or(true));
                 let has_failed_disk =
-                    failure == NotAcknowledged::Disk && node.replication.is_gating();
+                    failure == NotAcknowledged::Disk && node.durability.replication.is_gating();
                 // Otherwise the replica has failed, and this node stays the owner.
-                let may_fail_over = !node.has_namenode() || is_deposed || has_failed_disk;
+                let may_fail_over = !node.network.has_namenode() || is_deposed || has_failed_disk;
                 let may_fail_over = if may_fail_over { b"1" } else { b"0" };
                 write_request(out, [b"UNACKED", frame.id.to_string().as_bytes(), may_fail_over]);
             }
@@ -237,7 +241,7 @@ pub(super) async fn run_pending(
     deferred: &DeferredReplies,
 ) {
     // Subscribed before the next try, so that no change is missed.
-    let mut changes = node.changes();
+    let mut changes = node.slots.changes();
     let timeout_ms = deadline.saturating_sub(clock::boot_millis()).max(TIMEOUT_MS_MIN);
     stats::add(&node.stats.waiting, 1);
     let mut bytes = pending.bytes();

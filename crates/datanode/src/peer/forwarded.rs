@@ -26,6 +26,7 @@ use crate::durability::dedup::DedupRequest;
 use crate::durability::replication::ReplyBarrier;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
+use crate::exec::stall;
 use crate::node::Node;
 use crate::state::stats::Completion;
 
@@ -119,7 +120,7 @@ impl PendingRequests {
 
     /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
     pub(super) fn may_extend_deadline(&self, node: &Node) -> bool {
-        self.deferred.0.iter().any(|(slot, _)| node.will_reopen(*slot))
+        self.deferred.0.iter().any(|(slot, _)| stall::will_reopen(node, *slot))
     }
 
     /// Returns whether a request takes long, for [`FrameHeader::run_offloaded`].
@@ -319,7 +320,7 @@ impl FrameHeader {
                         continue;
                     }
                     // With an older topology than the sender's, this node may be about to get the slot.
-                    Err(NotRun::NotOwner) if node.view().version() >= self.topology => {
+                    Err(NotRun::NotOwner) if node.topology.view().version() >= self.topology => {
                         DeferReason::NotOwner
                     }
                     Err(_) if !may_wait => DeferReason::Overloaded,
@@ -369,7 +370,7 @@ impl ParsedFrame {
 
     /// Parses requests up to the first malformed one, and prefetches their entries in the stages of a client's batch.
     fn read(&mut self, node: &Node, db: Db, input: &[u8]) {
-        let keyspace = node.keyspace();
+        let keyspace = node.slots.keyspace();
         let mut parser = RequestParser::new(LIMITS);
         let mut start = 0;
         self.requests.clear();

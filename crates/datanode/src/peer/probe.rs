@@ -18,20 +18,20 @@ const STOPPING: &[u8] = b"stopping";
 
 /// Answers a PROBE with this node's identity.
 pub(crate) fn answer_probe(node: &Node, out: &mut BytesMut) {
-    let me = node.me();
+    let me = node.topology.me();
     let inc = me.inc.to_string();
     let mut words = vec![b"ALIVE", me.id.as_str().as_bytes(), inc.as_bytes()];
-    words.extend(node.is_stopping.load(Relaxed).then_some(STOPPING));
+    words.extend(node.lifecycle.is_stopping.load(Relaxed).then_some(STOPPING));
     write_request(out, words);
 }
 
 /// Returns whether some other member that takes slots is running and not stopping. Needs no NameNode.
 pub(crate) async fn has_staying_peer(node: &Node) -> bool {
     let mut probes = JoinSet::new();
-    for member in node.view().members() {
+    for member in node.topology.view().members() {
         let takes_slots = matches!(member.state, MemberState::Joining | MemberState::Active);
-        if takes_slots && member.node.id != node.resolved.id {
-            probes.spawn(is_staying(member.addresses.peer.clone(), node.tls.clone()));
+        if takes_slots && member.node.id != node.settings.resolved.id {
+            probes.spawn(is_staying(member.addresses.peer.clone(), node.network.tls.clone()));
         }
     }
     while let Some(answer) = probes.join_next().await {

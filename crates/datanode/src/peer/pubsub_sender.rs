@@ -24,14 +24,14 @@ const TICK_MS: u64 = 100;
 
 /// Starts a sending task for each new peer, until the node stops.
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
-    let mut changes = node.changes();
-    let mut stop = node.stop.subscribe();
+    let mut changes = node.slots.changes();
+    let mut stop = node.lifecycle.stop.subscribe();
     // Dropping the set ends its tasks.
     let mut tasks = tokio::task::JoinSet::new();
     let mut started = 0;
     loop {
         {
-            let state = node.channels.state.lock();
+            let state = node.pubsub.broker.state.lock();
             for (to, peer) in state.peers.iter().filter(|(_, peer)| peer.session > started) {
                 let node = Arc::clone(&node);
                 let worker = Rc::clone(&worker);
@@ -94,7 +94,7 @@ impl BatchSender {
     /// Calls `change` with the peer and a new sequence number, and wakes what waits for the peer. `None`: the session has
     /// ended.
     fn update<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> Option<T> {
-        let channels = &self.node.channels;
+        let channels = &self.node.pubsub.broker;
         let mut state = channels.state.lock();
         state.sequence += 1;
         let sequence = state.sequence;
@@ -108,7 +108,7 @@ impl BatchSender {
         let is_relieved = channels.update_backpressure(&state);
         drop(state);
         if is_relieved {
-            self.node.changed();
+            self.node.slots.changed();
         }
         Some(result)
     }
@@ -126,8 +126,8 @@ impl BatchSender {
 
     async fn attempt(&self, batch: &MessageBatch) -> Option<Acknowledgement> {
         // Under a new identity of this node a repetition would not be recognised.
-        self.from.as_ref().filter(|from| **from == self.node.me())?;
-        let view = self.node.view();
+        self.from.as_ref().filter(|from| **from == self.node.topology.me())?;
+        let view = self.node.topology.view();
         let member = view.member(&self.to.id).filter(|member| member.node == self.to)?;
         let link = self.worker.local::<PeerLinks>().to(&self.node, &self.worker, member);
         let deadline = clock::boot_millis() + ATTEMPT_MS;

@@ -29,14 +29,14 @@ pub(crate) async fn open(
     let opened = tokio::time::timeout(timeout, client::open(node, member, purpose)).await;
     match opened.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}"))) {
         Ok(socket) => {
-            node.unreachable.remove(&member.node);
+            node.network.unreachable.remove(&member.node);
             Ok(socket)
         }
         Err(reason) => {
-            let from = node.me().id;
+            let from = node.topology.me().id;
             let to = &member.node.id;
             let reason = format!("no connection from {from} to {to}: {reason}");
-            node.unreachable.add(node, member, &reason);
+            note_unreachable(node, member, &reason);
             Err(reason)
         }
     }
@@ -44,12 +44,12 @@ pub(crate) async fn open(
 
 /// Tries to connect to the members that are unreachable or that the NameNode suspects, until the node stops.
 pub(crate) async fn retry(node: Arc<Node>) {
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     // The attempts run side by side, so that a silent member delays none of the others. Dropping the set ends them.
     let mut attempts = JoinSet::new();
     let mut under_way = BTreeSet::new();
     loop {
-        for member in node.unreachable.members_to_try(&node.view()) {
+        for member in node.network.unreachable.members_to_try(&node.topology.view()) {
             if under_way.insert(member.node.clone()) {
                 let node = Arc::clone(&node);
                 attempts.spawn(async move {
@@ -65,7 +65,16 @@ pub(crate) async fn retry(node: Arc<Node>) {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
             Some(Ok(tried)) = attempts.join_next() => drop(under_way.take(&tried)),
-            () = node.unreachable.some.notified() => {}
+            () = node.network.unreachable.some.notified() => {}
         }
+    }
+}
+
+/// Notes that a member cannot be reached, and tells the NameNode at once if that is new.
+pub(crate) fn note_unreachable(node: &Node, member: &MemberInfo, reason: &str) {
+    // A node that has left or was declared dead is not reported.
+    let is_relevant = !*node.lifecycle.stop.borrow() && node.topology.view().knows(&member.node);
+    if is_relevant && node.network.unreachable.add(member, reason) {
+        node.network.heartbeat_requested.notify_one();
     }
 }

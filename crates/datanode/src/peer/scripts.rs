@@ -44,9 +44,12 @@ pub(crate) fn encode(cached: &CachedScript) -> Vec<u8> {
 pub(crate) fn store(node: &Node, encoded: &[u8]) -> Option<CachedScript> {
     let (kind, text) = encoded.split_first()?;
     // Where loaded scripts are at their limit it is evictable, and is fetched again when it is needed.
-    let script =
-        node.scripts.insert(text, *kind == b'L').or_else(|_| node.scripts.insert(text, false));
-    node.scripts.find(script.ok()?.sha1())
+    let script = node
+        .scripts
+        .cache
+        .insert(text, *kind == b'L')
+        .or_else(|_| node.scripts.cache.insert(text, false));
+    node.scripts.cache.find(script.ok()?.sha1())
 }
 
 /// Returns whether the frame `SCRIPTS id verb argument...` changes the cache or ends a script.
@@ -59,24 +62,24 @@ pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<PartialResult> {
     let mut answer = PartialResult::new();
     match frame.get(2)? {
         b"STORE" => drop(store(node, frame.get(3)?)),
-        b"FLUSH" => node.scripts.flush(),
+        b"FLUSH" => node.scripts.cache.flush(),
         b"KILL" => {
             answer.count =
                 kill(node, KillScope::of_number(number(frame.get(3)?)?)?, number(frame.get(4)?)?)
                     as i64
         }
         b"RUNNING" => {
-            if let Some(running) = node.busy.running_function() {
+            if let Some(running) = node.slots.busy.running_function() {
                 running.request.as_args().iter().for_each(|word| answer.push(word));
                 answer.count = running.duration_ms;
             }
         }
         b"GET" => {
-            let find = |word| node.scripts.find(Sha1::from_hex(word)?);
+            let find = |word| node.scripts.cache.find(Sha1::from_hex(word)?);
             frame.iter().skip(3).filter_map(find).for_each(|cached| answer.push(&encode(&cached)));
         }
         b"LIST" => {
-            let later = node.scripts.inserted_after(number(frame.get(3)?)?);
+            let later = node.scripts.cache.inserted_after(number(frame.get(3)?)?);
             for cached in later.iter().filter(|cached| cached.is_loaded) {
                 answer.push(&encode(cached));
                 if answer.items_bytes() >= PAGE_BYTES {
@@ -114,7 +117,11 @@ pub(crate) async fn broadcast(
 
 /// Runs SCRIPT KILL or FUNCTION KILL on this node, which the client has sent `waited_ms` ago.
 pub(crate) fn kill(node: &Node, scope: KillScope, waited_ms: u64) -> KillOutcome {
-    node.busy.kill_scripts(scope, waited_ms, node.busy_reply_threshold_ms.load(Relaxed))
+    node.slots.busy.kill_scripts(
+        scope,
+        waited_ms,
+        node.settings.busy_reply_threshold_ms.load(Relaxed),
+    )
 }
 
 /// Fetches the scripts that a command names and this node lacks, then [offloads](offload::run) the command.
@@ -141,7 +148,7 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
     let mut found = Vec::new();
     let mut missing = Vec::new();
     for sha1 in wanted {
-        match node.scripts.find(sha1) {
+        match node.scripts.cache.find(sha1) {
             Some(cached) => found.push(cached),
             None => missing.push(sha1.to_string()),
         }
@@ -182,9 +189,9 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
 /// Copies the loaded scripts of the nodes that are members now, so that the scripts outlive those nodes.
 pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
     let mut peers = peers(&node);
-    while !peers.is_empty() && !*node.stop.borrow() {
+    while !peers.is_empty() && !*node.lifecycle.stop.borrow() {
         for peer in std::mem::take(&mut peers) {
-            if node.view().is_in_service(&peer.node)
+            if node.topology.view().is_in_service(&peer.node)
                 && copy_from(&node, &worker, &peer).await.is_none()
             {
                 peers.push(peer);
@@ -211,8 +218,8 @@ async fn copy_from(node: &Arc<Node>, worker: &Rc<Worker>, peer: &MemberInfo) -> 
 }
 
 fn peers(node: &Node) -> Vec<MemberInfo> {
-    let me = node.me();
-    node.view().members_in_service().filter(|member| member.node != me).cloned().collect()
+    let me = node.topology.me();
+    node.topology.view().members_in_service().filter(|member| member.node != me).cloned().collect()
 }
 
 fn send(
@@ -221,7 +228,7 @@ fn send(
     peer: &MemberInfo,
     words: &[&[u8]],
 ) -> PendingResponse {
-    let deadline = clock::boot_millis() + node.config.forward_timeout_ms;
+    let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
     exchange(&worker.local::<PeerLinks>().to(node, worker, peer), deadline, |id, out| {
         write_request(out, [&[b"SCRIPTS", id.to_string().as_bytes()], words].concat());
     })

@@ -36,6 +36,7 @@ use crate::exec::{blocking, gather};
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::node::Node;
 use crate::pubsub::broker::MessageBatch;
+use crate::reconfiguration::assignment;
 use crate::state::stats;
 use crate::state::stats::CallReport;
 use crate::util::parse::number;
@@ -60,7 +61,7 @@ pub(crate) async fn serve_link(
 ) {
     let span = tracing::debug_span!("peer_link", peer = %caller.id);
     let deferred = Rc::new(DeferredReplies::new(caller, node));
-    let link_clock = ReceiverClock::new(accepted_ms, node.config.peer_timeout_ms);
+    let link_clock = ReceiverClock::new(accepted_ms, node.settings.initial.peer_timeout_ms);
     let ended = answer_link(node, socket, link_clock, &deferred).instrument(span.clone()).await;
     deferred.close();
     if let Err(reason) = ended {
@@ -75,8 +76,8 @@ async fn answer_link(
     deferred: &Rc<DeferredReplies>,
 ) -> Result<(), String> {
     let mut parser = RequestParser::new(LIMITS);
-    let mut stop = node.stop.subscribe();
-    let mut deposed = node.deposed.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
+    let mut deposed = node.lifecycle.deposed.subscribe();
     // After a failover some answers would wait for a disk that hangs. The end of the link makes the sender retry all its requests.
     let mut stopped = pin!(async {
         tokio::select! {
@@ -209,7 +210,8 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
             let frame = FrameHeader::new(&forward, deferred.origin());
             let budget_ms = forward.budget_ms;
-            let may_wait = node.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
+            let may_wait =
+                node.stats.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
             let (pending, held) =
                 deferred.add_answer(frame, |out| frame.run(node, &forward, may_wait, out));
             if held.is_some() || !pending.is_empty() {
@@ -288,12 +290,12 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
             let request = DiskRequest::parse(args.get(2)?)?;
             let node = Arc::clone(node);
             spawn(deferred, async move |deferred| {
-                let reply = node.answer_disk_request(request).await;
+                let reply = node.durability.answer_disk_request(request).await;
                 respond(id, &reply.map(DiskReply::encode).unwrap_or_default(), deferred);
             });
         }
         b"VERSION" => {
-            let version = node.applied_version(args.get(2)? == b"1");
+            let version = assignment::applied_version(node, args.get(2)? == b"1");
             respond(number(args.get(1)?)?, &version.to_le_bytes(), deferred)
         }
         b"MESSAGES" => messages(node, args, deferred)?,
@@ -347,10 +349,10 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
     let &[slot] = &slots[..] else { return None };
     let node = Arc::clone(node);
     let budget_ms = budget_ms.min(TURN_MS);
-    let origin = deferred.caller().filter(|caller| node.view().knows(caller)).cloned();
+    let origin = deferred.caller().filter(|caller| node.topology.view().knows(caller)).cloned();
     let dedup = decode_id(ids, deferred.origin(), 0, 1);
     // The sender waits for the budget and its timeout, and backpressure can keep the request here for longer.
-    let keepalive = Duration::from_millis(budget_ms + node.config.forward_timeout_ms / 2);
+    let keepalive = Duration::from_millis(budget_ms + node.settings.initial.forward_timeout_ms / 2);
     // A DROP ends the wait, and is answered: an element may have been taken just before.
     let cancellation = deferred.dropped(id);
     spawn(deferred, async move |deferred| {
@@ -393,7 +395,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
 fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<()> {
     let id = number(args.get(1)?)?;
     let batch = MessageBatch::decode(args)?;
-    let acknowledgement = node.channels.receive(&node.me(), deferred.caller()?, &batch);
+    let acknowledgement =
+        node.pubsub.broker.receive(&node.topology.me(), deferred.caller()?, &batch);
     let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
     respond(id, &result, deferred);
     Some(())
@@ -437,7 +440,7 @@ fn gather(
 /// Answers with the key counts of this node's unsharded databases, for INFO on another node.
 fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<()> {
     let mut counts = UnshardedDbSizes::default();
-    counts.count_local(node);
+    counts.count_local(&node.memory);
     respond(id, &counts.encode(), deferred);
     Some(())
 }

@@ -9,9 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicU16};
 use annulet_commands::{EventClass, EventClasses, EventCollector, KeyEvent};
 use annulet_store::{ChangeKind, Db, Entries, KeyChange};
 
+use super::PubSub;
 use super::broker::tracking::ChangedKey;
 use super::broker::{DeliveryScope, Publication};
-use crate::node::{Node, SlotLock};
+use crate::state::slots::SlotLock;
 
 /// Which events are published; by default none.
 #[derive(Debug, Default)]
@@ -74,17 +75,17 @@ impl KeyEvents {
     }
 }
 
-impl Node {
+impl PubSub {
     /// Returns whether changes of keys are published: as events, or for trackers.
     #[inline]
     pub(crate) fn publishes_changes(&self) -> bool {
-        self.key_events.is_on() || self.channels.has_trackers()
+        self.key_events.is_on() || self.broker.has_trackers()
     }
 
     /// Publishes changes for trackers. `writer` is the tracker whose command has made them, or 0. Returns the number of the last
     /// message for other nodes; 0 if none.
     pub(crate) fn invalidate(&self, changes: &[KeyChange], writer: u64) -> u64 {
-        self.channels.publish_changes(changes.iter().map(|KeyChange { db, key, kind }| {
+        self.broker.publish_changes(changes.iter().map(|KeyChange { db, key, kind }| {
             let is_write =
                 matches!(kind, ChangeKind::Created | ChangeKind::Changed | ChangeKind::Removed);
             ChangedKey { keyspace: db.kind(), key, writer: if is_write { writer } else { 0 } }
@@ -115,7 +116,7 @@ impl Node {
                 pending = self.mark_pending(&messages);
             }
             if guard.has_change_records() {
-                barrier = self.replication.reply_barrier(guard, false, false);
+                barrier = self.durability.replication.reply_barrier(guard, false, false);
             }
             self.publish_after(barrier, std::iter::once(guard.slot()), messages, pending);
         }
@@ -123,7 +124,7 @@ impl Node {
 
     /// Publishes the events and invalidations of keys that were evicted.
     pub(crate) fn publish_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])> + Clone) {
-        self.channels.publish_changes(keys.clone().map(|(db, key)| ChangedKey {
+        self.broker.publish_changes(keys.clone().map(|(db, key)| ChangedKey {
             keyspace: db.kind(),
             key,
             writer: 0,
@@ -132,12 +133,12 @@ impl Node {
             return;
         }
         let mut events = self.key_events.collect();
-        let is_gating = self.replication.is_gating();
+        let is_gating = self.durability.replication.is_gating();
         for (db, key) in keys {
             events.add(EventClass::Evicted, db, "evicted", key);
             let slot = db.slot_of(key);
             let messages = self.key_events.messages(std::mem::take(&mut events.list));
-            let barrier = is_gating.then(|| self.replication.slot_barrier(slot));
+            let barrier = is_gating.then(|| self.durability.replication.slot_barrier(slot));
             let pending = barrier.and_then(|_| self.mark_pending(&messages));
             self.publish_after(
                 barrier.unwrap_or_default(),

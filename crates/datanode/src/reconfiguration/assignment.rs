@@ -1,332 +1,341 @@
 //! Applies the NameNode's decisions, and the events of migrations, to the slots of a node.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
 
+use annulet_cluster::message::ClusterId;
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::settings::ACL_RECOVERED;
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
 use annulet_cluster::view::{View, ViewUpdateError};
-use annulet_net::{clock, random};
-use annulet_ring::{Incarnation, NodeRef, Slot};
+use annulet_net::clock;
+use annulet_ring::{NodeRef, Slot};
 use annulet_store::DetachedEntries;
+use annulet_store::Keyspace;
 
 use super::settings;
 use crate::durability::replication::{NO_SEQUENCE, TailRecipient};
-use crate::node::{Node, SlotLock};
+use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
+use crate::state::slots::SlotLock;
 use crate::state::{acl, stats};
 
-impl Node {
-    /// Applies one event of a migration to one slot and carries out its effects. False: the event does not fit the slot's state.
-    pub(crate) fn slot_event(&self, slot: Slot, event: SlotEvent) -> bool {
-        let mut effects = Vec::new();
-        let dropped = self.step_slot(&mut self.keyspace().lock(slot), event, &mut effects);
-        if effects.contains(&SlotEffect::Wake) {
-            self.changed();
+/// Joins a cluster and creates the keyspace. Joining the same one again changes nothing.
+pub(crate) fn join(node: &Node, cluster_id: ClusterId, hash_seed: u64) {
+    // All nodes hash the members of sets with the same seed, so that SSCAN can continue at another node.
+    annulet_store::value::set_member_seed(hash_seed);
+    if node.topology.cluster_id().is_none() {
+        let keyspace = Keyspace::new(hash_seed, |_| SlotRole::default())
+            .with_change_sink(node.durability.replication.clone())
+            .with_spill_area(node.memory.spill.as_ref().map(|spill| Arc::clone(&spill.area)));
+        // What is loaded must not be logged again.
+        if node.durability.persistence.is_some() && !node.lifecycle.is_loading() {
+            Slot::all().for_each(|slot| keyspace.lock(slot).set_persistent());
         }
-        drop(dropped);
-        !effects.contains(&SlotEffect::Refuse)
+        // The keyspace comes first, because a cluster id tells other threads that there is one.
+        node.slots.set_keyspace(keyspace);
+        node.topology.set_cluster(cluster_id, hash_seed);
+        settings::apply_initial(node);
     }
+}
 
-    /// Applies an event to a locked slot, and carries out those of its `effects` that concern only the slot. Returns the entries that
-    /// were dropped, to be freed after the unlock.
-    fn step_slot(
-        &self,
-        guard: &mut SlotLock<'_>,
-        event: SlotEvent,
-        effects: &mut Vec<SlotEffect>,
-    ) -> Option<DetachedEntries> {
-        effects.clear();
-        guard.companion_mut().step(event, effects);
-        let mut dropped = None;
-        for effect in effects {
-            match effect {
-                // The exporter starts it when it first gets the entries. That of a snapshot must have ended by then.
-                SlotEffect::StartLog if guard.is_checked_out() => guard.stop_export(),
-                SlotEffect::StartLog => guard.entries().start_export(),
-                SlotEffect::StopLog => guard.stop_export(),
-                SlotEffect::Deposed => self.replication.fail_held_replies(guard.slot(), |_| true),
-                SlotEffect::DropData => dropped = Some(self.detach(guard)),
-                SlotEffect::ImportLost => {
-                    stats::add(&self.stats.migration_slots_lost, 1);
-                    tracing::error!(slot = %guard.slot(), "this node owns a slot by a migration that it has not received: the slot starts empty, its keys are lost");
-                }
-                SlotEffect::Fence | SlotEffect::Wake | SlotEffect::Refuse => {}
+/// Applies one event of a migration to one slot and carries out its effects. False: the event does not fit the slot's state.
+pub(crate) fn slot_event(node: &Node, slot: Slot, event: SlotEvent) -> bool {
+    let mut effects = Vec::new();
+    let dropped = step_slot(node, &mut node.slots.keyspace().lock(slot), event, &mut effects);
+    if effects.contains(&SlotEffect::Wake) {
+        node.slots.changed();
+    }
+    drop(dropped);
+    !effects.contains(&SlotEffect::Refuse)
+}
+
+/// Applies an event to a locked slot, and carries out those of its `effects` that concern only the slot. Returns the entries that
+/// were dropped, to be freed after the unlock.
+fn step_slot(
+    node: &Node,
+    guard: &mut SlotLock<'_>,
+    event: SlotEvent,
+    effects: &mut Vec<SlotEffect>,
+) -> Option<DetachedEntries> {
+    effects.clear();
+    guard.companion_mut().step(event, effects);
+    let mut dropped = None;
+    for effect in effects {
+        match effect {
+            // The exporter starts it when it first gets the entries. That of a snapshot must have ended by then.
+            SlotEffect::StartLog if guard.is_checked_out() => guard.stop_export(),
+            SlotEffect::StartLog => guard.entries().start_export(),
+            SlotEffect::StopLog => guard.stop_export(),
+            SlotEffect::Deposed => {
+                node.durability.replication.fail_held_replies(guard.slot(), |_| true)
             }
-        }
-        dropped
-    }
-
-    /// Applies a decision that topology `version` contains to a locked slot. The caller attaches the replicas of a slot that this node
-    /// owns, and reports a change if `effects` has any. Returns the entries that were dropped, to be freed after the unlock.
-    pub(crate) fn assign_slot(
-        &self,
-        guard: &mut SlotLock<'_>,
-        decision: Assignment,
-        version: u64,
-        effects: &mut Vec<SlotEffect>,
-    ) -> Option<DetachedEntries> {
-        let is_owner = |role: &SlotRole| role.access(false) != Access::NotOwner;
-        let had_copy = !matches!(
-            guard.companion().state(),
-            SlotState::None | SlotState::Importing { .. } | SlotState::Restored { .. }
-        );
-        let slot = guard.slot();
-        let was_owner = is_owner(guard.companion());
-        #[cfg(annulet_sim)]
-        crate::sim_hooks::assigning(guard, decision);
-        if was_owner && decision.role == Role::None && decision.failover > guard.companion().epoch()
-        {
-            // Before the slot's held replies fail, so that their senders are told to wait for the failover.
-            self.deposed.send_replace(());
-        }
-        let dropped = self.step_slot(guard, SlotEvent::Config(decision), effects);
-        if effects.is_empty() {
-            return None;
-        }
-        if effects.contains(&SlotEffect::Fence) {
-            // Under the slot's lock: a record of the former owner that is skipped from now on is not acknowledged.
-            self.replication.grants.lock().fence(version);
-            self.replication.is_promoting.store(true, SeqCst);
-        }
-        if let Some(log) =
-            self.log().filter(|log| decision.role != Role::None && log.term(slot).is_none())
-        {
-            // The slot begins empty here. The NameNode will expect a copy on this node's disk.
-            log.begin_term(slot, decision.began, guard.sequence());
-            log.request_sync();
-        }
-        if decision.role == Role::Owner {
-            self.channels.note_owned_slot();
-            // A node that has missed decisions may have lost the slot and got it back within this one.
-            if !was_owner || dropped.is_some() || effects.contains(&SlotEffect::Fence) {
-                self.fence.raise(slot, version);
+            SlotEffect::DropData => dropped = Some(detach(node, guard)),
+            SlotEffect::ImportLost => {
+                stats::add(&node.stats.migration_slots_lost, 1);
+                tracing::error!(slot = %guard.slot(), "this node owns a slot by a migration that it has not received: the slot starts empty, its keys are lost");
             }
+            SlotEffect::Fence | SlotEffect::Wake | SlotEffect::Refuse => {}
         }
-        let is_replica = decision.role == Role::Replica;
-        if !had_copy || dropped.is_some() || was_owner && is_replica {
-            self.replication.dedup.note_new_copy(slot, version, is_replica);
-        }
-        if !guard.companion().may_write() {
-            self.replication.detach(guard);
-        }
-        if was_owner && !is_owner(guard.companion()) {
-            self.migration.recently_migrated.note(slot, clock::boot_millis());
-        }
-        dropped
     }
+    dropped
+}
 
-    /// Applies a configuration of the NameNode: first the slots, then the view by which requests are routed. So a replication frame
-    /// that names the new version is sent after the replies for lost slots have failed.
-    ///
-    /// # Errors
-    /// When the configuration does not follow the known one; nothing is changed then.
-    pub(crate) fn configure(
-        &self,
-        topology: &Topology,
-    ) -> Result<Vec<DetachedEntries>, ViewUpdateError> {
-        let _one_at_a_time = self.configuring.lock();
-        let before = self.view();
-        let view = before.apply(topology)?;
-        // Logged before any write that it allows, so that a NameNode which has lost its store learns it from this disk (R10).
-        self.persistence.as_ref().inspect(|it| it.log_topology(topology, &view));
-        let me = self.me();
-        let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
-        let is_out_of_service = view.knows(&me) && !view.is_in_service(&me);
-        let has_changed_service =
-            is_out_of_service != (before.knows(&me) && !before.is_in_service(&me));
-        let peers = view.members_in_service().filter(|_| !is_out_of_service);
-        let peers: Vec<_> = peers.map(|member| &member.node).collect();
-        self.channels.set_members(&me, &peers, has_changed_service);
-        let former = before.members().iter().map(|member| &member.node);
-        let departed = former.clone().filter(|node| !members.contains(node)).count();
-        stats::add(&self.stats.departed_members, departed as u64);
-        self.replication.grants.lock().fence_departed(former, &members);
-        if has_changed_service {
-            // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
-            self.scripts.flush();
+/// Applies a decision that topology `version` contains to a locked slot. The caller attaches the replicas of a slot that this node
+/// owns, and reports a change if `effects` has any. Returns the entries that were dropped, to be freed after the unlock.
+pub(crate) fn assign_slot(
+    node: &Node,
+    guard: &mut SlotLock<'_>,
+    decision: Assignment,
+    version: u64,
+    effects: &mut Vec<SlotEffect>,
+) -> Option<DetachedEntries> {
+    let is_owner = |role: &SlotRole| role.access(false) != Access::NotOwner;
+    let had_copy = !matches!(
+        guard.companion().state(),
+        SlotState::None | SlotState::Importing { .. } | SlotState::Restored { .. }
+    );
+    let slot = guard.slot();
+    let was_owner = is_owner(guard.companion());
+    #[cfg(annulet_sim)]
+    crate::sim_hooks::assigning(guard, decision);
+    if was_owner && decision.role == Role::None && decision.failover > guard.companion().epoch() {
+        // Before the slot's held replies fail, so that their senders are told to wait for the failover.
+        node.lifecycle.deposed.send_replace(());
+    }
+    let dropped = step_slot(node, guard, SlotEvent::Config(decision), effects);
+    if effects.is_empty() {
+        return None;
+    }
+    if effects.contains(&SlotEffect::Fence) {
+        // Under the slot's lock: a record of the former owner that is skipped from now on is not acknowledged.
+        node.durability.replication.grants.lock().fence(version);
+        node.durability.replication.is_promoting.store(true, SeqCst);
+    }
+    if let Some(log) =
+        node.durability.log().filter(|log| decision.role != Role::None && log.term(slot).is_none())
+    {
+        // The slot begins empty here. The NameNode will expect a copy on this node's disk.
+        log.begin_term(slot, decision.began, guard.sequence());
+        log.request_sync();
+    }
+    if decision.role == Role::Owner {
+        node.pubsub.broker.note_owned_slot();
+        // A node that has missed decisions may have lost the slot and got it back within this one.
+        if !was_owner || dropped.is_some() || effects.contains(&SlotEffect::Fence) {
+            node.slots.fence.raise(slot, version);
         }
-        self.replication.set_policy(view.replication());
-        // Before any slot opens, because forwarded calls do not wait for the view.
-        settings::apply_functions(self, view.settings());
-        let mut effects = Vec::new();
-        let mut dropped = Vec::new();
-        // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
-        let mut invalidates_caches = has_changed_service
-            || before.members_in_service().any(|it| !view.is_in_service(&it.node));
-        for change in &topology.slots {
-            for slot in change.slots.iter() {
-                invalidates_caches |= change.failover.max(change.began) > before.epoch(slot);
-                self.note_owner_failure(slot, change, &before, &view, &me);
-                let mut guard = self.keyspace().lock(slot);
-                let decision = Assignment::of(change, &me);
-                dropped.extend(self.assign_slot(
-                    &mut guard,
-                    decision,
-                    view.version(),
-                    &mut effects,
-                ));
-                if !effects.is_empty() && guard.companion().may_write() {
-                    self.replication.attach(&mut guard, &view, None);
-                }
-                if self.is_remote(slot) != (change.owner.as_ref() != Some(&me)) {
-                    self.remote_slots[slot.index() / 64]
-                        .fetch_xor(1 << (slot.index() % 64), Relaxed);
-                }
+    }
+    let is_replica = decision.role == Role::Replica;
+    if !had_copy || dropped.is_some() || was_owner && is_replica {
+        node.durability.replication.dedup.note_new_copy(slot, version, is_replica);
+    }
+    if !guard.companion().may_write() {
+        node.durability.replication.detach(guard);
+    }
+    if was_owner && !is_owner(guard.companion()) {
+        node.migration.recently_migrated.note(slot, clock::boot_millis());
+    }
+    dropped
+}
+
+/// Applies a configuration of the NameNode: first the slots, then the view by which requests are routed. So a replication frame
+/// that names the new version is sent after the replies for lost slots have failed.
+///
+/// # Errors
+/// When the configuration does not follow the known one; nothing is changed then.
+pub(crate) fn configure(
+    node: &Node,
+    topology: &Topology,
+) -> Result<Vec<DetachedEntries>, ViewUpdateError> {
+    let _one_at_a_time = node.topology.configuring.lock();
+    let before = node.topology.view();
+    let view = before.apply(topology)?;
+    // Logged before any write that it allows, so that a NameNode which has lost its store learns it from this disk (R10).
+    node.durability.persistence.as_ref().inspect(|it| it.log_topology(topology, &view));
+    let me = node.topology.me();
+    let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
+    let is_out_of_service = view.knows(&me) && !view.is_in_service(&me);
+    let has_changed_service =
+        is_out_of_service != (before.knows(&me) && !before.is_in_service(&me));
+    let peers = view.members_in_service().filter(|_| !is_out_of_service);
+    let peers: Vec<_> = peers.map(|member| &member.node).collect();
+    node.pubsub.broker.set_members(&me, &peers, has_changed_service);
+    let former = before.members().iter().map(|member| &member.node);
+    let departed = former.clone().filter(|node| !members.contains(node)).count();
+    stats::add(&node.stats.departed_members, departed as u64);
+    node.durability.replication.grants.lock().fence_departed(former, &members);
+    if has_changed_service {
+        // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
+        node.scripts.cache.flush();
+    }
+    node.durability.replication.set_policy(view.replication());
+    // Before any slot opens, because forwarded calls do not wait for the view.
+    settings::apply_functions(node, view.settings());
+    let mut effects = Vec::new();
+    let mut dropped = Vec::new();
+    // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
+    let mut invalidates_caches =
+        has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
+    for change in &topology.slots {
+        for slot in change.slots.iter() {
+            invalidates_caches |= change.failover.max(change.began) > before.epoch(slot);
+            note_owner_failure(node, slot, change, &before, &view, &me);
+            let mut guard = node.slots.keyspace().lock(slot);
+            let decision = Assignment::of(change, &me);
+            dropped.extend(assign_slot(node, &mut guard, decision, view.version(), &mut effects));
+            if !effects.is_empty() && guard.companion().may_write() {
+                node.durability.replication.attach(&mut guard, &view, None);
             }
+            node.topology.set_remote(slot, change.owner.as_ref() != Some(&me));
         }
-        let mut changed = before.settings().clone().learn(view.settings());
-        changed.retain(|(name, _)| *name != ACL_RECOVERED);
-        settings::apply(self, &changed);
-        acl::apply(self, view.settings());
-        self.view.store(Arc::new(view));
-        // A configuration also ends a suspension by a refusal: the NameNode has accepted this node again.
-        self.suspension.set(is_out_of_service.then_some(SuspensionCause::OutOfService));
-        if invalidates_caches {
-            // After the view, so that no later read goes to the former owner.
-            self.channels.invalidate_caches();
-        }
-        self.changed();
-        self.release_held_replies();
-        Ok(dropped)
     }
-
-    /// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users,
-    /// or, with `includes_pause`, while a write from before a pause is in progress.
-    pub(crate) fn applied_version(&self, includes_pause: bool) -> u64 {
-        // The view is stored after the users, so the generation is at least that of this version.
-        let version = self.view().version();
-        let is_applied = self.clients.has_applied_acl(self.acl.generation())
-            && (!includes_pause || self.client_pause.is_confirmed(&self.clients));
-        if is_applied { version } else { 0 }
+    let mut changed = before.settings().clone().learn(view.settings());
+    changed.retain(|(name, _)| *name != ACL_RECOVERED);
+    settings::apply(node, &changed);
+    acl::apply(&node.acl, view.settings(), &node.settings.initial, &node.clients);
+    node.topology.set_view(view);
+    // A configuration also ends a suspension by a refusal: the NameNode has accepted this node again.
+    node.lifecycle.suspension.set(is_out_of_service.then_some(SuspensionCause::OutOfService));
+    if invalidates_caches {
+        // After the view, so that no later read goes to the former owner.
+        node.pubsub.broker.invalidate_caches();
     }
+    node.slots.changed();
+    node.pubsub.release_held_replies();
+    Ok(dropped)
+}
 
-    /// Notes what follows if a decision says that a slot has lost its owner since the view `before`.
-    fn note_owner_failure(
-        &self,
-        slot: Slot,
-        decision: &SlotsConfig,
-        before: &View,
-        view: &View,
-        me: &NodeRef,
-    ) {
-        let has_failed_over = decision.failover > before.epoch(slot);
-        let is_reset = decision.began > before.epoch(slot);
-        let holders = decision.owner.iter().chain(&decision.replicas);
-        let former_holders = || before.owner(slot).into_iter().chain(before.replicas(slot));
-        // A copy from disk may lack its last writes. It has a new process, or was not in sync.
-        let is_restored = holders
-            .clone()
-            .any(|new| former_holders().any(|old| old.id == new.id && old != new))
+/// Returns the topology version whose settings hold for all connections; 0 while a blocking command may lack a change of users,
+/// or, with `includes_pause`, while a write from before a pause is in progress.
+pub(crate) fn applied_version(node: &Node, includes_pause: bool) -> u64 {
+    // The view is stored after the users, so the generation is at least that of this version.
+    let version = node.topology.view().version();
+    let is_applied = node.clients.has_applied_acl(node.acl.generation())
+        && (!includes_pause || node.clients.pause.is_confirmed(&node.clients));
+    if is_applied { version } else { 0 }
+}
+
+/// Notes what follows if a decision says that a slot has lost its owner since the view `before`.
+fn note_owner_failure(
+    node: &Node,
+    slot: Slot,
+    decision: &SlotsConfig,
+    before: &View,
+    view: &View,
+    me: &NodeRef,
+) {
+    let has_failed_over = decision.failover > before.epoch(slot);
+    let is_reset = decision.began > before.epoch(slot);
+    let holders = decision.owner.iter().chain(&decision.replicas);
+    let former_holders = || before.owner(slot).into_iter().chain(before.replicas(slot));
+    // A copy from disk may lack its last writes. It has a new process, or was not in sync.
+    let is_restored =
+        holders.clone().any(|new| former_holders().any(|old| old.id == new.id && old != new))
             || has_failed_over && !former_holders().any(|old| Some(old) == decision.owner.as_ref());
-        if is_reset
-            || is_restored
-            || has_failed_over && self.replication.may_lose_writes_in_failover()
-        {
-            self.replication.note_loss(view.version());
-        }
-        // A slot whose replicas do not answer is without an owner first, and has its failover in a later version.
-        let has_lost_owner = has_failed_over || decision.owner.is_none();
-        if let Some(owner) =
-            before.owner(slot).filter(|_| has_lost_owner && holders.clone().any(|it| it == me))
-        {
-            self.note_failover_of(owner, view.version());
-            let others = holders
-                .filter(|it| *it != me)
-                .map(|it| TailRecipient { owner: owner.clone(), replica: it.clone() });
-            self.replication.tails_to_share.lock().extend(others);
-        }
+    if is_reset
+        || is_restored
+        || has_failed_over && node.durability.replication.may_lose_writes_in_failover()
+    {
+        node.durability.replication.note_loss(view.version());
     }
+    // A slot whose replicas do not answer is without an owner first, and has its failover in a later version.
+    let has_lost_owner = has_failed_over || decision.owner.is_none();
+    if let Some(owner) =
+        before.owner(slot).filter(|_| has_lost_owner && holders.clone().any(|it| it == me))
+    {
+        node.pubsub.note_failover_of(owner, view.version());
+        let others = holders
+            .filter(|it| *it != me)
+            .map(|it| TailRecipient { owner: owner.clone(), replica: it.clone() });
+        node.durability.replication.tails_to_share.lock().extend(others);
+    }
+}
 
-    /// Serves the slots to which this node was promoted, if the leases of their former owners have ended. Else returns when to try again at the latest, in
-    /// boot milliseconds.
-    pub(crate) fn activate_promoted_slots(&self) -> Result<(), u64> {
-        // No further promotion can come between the check and the slots.
-        let _one_at_a_time = self.configuring.lock();
-        let until_ms = self.replication.grants.lock().fenced_until_ms();
-        if clock::boot_millis() < until_ms {
-            return Err(until_ms);
-        }
-        let view = self.view();
-        let me = self.me();
-        let mut effects = Vec::new();
-        let mut count = 0;
-        let mut is_complete = true;
-        for slot in Slot::all().filter(|&slot| view.owner(slot) == Some(&me)) {
-            let mut guard = self.keyspace().lock(slot);
-            if let SlotState::Promoting { term } = *guard.companion().state() {
-                if guard.is_checked_out() {
-                    // A slow record of the former owner is being applied.
-                    is_complete = false;
-                    continue;
-                }
-                if guard.sequence() == NO_SEQUENCE {
-                    stats::add(&self.stats.migration_slots_lost, 1);
-                    tracing::error!(%slot, "this node was promoted after it had dropped a diverged replica: the slot starts empty, its keys are lost");
-                }
-                // Watchers from an earlier time as the owner have missed the changes since.
-                guard.entries().clear_watchers();
-                self.step_slot(&mut guard, SlotEvent::Activate, &mut effects);
-                if let Some(log) = self.log() {
-                    log.begin_term(slot, guard.companion().epoch(), guard.sequence());
-                }
-                self.replication.attach(&mut guard, &view, term);
-                count += 1;
+/// Serves the slots to which this node was promoted, if the leases of their former owners have ended. Else returns when to try again at the latest, in
+/// boot milliseconds.
+pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
+    // No further promotion can come between the check and the slots.
+    let _one_at_a_time = node.topology.configuring.lock();
+    let until_ms = node.durability.replication.grants.lock().fenced_until_ms();
+    if clock::boot_millis() < until_ms {
+        return Err(until_ms);
+    }
+    let view = node.topology.view();
+    let me = node.topology.me();
+    let mut effects = Vec::new();
+    let mut count = 0;
+    let mut is_complete = true;
+    for slot in Slot::all().filter(|&slot| view.owner(slot) == Some(&me)) {
+        let mut guard = node.slots.keyspace().lock(slot);
+        if let SlotState::Promoting { term } = *guard.companion().state() {
+            if guard.is_checked_out() {
+                // A slow record of the former owner is being applied.
+                is_complete = false;
+                continue;
             }
-        }
-        self.replication.is_promoting.store(!is_complete, SeqCst);
-        if count > 0 || is_complete {
-            self.changed();
-            tracing::info!(
-                "promoted: this node serves {count} slots that it had as a replica or on its disk"
-            );
-        }
-        if is_complete { Ok(()) } else { Err(u64::MAX) }
-    }
-
-    /// Starts over after having been declared dead: with a new incarnation and without keys.
-    pub(crate) fn start_over(&self) -> Vec<DetachedEntries> {
-        let _one_at_a_time = self.configuring.lock();
-        // The low half stays: it is part of the ids of requests that may still be retried.
-        let inc = Incarnation(u128::from(random::u64()) << 64 | u128::from(self.me().inc.0 as u64));
-        let reborn = NodeRef { id: self.resolved.id.clone(), inc };
-        self.identity.store(Arc::new(reborn));
-        self.deposed.send_replace(());
-        self.unreachable.clear();
-        let mut dropped = Vec::new();
-        // The node may have been declared dead before it received the answer to its registration.
-        if self.cluster_id().is_none() {
-            return dropped;
-        }
-        for slot in Slot::all() {
-            let mut guard = self.keyspace().lock(slot);
-            if guard.is_replicated() {
-                self.replication.fail_held_replies(slot, |_| true);
+            if guard.sequence() == NO_SEQUENCE {
+                stats::add(&node.stats.migration_slots_lost, 1);
+                tracing::error!(%slot, "this node was promoted after it had dropped a diverged replica: the slot starts empty, its keys are lost");
             }
-            let epoch = guard.companion().epoch();
-            *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);
-            dropped.push(self.detach(&mut guard));
+            // Watchers from an earlier time as the owner have missed the changes since.
+            guard.entries().clear_watchers();
+            step_slot(node, &mut guard, SlotEvent::Activate, &mut effects);
+            if let Some(log) = node.durability.log() {
+                log.begin_term(slot, guard.companion().epoch(), guard.sequence());
+            }
+            node.durability.replication.attach(&mut guard, &view, term);
+            count += 1;
         }
-        self.replication.inbound.lock().clear();
-        self.channels.invalidate_caches();
-        self.changed();
-        self.release_held_replies();
-        dropped
     }
+    node.durability.replication.is_promoting.store(!is_complete, SeqCst);
+    if count > 0 || is_complete {
+        node.slots.changed();
+        tracing::info!(
+            "promoted: this node serves {count} slots that it had as a replica or on its disk"
+        );
+    }
+    if is_complete { Ok(()) } else { Err(u64::MAX) }
+}
 
-    /// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
-    pub(crate) fn detach(&self, guard: &mut SlotLock<'_>) -> DetachedEntries {
-        if guard.is_checked_out() {
-            self.busy.revoke(guard.slot());
-        }
-        if let Some(log) = self.log() {
-            guard.seal(&[]);
-            log.reset(guard.slot());
-        }
-        self.replication.detach(guard);
-        guard.detach()
+/// Starts over after having been declared dead: with a new incarnation and without keys.
+pub(crate) fn start_over(node: &Node) -> Vec<DetachedEntries> {
+    let _one_at_a_time = node.topology.configuring.lock();
+    node.topology.renew_incarnation();
+    node.lifecycle.deposed.send_replace(());
+    node.network.unreachable.clear();
+    let mut dropped = Vec::new();
+    // The node may have been declared dead before it received the answer to its registration.
+    if node.topology.cluster_id().is_none() {
+        return dropped;
     }
+    for slot in Slot::all() {
+        let mut guard = node.slots.keyspace().lock(slot);
+        if guard.is_replicated() {
+            node.durability.replication.fail_held_replies(slot, |_| true);
+        }
+        let epoch = guard.companion().epoch();
+        *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);
+        dropped.push(detach(node, &mut guard));
+    }
+    node.durability.replication.inbound.lock().clear();
+    node.pubsub.broker.invalidate_caches();
+    node.slots.changed();
+    node.pubsub.release_held_replies();
+    dropped
+}
+
+/// Takes all entries out of a slot that this node has lost, and stops a command that works on them.
+pub(crate) fn detach(node: &Node, guard: &mut SlotLock<'_>) -> DetachedEntries {
+    if guard.is_checked_out() {
+        node.slots.busy.revoke(guard.slot());
+    }
+    if let Some(log) = node.durability.log() {
+        guard.seal(&[]);
+        log.reset(guard.slot());
+    }
+    node.durability.replication.detach(guard);
+    guard.detach()
 }

@@ -8,8 +8,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
+use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
+use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::settings::VERSION_CONFLICT;
 use annulet_cluster::settings::{
     CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive,
 };
@@ -17,16 +21,17 @@ use annulet_commands::{EventClasses, FunctionLibraries, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
 use annulet_resp::Error;
 use annulet_store::DbKind;
+use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::config::fsync_policy::FsyncPolicy;
-use crate::memory;
 use crate::node::Node;
-pub(crate) use crate::state::network::pending_changes::{
-    ChangeOutcome, PendingConfigChanges, change_cluster,
-};
 use crate::state::{acl, clients};
 
+/// How long a change may wait for the link to the NameNode.
+const SEND_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the NameNode may take to answer then: after a start it decides nothing for a while.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
 /// What CONFIG GET shows for a password of which only the hash is known.
 const REDACTED: &str = "(redacted)";
 
@@ -35,13 +40,14 @@ const REDACTED: &str = "(redacted)";
 fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
     Some(match setting.name() {
         "acllog-max-len" => |node, new| node.acl.log.set_len_max(new.acllog_max_len),
-        "busy-reply-threshold" => {
-            |node, new| node.busy_reply_threshold_ms.store(new.busy_reply_threshold, Relaxed)
-        }
+        "busy-reply-threshold" => |node, new| {
+            node.settings.busy_reply_threshold_ms.store(new.busy_reply_threshold, Relaxed)
+        },
         // The snapshot writer reads the current settings.
         "compaction-min-size" => |_, _| {},
         "fsync" => |node, new| {
-            node.log()
+            node.durability
+                .log()
                 .inspect(|log| log.set_policy(FsyncPolicy::parse(&new.fsync).unwrap_or_default()));
         },
         "latency-monitor-threshold" => {
@@ -50,25 +56,30 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "maxclients" => {
             |node, new| node.clients.set_max(new.maxclients.min(node.clients.ceiling()))
         }
-        "maxmemory" => memory::set_limit,
+        "maxmemory" => |node, new| node.memory.set_limit(new),
         "maxmemory-clients" => |node, new| {
             node.clients.set_buffer_bytes_max(clients::buffers_max(new.maxmemory_clients))
         },
         "maxmemory-policy" => {
-            |node, new| memory::set_policy(node, DbKind::Sharded, &new.maxmemory_policy)
+            |node, new| node.memory.set_policy(DbKind::Sharded, &new.maxmemory_policy)
         }
         "maxmemory-samples" => |node, new| node.memory.set_samples(new.maxmemory_samples),
         "migration-rate-limit" => {
             |node, new| node.migration.rate_limiter.set(new.migration_rate_limit)
         }
         "min-replicas-to-write" => |node, new| {
-            node.replication.min_replicas_to_write.store(new.min_replicas_to_write, Relaxed)
+            node.durability
+                .replication
+                .min_replicas_to_write
+                .store(new.min_replicas_to_write, Relaxed)
         },
         "notify-keyspace-events" => |node, new| {
             let classes = EventClasses::parse(&new.notify_keyspace_events).unwrap_or_default();
-            node.key_events.set_classes(classes);
+            node.pubsub.key_events.set_classes(classes);
         },
-        "protected-mode" => |node, new| node.is_protected.store(new.protected_mode, Relaxed),
+        "protected-mode" => {
+            |node, new| node.settings.is_protected.store(new.protected_mode, Relaxed)
+        }
         "slowlog-log-slower-than" => {
             |node, new| node.stats.set_slow_log_micros(new.slowlog_log_slower_than.cast_unsigned())
         }
@@ -79,14 +90,14 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
             node.memory.commands.stream_node_max_entries.store(new.stream_node_max_entries, Relaxed)
         },
         "tracking-table-max-keys" => {
-            |node, new| node.tracked_keys_max.store(new.tracking_table_max_keys, Relaxed)
+            |node, new| node.settings.tracked_keys_max.store(new.tracking_table_max_keys, Relaxed)
         }
         "timeout" => |node, new| {
-            node.idle_timeout_s.store(new.timeout, Relaxed);
+            node.settings.idle_timeout_s.store(new.timeout, Relaxed);
             node.clients.wake_all();
         },
         "unsharded-maxmemory-policy" => {
-            |node, new| memory::set_policy(node, DbKind::Unsharded, &new.unsharded_maxmemory_policy)
+            |node, new| node.memory.set_policy(DbKind::Unsharded, &new.unsharded_maxmemory_policy)
         }
         // Only CONFIG GET reads the encoding thresholds.
         "hash-max-listpack-entries"
@@ -112,7 +123,7 @@ pub(crate) fn is_mutable(name: &str) -> bool {
 /// Puts the node's own settings into effect when it has joined a cluster. `maxmemory` follows when the node knows the
 /// other members, on which "auto" depends.
 pub(crate) fn apply_initial(node: &Node) {
-    let config = node.current_config.lock();
+    let config = node.settings.current.lock();
     let settings = Config::settings().iter().filter(|setting| setting.name() != "maxmemory");
     settings.filter_map(apply_hook).for_each(|apply| apply(node, &config));
 }
@@ -121,7 +132,7 @@ pub(crate) fn apply_initial(node: &Node) {
 pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, String)> {
     let user = node.acl.users().default_user().clone();
     let configured =
-        node.config.requirepass.clone().filter(|it| user.accepts(it.reveal().as_bytes()));
+        node.settings.initial.requirepass.clone().filter(|it| user.accepts(it.reveal().as_bytes()));
     let effective = Config {
         requirepass: (!user.is_passwordless())
             .then(|| configured.unwrap_or_else(|| REDACTED.to_owned().into())),
@@ -130,12 +141,16 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
         maxmemory: node.memory.max().to_string(),
         maxmemory_clients: node.clients.buffer_bytes_max() as u64,
         maxmemory_policy: node.memory.policy_of(mode).name().to_owned(),
-        ..node.current_config.lock().clone()
+        ..node.settings.current.lock().clone()
     };
     let rows = |setting: &'static Setting<Config>| {
         setting.names.iter().map(|name| (name.as_str(), (setting.get)(&effective)))
     };
-    Config::settings().iter().flat_map(rows).chain(node.view().replication().values()).collect()
+    Config::settings()
+        .iter()
+        .flat_map(rows)
+        .chain(node.topology.view().replication().values())
+        .collect()
 }
 
 /// The checked values of one CONFIG SET, or new users or functions.
@@ -144,7 +159,7 @@ pub(crate) struct ConfigChange {
     /// By the names of their settings.
     values: BTreeMap<String, String>,
     /// The version of the users or functions from which new ones were derived.
-    pub(crate) base_version: u64,
+    base_version: u64,
 }
 
 impl ConfigChange {
@@ -232,8 +247,8 @@ impl ConfigChange {
 
     /// Returns the changes as they are sent to the NameNode. A value that an earlier release has stored there under an
     /// alias changes too: otherwise it would override the new one on nodes that start later.
-    pub(crate) fn into_texts(mut self, node: &Node) -> BTreeMap<String, String> {
-        for stored in node.view().settings().names() {
+    fn into_texts(mut self, node: &Node) -> BTreeMap<String, String> {
+        for stored in node.topology.view().settings().names() {
             if let Some(text) = Config::setting(stored).and_then(|it| self.values.get(it.name())) {
                 self.values.insert(stored.to_owned(), text.clone());
             }
@@ -245,14 +260,14 @@ impl ConfigChange {
 /// Applies new values to this node. One that it cannot take, which only another node can have accepted, is logged.
 pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
     // Locked throughout, so that of two concurrent changes the one that CONFIG GET shows is the one in effect.
-    let mut current = node.current_config.lock();
+    let mut current = node.settings.current.lock();
     // The NameNode applies the replication policy, and publishes it in each configuration. `acl::apply` applies the users.
     for &(name, value) in values
         .iter()
         .filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name) && !is_sensitive(name))
     {
         if name == CLIENT_PAUSE {
-            node.client_pause.apply_stored(value, &node.clients);
+            node.clients.pause.apply_stored(value, &node.clients);
             continue;
         }
         let mut new = current.clone();
@@ -272,7 +287,7 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
 /// Adopts the function libraries in the cluster's settings. One call runs at a time.
 pub(super) fn apply_functions(node: &Node, settings: &Settings) {
     let version = settings.version_of(FUNCTIONS);
-    if version == node.scripts.functions().version {
+    if version == node.scripts.cache.functions().version {
         return;
     }
     let mut libraries = FunctionLibraries::decode(settings.get(FUNCTIONS).unwrap_or_default())
@@ -281,7 +296,7 @@ pub(super) fn apply_functions(node: &Node, settings: &Settings) {
             FunctionLibraries::default()
         });
     libraries.version = version;
-    node.scripts.set_functions(libraries);
+    node.scripts.cache.set_functions(libraries);
 }
 
 /// Parses a new value of a mutable setting into `config`, and returns the setting. [`DEFAULT`] is the value with which
@@ -300,7 +315,7 @@ fn parse_into(
         _ => "can't set immutable config",
     })?;
     if text.eq_ignore_ascii_case(DEFAULT) {
-        return (setting.set)(config, &(setting.get)(&node.config)).map(|()| setting);
+        return (setting.set)(config, &(setting.get)(&node.settings.initial)).map(|()| setting);
     }
     (setting.set)(config, text)?;
     let ceiling = node.clients.ceiling();
@@ -310,4 +325,54 @@ fn parse_into(
         ));
     }
     Ok(setting)
+}
+
+/// What has become of a change that was valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ChangeOutcome {
+    Applied,
+    /// Nothing was changed, because another change of users or functions came first. This node has that one by now.
+    Conflict,
+}
+
+/// Changes settings of the whole cluster through the NameNode. They hold on this node when this returns.
+///
+/// # Errors
+/// When the NameNode is down or refuses, and nothing was changed; or when the outcome is unknown.
+pub(crate) async fn change_cluster(
+    node: &Node,
+    change: ConfigChange,
+) -> Result<ChangeOutcome, Error> {
+    let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
+    let base_version = change.base_version;
+    let settings = change.into_texts(node);
+    // Limits are checked here first: larger values might exceed those of the link.
+    Settings::default().set(settings.clone(), 0).map_err(refused)?;
+    let (guard, mut answered) = node.network.config_changes.begin();
+    let message = ToNameNode::Change { number: guard.number, settings, base_version };
+    let exchange = async {
+        // Fails only when the node stops.
+        let _ = node.network.control.send(message).await;
+        (&mut answered).await.ok()
+    };
+    let answer = match timeout(SEND_TIMEOUT, exchange).await {
+        Ok(answer) => answer,
+        Err(_) if guard.withdraw() => {
+            let reason = format!(
+                "the NameNode at {} is unreachable, and it stores the cluster settings and users; nothing was changed (a cluster port changes settings for one node)",
+                node.settings.initial.namenode
+            );
+            return Err(Error::TryAgain { reason });
+        }
+        Err(_) => timeout(ANSWER_TIMEOUT, answered).await.ok().and_then(Result::ok),
+    };
+    match answer {
+        Some(None) => Ok(ChangeOutcome::Applied),
+        Some(Some(reason)) if reason == VERSION_CONFLICT => Ok(ChangeOutcome::Conflict),
+        Some(Some(reason)) => Err(refused(reason)),
+        None => {
+            let reason = "the NameNode did not answer; CONFIG GET or ACL LIST shows the current value, and the same change may be sent again";
+            Err(Error::Indeterminate { reason: reason.to_owned() })
+        }
+    }
 }

@@ -51,7 +51,7 @@ static REVOKED: LogRateLimiter = LogRateLimiter::new();
 pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
     let node = Arc::clone(node);
     let limiter = ConnectionLimiter::new(UNAUTHENTICATED_MAX);
-    let acceptor = TlsAcceptor::new(&node.tls);
+    let acceptor = TlsAcceptor::new(&node.network.tls);
     tokio::spawn(async move {
         while let Some(stream) = next_connection(&node, &listener).await {
             // Fails only for a broken connection, which the next read notices.
@@ -115,8 +115,9 @@ async fn pass_on(
     match greeting.purpose {
         LinkPurpose::Migration => {
             // Cluster clients are redirected here as soon as the first slot has migrated.
-            let mut changes = node.changes();
-            let opened = changes.wait_for(|_| node.has_opened_ports.load(Ordering::Relaxed));
+            let mut changes = node.slots.changes();
+            let opened =
+                changes.wait_for(|_| node.lifecycle.has_opened_ports.load(Ordering::Relaxed));
             drop(tokio::time::timeout(OPEN_TIMEOUT, opened).await);
             migration::target::start(node, socket).await
         }
@@ -156,14 +157,14 @@ struct InboundGuard(Arc<Node>);
 
 impl InboundGuard {
     fn new(node: &Arc<Node>) -> Self {
-        node.peers_inbound.fetch_add(1, Ordering::Relaxed);
+        node.network.peers_inbound.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(node))
     }
 }
 
 impl Drop for InboundGuard {
     fn drop(&mut self) {
-        self.0.peers_inbound.fetch_sub(1, Ordering::Relaxed);
+        self.0.network.peers_inbound.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -175,7 +176,7 @@ async fn greet(
     caller: IpAddr,
     permit: Permit,
 ) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, acceptor, stream)) => {
             greeting.map_err(|_| format!("no handshake within {GREETING_TIMEOUT:?}"))?
@@ -195,7 +196,7 @@ async fn greeting(
 ) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
     let Some(mut socket) = acceptor.accept(stream).await.map(Socket::new) else { return Ok(None) };
     let mut parser = RequestParser::new(GREETING_LIMITS);
-    let mut handshake = ServerHandshake::new(node.secret.clone());
+    let mut handshake = ServerHandshake::new(node.network.secret.clone());
     let mut frames = 0;
     loop {
         match parser.parse(&socket.input).map_err(|error| error.to_string())? {
@@ -231,8 +232,8 @@ async fn greeting(
 /// Waits until this node has joined the cluster. Other nodes may connect as soon as the NameNode has accepted this one,
 /// which can be before it has received the answer.
 async fn joined(node: &Node) {
-    let mut changes = node.changes();
-    let welcomed = changes.wait_for(|_| node.cluster_id().is_some());
+    let mut changes = node.slots.changes();
+    let welcomed = changes.wait_for(|_| node.topology.cluster_id().is_some());
     // On a timeout the caller is refused with the reason.
     let _ = tokio::time::timeout(JOIN_TIMEOUT, welcomed).await;
 }
@@ -258,7 +259,7 @@ fn answer(
     }
     let greeting = PeerGreeting::decode(args);
     let objection = match &greeting {
-        Some(greeting) => greeting.objection(node.cluster_id(), handshake),
+        Some(greeting) => greeting.objection(node.topology.cluster_id(), handshake),
         None => Some(
             "the peer port is for other nodes: PEER version cluster-id node-id incarnation purpose"
                 .to_owned(),
@@ -266,7 +267,7 @@ fn answer(
     };
     match (greeting, objection) {
         (Some(greeting), None) => {
-            let me = node.me();
+            let me = node.topology.me();
             let inc = me.inc.to_string();
             write_request(
                 out,

@@ -16,15 +16,16 @@ use tokio::sync::{mpsc, watch};
 use super::ports::{BoundPorts, ClientPort};
 use super::{handshake, ports};
 use crate::config::{Config, ConfigError};
-use crate::durability::persistence::Persistence;
 use crate::info::metrics;
-use crate::memory;
-use crate::memory::spill::{self, Spill};
-use crate::node::{CONTROL_QUEUE_MESSAGES_MAX, Node};
+use crate::memory::spill::{self};
+use crate::node::{Node, NodeResources};
 use crate::peer::scripts;
+use crate::reconfiguration::assignment;
 use crate::session::ClientAcceptor;
 use crate::state::acl::Acl;
-use crate::state::lifecycle::{ClientPortState, ControlLinkState, DrainState};
+use crate::state::lifecycle::{ClientPortState, DrainState};
+use crate::state::network::CONTROL_QUEUE_MESSAGES_MAX;
+use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{control, drain, housekeeping, replication, watchdog};
@@ -95,7 +96,7 @@ pub struct DataNode {
 
 impl std::fmt::Debug for DataNode {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "DataNode({})", self.node.me())
+        write!(f, "DataNode({})", self.node.topology.me())
     }
 }
 
@@ -147,24 +148,20 @@ impl DataNode {
             .map(|path| open_value_store(path, config.spill_max))
             .transpose();
         let spill = spill.map_err(|error| StartError::Disk(error.to_string()))?;
-        let mut node = Node::new((config, secret), resolved, workers, control);
-        (node.tls, node.acl) = (tls, acl);
-        node.spill = spill.map(|store| Box::new(Spill::new(&node, store)));
-        let node = Arc::new(match directory {
-            Some(directory) => node.with_persistence(Persistence::new(directory)),
-            None => node,
-        });
+        let resources =
+            NodeResources { secret, tls, acl, data_directory: directory, spill_store: spill };
+        let node = Arc::new(Node::new(config, resolved, resources, workers, control));
         if let Some(cluster) = identity.and_then(|identity| identity.cluster) {
-            node.is_loading.store(true, Ordering::Relaxed);
-            node.join(cluster.id, cluster.hash_seed);
+            node.lifecycle.is_loading.store(true, Ordering::Relaxed);
+            assignment::join(&node, cluster.id, cluster.hash_seed);
         }
-        node.script_info.get_or_init(|| metrics::script_info(&node));
+        node.scripts.info.get_or_init(|| metrics::script_info(&node));
         handshake::listen(&node, peer);
-        let control_link = node.control_link.subscribe();
+        let control_link = node.network.control_link.subscribe();
         let (opened, opened_seen) = watch::channel(None);
         if let Some(port) = metrics {
             let pages = metrics::pages(&node, opened_seen.clone());
-            http::serve(port, &node.tls, node.stop.subscribe(), pages)
+            http::serve(port, &node.network.tls, node.lifecycle.stop.subscribe(), pages)
                 .map_err(ports::naming("metrics_listen"))?;
         }
         let slot_work = JobThread::start()?;
@@ -172,10 +169,14 @@ impl DataNode {
         let keeper = Arc::clone(&node);
         task::thread("annulet-keeper", move || housekeeping::run(keeper))?;
         let evicting = Arc::clone(&node);
-        task::thread("annulet-evictor", move || memory::run_background_eviction(evicting))?;
-        if node.spill.is_some() {
+        task::thread("annulet-evictor", async move || {
+            evicting.memory.run_background_eviction(&evicting.lifecycle).await
+        })?;
+        if node.memory.spill.is_some() {
             let spilling = Arc::clone(&node);
-            task::thread("annulet-spiller", move || spill::run(spilling))?;
+            task::thread("annulet-spiller", async move || {
+                spill::run(&spilling.memory, &spilling.lifecycle).await
+            })?;
         }
         tokio::spawn(watchdog::run(Arc::clone(&node)));
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
@@ -200,13 +201,16 @@ impl DataNode {
         let outcome = opened.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
         match outcome {
             Ok(Some(Ok(()))) => Ok(()),
-            Ok(Some(Err(reason))) => Err(match *self.node.control_link.borrow() {
+            Ok(Some(Err(reason))) => Err(match *self.node.network.control_link.borrow() {
                 ControlLinkState::Refused(_) => {
-                    let reason = match &self.node.config.data_dir {
+                    let reason = match &self.node.settings.initial.data_dir {
                         Some(path) => format!("{reason} (its --data-dir is {})", path.display()),
                         None => reason,
                     };
-                    StartError::Refused { namenode: self.node.config.namenode.clone(), reason }
+                    StartError::Refused {
+                        namenode: self.node.settings.initial.namenode.clone(),
+                        reason,
+                    }
                 }
                 ControlLinkState::DiskFailed(_) => StartError::Disk(reason),
                 _ => StartError::Listen(io::Error::other(reason)),
@@ -223,8 +227,8 @@ impl DataNode {
     /// When the timeout is reached, or when the NameNode refuses or is down and no peer stays up to take the keys. The
     /// node continues to serve.
     pub async fn drain(&self, timeout: Duration) -> Result<(), DrainError> {
-        self.node.is_stopping.store(true, Ordering::Relaxed);
-        let mut state = self.node.drain.subscribe();
+        self.node.lifecycle.is_stopping.store(true, Ordering::Relaxed);
+        let mut state = self.node.lifecycle.drain.subscribe();
         let ended = async {
             drain::request(&self.node, false).await;
             tokio::select! {
@@ -234,9 +238,9 @@ impl DataNode {
             }
         };
         tokio::time::timeout(timeout, ended).await.unwrap_or_else(|_| {
-            if self.node.slots_owned() == 0 {
+            if self.node.topology.slots_owned() == 0 {
                 // Only clients and replicas are left, so no key is lost.
-                let replicas = self.node.slots_replicated();
+                let replicas = self.node.topology.slots_replicated();
                 if replicas > 0 {
                     tracing::warn!(replicas, "stopping before these replicas were rebuilt on other nodes; \"annulet status\" shows what delays that");
                 }
@@ -275,11 +279,11 @@ impl DataNode {
 
     /// Returns why the drain cannot go on now.
     fn drain_obstacle(&self) -> Option<DrainError> {
-        if let DrainState::Refused(reason) = &*self.node.drain.borrow() {
+        if let DrainState::Refused(reason) = &*self.node.lifecycle.drain.borrow() {
             return Some(DrainError::Refused(reason.clone()));
         }
-        let namenode = self.node.config.namenode.clone();
-        (!self.node.has_namenode()).then_some(DrainError::NameNodeUnreachable { namenode })
+        let namenode = self.node.settings.initial.namenode.clone();
+        (!self.node.network.has_namenode()).then_some(DrainError::NameNodeUnreachable { namenode })
     }
 
     /// Waits until the node has left the cluster and nothing needs it any more. Returns one line that says so.
@@ -296,7 +300,7 @@ impl DataNode {
 
     /// Returns whether the node has a data directory.
     pub fn is_persistent(&self) -> bool {
-        self.node.persistence.is_some()
+        self.node.durability.persistence.is_some()
     }
 
     /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients, syncs the log, and lets the
@@ -307,19 +311,24 @@ impl DataNode {
     pub async fn close(&self) -> Result<(), String> {
         self.close_clients().await;
         let has_started = matches!(
-            *self.node.control_link.borrow(),
+            *self.node.network.control_link.borrow(),
             ControlLinkState::Linked | ControlLinkState::Unreachable
         );
-        let Some(log) = self.node.log().filter(|_| has_started && !*self.node.stop.borrow()) else {
+        let Some(log) = self
+            .node
+            .durability
+            .log()
+            .filter(|_| has_started && !*self.node.lifecycle.stop.borrow())
+        else {
             return Ok(());
         };
         let synced = log.close().await;
         // With the end of the log, the NameNode can tell this directory from an earlier copy.
-        self.node.heartbeat_requested.notify_one();
+        self.node.network.heartbeat_requested.notify_one();
         // The replicas take over, and in async mode they may lack acknowledged writes. No write begins any more.
-        let replication = &self.node.replication;
+        let replication = &self.node.durability.replication;
         let caught_up = replication.wait_for_acks(replication.barrier_for_all());
-        let timeout = Duration::from_millis(self.node.config.replica_timeout_ms);
+        let timeout = Duration::from_millis(self.node.settings.initial.replica_timeout_ms);
         if tokio::time::timeout(timeout, caught_up).await != Ok(Ok(()))
             && !replication.is_synchronous()
         {
@@ -333,17 +342,17 @@ impl DataNode {
 
     /// Waits until a client sends SHUTDOWN.
     pub async fn shutdown_requested(&self) {
-        self.node.shutdown_requested.notified().await;
+        self.node.lifecycle.shutdown_requested.notified().await;
     }
 
     /// Stops the node at once; keys that are not on its disk are lost.
     pub fn stop(&self) {
-        self.node.halt();
+        self.node.lifecycle.halt(&self.node.clients);
     }
 
     /// Returns the announced addresses of the node's ports.
     pub fn addresses(&self) -> &Addresses {
-        &self.node.resolved.announce
+        &self.node.settings.resolved.announce
     }
 }
 
@@ -355,7 +364,7 @@ async fn open(
     mut control_link: watch::Receiver<ControlLinkState>,
     opened: watch::Sender<Option<Result<(), String>>>,
 ) {
-    if node.is_loading()
+    if node.lifecycle.is_loading()
         && let Err(error) = accept_clients(&node, std::mem::take(&mut clients))
     {
         opened.send_replace(Some(Err(error.to_string())));
@@ -379,22 +388,22 @@ async fn open(
         if let Some(drain) = drain {
             tokio::spawn(drain::listen(Arc::clone(&node), drain));
         }
-        let mut changes = node.changes();
-        while !node.view().is_assigned() {
+        let mut changes = node.slots.changes();
+        while !node.topology.view().is_assigned() {
             if changes.changed().await.is_err() {
                 break;
             }
         }
-        memory::set_limit(&node, &node.current_config.lock());
+        node.memory.set_limit(&node.settings.current.lock());
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
-        node.channels.snapshots_received().await;
-        node.is_loading.store(false, Ordering::Relaxed);
-        accept_clients(&node, clients).inspect(|()| node.heartbeat_requested.notify_one())
+        node.pubsub.broker.snapshots_received().await;
+        node.lifecycle.is_loading.store(false, Ordering::Relaxed);
+        accept_clients(&node, clients).inspect(|()| node.network.heartbeat_requested.notify_one())
     };
     let outcome = early.await.map_err(|error| error.to_string());
     if outcome.is_ok() {
-        tracing::info!(address = %node.resolved.announce.client, "open for clients");
+        tracing::info!(address = %node.settings.resolved.announce.client, "open for clients");
     }
     opened.send_replace(Some(outcome));
 }
@@ -404,8 +413,8 @@ fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
         let mode = port.mode;
         accept(node, port.listen()?, mode);
     }
-    node.has_opened_ports.store(true, Ordering::Relaxed);
-    node.changed();
+    node.lifecycle.has_opened_ports.store(true, Ordering::Relaxed);
+    node.slots.changed();
     Ok(())
 }
 
@@ -413,8 +422,8 @@ fn accept_clients(node: &Arc<Node>, ports: Vec<ClientPort>) -> io::Result<()> {
 pub(crate) fn accept(node: &Arc<Node>, mut listener: TcpListener, mode: Mode) {
     let acceptor = Arc::new(ClientAcceptor::new(node, mode));
     let node = Arc::clone(node);
-    let mut state = node.client_ports.subscribe();
-    let mut stop = node.stop.subscribe();
+    let mut state = node.lifecycle.client_ports.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     let address = listener.local_addr().map(|it| it.to_string()).unwrap_or_default();
     let accept = async move {
         loop {
@@ -464,7 +473,7 @@ async fn reopen(state: &mut watch::Receiver<ClientPortState>, address: &str) -> 
 
 /// Accepts one connection; `None` when the node has stopped.
 pub(crate) async fn next_connection(node: &Node, listener: &TcpListener) -> Option<TcpStream> {
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     loop {
         let accepted: io::Result<(TcpStream, SocketAddr)> = tokio::select! {
             accepted = listener.accept() => accepted,

@@ -39,7 +39,12 @@ pub(super) struct AcceptedClient {
 impl ClientAcceptor {
     pub(crate) fn new(node: &Arc<Node>, mode: Mode) -> Self {
         let refusal_limiter = ConnectionLimiter::new(REFUSED_HANDSHAKES_MAX);
-        Self { node: Arc::clone(node), mode, tls: TlsAcceptor::new(&node.tls), refusal_limiter }
+        Self {
+            node: Arc::clone(node),
+            mode,
+            tls: TlsAcceptor::new(&node.network.tls),
+            refusal_limiter,
+        }
     }
 
     /// Registers a connection and performs its handshake. Returns `None` if it was refused or has ended.
@@ -59,14 +64,14 @@ impl ClientAcceptor {
         session.user = Arc::clone(node.acl.users().default_user());
         let needs_password = !session.user.needs_no_password();
         if !caller.to_canonical().is_loopback()
-            && node.is_protected.load(Ordering::Relaxed)
+            && node.settings.is_protected.load(Ordering::Relaxed)
             && !needs_password
         {
             self.refuse(stream, caller, &Error::ProtectedMode).await;
             return None;
         }
         // During its handshake a connection counts as unauthenticated, so at `maxclients` a stalled one yields to a new one.
-        session.authenticated = !needs_password && !node.tls.is_enabled();
+        session.authenticated = !needs_password && !node.network.tls.is_enabled();
         let Some(record) = node.clients.admit(&session) else {
             self.refuse(stream, caller, &Error::TooManyClients).await;
             return None;
@@ -108,7 +113,7 @@ impl ClientAcceptor {
             biased;
             stream = self.tls.accept(stream) => stream,
             () = cancelled => None,
-            () = tokio::time::sleep(Duration::from_millis(self.node.config.auth_timeout_ms)) => None,
+            () = tokio::time::sleep(Duration::from_millis(self.node.settings.initial.auth_timeout_ms)) => None,
         }
     }
 }

@@ -128,7 +128,7 @@ pub(super) async fn access_file(
     node: &Node,
     action: AclFileAction,
 ) -> Result<Option<ConfigChange>, Error> {
-    let Some(path) = node.config.aclfile.clone() else {
+    let Some(path) = node.settings.initial.aclfile.clone() else {
         let text = "ERR This Redis instance is not configured to use an ACL file. Users are durable without one; start the node with --aclfile to use one";
         return Err(Error::Other(text.to_owned()));
     };

@@ -123,8 +123,8 @@ impl Connection {
             && !self.session.user.is_restricted()
             && self.session.tracking.is_none()
             && !self.has_fed_monitors
-            && !node.channels.has_monitors()
-            && !node.client_pause.is_on(now_micros / 1000);
+            && !node.pubsub.broker.has_monitors()
+            && !node.clients.pause.is_on(now_micros / 1000);
         let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         for (index, request) in runnable.iter().enumerate() {
@@ -186,7 +186,7 @@ impl Connection {
 
     /// First stage: parses requests, finds their rows and slots.
     fn read_batch(&mut self, input: &[u8], buffers: &mut WorkerBuffers) -> BatchEnd {
-        let keyspace = self.shared.node.keyspace();
+        let keyspace = self.shared.node.slots.keyspace();
         let db = self.session.db;
         let mut start = 0;
         while buffers.requests.len() < BATCH_REQUESTS_MAX {
@@ -203,12 +203,13 @@ impl Connection {
             let spec = annulet_commands::resolve(args).ok();
             let key = spec.and_then(|spec| spec.keys.first(args)).map(|at| args.at(at));
             let slot = key.map(|key| db.slot_of(key));
-            let hash = key.zip(slot).filter(|(_, slot)| !self.shared.node.is_remote(*slot)).map(
-                |(key, slot)| {
+            let hash = key
+                .zip(slot)
+                .filter(|(_, slot)| !self.shared.node.topology.is_remote(*slot))
+                .map(|(key, slot)| {
                     keyspace.prefetch_slot(slot);
                     keyspace.hash(slot, db, key)
-                },
-            );
+                });
             buffers.requests.push(ParsedRequest { spec, slot, hash, length });
             if buffers.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
                 return BatchEnd::Batch;

@@ -61,7 +61,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let args = command.args.as_args();
         if shared.tracker_id.get() != 0 && !spec.is_write() && ended.is_ok() {
             let keys: Vec<_> = spec.keys.positions(args).map(|at| args.at(at)).collect();
-            shared.node.channels.track_reported(shared.client_id, Some(&keys));
+            shared.node.pubsub.broker.track_reported(shared.client_id, Some(&keys));
         }
         ended
     });
@@ -123,7 +123,7 @@ async fn run(
             }
         }
         let turn_ms = match spec.run {
-            _ if !shared.node.replication.allows_retries() => TURN_MS,
+            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
             // The owner says at once what `$` stands for, which its successor could not.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
             _ => LONG_POLL_MS_MAX,
@@ -182,8 +182,8 @@ async fn ask(
     cancellation: &Cancellation,
 ) -> Result<WaitOutcome, Error> {
     let head = command.head;
-    let view = shared.node.view();
-    if view.owner(slot) == Some(&shared.node.me()) {
+    let view = shared.node.topology.view();
+    if view.owner(slot) == Some(&shared.node.topology.me()) {
         let RequestHead { spec, db, version } = head;
         let cancellation = cancellation.clone();
         let blocked = BlockedRequest {
@@ -206,7 +206,8 @@ async fn ask(
     write_request(&mut request, args.as_args().iter());
     // Each sign of life of the owner extends this deadline.
     let keepalive_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
-    let deadline = clock::boot_millis() + keepalive_ms + shared.node.config.forward_timeout_ms;
+    let deadline =
+        clock::boot_millis() + keepalive_ms + shared.node.settings.initial.forward_timeout_ms;
     let mut request_id = 0;
     let sent = shared.retryable_send_time();
     let owner = route.owner.peer().clone();

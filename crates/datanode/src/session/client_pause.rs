@@ -24,7 +24,7 @@ impl Connection {
     #[inline]
     pub(super) fn confirm_pause(&self) -> bool {
         let shared = &self.shared;
-        let generation = self.shared.node.client_pause.generation();
+        let generation = self.shared.node.clients.pause.generation();
         if self.record.has_confirmed_pause(generation) {
             return true;
         }
@@ -38,14 +38,14 @@ impl Connection {
 
     /// Returns whether a request has to wait because of a pause, and then lets the connection sleep until that changes.
     pub(super) fn waits_for_unpause(&mut self, node: &Node, request: &Request<'_>) -> bool {
-        if !node.client_pause.is_on(request.now_micros / 1000) {
+        if !node.clients.pause.is_on(request.now_micros / 1000) {
             return false;
         }
         // Reads wait for earlier writes too: an endless pipeline would never confirm.
         if !self.confirm_pause() {
             return true;
         }
-        let pause = *node.client_pause.current.borrow();
+        let pause = *node.clients.pause.current.borrow();
         if !self.is_delayed_by(pause, node, request) {
             return false;
         }
@@ -63,9 +63,10 @@ impl Connection {
         let Request { spec, args, .. } = *request;
         let may_write = |spec: &Spec, args: Args<'_>| {
             has_effects(spec)
-                && !(is_fcall(spec) && node.scripts.functions().declares_no_writes(args.at(1)))
+                && !(is_fcall(spec)
+                    && node.scripts.cache.functions().declares_no_writes(args.at(1)))
                 && !ScriptSource::of(spec, args)
-                    .is_some_and(|it| it.declares_no_writes(&node.scripts))
+                    .is_some_and(|it| it.declares_no_writes(&node.scripts.cache))
         };
         match (spec.run, &self.queue) {
             // A pause survives restarts, so an administrator must be able to log in and end it.
@@ -91,7 +92,7 @@ async fn sleep(shared: &ConnectionState, pause: ClientPause) {
     if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
         return;
     }
-    let mut current = shared.node.client_pause.current.subscribe();
+    let mut current = shared.node.clients.pause.current.subscribe();
     while let left_ms @ 1.. = pause.until_ms.saturating_sub(clock::unix_millis()) {
         tokio::select! {
             biased;
@@ -111,8 +112,9 @@ pub(super) async fn change(
     if shared.mode == Mode::Cluster {
         return change_node(node, new).await;
     }
-    let stored =
-        || StoredPause::decode(node.view().settings().get(CLIENT_PAUSE).unwrap_or_default());
+    let stored = || {
+        StoredPause::decode(node.topology.view().settings().get(CLIENT_PAUSE).unwrap_or_default())
+    };
     let store = |it: StoredPause| settings::change(shared, ConfigChange::of_pause(it.encode()));
     let StoredPause { unpauses, mut pause } = stored();
     let Some(new) = new else {
@@ -135,10 +137,11 @@ pub(super) async fn change(
 }
 
 async fn change_node(node: &Node, new: Option<ClientPause>) -> Result<(), Error> {
-    node.client_pause
+    node.clients
+        .pause
         .change(&node.clients, |old| new.map(|new| extended(old, new)).unwrap_or_default());
-    let deadline = clock::boot_millis() + node.config.forward_timeout_ms;
-    while !node.client_pause.is_confirmed(&node.clients) {
+    let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
+    while !node.clients.pause.is_confirmed(&node.clients) {
         if clock::boot_millis() >= deadline {
             let reason = "the clients are paused, but an earlier write is still in progress";
             return Err(Error::Indeterminate { reason: reason.to_owned() });

@@ -355,7 +355,7 @@ impl ConnectionState {
         if self.must_hold(report) && !self.is_abandoned.get() {
             return self.hold(command.reply_index, command.head.spec, report, reply);
         }
-        self.note_published(self.node.resolve_published(report.published));
+        self.note_published(self.node.pubsub.resolve_published(report.published));
         self.replies
             .borrow_mut()
             .fill(command.reply_index, if self.is_abandoned.get() { &[] } else { reply });
@@ -375,7 +375,7 @@ impl ConnectionState {
     ) -> bool {
         let bytes = self.order.borrow().bytes();
         self.waiting() < commands_max
-            && (bytes == 0 || bytes_fit(bytes) && self.node.has_room_to_wait())
+            && (bytes == 0 || bytes_fit(bytes) && self.node.stats.has_room_to_wait())
     }
 
     fn waiting(&self) -> usize {
@@ -420,7 +420,7 @@ impl ConnectionState {
 
     fn deadline(&self) -> u64 {
         if self.deadline.get() == 0 {
-            self.deadline.set(clock::boot_millis() + self.node.config.forward_timeout_ms);
+            self.deadline.set(clock::boot_millis() + self.node.settings.initial.forward_timeout_ms);
         }
         self.deadline.get()
     }

@@ -23,6 +23,7 @@ use super::{barrier, forward, persistence, split, watch};
 use crate::durability::persistence::DiskRequest;
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{OwnedCall, RequestHead, slots_of};
+use crate::exec::stall;
 use crate::peer::PeerResponse;
 
 /// How often a key is moved anew because it has changed meanwhile.
@@ -36,7 +37,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let slots = slots_of(head.spec, head.db, args);
         let mut retry = Retry::new(&shared.node);
         let done = loop {
-            let view = shared.node.view();
+            let view = shared.node.topology.view();
             let owner = view.owner(slots[0]);
             // Two slots have a change record each: a failover or a crash must not keep the deletion and lose the copy.
             let has_disks = view.members().iter().any(|member| member.is_persistent);
@@ -46,7 +47,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                 return run_across_nodes(shared, command, out).await;
             }
             let reason = match forward::route(shared, &view, slots[0]) {
-                None if owner != Some(&shared.node.me()) => WaitReason::NoOwner,
+                None if owner != Some(&shared.node.topology.me()) => WaitReason::NoOwner,
                 None => match split::run_local(shared, OwnedCall::new(head, command.args.clone()))
                     .await
                 {
@@ -69,7 +70,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                     }
                 }
             };
-            let slot = slots.iter().find(|slot| shared.node.will_reopen(**slot));
+            let slot = slots.iter().find(|slot| stall::will_reopen(&shared.node, **slot));
             retry.wait(*slot.unwrap_or(&slots[0]), &reason).await?;
         };
         command.report.replace(done.report);
@@ -172,13 +173,13 @@ async fn move_key(
 
 /// Has the nodes that keep a database on disk sync their logs. Else a power loss could undo the copy of an old key and keep its deletion.
 async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
-    let (view, Some(slot)) = (shared.node.view(), db.slot()) else { return Ok(()) };
+    let (view, Some(slot)) = (shared.node.topology.view(), db.slot()) else { return Ok(()) };
     let holds = |member: &&MemberInfo| {
         view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
     };
     let members: Vec<_> =
         view.members().iter().filter(|it| it.is_persistent).filter(holds).collect();
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
     match persistence::ask(shared, &members, DiskRequest::Sync, deadline).await.contains(&None) {
         true => Err(Error::TryAgain {
             reason: format!(

@@ -30,7 +30,7 @@ impl Connection {
     ) -> BatchFlow {
         let spec = request.spec;
         self.session.command = spec.name;
-        if (node.is_loading() || node.suspension.is_active())
+        if (node.lifecycle.is_loading() || node.lifecycle.suspension.is_active())
             && let Some(error) = not_serving_error(node, spec)
         {
             self.reject(Some(spec), &error);
@@ -38,7 +38,7 @@ impl Connection {
         }
         if spec.is_write() {
             self.has_written = true;
-            if node.replication.is_enabled() || node.log().is_some() {
+            if node.durability.replication.is_enabled() || node.durability.log().is_some() {
                 self.shared.note_write(request, first_slot);
             }
         }
@@ -70,16 +70,18 @@ impl Connection {
         match spec.run {
             Run::Transaction(step) => return self.transaction(node, step, request),
             _ if self.queue.is_some() && !transaction::runs_at_once(spec) => self.enqueue(request),
-            Run::Session(_) if spec.name == "wait" && node.replication.is_enabled() => {
+            Run::Session(_) if spec.name == "wait" && node.durability.replication.is_enabled() => {
                 match is_idle {
                     true => wait::spawn(&self.shared, request),
                     false => return BatchFlow::Hold,
                 }
             }
-            Run::Session(_) if spec.name == "waitaof" && node.log().is_some() => match is_idle {
-                true => wait::spawn_waitaof(&self.shared, request),
-                false => return BatchFlow::Hold,
-            },
+            Run::Session(_) if spec.name == "waitaof" && node.durability.log().is_some() => {
+                match is_idle {
+                    true => wait::spawn_waitaof(&self.shared, request),
+                    false => return BatchFlow::Hold,
+                }
+            }
             Run::Session(_) if spec.name == "monitor" => match is_idle {
                 true => self.start_monitor(node, request),
                 false => return BatchFlow::Hold,
@@ -281,12 +283,12 @@ impl Connection {
 #[cold]
 fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
     let runs = runs_while_loading(node, spec);
-    match node.suspension.reason() {
+    match node.lifecycle.suspension.reason() {
         // The commands of a transaction may have been queued before the suspension.
         Some(reason) if !runs || matches!(spec.run, Run::Transaction(Transaction::Exec)) => {
             Some(Error::ClusterDown { reason })
         }
-        Some(_) | None => (!runs && node.is_loading()).then(loading_error),
+        Some(_) | None => (!runs && node.lifecycle.is_loading()).then(loading_error),
     }
 }
 

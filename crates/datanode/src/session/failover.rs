@@ -36,9 +36,9 @@ impl ConnectionState {
     /// Returns the time for a request that is sent now, if it could be retried after a failover.
     pub(super) fn retryable_send_time(&self) -> Option<SendTime> {
         let is_retryable =
-            self.node.replication.allows_retries() || self.in_doubt.borrow().is_some();
+            self.node.durability.replication.allows_retries() || self.in_doubt.borrow().is_some();
         is_retryable.then(|| SendTime {
-            topology: self.node.view().version(),
+            topology: self.node.topology.view().version(),
             boot_ms: clock::boot_millis(),
         })
     }
@@ -83,7 +83,7 @@ impl ConnectionState {
     pub(super) fn pending_failover_reason(&self, slot: Slot) -> Option<String> {
         let in_doubt = self.in_doubt.borrow();
         let mut attempts = in_doubt.as_ref()?.values();
-        let view = self.node.view();
+        let view = self.node.topology.view();
         attempts
             .find(|it| it.slot == slot && view.owner(slot) == Some(&it.owner))
             .map(|it| it.reason.clone())
@@ -93,7 +93,7 @@ impl ConnectionState {
     pub(super) fn local_retry(&self, reply_index: ReplyIndex) -> Option<DedupRequest> {
         let sent = self.in_doubt.borrow().as_ref()?.get(&reply_index)?.sent;
         let id = RequestId {
-            origin: self.node.me().inc.0 as u64,
+            origin: self.node.topology.me().inc.0 as u64,
             client: self.client_id,
             index: reply_index.get(),
         };

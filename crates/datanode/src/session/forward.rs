@@ -21,6 +21,7 @@ use super::{offload, split};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{Call, NotRun, outcome_unknown};
 use crate::exec::run;
+use crate::exec::stall;
 use crate::info::server_view::cluster_host_and_port;
 use crate::node::Node;
 use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS, OVERLOADED};
@@ -41,7 +42,7 @@ pub(super) fn route(
     slot: Slot,
 ) -> Option<Route<Rc<PeerLink>>> {
     let node = &shared.node;
-    let member = view.owner_member(slot).filter(|member| member.node != node.me())?;
+    let member = view.owner_member(slot).filter(|member| member.node != node.topology.me())?;
     let owner = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
     Some(Route { owner, topology: view.version() })
 }
@@ -61,7 +62,7 @@ impl RouteCache {
         shared: &ConnectionState,
         slot: Slot,
     ) -> Option<Route<Rc<PeerLink>>> {
-        let view = self.view.get_or_insert_with(|| shared.node.view());
+        let view = self.view.get_or_insert_with(|| shared.node.topology.view());
         let owner = |slot| view.owner(slot).map(std::ptr::from_ref);
         if let Some((_, link)) = self.links.iter().find(|(known, _)| owner(*known) == owner(slot)) {
             return Some(Route { owner: Rc::clone(link), topology: view.version() });
@@ -101,12 +102,12 @@ pub(super) fn advance(shared: &Rc<ConnectionState>) {
 
 /// The number of changes on this node so far.
 fn change(node: &Node) -> u64 {
-    *node.changes().borrow()
+    *node.slots.changes().borrow()
 }
 
 /// Retries blocked slot queues after each change, and after a pause.
 async fn retry(shared: Rc<ConnectionState>) {
-    let mut changes = shared.node.changes();
+    let mut changes = shared.node.slots.changes();
     let mut tried_ms = clock::boot_millis();
     while let Some(until) = next_try(&shared, tried_ms + RETRY_PAUSE_MS) {
         let now = *changes.borrow_and_update();
@@ -133,7 +134,9 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
         // In time to renew the deadline.
-        WaitReason::Unavailable => deadline.min(soon + shared.node.config.forward_timeout_ms / 4),
+        WaitReason::Unavailable => {
+            deadline.min(soon + shared.node.settings.initial.forward_timeout_ms / 4)
+        }
         WaitReason::NoOwner => deadline,
         WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
         WaitReason::Unreachable(_) => deadline.min(soon),
@@ -143,7 +146,7 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
 
 /// Returns until when a command with this deadline waits for a slot that is promised to this node.
 fn redirect_deadline(shared: &ConnectionState, deadline: u64) -> u64 {
-    deadline.saturating_sub(shared.node.config.forward_timeout_ms) + REDIRECT_DELAY_MS
+    deadline.saturating_sub(shared.node.settings.initial.forward_timeout_ms) + REDIRECT_DELAY_MS
 }
 
 /// Runs waiting commands on this node.
@@ -168,9 +171,11 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
             return AttemptOutcome::Settled;
         }
-        if !shared.has_room_at(command.reply_index) && node.view().owner(slot) == Some(&node.me()) {
+        if !shared.has_room_at(command.reply_index)
+            && node.topology.view().owner(slot) == Some(&node.topology.me())
+        {
             // Backpressure: tried again after a pause, for as long as the client needs.
-            command.deadline.set(now + node.config.forward_timeout_ms);
+            command.deadline.set(now + node.settings.initial.forward_timeout_ms);
             return AttemptOutcome::Blocked(WaitReason::Unreachable(
                 "earlier replies are unread".to_owned(),
             ));
@@ -205,18 +210,19 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 None => WaitReason::NoOwner,
             },
             (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
-                match route(shared, &shared.node.view(), slot) {
+                match route(shared, &shared.node.topology.view(), slot) {
                     Some(route) if !is_late => return AttemptOutcome::NotOwner(route),
                     Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
                     None => WaitReason::NoOwner,
                 }
             }
         };
-        let timeout_ms = shared.node.config.forward_timeout_ms;
+        let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
         // Renewed early enough that there is time left to ask a new owner.
         let is_due = now + timeout_ms / 2 >= deadline;
         // The slot may have reopened since the command was tried.
-        let is_passing = || shared.node.will_reopen(slot) || shared.node.is_open(slot);
+        let is_passing =
+            || stall::will_reopen(&shared.node, slot) || stall::is_open(&shared.node, slot);
         if is_due && wait_reason == WaitReason::Unavailable && is_passing() {
             command.deadline.set(now + timeout_ms);
         }
@@ -234,8 +240,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
 
 /// Returns the address for cluster clients of a slot's owner, if it is another node.
 pub(super) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
-    let view = shared.node.view();
-    let me = shared.node.me();
+    let view = shared.node.topology.view();
+    let me = shared.node.topology.me();
     let owner = view.owner_member(slot).filter(|member| member.node != me)?;
     let (host, port) = cluster_host_and_port(&owner.addresses);
     Some(format!("{host}:{port}"))
@@ -243,15 +249,15 @@ pub(super) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
 
 /// The error for a command that was not sent in time, because earlier ones were not answered.
 fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
-    let view = shared.node.view();
-    let reason = view.owner(slot).and_then(|owner| shared.node.unreachable.reason(owner));
+    let view = shared.node.topology.view();
+    let reason = view.owner(slot).and_then(|owner| shared.node.network.unreachable.reason(owner));
     let silent = || "it has not answered the commands before this one".to_owned();
     WaitReason::Unreachable(reason.unwrap_or_else(silent))
 }
 
 /// Whether this node holds a complete export of the slot that the NameNode has not confirmed yet.
 fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
-    let guard = shared.node.keyspace().lock(slot);
+    let guard = shared.node.slots.keyspace().lock(slot);
     matches!(guard.companion().state(), SlotState::Importing { sealed: true, .. })
 }
 
@@ -314,7 +320,8 @@ impl ResponseHandler for ConnectionState {
             LinkResponse::Results(table, replies) => {
                 if !replies.is_empty() {
                     // The owner makes progress: the rest of a pipeline that it slows down must not time out.
-                    let deadline = clock::boot_millis() + self.node.config.forward_timeout_ms;
+                    let deadline =
+                        clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
                     self.waits_until(id, deadline);
                 }
                 self.settle(id, table.results(replies));
@@ -370,7 +377,7 @@ impl ConnectionState {
                     // The number first, then the view: a change in between leads to one more try.
                     self.tried_at(change(&self.node));
                     match order.frame(id).map(|frame| frame.topology) {
-                        Some(topology) if topology == self.node.view().version() => {
+                        Some(topology) if topology == self.node.topology.view().version() => {
                             FrameOutcome::Blocked(WaitReason::Unavailable)
                         }
                         Some(_) | None => FrameOutcome::Again,
@@ -381,7 +388,7 @@ impl ConnectionState {
                     let reason = match result {
                         ForwardResult::Overloaded => {
                             // Backpressure: the owner is up, and the commands that wait there end.
-                            let timeout_ms = self.node.config.forward_timeout_ms;
+                            let timeout_ms = self.node.settings.initial.forward_timeout_ms;
                             order.extend_frame(id, clock::boot_millis() + timeout_ms);
                             OVERLOADED
                         }

@@ -21,7 +21,7 @@ pub(super) async fn change(
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {
     FunctionLibraries::check_size(args.iter().map(|word| word.len() + 1).sum())?;
-    let guard = Arc::clone(&shared.node.function_change_lock).lock_owned().await;
+    let guard = Arc::clone(&shared.node.scripts.function_change_lock).lock_owned().await;
     let args = args.to_owned();
     // The guard goes with the thread, which runs on if the client goes away.
     let parsed = task::blocking(move || {
@@ -33,7 +33,7 @@ pub(super) async fn change(
     // Cluster clients send the same change to every primary.
     let is_idempotent = shared.mode == Mode::Cluster;
     loop {
-        let libraries = change.apply(&shared.node.scripts.functions(), is_idempotent)?;
+        let libraries = change.apply(&shared.node.scripts.cache.functions(), is_idempotent)?;
         if settings::change(shared, ConfigChange::of_functions(&libraries)).await?
             == ChangeOutcome::Applied
         {
@@ -56,12 +56,12 @@ pub(super) async fn stats(shared: &ConnectionState) -> BytesMut {
         .iter()
         .filter(|it| it.items().next().is_some())
         .map(|it| RunningFunction { request: it.items().collect(), duration_ms: it.count })
-        .chain(shared.node.busy.running_function())
+        .chain(shared.node.slots.busy.running_function())
         .max_by_key(|it| it.duration_ms);
     let version = shared.on_connection(|it| it.session.version).await.unwrap_or_default();
     let mut out = BytesMut::new();
     write_function_stats(
-        &shared.node.scripts.functions(),
+        &shared.node.scripts.cache.functions(),
         running,
         &mut Reply::new(&mut out, version),
     );

@@ -50,7 +50,7 @@ impl ConnectionState {
     /// Returns whether the reply of a command cannot be sent yet.
     #[inline(always)]
     pub(super) fn must_hold(&self, report: &CallReport) -> bool {
-        !report.barrier.is_empty() || report.published > 0 && self.node.channels.has_trackers()
+        !report.barrier.is_empty() || report.published > 0 && self.node.pubsub.broker.has_trackers()
     }
 
     /// Holds the reply for `reply_index` until the barrier in `report` has passed.
@@ -84,19 +84,20 @@ impl ConnectionState {
         let mut slot = self.held.borrow_mut();
         let mut replies = self.replies.borrow_mut();
         let Some(held) = slot.as_mut() else { return };
-        let has_all_passed = self.node.replication.check(held.barrier) == Poll::Ready(Ok(()));
+        let has_all_passed =
+            self.node.durability.replication.check(held.barrier) == Poll::Ready(Ok(()));
         held.arrival = None;
         while let Some(first) = held.queue.front_mut() {
             let outcome = if has_all_passed {
                 Poll::Ready(Ok(()))
             } else {
-                self.node.replication.check(first.barrier)
+                self.node.durability.replication.check(first.barrier)
             };
             match outcome {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) => {
-                    first.published = self.node.resolve_published(first.published);
-                    let channels = &self.node.channels;
+                    first.published = self.node.pubsub.resolve_published(first.published);
+                    let channels = &self.node.pubsub.broker;
                     let number = first.published;
                     if number > 0 && channels.has_trackers() && !channels.has_arrived(number) {
                         let channels = Arc::clone(channels);
@@ -137,7 +138,7 @@ impl ConnectionState {
             return arrival.as_mut().poll(context).map(|()| held.arrival = None);
         }
         let Some(first) = held.queue.front() else { return Poll::Pending };
-        let replication = &self.node.replication;
+        let replication = &self.node.durability.replication;
         match replication.poll_barrier(held.barrier, &mut held.registration, context) {
             // A later reply has failed, and the first one may still pass.
             Poll::Ready(Err(_)) => {

@@ -55,11 +55,11 @@ pub(super) async fn run(shared: &ConnectionState, args: Args<'_>, version: Versi
 /// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT_MS`].
 async fn count(shared: &ConnectionState) -> UnshardedDbSizes {
     let until_ms = clock::boot_millis() + TIMEOUT_MS;
-    let link_deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let link_deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
     let db = Mode::Unsharded.first_db();
     let mut counts = UnshardedDbSizes::default();
     loop {
-        counts.count_local(&shared.node);
+        counts.count_local(&shared.node.memory);
         let owners = by_owner::<SlotSet, Slot>(shared, counts.missing_slots().map(|it| (it, it)));
         let mut answers = Vec::new();
         for (route, slots) in owners.remote {

@@ -39,7 +39,7 @@ impl Connection {
         barrier::spawn(&self.shared, request, async move |shared, command, out| {
             *out = run(shared, spec, command.args.as_args()).await?;
             if spec.name == "client|tracking" {
-                shared.node.channels.replicated().await;
+                shared.node.pubsub.broker.replicated().await;
             }
             if unblocks {
                 shared.node.clients.cancellations_confirmed().await;
@@ -59,7 +59,8 @@ impl Connection {
             return self
                 .shared
                 .node
-                .channels
+                .pubsub
+                .broker
                 .inspect(command, args, self.shared.mode, reply)
                 .map(|()| None);
         }
@@ -146,7 +147,7 @@ pub(super) async fn run_on_connection(
                 }
             }
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
-                let confirmed = shared.node.confirm_read(slot).await;
+                let confirmed = shared.node.durability.confirm_read(&shared.node.slots, slot).await;
                 return confirmed.map(|()| out).map_err(|failure| failure.error(false));
             }
             (out, Some(DeferredAction::Pause(pause))) => {
@@ -155,7 +156,9 @@ pub(super) async fn run_on_connection(
             (out, Some(DeferredAction::Save(action))) => {
                 return persistence::run(shared, action, out).await;
             }
-            (_, Some(DeferredAction::AwaitSlot(slot))) => shared.node.until_not_busy(slot).await?,
+            (_, Some(DeferredAction::AwaitSlot(slot))) => {
+                shared.node.slots.until_not_busy(slot).await?
+            }
         }
     }
 }

@@ -6,14 +6,14 @@ use super::batch::BatchFlow;
 use super::connection_state::Request;
 use super::{Connection, subscriptions, transaction};
 use crate::node::Node;
-use crate::pubsub::monitor::MonitoredCall;
+use crate::state::stats::monitored_calls::MonitoredCall;
 use crate::util::parse::number;
 
 impl Connection {
     /// Shows a request that is about to be dispatched, once however often it is held.
     pub(super) fn feed_monitors(&mut self, node: &Node, request: &Request<'_>) -> BatchFlow {
         let Request { spec, args, .. } = *request;
-        if self.has_fed_monitors || !node.channels.has_monitors() {
+        if self.has_fed_monitors || !node.pubsub.broker.has_monitors() {
             return BatchFlow::Continue;
         }
         let is_idle = self.shared.is_idle();
@@ -22,7 +22,7 @@ impl Connection {
         {
             return BatchFlow::Hold;
         }
-        if node.channels.is_full() {
+        if node.pubsub.broker.is_full() {
             if is_idle {
                 subscriptions::pause(&self.shared, async |channels| channels.room().await);
             }
@@ -44,7 +44,7 @@ impl Connection {
             // As in Redis, SELECT is shown in the database that it selects.
             let selected = args.get(1).filter(|_| spec.name == "select").and_then(number);
             let db = selected.and_then(|it| request.db.sibling(it)).unwrap_or(request.db);
-            call.publish(node, db, &self.session.remote);
+            crate::pubsub::monitor::publish(&node.pubsub.broker, &call, db, &self.session.remote);
         }
         self.has_fed_monitors = true;
         BatchFlow::Continue

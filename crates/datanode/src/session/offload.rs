@@ -22,7 +22,7 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
             has_run = run(&shared, &command).await;
         }
         // The time for which it has waited and run counts neither for it nor for those behind it.
-        let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+        let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
         shared.order.borrow_mut().extend(&command, deadline);
         if has_run {
             shared.release(&command);

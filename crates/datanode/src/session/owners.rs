@@ -21,8 +21,8 @@ pub(super) fn by_owner<C: Default + Extend<I>, I>(
     shared: &ConnectionState,
     items: impl Iterator<Item = (Slot, I)>,
 ) -> OwnerGroups<C> {
-    let view = shared.node.view();
-    let me = shared.node.me();
+    let view = shared.node.topology.view();
+    let me = shared.node.topology.me();
     let mut owners =
         OwnerGroups { local: C::default(), remote: Vec::new(), unreachable: C::default() };
     // For each owner its index in `remote`; `None` is one that cannot be reached.

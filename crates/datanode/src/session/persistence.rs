@@ -26,8 +26,8 @@ pub(super) async fn run(
     action: SaveAction,
     mut out: BytesMut,
 ) -> Result<BytesMut, Error> {
-    let view = shared.node.view();
-    let me = shared.node.me();
+    let view = shared.node.topology.view();
+    let me = shared.node.topology.me();
     let members: Vec<_> = view
         .members_in_service()
         .filter(|it| shared.mode != Mode::Cluster || it.node == me)
@@ -47,7 +47,7 @@ pub(super) async fn run(
             shared,
             &members,
             request,
-            clock::boot_millis() + shared.node.config.forward_timeout_ms,
+            clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms,
         )
         .await;
         let unreachable = |member: &MemberInfo| {
@@ -106,7 +106,7 @@ pub(super) async fn ask(
     deadline: u64,
 ) -> Vec<Option<DiskReply>> {
     let node = &shared.node;
-    let me = shared.node.me();
+    let me = shared.node.topology.me();
     let send = |member: &MemberInfo| {
         let link = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
         exchange(&link, deadline, |id, out| {
@@ -119,7 +119,7 @@ pub(super) async fn ask(
     for answer in answers {
         let reply = async {
             let Some(answer) = answer else {
-                return node.answer_disk_request(request).await;
+                return node.durability.answer_disk_request(request).await;
             };
             let PeerResponse::Gathered(parts) = answer.response().await else { return None };
             DiskReply::decode(&parts.first()?.1)

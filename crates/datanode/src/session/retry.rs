@@ -4,6 +4,7 @@ use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
+use crate::exec::stall;
 use crate::node::Node;
 use crate::peer::wire::OVERLOADED;
 use crate::util::notify;
@@ -59,14 +60,14 @@ pub(super) struct Retry<'a> {
 
 impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
-        let deadline = clock::boot_millis() + node.config.forward_timeout_ms;
+        let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self { node, changes: node.changes(), backoff, deadline, remote_renewals: 0 }
+        Self { node, changes: node.slots.changes(), backoff, deadline, remote_renewals: 0 }
     }
 
     /// Starts the timeout anew, because the command has made progress.
     pub(super) fn renew(&mut self) {
-        self.deadline = clock::boot_millis() + self.node.config.forward_timeout_ms;
+        self.deadline = clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
     }
 
     /// Waits for a change of the node, or for a short pause.
@@ -75,7 +76,7 @@ impl<'a> Retry<'a> {
     /// The reply for the client, when the deadline has passed.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
         // Asked before the wait, at whose end the slot may have reopened.
-        let will_reopen = self.node.will_reopen(slot);
+        let will_reopen = stall::will_reopen(self.node, slot);
         let pause = self.backoff.next_wait().min(notify::until(self.deadline));
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;
         if clock::boot_millis() < self.deadline {
@@ -85,7 +86,7 @@ impl<'a> Retry<'a> {
             WaitReason::Unavailable if will_reopen => true,
             WaitReason::Unavailable => {
                 self.remote_renewals += 1;
-                self.remote_renewals <= REMOTE_RENEWALS_MAX && self.node.has_namenode()
+                self.remote_renewals <= REMOTE_RENEWALS_MAX && self.node.network.has_namenode()
             }
             WaitReason::Unreachable(reason) => reason == OVERLOADED,
             WaitReason::AwaitingCommit | WaitReason::NoOwner => false,

@@ -75,8 +75,8 @@ async fn scan_at_owner(
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let Some(cursor) = scanned.next else { return Ok(WaitReason::Unavailable) };
-    let view = shared.node.view();
-    if view.owner(cursor.slot()) == Some(&shared.node.me()) {
+    let view = shared.node.topology.view();
+    if view.owner(cursor.slot()) == Some(&shared.node.topology.me()) {
         scan_local(&shared.node, &command.head.call(command.args.as_args()), scan, last, scanned)
             .await?;
         return Ok(WaitReason::Unavailable);
@@ -86,7 +86,7 @@ async fn scan_at_owner(
     };
     let mut request = BytesMut::new();
     write_request(&mut request, scanned.rest(scan, command.args.as_args()).as_args().iter());
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
     let answer = exchange(&route.owner, deadline, |id, out| {
         ScanRequest { id, db: command.head.db, last, request: &request }.encode(out);
     });

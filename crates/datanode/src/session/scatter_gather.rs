@@ -111,7 +111,7 @@ async fn round(
     let mut request = BytesMut::new();
     write_request(&mut request, command.args.as_args().iter());
     // Each part of an answer extends the time by as much again.
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
     let mut asked = Vec::new();
     for (route, slots) in remote {
         let answer = exchange(&route.owner, deadline, |id, out| {

@@ -24,8 +24,8 @@ const WORKER_TEXT_BYTES_MAX: usize = 8 * 1024;
 pub(super) fn cache(node: &Node, request: Request<'_>) {
     match ScriptSource::of(request.spec, request.args) {
         // A text that is no script gets its error where it runs.
-        Some(ScriptSource::Text(text)) => drop(node.scripts.insert(text, false)),
-        Some(ScriptSource::Sha1(sha1)) => drop(node.scripts.find(sha1)),
+        Some(ScriptSource::Text(text)) => drop(node.scripts.cache.insert(text, false)),
+        Some(ScriptSource::Sha1(sha1)) => drop(node.scripts.cache.find(sha1)),
         None => {}
     }
 }
@@ -77,8 +77,8 @@ pub(super) async fn run(
         }
         "script|load" => {
             compile(node, args.at(2)).await?;
-            let sha1 = node.scripts.insert(args.at(2), true)?.sha1();
-            if let Some(cached) = node.scripts.find(sha1) {
+            let sha1 = node.scripts.cache.insert(args.at(2), true)?.sha1();
+            if let Some(cached) = node.scripts.cache.find(sha1) {
                 scripts::broadcast(node, worker, &[b"STORE", &scripts::encode(&cached)]).await;
             }
             let mut out = BytesMut::new();
@@ -100,7 +100,7 @@ async fn compile(node: &Node, text: &[u8]) -> Result<(), Error> {
     if text.len() <= WORKER_TEXT_BYTES_MAX {
         return compile_script(text, || false);
     }
-    let permit = Arc::clone(&node.busy.checkout_threads).acquire_owned().await;
+    let permit = Arc::clone(&node.slots.busy.checkout_threads).acquire_owned().await;
     let (_guard, cancellation) = Cancellation::new();
     let text = text.to_vec();
     let compiled =

@@ -9,6 +9,7 @@ use annulet_resp::{Error, write_request};
 
 use super::connection_state::ConnectionState;
 use crate::peer::{PeerLinks, PeerResponse, exchange};
+use crate::reconfiguration::assignment;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 use crate::util::notify::until;
 use crate::util::parse::words;
@@ -36,11 +37,11 @@ pub(super) async fn change(
 
 /// Waits until every member has applied the settings that this node has, and for a pause until its earlier writes have ended.
 async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), Error> {
-    let view = shared.node.view();
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let view = shared.node.topology.view();
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
     // A node that joins later gets the settings before it serves. One that hangs may be removed before the deadline.
     for member in view.members_in_service() {
-        while shared.node.view().is_in_service(&member.node)
+        while shared.node.topology.view().is_in_service(&member.node)
             && applied_version(shared, member, is_pause).await.is_none_or(|it| it < view.version())
         {
             if clock::boot_millis() >= deadline {
@@ -62,8 +63,8 @@ async fn applied_version(
     member: &MemberInfo,
     is_pause: bool,
 ) -> Option<u64> {
-    if member.node == shared.node.me() {
-        return Some(shared.node.applied_version(is_pause));
+    if member.node == shared.node.topology.me() {
+        return Some(assignment::applied_version(&shared.node, is_pause));
     }
     let deadline = clock::boot_millis() + ROUND_MS;
     let link = shared.worker.local::<PeerLinks>().to(&shared.node, &shared.worker, member);

@@ -25,6 +25,7 @@ use super::retry::{Retry, WaitReason};
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
+use crate::exec::stall;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::{ForwardRequest, LIMITS};
 use crate::peer::{PeerLink, PeerResponse, PendingResponse, exchange};
@@ -69,7 +70,7 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     }
     shared.answer(command, &report, &out);
     let now = clock::boot_millis();
-    let timeout_ms = shared.node.config.forward_timeout_ms;
+    let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
     if now + timeout_ms / 2 >= command.deadline.get() {
         // The time for which the command has waited does not count for those behind it.
         shared.order.borrow_mut().extend(command, now + timeout_ms);
@@ -132,7 +133,7 @@ async fn run_parts_until(
                 let reopening = todo
                     .iter()
                     .map(|key| split.slot(*key))
-                    .find(|slot| shared.node.will_reopen(*slot));
+                    .find(|slot| stall::will_reopen(&shared.node, *slot));
                 retry.wait(reopening.unwrap_or(split.slot(first)), &wait_reason).await
             }
         };

@@ -67,7 +67,7 @@ impl Subscriptions {
         if self.channels.insert((kind, channel.to_vec())) {
             self.counts[kind as usize] += 1;
             self.names_bytes += name_bytes(channel);
-            node.channels.subscribe(kind, channel, &self.mailbox);
+            node.pubsub.broker.subscribe(kind, channel, &self.mailbox);
         }
     }
 
@@ -75,7 +75,7 @@ impl Subscriptions {
         if self.channels.remove(&(kind, channel.to_vec())) {
             self.counts[kind as usize] -= 1;
             self.names_bytes -= name_bytes(channel);
-            node.channels.unsubscribe(kind, channel, &self.mailbox);
+            node.pubsub.broker.unsubscribe(kind, channel, &self.mailbox);
         }
     }
 
@@ -83,7 +83,7 @@ impl Subscriptions {
     fn end_some(&mut self, node: &Node) -> bool {
         for _ in 0..ENDED_AT_ONCE {
             let Some((kind, channel)) = self.channels.pop_first() else { return false };
-            node.channels.unsubscribe(kind, &channel, &self.mailbox);
+            node.pubsub.broker.unsubscribe(kind, &channel, &self.mailbox);
         }
         true
     }
@@ -134,16 +134,16 @@ impl Connection {
         let subscriptions =
             self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
         subscriptions.channels.insert((ChannelKind::Monitor, channel.to_vec()));
-        node.channels.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
+        node.pubsub.broker.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
         self.confirm(node, request, BytesMut::from("+OK\r\n"));
     }
 
     /// Replies to a change of subscriptions when the other nodes know of it.
     fn confirm(&mut self, node: &Node, request: Request<'_>, confirmation: BytesMut) {
-        if node.channels.has_peers() {
+        if node.pubsub.broker.has_peers() {
             // Messages that arrive meanwhile are queued behind the confirmation.
             barrier::spawn(&self.shared, request, async move |shared, _, out| {
-                shared.node.channels.replicated().await;
+                shared.node.pubsub.broker.replicated().await;
                 *out = confirmation;
                 Ok(())
             });
@@ -157,7 +157,7 @@ impl Connection {
 
     /// Returns whether a command on channels has to wait, and pauses the connection for that time.
     fn has_to_wait(&mut self, command: PubSub) -> bool {
-        let channels = &self.shared.node.channels;
+        let channels = &self.shared.node.pubsub.broker;
         match (command, &mut self.subscriptions) {
             (PubSub::Publish(_), _) if channels.is_full() => {
                 pause(&self.shared, async |channels| channels.room().await);
@@ -180,8 +180,8 @@ impl Connection {
         if !is_exec && spec.group != Group::Scripting || self.shared.mode == Mode::Cluster {
             return false;
         }
-        let view = self.shared.node.view();
-        let me = self.shared.node.me();
+        let view = self.shared.node.topology.view();
+        let me = self.shared.node.topology.me();
         let slots = slots_of(spec, db, args);
         let may_leave =
             is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
@@ -199,7 +199,7 @@ impl Connection {
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> Result<(), Error> {
-        let channels = &self.shared.node.channels;
+        let channels = &self.shared.node.pubsub.broker;
         let mode = self.shared.mode;
         match command {
             PubSub::Publish(kind) => {
@@ -373,7 +373,7 @@ pub(super) fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&PubSub
     shared.in_barrier.set(true);
     shared.count();
     tokio::task::spawn_local(async move {
-        wait(&shared.node.channels).await;
+        wait(&shared.node.pubsub.broker).await;
         shared.in_barrier.set(false);
         shared.count();
         shared.wake.raise();

@@ -48,17 +48,17 @@ impl Connection {
         let node = &self.shared.node;
         let id = self.session.id;
         let options = &self.session.tracking;
-        node.channels.add_recipient(id, &self.record);
+        node.pubsub.broker.add_recipient(id, &self.record);
         if let Some(target) = options.as_ref().and_then(|it| it.redirect)
             && let Some(client) = node.clients.get(target)
         {
-            node.channels.add_recipient(target, &client);
+            node.pubsub.broker.add_recipient(target, &client);
             // A connection that ends leaves the registry first. So either that shows here, or it removes the recipient itself.
             if node.clients.get(target).is_none() {
-                node.channels.remove_client(target);
+                node.pubsub.broker.remove_client(target);
             }
         }
-        node.channels.set_tracking(id, self.session.db.kind(), options.clone());
+        node.pubsub.broker.set_tracking(id, self.session.db.kind(), options.clone());
         self.record.session().tracking.clone_from(options);
         self.shared.tracker_id.set(if options.is_some() { id } else { 0 });
     }
@@ -127,13 +127,15 @@ impl Connection {
                     keys if redirect.is_some() => {
                         let read = deferred.get_or_insert_with(|| DeferredRead {
                             keys: ReadKeys::default(),
-                            position: node.channels.history_position(),
+                            position: node.pubsub.broker.history_position(),
                             last_missing: None,
                         });
                         keys.for_each(|at| read.keys.add(args.at(at)));
                     }
-                    keys if keys.len() > KEYS_MAX => node.channels.invalidate_all_for(id),
-                    keys => keys.for_each(|at| node.channels.track(id, db.kind(), args.at(at))),
+                    keys if keys.len() > KEYS_MAX => node.pubsub.broker.invalidate_all_for(id),
+                    keys => {
+                        keys.for_each(|at| node.pubsub.broker.track(id, db.kind(), args.at(at)))
+                    }
                 }
             }
         };
@@ -146,7 +148,7 @@ impl Connection {
             if !self.shared.is_idle() {
                 return BatchFlow::Hold;
             }
-            node.channels.expect_reads(id, is_report_tracked);
+            node.pubsub.broker.expect_reads(id, is_report_tracked);
         }
         BatchFlow::Continue
     }
@@ -158,7 +160,7 @@ impl Connection {
         let first_missing = Some(self.shared.replies.borrow().first_missing());
         while let Some(read) = all.reads.pop_front_if(|it| it.last_missing < first_missing) {
             all.bytes -= read.keys.bytes();
-            self.shared.node.channels.track_since(
+            self.shared.node.pubsub.broker.track_since(
                 self.session.id,
                 read.position,
                 read.keys.get().as_deref(),
@@ -178,7 +180,7 @@ impl Connection {
     /// Appends the pending invalidations to the replies.
     #[cold]
     pub(super) fn take_invalidations(&mut self) {
-        let inbox = self.shared.node.channels.take_invalidations(self.session.id);
+        let inbox = self.shared.node.pubsub.broker.take_invalidations(self.session.id);
         let version = self.session.version;
         // Dropped, as in Redis: RESP2 has pushes only for subscribers.
         if version == Version::Resp2 && !self.session.is_subscribed() {

@@ -29,8 +29,9 @@ use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::node::Node;
 use crate::peer::wire::parse_request;
-use crate::pubsub::monitor::{self, MonitoredCall};
+use crate::pubsub::monitor;
 use crate::state::stats::CallReport;
+use crate::state::stats::monitored_calls::MonitoredCall;
 
 /// Memory that the queue of a transaction may take, in bytes: it has to fit into one frame between nodes. The queue also
 /// counts towards `maxmemory-clients`.
@@ -136,7 +137,7 @@ impl TransactionQueue {
         request: Request<'_>,
     ) -> Result<QueuedCommand, Error> {
         let Request { spec, args, .. } = request;
-        let cache = &shared.node.scripts;
+        let cache = &shared.node.scripts.cache;
         self.has_scripts = true;
         self.changes_functions |= FunctionChange::is_made_by(spec);
         if self.changes_functions && is_fcall(spec) {
@@ -321,7 +322,7 @@ impl TransactionQueue {
         }
         for text in self.new_scripts.values() {
             // A text that is no script has its error in the reply.
-            let _ = shared.node.scripts.insert(text, false);
+            let _ = shared.node.scripts.cache.insert(text, false);
         }
     }
 }
@@ -461,7 +462,8 @@ impl Connection {
                 command.report.borrow_mut().nested.as_mut().filter(|it| !it.monitored.is_empty())
             {
                 monitor::publish_all(
-                    &shared.node,
+                    &shared.node.pubsub.broker,
+                    &shared.node.clients,
                     shared.client_id,
                     &std::mem::take(&mut nested.monitored),
                 );
@@ -487,9 +489,10 @@ impl Connection {
 
 /// Shows EXEC, or a command of its transaction that runs on this node, to the monitors.
 fn show_to_monitors(shared: &ConnectionState, spec: &Spec, args: Args<'_>) {
-    if shared.node.channels.has_monitors() {
+    if shared.node.pubsub.broker.has_monitors() {
         monitor::publish_all(
-            &shared.node,
+            &shared.node.pubsub.broker,
+            &shared.node.clients,
             shared.client_id,
             &MonitoredCall::new(spec, args, false),
         );
@@ -527,8 +530,8 @@ async fn run_at_owners(
 /// Returns a short key by which commands without keys are routed: one in `slot`, or else one that this node owns. It is empty if
 /// the node has few slots.
 fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
-    let view = node.view();
-    let me = node.me();
+    let view = node.topology.view();
+    let me = node.topology.me();
     let mut keys = (0..u32::MAX).map(u32::to_le_bytes);
     let key = match slot {
         Some(slot) => keys.find(|key| Slot::of_key(key) == slot),

@@ -45,7 +45,7 @@ impl ConnectionState {
         let note_in = |tracker: &WriteTracker| {
             let mut writes =
                 tracker.take().filter(|writes| !writes.are_lost).unwrap_or_else(|| {
-                    let since_version = self.node.view().version();
+                    let since_version = self.node.topology.view().version();
                     Box::new(UnconfirmedWrites {
                         slots: Some(SmallVec::new()),
                         since_version,
@@ -55,10 +55,10 @@ impl ConnectionState {
             writes.add(request, first_slot);
             tracker.set(Some(writes));
         };
-        if self.node.replication.is_enabled() {
+        if self.node.durability.replication.is_enabled() {
             note_in(&self.unconfirmed);
         }
-        if self.node.log().is_some() {
+        if self.node.durability.log().is_some() {
             note_in(&self.unsynced);
         }
     }
@@ -166,12 +166,12 @@ async fn wait(
         Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
         Some(_) | None => SlotSet::all(),
     };
-    let mut changes = node.changes();
+    let mut changes = node.slots.changes();
     loop {
         let counts = count(&slots).await;
         // Checked afterwards: the answers may be from the successor of an owner that took the writes with it.
-        if let Some(mut lost) =
-            writes.take_if(|it| node.replication.may_have_lost_writes_since(it.since_version))
+        if let Some(mut lost) = writes
+            .take_if(|it| node.durability.replication.may_have_lost_writes_since(it.since_version))
         {
             lost.are_lost = true;
             tracker.set(Some(lost));
@@ -194,18 +194,18 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
     let node = &shared.node;
     let now_ms = clock::boot_millis();
     // First: a replica syncs only what it has received.
-    let received = match node.replication.is_enabled() {
+    let received = match node.durability.replication.is_enabled() {
         true => {
             count_replicas(shared, slots, deadline.saturating_sub(now_ms).min(ROUND_MS_MAX)).await
         }
         false => 0,
     };
-    let view = node.view();
+    let view = node.topology.view();
     let holds = |node: &NodeRef| {
         slots.iter().any(|it| view.owner(it) == Some(node) || view.replicas(it).contains(node))
     };
     let members: Vec<_> = view.members().iter().filter(|member| holds(&member.node)).collect();
-    let deadline = deadline.min(now_ms + node.config.forward_timeout_ms);
+    let deadline = deadline.min(now_ms + node.settings.initial.forward_timeout_ms);
     let replies = persistence::ask(shared, &members, DiskRequest::Sync, deadline).await;
     let has_synced = |node: &NodeRef| {
         members.iter().zip(&replies).any(|(member, reply)| member.node == *node && reply.is_some())

@@ -43,7 +43,7 @@ pub(super) struct WatchedKeys {
 
 /// Returns a watcher that differs from all others in the cluster.
 pub(super) fn new_watcher(node: &Node) -> WatchToken {
-    WatchToken { node: node.me().inc.0 as u64, number: random::u64(), is_strict: false }
+    WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64(), is_strict: false }
 }
 
 /// Runs WATCH: for keys of any node, or for a cluster client of this one.
@@ -73,7 +73,7 @@ async fn watch(
         // A second WATCH of a key must not hide a change since the first one.
         keys.retain(|key| !watched.watchers.contains_key(&(db, key.to_vec())));
     }
-    let deadline = clock::boot_millis() + shared.node.config.forward_timeout_ms;
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
     loop {
         // A new watcher for each try: a request of unknown outcome may still arrive, after the key has changed.
         let watcher = new_watcher(&shared.node);
@@ -123,7 +123,8 @@ pub(super) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegi
         let mut pause = TimeSlice::new();
         let databases = registrations.chunk_by(|one, other| one.db == other.db);
         for chunk in databases.flat_map(|database| database.chunks(chunked::KEYS_MAX)) {
-            while send(&shared, &UNWATCH_KEYS, chunk).await.is_err() && !*shared.node.stop.borrow()
+            while send(&shared, &UNWATCH_KEYS, chunk).await.is_err()
+                && !*shared.node.lifecycle.stop.borrow()
             {
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

@@ -13,8 +13,8 @@ use annulet_net::{clock, fs};
 use annulet_resp::OwnedArgs;
 use arc_swap::ArcSwap;
 
+use super::clients::Clients;
 use crate::config::{Config, ConfigError};
-use crate::node::Node;
 
 /// The users and the ACL log of a node.
 pub(crate) struct Acl {
@@ -28,6 +28,12 @@ pub(crate) struct Acl {
     pub(crate) log: AclLog,
     /// Held by a client that changes users, so that the clients of one node do not conflict with each other.
     pub(crate) change_lock: tokio::sync::Mutex<()>,
+}
+
+impl Default for Acl {
+    fn default() -> Self {
+        Self::new(Users::new(None))
+    }
 }
 
 impl Acl {
@@ -86,8 +92,7 @@ impl Acl {
 }
 
 /// Adopts the users in the cluster's settings, and wakes the connections so that they do too. One call runs at a time.
-pub(crate) fn apply(node: &Node, settings: &Settings) {
-    let acl = &node.acl;
+pub(crate) fn apply(acl: &Acl, settings: &Settings, config: &Config, clients: &Clients) {
     let version = settings.version_of(ACL);
     if version == acl.users().version && !acl.is_provisional() {
         return;
@@ -99,11 +104,11 @@ pub(crate) fn apply(node: &Node, settings: &Settings) {
     users.version = version;
     if acl.is_provisional() {
         let lines = |users: &Users| users.iter().map(|it| it.describe()).collect::<Vec<_>>();
-        if node.config.aclfile.is_some() && lines(&users) != lines(&acl.configured) {
+        if config.aclfile.is_some() && lines(&users) != lines(&acl.configured) {
             tracing::warn!(
                 "the cluster has other users than aclfile, and they count; ACL LOAD replaces them"
             );
-        } else if node.config.requirepass.is_some()
+        } else if config.requirepass.is_some()
             && users.default_user().password_hashes()
                 != acl.configured.default_user().password_hashes()
         {
@@ -115,9 +120,9 @@ pub(crate) fn apply(node: &Node, settings: &Settings) {
     let is_rotated =
         users.default_user().password_hashes() != acl.users().default_user().password_hashes();
     if is_rotated
-        && node.config.requirepass.is_some()
-        && node.config.secret.is_none()
-        && node.config.secret_file.is_none()
+        && config.requirepass.is_some()
+        && config.secret.is_none()
+        && config.secret_file.is_none()
     {
         tracing::warn!(
             "the cluster secret is derived from requirepass, so that password still gives full control on this machine; set secret_file"
@@ -128,7 +133,7 @@ pub(crate) fn apply(node: &Node, settings: &Settings) {
     }
     acl.users.store(Arc::new(users));
     acl.generation.fetch_add(1, Ordering::Release);
-    node.clients.wake_all();
+    clients.wake_all();
 }
 
 /// Returns the cluster settings that store `users`.

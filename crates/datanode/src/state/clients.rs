@@ -160,6 +160,8 @@ impl Client {
 /// All client connections of one node.
 #[derive(Debug)]
 pub(crate) struct Clients {
+    /// The state of CLIENT PAUSE.
+    pub(crate) pause: pause::PauseState,
     issued: AtomicU64,
     /// The setting `maxclients`.
     max: AtomicUsize,
@@ -229,6 +231,7 @@ impl Clients {
             );
         }
         Self {
+            pause: pause::PauseState::default(),
             issued: AtomicU64::new(random::u64() % FIRST_ID_MAX),
             max: AtomicUsize::new(clients_max.min(ceiling)),
             ceiling,

@@ -1,26 +1,67 @@
-//! The states of a node between its start and its stop: link to the NameNode, drain, client ports.
+//! The states of a node between its start and its stop: loading, suspension, drain and client ports.
 
 pub(crate) mod health;
 
-use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use annulet_cluster::message::ToNameNode::{self, Leave};
+use annulet_net::{clock, random};
 use parking_lot::Mutex;
+use tokio::sync::{Notify, watch};
 
-/// The state of the link to the NameNode.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum ControlLinkState {
-    /// Not registered since the node started.
-    New,
-    /// The link is up.
-    Linked,
-    /// The link is broken.
-    Unreachable,
-    /// The NameNode refuses this node, which has never served a slot: it cannot start.
-    Refused(String),
-    /// The data directory cannot be loaded or written: the node cannot start.
-    DiskFailed(String),
+use self::health::Health;
+use super::clients::Clients;
+
+/// Where a node is between its start and its stop.
+#[derive(Default)]
+pub(crate) struct Lifecycle {
+    /// The `run_id` of INFO: 40 random hexadecimal digits.
+    pub(crate) run_id: String,
+    pub(crate) started_at_millis: u64,
+    /// Whether the node has a data directory of an earlier process, and does not serve clients yet.
+    pub(crate) is_loading: AtomicBool,
+    /// Whether the client ports have begun to listen. Setting it is a [change](super::slots::LocalSlots::changes).
+    pub(crate) has_opened_ports: AtomicBool,
+    /// Whether the node still serves clients.
+    pub(crate) client_ports: watch::Sender<ClientPortState>,
+    pub(crate) suspension: Suspension,
+    pub(crate) health: Health,
+    /// Notified when this node loses slots without its consent. Other nodes then retry what they have forwarded to it.
+    pub(crate) deposed: watch::Sender<()>,
+    /// The state of a drain.
+    pub(crate) drain: watch::Sender<DrainState>,
+    /// The number of drain connections that wait for their last line.
+    pub(crate) drain_sessions: AtomicUsize,
+    /// Notified when a client has sent SHUTDOWN.
+    pub(crate) shutdown_requested: Notify,
+    /// Whether the process ends after its drain, even if the drain fails.
+    pub(crate) is_stopping: AtomicBool,
+    /// Set once, when the node stops. All tasks then end.
+    pub(crate) stop: watch::Sender<bool>,
+}
+
+impl Lifecycle {
+    /// Creates the state of a node that starts now.
+    pub(crate) fn start() -> Self {
+        Self {
+            run_id: format!("{:032x}{:08x}", random::u128(), random::u64() as u32),
+            started_at_millis: clock::unix_millis(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether clients get `-LOADING`.
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading.load(Relaxed)
+    }
+
+    /// Stops the node. Its clients still get the replies that are under way.
+    pub(crate) fn halt(&self, clients: &Clients) {
+        self.stop.send_replace(true);
+        clients.close_all();
+    }
 }
 
 /// Why a node has stopped serving clients.

@@ -1,4 +1,75 @@
-//! The links of a node.
+//! What a node knows of its connections to the NameNode and to other DataNodes.
 
 pub(crate) mod pending_changes;
 pub(crate) mod unreachable_peers;
+
+use std::sync::atomic::AtomicUsize;
+
+use annulet_cluster::message::ToNameNode;
+use annulet_net::secret::Secret;
+use annulet_net::tls::TlsContext;
+use tokio::sync::{Notify, mpsc, watch};
+
+use self::pending_changes::PendingConfigChanges;
+use self::unreachable_peers::UnreachablePeers;
+
+/// Capacity of the queue of the control link. Senders wait when it is full.
+pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
+
+/// The credentials of a node, and the state of its connections within the cluster.
+pub(crate) struct Network {
+    /// The cluster secret, if there is one.
+    pub(crate) secret: Option<Secret>,
+    pub(crate) tls: TlsContext,
+    /// Messages to the NameNode. While the control link is down they wait for the next link.
+    pub(crate) control: mpsc::Sender<ToNameNode>,
+    /// The state of the link to the NameNode.
+    pub(crate) control_link: watch::Sender<ControlLinkState>,
+    /// Makes the control link send a heartbeat before its time.
+    pub(crate) heartbeat_requested: Notify,
+    /// Changes of the cluster's settings that clients of this node have asked for.
+    pub(crate) config_changes: PendingConfigChanges,
+    /// The number of connections that other nodes have opened to this one.
+    pub(crate) peers_inbound: AtomicUsize,
+    /// Other nodes that this one cannot reach.
+    pub(crate) unreachable: UnreachablePeers,
+}
+
+/// The state of the link to the NameNode.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum ControlLinkState {
+    /// Not registered since the node started.
+    New,
+    /// The link is up.
+    Linked,
+    /// The link is broken.
+    Unreachable,
+    /// The NameNode refuses this node, which has never served a slot: it cannot start.
+    Refused(String),
+    /// The data directory cannot be loaded or written: the node cannot start.
+    DiskFailed(String),
+}
+
+impl Network {
+    pub(crate) fn new(
+        secret: Option<Secret>,
+        tls: TlsContext,
+        control: mpsc::Sender<ToNameNode>,
+    ) -> Self {
+        Self {
+            secret,
+            tls,
+            control,
+            control_link: watch::Sender::new(ControlLinkState::New),
+            heartbeat_requested: Notify::new(),
+            config_changes: PendingConfigChanges::default(),
+            peers_inbound: AtomicUsize::new(0),
+            unreachable: UnreachablePeers::default(),
+        }
+    }
+
+    /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
+    pub(crate) fn has_namenode(&self) -> bool {
+        *self.control_link.borrow() == ControlLinkState::Linked
+    }
+}

@@ -30,10 +30,12 @@ use super::drain::shutdown;
 use super::migration::source::{self, MigrationOrder};
 use super::persistence;
 use crate::config::fsync_policy::FsyncPolicy;
-use crate::durability::persistence::LogQueue;
+use crate::durability::log_queue::LogQueue;
 use crate::memory::{self, database_sizes};
 use crate::node::Node;
-use crate::state::lifecycle::{ControlLinkState, DrainState, SuspensionCause};
+use crate::reconfiguration::assignment;
+use crate::state::lifecycle::{DrainState, SuspensionCause};
+use crate::state::network::ControlLinkState;
 use crate::state::stats;
 use crate::util::job_thread::JobThread;
 use crate::util::lazy_free::free;
@@ -75,10 +77,10 @@ pub(crate) async fn run(
     mut queue: mpsc::Receiver<ToNameNode>,
     job_thread: JobThread,
 ) {
-    let control_link = &node.control_link;
+    let control_link = &node.network.control_link;
     let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
     let mut command_rate = RateMeter::new(RATE_WINDOW_MS, 0, clock::boot_millis());
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     let mut told = String::new();
     let mut linked_address = None;
     if let Err(reason) = persistence::load(&node).await {
@@ -102,9 +104,9 @@ pub(crate) async fn run(
             ended = link.run() => ended,
             _ = stop.wait_for(|stop| *stop) => return,
         };
-        node.config_changes.link_lost();
-        *node.health.verdict.lock() = None;
-        node.unreachable.set_suspects(Vec::new());
+        node.network.config_changes.link_lost();
+        *node.lifecycle.health.verdict.lock() = None;
+        node.network.unreachable.set_suspects(Vec::new());
         let joined = *control_link.borrow() != ControlLinkState::New;
         let reason = match ended {
             DisconnectReason::Left => return,
@@ -113,7 +115,12 @@ pub(crate) async fn run(
                     "this node was declared dead: it rejoins, empty, under a new incarnation"
                 );
                 let reborn = Arc::clone(&node);
-                free(job_thread.run(move || reborn.start_over()).await.unwrap_or_default());
+                free(
+                    job_thread
+                        .run(move || assignment::start_over(&reborn))
+                        .await
+                        .unwrap_or_default(),
+                );
                 continue;
             }
             DisconnectReason::Refused(reason) if !joined => {
@@ -132,10 +139,10 @@ pub(crate) async fn run(
         if joined {
             control_link.send_replace(ControlLinkState::Unreachable);
             // Commands stop waiting without a deadline for slots in doubt.
-            node.changed();
+            node.slots.changed();
         }
         if reason != told {
-            tracing::warn!(namenode = %node.config.namenode, %reason, "no link to the NameNode; trying again");
+            tracing::warn!(namenode = %node.settings.initial.namenode, %reason, "no link to the NameNode; trying again");
             told = reason;
         }
         tokio::select! {
@@ -165,7 +172,7 @@ impl ControlLink<'_> {
     async fn run(mut self) -> DisconnectReason {
         match self.open().await {
             Ok((reader, writer, heartbeat)) => {
-                tracing::info!(namenode = %self.node.config.namenode, node = %self.node.me(), "registered with the NameNode");
+                tracing::info!(namenode = %self.node.settings.initial.namenode, node = %self.node.topology.me(), "registered with the NameNode");
                 self.backoff.reset();
                 self.control_link.send_replace(ControlLinkState::Linked);
                 self.serve(reader, writer, heartbeat).await
@@ -178,28 +185,32 @@ impl ControlLink<'_> {
     async fn open(&mut self) -> Result<(Reader, Writer, Duration), DisconnectReason> {
         let broken = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
         let disk = self.disk_report().await?;
-        let stream = leader::connect(&self.node.config.namenode, &self.node.tls, CONNECT_TIMEOUT)
-            .await
-            .map_err(|error| broken(&error))?;
+        let stream = leader::connect(
+            &self.node.settings.initial.namenode,
+            &self.node.network.tls,
+            CONNECT_TIMEOUT,
+        )
+        .await
+        .map_err(|error| broken(&error))?;
         if let Some(reason) = self.unreachable_address_reason(stream.tcp()) {
             return Err(DisconnectReason::Refused(reason));
         }
         let address = stream.tcp().peer_addr().ok();
         // The address behind a single name may change. In a list, another address may be that of an unrelated NameNode.
-        let has_single_name = leader::split(&self.node.config.namenode).count() == 1;
+        let has_single_name = leader::split(&self.node.settings.initial.namenode).count() == 1;
         let is_reconnect =
             self.linked_address.is_some_and(|it| has_single_name || Some(it) == address);
         let (read, write) = tokio::io::split(stream);
         let mut reader = FrameReader::new(read, Limits::default());
         let mut writer = FrameWriter::new(write);
-        if let Some(secret) = &self.node.secret {
-            let caller = ClientHandshake::new(secret.clone(), self.node.proven_identity());
+        if let Some(secret) = &self.node.network.secret {
+            let caller = ClientHandshake::new(secret.clone(), self.node.topology.proven_identity());
             let proved =
                 tokio::time::timeout(REGISTER_TIMEOUT, prove(caller, &mut reader, &mut writer));
             let proved = proved.await.map_err(|_| broken(&"it does not answer the challenge"))?;
             proved.map_err(|ended| match ended {
                 DisconnectReason::Refused(reason) => {
-                    DisconnectReason::Refused(self.node.config.advise(reason))
+                    DisconnectReason::Refused(self.node.settings.initial.advise(reason))
                 }
                 ended => ended,
             })?;
@@ -210,12 +221,12 @@ impl ControlLink<'_> {
         let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
         match welcome.map_err(|_| broken(&"it does not answer the registration"))?? {
             ToNode::Welcome { cluster_id, hash_seed, heartbeat_ms, config, .. } => {
-                if self.node.cluster_id().is_some_and(|ours| *ours != cluster_id) {
+                if self.node.topology.cluster_id().is_some_and(|ours| *ours != cluster_id) {
                     return Err(DisconnectReason::Refused(format!(
                         "it is the NameNode of another cluster, {cluster_id}"
                     )));
                 }
-                self.node.join(cluster_id.clone(), hash_seed);
+                assignment::join(self.node, cluster_id.clone(), hash_seed);
                 let cluster = ClusterIdentity { id: cluster_id, hash_seed };
                 self.on_disk(move |node| persistence::start_writing(node, cluster)).await?;
                 // The NameNode sends no configuration when it has lost its own: it asks the nodes for theirs.
@@ -239,10 +250,10 @@ impl ControlLink<'_> {
             Refusal::DeclaredDead => DisconnectReason::Rejoin,
             Refusal::TryAgain => DisconnectReason::Broken(reason),
             Refusal::Suspended => {
-                let is_new = !self.node.suspension.is_refused();
-                self.node.suspension.set(Some(SuspensionCause::Refused(reason.clone())));
+                let is_new = !self.node.lifecycle.suspension.is_refused();
+                self.node.lifecycle.suspension.set(Some(SuspensionCause::Refused(reason.clone())));
                 if is_new {
-                    self.node.channels.invalidate_caches();
+                    self.node.pubsub.broker.invalidate_caches();
                 }
                 DisconnectReason::Broken(format!("this node has stopped serving: {reason}"))
             }
@@ -260,7 +271,7 @@ impl ControlLink<'_> {
     fn unreachable_address_reason(&self, stream: &TcpStream) -> Option<String> {
         let ours = stream.local_addr().ok()?.ip();
         let theirs = stream.peer_addr().ok()?.ip();
-        let announce = &self.node.resolved.announce;
+        let announce = &self.node.settings.resolved.announce;
         let local = [&announce.client, &announce.cluster, &announce.peer]
             .into_iter()
             .find(|address| tcp::names_loopback(address))?;
@@ -278,7 +289,7 @@ impl ControlLink<'_> {
         &self,
         work: impl FnOnce(&Arc<Node>) -> Result<T, String> + Send + 'static,
     ) -> Result<Option<T>, DisconnectReason> {
-        if self.node.persistence.is_none() {
+        if self.node.durability.persistence.is_none() {
             return Ok(None);
         }
         let node = Arc::clone(self.node);
@@ -290,30 +301,30 @@ impl ControlLink<'_> {
     async fn disk_report(&self) -> Result<Option<DiskReport>, DisconnectReason> {
         let report = self.on_disk(|node| {
             persistence::record_incarnation(node).map_err(|error| error.to_string())?;
-            Ok(node.disk_report())
+            Ok(node.durability.disk_report(&node.slots, &node.settings.initial))
         });
         Ok(report.await?.flatten())
     }
 
     fn registration(&self, disk: Option<DiskReport>, is_reconnect: bool) -> Registration {
         let node = self.node;
-        let view = self.node.latest_known_view();
+        let view = self.node.durability.latest_known_view(&self.node.topology);
         let terms = disk.iter().flat_map(|disk| disk.copies.values().map(|copy| copy.term));
         Registration {
             protocol: PROTOCOL_VERSION,
-            cluster_id: node.cluster_id().cloned(),
-            node: node.me(),
-            addresses: node.resolved.announce.clone(),
-            weight: node.config.weight,
-            domain: node.failure_domain(),
+            cluster_id: node.topology.cluster_id().cloned(),
+            node: node.topology.me(),
+            addresses: node.settings.resolved.announce.clone(),
+            weight: node.settings.initial.weight,
+            domain: node.settings.failure_domain(),
             pid: process::id(),
             release: RELEASE.to_owned(),
-            hash_seed: node.hash_seed(),
+            hash_seed: node.topology.hash_seed(),
             epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),
             instance: view.instance(),
             is_reconnect,
-            is_suspended: node.suspension.is_refused(),
+            is_suspended: node.lifecycle.suspension.is_refused(),
             version: view.version(),
             known: view.decisions(),
             members: view.members().to_vec(),
@@ -335,7 +346,7 @@ impl ControlLink<'_> {
         let mut sequence = 0;
         let mut heard_at = clock::boot_millis();
         let ended = |error: &dyn std::fmt::Display| DisconnectReason::Broken(error.to_string());
-        let leave = self.node.drain.borrow().pending_request();
+        let leave = self.node.lifecycle.drain.borrow().pending_request();
         if let Some(leave) = leave
             && let Err(error) = send(&mut writer, &leave).await
         {
@@ -381,14 +392,14 @@ impl ControlLink<'_> {
                     }
                 }
                 Some(message) = self.queue.recv() => {
-                    if self.node.config_changes.start_sending(&message)
+                    if self.node.network.config_changes.start_sending(&message)
                         && let Err(error) = send(&mut writer, &message).await
                     {
                         return ended(&error);
                     }
                 }
                 _ = ticks.tick() => beat = true,
-                () = self.node.heartbeat_requested.notified() => beat = true,
+                () = self.node.network.heartbeat_requested.notified() => beat = true,
             }
             if beat {
                 sequence += 1;
@@ -399,7 +410,7 @@ impl ControlLink<'_> {
             }
             let silent_ms = clock::boot_millis().saturating_sub(heard_at);
             let is_reading = applying.is_none() && listing.is_none();
-            if is_reading && silent_ms > self.node.config.namenode_timeout_ms {
+            if is_reading && silent_ms > self.node.settings.initial.namenode_timeout_ms {
                 return ended(&"read timed out");
             }
         }
@@ -409,7 +420,7 @@ impl ControlLink<'_> {
     async fn in_doubt_queries(&self) -> Vec<ToNameNode> {
         let node = Arc::clone(self.node);
         let slots_in_doubt =
-            self.job_thread.run(move || node.slots_in_doubt()).await.unwrap_or_default();
+            self.job_thread.run(move || node.slots.in_doubt()).await.unwrap_or_default();
         let mut queries = Vec::new();
         for (attempt, slots) in slots_in_doubt {
             let slots = slots
@@ -426,11 +437,11 @@ impl ControlLink<'_> {
         node.stats.pace.store(command_rate, Relaxed);
         let databases = node.stats.databases.lock().clone();
         // Read first: a topology is in the log before it is in the view, so `has_unsynced_topology` covers this version.
-        let version = node.view().version();
+        let version = node.topology.view().version();
         let load = Load {
             keys: stats::get(&node.stats.keys),
             used_bytes: stats::get(&node.stats.content_bytes),
-            memory_bytes: memory::used_bytes(node),
+            memory_bytes: node.memory.used_bytes(),
             memory_bytes_max: node.memory.max(),
             evicted_keys: stats::get(&node.memory.evicted),
             connections: node.clients.count() as u64,
@@ -440,23 +451,28 @@ impl ControlLink<'_> {
             slots_arriving: stats::get(&node.migration.slots_arriving) as u32,
             sent_keys_per_second: stats::get(&node.stats.sent_keys_per_second),
             sent_bytes_per_second: stats::get(&node.stats.sent_bytes_per_second),
-            free_bytes: memory::free_bytes(node),
-            unevictable: node.unevictable.lock().clone(),
-            is_stopping: node.is_stopping.load(Relaxed),
-            replication_lag_bytes: node.replication.lag_bytes(),
-            replicates_synchronously: node.replication.is_synchronous(),
-            disk_error: node.log().and_then(LogQueue::error),
-            synced_position: node.log().map_or(0, LogQueue::synced),
-            syncs_always: node.log().is_some_and(|log| log.policy() == FsyncPolicy::Always),
+            free_bytes: node.memory.free_bytes(),
+            unevictable: node.memory.unevictable.lock().clone(),
+            is_stopping: node.lifecycle.is_stopping.load(Relaxed),
+            replication_lag_bytes: node.durability.replication.lag_bytes(),
+            replicates_synchronously: node.durability.replication.is_synchronous(),
+            disk_error: node.durability.log().and_then(LogQueue::error),
+            synced_position: node.durability.log().map_or(0, LogQueue::synced),
+            syncs_always: node
+                .durability
+                .log()
+                .is_some_and(|log| log.policy() == FsyncPolicy::Always),
             has_unsynced_topology: node
+                .durability
                 .persistence
                 .as_ref()
                 .is_some_and(|it| it.has_unsynced_topology()),
-            is_loading: node.is_loading() || !node.has_opened_ports.load(Relaxed),
-            spill: memory::spill::heartbeat_stats(node),
-            unreachable: node.unreachable.ids(&node.view()),
-            health: *node.health.report.lock(),
-            is_full: database_sizes::is_full(node, &databases),
+            is_loading: node.lifecycle.is_loading()
+                || !node.lifecycle.has_opened_ports.load(Relaxed),
+            spill: memory::spill::heartbeat_stats(&node.memory),
+            unreachable: node.network.unreachable.ids(&node.topology.view()),
+            health: *node.lifecycle.health.report.lock(),
+            is_full: database_sizes::is_full(&node.memory, &databases),
             databases,
             crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
             oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
@@ -467,13 +483,13 @@ impl ControlLink<'_> {
     /// Applies a configuration on the thread for work that locks slots.
     fn configure(&self, config: Config) -> PendingConfig {
         let node = Arc::clone(self.node);
-        self.job_thread.run(move || node.configure(&config))
+        self.job_thread.run(move || assignment::configure(&node, &config))
     }
 
     /// Lists the slots whose copies are still as they were loaded from disk, on the thread for work that locks slots.
     fn list_restored(&self) -> oneshot::Receiver<SlotSet> {
         let node = Arc::clone(self.node);
-        self.job_thread.run(move || node.restored_copies().map(|(slot, _)| slot).collect())
+        self.job_thread.run(move || node.slots.restored_copies().map(|(slot, _)| slot).collect())
     }
 
     /// Frees the entries of slots that this node has lost, and closes connections to nodes that have left.
@@ -481,7 +497,7 @@ impl ControlLink<'_> {
         let entries: usize = dropped.iter().map(DetachedEntries::len).sum();
         stats::add(&self.node.migration.entries_dropped, entries as u64);
         free(dropped);
-        let view = self.node.view();
+        let view = self.node.topology.view();
         self.node.migration.sockets.retain(|target| view.knows(target));
         self.node.migration.scripts_sent.lock().retain(|target, _| view.is_in_service(target));
     }
@@ -496,14 +512,17 @@ impl ControlLink<'_> {
                 );
             }
             ToNode::Leaving { refused: Some(reason), .. } => {
-                self.node.drain.send_replace(DrainState::Refused(reason));
+                self.node.lifecycle.drain.send_replace(DrainState::Refused(reason));
             }
             ToNode::Leaving { refused: None, stay, evicts_bytes } => {
-                self.node.drain.send_if_modified(|state| state.leaving(stay, evicts_bytes));
+                self.node
+                    .lifecycle
+                    .drain
+                    .send_if_modified(|state| state.leaving(stay, evicts_bytes));
             }
             ToNode::Drained => {
-                let stay = self.node.drain.borrow().stays();
-                self.node.drain.send_replace(DrainState::Drained { stay });
+                let stay = self.node.lifecycle.drain.borrow().stays();
+                self.node.lifecycle.drain.send_replace(DrainState::Drained { stay });
                 if !stay {
                     return Err(DisconnectReason::Left);
                 }
@@ -512,15 +531,17 @@ impl ControlLink<'_> {
                 let node = Arc::clone(self.node);
                 // Later configurations and registrations are queued behind it.
                 drop(self.job_thread.run(move || {
-                    slots
-                        .iter()
-                        .for_each(|slot| _ = node.slot_event(slot, SlotEvent::DiscardRestored));
+                    slots.iter().for_each(|slot| {
+                        _ = assignment::slot_event(&node, slot, SlotEvent::DiscardRestored)
+                    });
                 }));
             }
-            ToNode::Changed { number, refused } => self.node.config_changes.answer(number, refused),
+            ToNode::Changed { number, refused } => {
+                self.node.network.config_changes.answer(number, refused)
+            }
             ToNode::Grant { sequence: 1.., problem, suspects } => {
-                *self.node.health.verdict.lock() = problem;
-                self.node.unreachable.set_suspects(suspects);
+                *self.node.lifecycle.health.verdict.lock() = problem;
+                self.node.network.unreachable.set_suspects(suspects);
             }
             ToNode::Config(_)
             | ToNode::ListRestored

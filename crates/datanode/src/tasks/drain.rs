@@ -14,7 +14,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::Semaphore;
 
 use crate::node::Node;
-use crate::state::lifecycle::{ControlLinkState, DrainState};
+use crate::state::lifecycle::DrainState;
+use crate::state::network::ControlLinkState;
 use crate::state::stats;
 
 /// Drain connections at a time.
@@ -30,7 +31,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Asks the NameNode for a drain unless one is in progress.
 pub(crate) async fn request(node: &Node, stay: bool) {
-    let asked = node.drain.send_if_modified(|state| match state {
+    let asked = node.lifecycle.drain.send_if_modified(|state| match state {
         DrainState::Staying | DrainState::Refused(_) | DrainState::Drained { stay: true } => {
             *state = DrainState::Requested { stay };
             true
@@ -41,14 +42,14 @@ pub(crate) async fn request(node: &Node, stay: bool) {
     });
     if asked {
         // The node holds the receiver.
-        let _ = node.control.send(ToNameNode::Leave { stay }).await;
+        let _ = node.network.control.send(ToNameNode::Leave { stay }).await;
     }
 }
 
 /// Accepts drain connections until the node stops.
 pub(crate) async fn listen(node: Arc<Node>, listener: TcpListener) {
     let sessions = Arc::new(Semaphore::new(SESSIONS_MAX));
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -74,7 +75,7 @@ pub(crate) async fn listen(node: Arc<Node>, listener: TcpListener) {
 }
 
 async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
-    let me = node.me();
+    let me = node.topology.me();
     write_line(
         &mut stream,
         &format!("annulet DataNode {}: k = drain and leave, s = status, q = close", me.id),
@@ -123,17 +124,17 @@ async fn serve(node: &Node, mut stream: TcpStream) -> std::io::Result<()> {
 /// Drains the node and shows progress. True: it is done, and the connection is to be closed.
 async fn drain(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
     tracing::info!("drain requested on the drain port");
-    node.drain_sessions.fetch_add(1, Ordering::Relaxed);
+    node.lifecycle.drain_sessions.fetch_add(1, Ordering::Relaxed);
     let outcome = report_progress(node, stream).await;
-    node.drain_sessions.fetch_sub(1, Ordering::Relaxed);
+    node.lifecycle.drain_sessions.fetch_sub(1, Ordering::Relaxed);
     outcome
 }
 
 /// Asks for the drain and shows its progress, to the last line.
 async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
-    let mut state = node.drain.subscribe();
-    if *node.control_link.borrow() != ControlLinkState::Linked {
-        let namenode = &node.config.namenode;
+    let mut state = node.lifecycle.drain.subscribe();
+    if *node.network.control_link.borrow() != ControlLinkState::Linked {
+        let namenode = &node.settings.initial.namenode;
         let reason = "and only it can place this node's slots; try again when it is back";
         write_line(stream, &format!("refused: the NameNode at {namenode} is down, {reason}"))
             .await?;
@@ -167,10 +168,10 @@ async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result
 
 /// Returns the line that reports the end of a drain.
 pub(crate) fn final_message(node: &Node) -> String {
-    let id = node.me().id;
+    let id = node.topology.me().id;
     let pid = process::id();
-    let stays = *node.drain.borrow() == DrainState::Drained { stay: true };
-    match node.config.shares_process {
+    let stays = *node.lifecycle.drain.borrow() == DrainState::Drained { stay: true };
+    match node.settings.initial.shares_process {
         _ if stays => {
             format!("drained; {id} holds nothing any more and stays a member (process {pid})")
         }
@@ -183,13 +184,13 @@ pub(crate) fn final_message(node: &Node) -> String {
 
 /// Returns a status line with the progress of a drain.
 pub(crate) fn status(node: &Node) -> String {
-    let state = node.drain.borrow().clone();
+    let state = node.lifecycle.drain.borrow().clone();
     describe(node, &state)
 }
 
 fn describe(node: &Node, state: &DrainState) -> String {
     // The last measurement: counting the keys now would wait for the lock of every slot.
-    let slots = node.slots_owned();
+    let slots = node.topology.slots_owned();
     let keys = stats::get(&node.stats.keys);
     let keys = if slots == 0 { 0 } else { keys };
     let moving = stats::get(&node.migration.slots_leaving);
@@ -197,7 +198,7 @@ fn describe(node: &Node, state: &DrainState) -> String {
         DrainState::Staying => format!("serving: {slots} slots, {keys} keys"),
         DrainState::Requested { .. } => "waiting for the NameNode's permission".to_owned(),
         DrainState::Leaving { evicts_bytes, .. } => {
-            let replicas = match node.slots_replicated() {
+            let replicas = match node.topology.slots_replicated() {
                 0 => String::new(),
                 count => format!(", {count} replicas"),
             };

@@ -10,7 +10,7 @@ use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{DetachedEntries, UnixMillis};
 
-use crate::memory::{self, database_sizes};
+use crate::memory::database_sizes;
 use crate::node::Node;
 use crate::pubsub::broker::tracking::TrackingLimits;
 use crate::state::lifecycle::DrainState;
@@ -45,10 +45,10 @@ const ORPHANED_WATCHERS_MS: u64 = 60_000;
 
 /// Runs from when the node has joined a cluster until it stops. On a thread of its own, since it waits for slot locks.
 pub(crate) async fn run(node: Arc<Node>) {
-    if !node.joined().await {
+    if !node.slots.joined(&node.lifecycle).await {
         return;
     }
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut round = 0;
@@ -56,24 +56,24 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut measured_at = clock::boot_millis();
     let mut last_activity = None;
     let mut expire_next = Slot::FIRST;
-    let mut version = node.view().version();
+    let mut version = node.topology.view().version();
     let mut last_seen_ms = BTreeMap::new();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             _ = stop.wait_for(|stop| *stop) => return,
         }
-        node.channels.limit_tracking(TrackingLimits {
-            keys_max: node.tracked_keys_max.load(Relaxed) as usize,
+        node.pubsub.broker.limit_tracking(TrackingLimits {
+            keys_max: node.settings.tracked_keys_max.load(Relaxed) as usize,
             bytes_max: node.clients.buffer_bytes_max() / 2,
         });
-        node.keyspace().expire_promptly(
-            node.channels.has_trackers()
-                || node.key_events.classes().publishes_class(EventClass::Expired),
+        node.slots.keyspace().expire_promptly(
+            node.pubsub.broker.has_trackers()
+                || node.pubsub.key_events.classes().publishes_class(EventClass::Expired),
         );
         let now_ms = clock::unix_millis();
-        if !node.client_pause.is_on(now_ms)
-            && node.keyspace().due(UnixMillis(now_ms), Slot::FIRST).is_some()
+        if !node.clients.pause.is_on(now_ms)
+            && node.slots.keyspace().due(UnixMillis(now_ms), Slot::FIRST).is_some()
         {
             expire_next = expire(&node, expire_next).await;
             last_activity = None;
@@ -81,8 +81,8 @@ pub(crate) async fn run(node: Arc<Node>) {
         round += 1;
         // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.
         let is_leaving =
-            !matches!(*node.drain.borrow(), DrainState::Staying | DrainState::Refused(_));
-        let latest = node.view().version();
+            !matches!(*node.lifecycle.drain.borrow(), DrainState::Staying | DrainState::Refused(_));
+        let latest = node.topology.view().version();
         if is_leaving || latest != version {
             version = latest;
             measure(&node);
@@ -98,7 +98,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 measure(&node);
             }
             node.clients.keep_to_limit();
-            node.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
+            node.slots.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
             defrag_if_due(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
         }
@@ -108,7 +108,12 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Returns counters that stay the same while the node is idle.
 fn activity(node: &Node) -> [u64; 4] {
     let forwarded = stats::get(&node.stats.peer_commands_received);
-    [node.stats.commands(), forwarded, *node.changes().borrow(), node.keyspace().used_bytes()]
+    [
+        node.stats.commands(),
+        forwarded,
+        *node.slots.changes().borrow(),
+        node.slots.keyspace().used_bytes(),
+    ]
 }
 
 /// Removes expired entries from the slots that this node owns, beginning at `first`, until there are none or the time
@@ -118,7 +123,7 @@ async fn expire(node: &Node, first: Slot) -> Slot {
     let started = clock::boot_millis();
     let mut rounds = ExpiryCursor { from: Some(first), found: true };
     let mut looked_at = 0;
-    while let Some(slot) = rounds.next(|from| node.keyspace().due(now, from)) {
+    while let Some(slot) = rounds.next(|from| node.slots.keyspace().due(now, from)) {
         rounds.found |= expire_slot(node, slot, now);
         looked_at += 1;
         if looked_at % SLOTS_PER_TURN_MAX == 0 {
@@ -152,15 +157,15 @@ impl ExpiryCursor {
 
 /// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot now.
 fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
-    if node.publishes_changes() && node.is_publishing_paused() {
+    if node.pubsub.publishes_changes() && node.pubsub.is_publishing_paused() {
         return false;
     }
     measured(&node.stats, || {
-        let Some(mut guard) = node.lock(slot) else { return false };
+        let Some(mut guard) = node.slots.lock(slot) else { return false };
         // Only owners expire (R12).
         let may_write = guard.companion().may_write();
         if may_write {
-            node.expire_keys(&mut guard, |entries| {
+            node.pubsub.expire_keys(&mut guard, |entries| {
                 entries.expire_due(now, BUCKETS_PER_LOCK_MAX);
             });
         }
@@ -171,9 +176,11 @@ fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
 /// Removes the watchers of nodes that have left the cluster. `last_seen_ms` has the boot time at which each node was
 /// last a member.
 fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, now_ms: u64) {
-    last_seen_ms.extend(node.view().members().iter().map(|it| (it.node.inc.0 as u64, now_ms)));
+    last_seen_ms
+        .extend(node.topology.view().members().iter().map(|it| (it.node.inc.0 as u64, now_ms)));
     last_seen_ms.retain(|gone, seen_ms| {
-        let unwatch = |slot| node.lock(slot).map(|mut guard| guard.entries().unwatch_node(*gone));
+        let unwatch =
+            |slot| node.slots.lock(slot).map(|mut guard| guard.entries().unwatch_node(*gone));
         // Kept for the next round if a slot is busy.
         now_ms <= *seen_ms + ORPHANED_WATCHERS_MS
             || Slot::all().map(unwatch).filter(Option::is_none).count() > 0
@@ -181,15 +188,15 @@ fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, 
 }
 
 fn measure(node: &Node) {
-    let served = node.served();
+    let served = node.memory.served();
     node.stats.keys.store(served.keys, Relaxed);
     node.stats.used_bytes.store(served.bytes, Relaxed);
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
-    let databases = database_sizes::database_loads(node);
+    let databases = database_sizes::database_loads(&node.memory);
     *node.stats.databases.lock() = databases;
-    *node.replication.replica_bytes.lock() = served.replica_bytes;
-    *node.unevictable.lock() = served.unevictable;
-    node.stats.used_bytes_peak.fetch_max(memory::used_bytes(node), Relaxed);
+    *node.durability.replication.replica_bytes.lock() = served.replica_bytes;
+    *node.memory.unevictable.lock() = served.unevictable;
+    node.stats.used_bytes_peak.fetch_max(node.memory.used_bytes(), Relaxed);
 }
 
 /// Gives memory back to the system after migrations, when no more slots are moving, and after evictions that have left
@@ -198,7 +205,7 @@ fn defrag_if_due(node: &Arc<Node>) {
     let dropped = stats::get(&node.migration.entries_dropped);
     let left = stats::get(&node.stats.keys);
     let is_sparse = dropped > 0 && dropped * DEFRAG_RATIO >= left;
-    if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !memory::is_defrag_due(node) {
+    if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !node.memory.is_defrag_due() {
         return;
     }
     node.migration.entries_dropped.store(0, Relaxed);
@@ -251,7 +258,8 @@ fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(
                 return (entries, Some((slot, bucket)));
             }
             let (detached, next) = measured(&node.stats, || {
-                node.lock(slot)
+                node.slots
+                    .lock(slot)
                     .map(|mut guard| guard.entries().defrag(bucket, BUCKETS_PER_LOCK_MAX))
                     .unwrap_or_default()
             });

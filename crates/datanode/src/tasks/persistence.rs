@@ -24,14 +24,20 @@ const EARLIER_INCARNATIONS_MAX: usize = 16;
 
 /// Adds the node's incarnation to the identity file, if there is a data directory. Blocks.
 pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
-    let (Some(persistence), me) = (&node.persistence, node.me()) else { return Ok(()) };
+    let (Some(persistence), me) = (&node.durability.persistence, node.topology.me()) else {
+        return Ok(());
+    };
     let new = || Identity { node_id: me.id.clone(), cluster: None, incarnations: Vec::new() };
     let mut identity = persistence.identity.lock().clone().unwrap_or_else(new);
     if identity.incarnations.last() == Some(&me.inc) {
         return Ok(());
     }
     // A NameNode has accepted the one that the topology names, so only a stale store can name an earlier one.
-    let accepted = node.latest_known_view().member(&me.id).map(|member| member.node.inc);
+    let accepted = node
+        .durability
+        .latest_known_view(&node.topology)
+        .member(&me.id)
+        .map(|member| member.node.inc);
     let accepted = identity.incarnations.iter().position(|inc| Some(*inc) == accepted);
     identity.incarnations.drain(..accepted.unwrap_or(0).saturating_sub(EARLIER_INCARNATIONS_MAX));
     identity.incarnations.push(me.inc);
@@ -41,7 +47,7 @@ pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
 
 /// Undoes [`record_incarnation`] for a node that was refused at its start. Blocks.
 pub(crate) fn restore_identity(node: &Node) {
-    if let Some(persistence) = &node.persistence
+    if let Some(persistence) = &node.durability.persistence
         && let Some(initial) = persistence.directory.initial_identity()
         && let Err(error) = persistence.directory.save_identity(initial)
     {
@@ -51,7 +57,7 @@ pub(crate) fn restore_identity(node: &Node) {
 
 /// Opens the log and starts the tasks that write, unless they run already or there is no data directory. Blocks.
 pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Result<(), String> {
-    let Some(persistence) = &node.persistence else { return Ok(()) };
+    let Some(persistence) = &node.durability.persistence else { return Ok(()) };
     let Some(end) = persistence.log_end.lock().take() else { return Ok(()) };
     if let Some(torn) = &end.torn_tail {
         let path = torn.path.display();

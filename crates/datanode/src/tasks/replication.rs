@@ -33,6 +33,7 @@ use crate::durability::replication::TailRecipient;
 use crate::node::Node;
 use crate::peer::reachability;
 use crate::peer::wire::LinkPurpose;
+use crate::reconfiguration::assignment;
 use crate::util::notify;
 use crate::util::socket::Socket;
 
@@ -45,17 +46,17 @@ const PROMOTION_POLL_MS: u64 = 5;
 
 /// Starts the sender of each new stream and completes promotions, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut changes = node.changes();
-    let mut stop = node.stop.subscribe();
+    let mut changes = node.slots.changes();
+    let mut stop = node.lifecycle.stop.subscribe();
     let mut expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
     let mut started = 0;
     loop {
         changes.mark_unchanged();
-        for stream in node.replication.streams_after(&mut started) {
+        for stream in node.durability.replication.streams_after(&mut started) {
             let sending = Arc::clone(&node);
             node.workers.spawn(move |_| sender::run(sending, stream)).await;
         }
-        for recipient in std::mem::take(&mut *node.replication.tails_to_share.lock()) {
+        for recipient in std::mem::take(&mut *node.durability.replication.tails_to_share.lock()) {
             tokio::task::spawn_local(tokio::time::timeout(
                 TAIL_TIMEOUT,
                 send_tail(Arc::clone(&node), recipient),
@@ -65,10 +66,11 @@ pub(crate) async fn run(node: Arc<Node>) {
             expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
             prune_expired_state(&node);
         }
-        let is_used = node.replication.is_enabled() || !node.replication.inbound.lock().is_empty();
+        let is_used = node.durability.replication.is_enabled()
+            || !node.durability.replication.inbound.lock().is_empty();
         let mut wake_ms = expiry_ms;
-        if node.replication.is_promoting.load(SeqCst)
-            && let Err(until_ms) = node.activate_promoted_slots()
+        if node.durability.replication.is_promoting.load(SeqCst)
+            && let Err(until_ms) = assignment::activate_promoted_slots(&node)
         {
             wake_ms = until_ms.min(clock::boot_millis() + PROMOTION_POLL_MS);
         }
@@ -84,14 +86,14 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Connects to a replica; `None` if it is no member or does not accept the connection in time.
 async fn connect(node: &Node, replica: &NodeRef, purpose: LinkPurpose) -> Option<Socket> {
-    let view = node.view();
+    let view = node.topology.view();
     let member = view.members().iter().find(|member| member.node == *replica)?;
     reachability::open(node, member, purpose).await.ok()
 }
 
 /// Sends the last records of a failed owner to another replica of its slots.
 async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipient) -> Option<()> {
-    let inbound = node.replication.inbound.lock().get(&owner).cloned()?;
+    let inbound = node.durability.replication.inbound.lock().get(&owner).cloned()?;
     let mut socket = connect(&node, &replica, LinkPurpose::Replication).await?;
     {
         let tail = &inbound.lock().await.tail;
@@ -104,8 +106,9 @@ async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipi
 
 /// Drops old deduplication records, and what is kept for nodes that have left the cluster.
 fn prune_expired_state(node: &Node) {
-    let view = node.view();
+    let view = node.topology.view();
     let is_member = |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
-    node.replication.dedup.expire(clock::boot_millis(), view.version(), is_member);
-    node.replication.prune_former_owners(&view);
+    node.durability.replication.dedup.expire(clock::boot_millis(), view.version(), is_member);
+    node.durability.replication.prune_former_owners(&view);
+    node.pubsub.prune_former_owners();
 }

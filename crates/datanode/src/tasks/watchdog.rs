@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulet_cluster::message::HealthReport;
 use annulet_net::clock;
 
-use crate::durability::persistence::{DiskFault, LogQueue};
+use crate::durability::log_queue::{DiskFault, LogQueue};
 use crate::node::Node;
 
 /// The time between two measurements, in milliseconds.
@@ -51,11 +51,11 @@ struct Watchdog {
 pub(crate) async fn run(node: Arc<Node>) {
     let mut watchdog = Watchdog::default();
     let mut measured_ms = clock::boot_millis();
-    while !*node.stop.borrow() {
+    while !*node.lifecycle.stop.borrow() {
         tokio::time::sleep(Duration::from_millis(TICK_MS)).await;
         let now_ms = clock::boot_millis();
         let report = watchdog.measure(&node, now_ms.saturating_sub(measured_ms));
-        *node.health.report.lock() = report;
+        *node.lifecycle.health.report.lock() = report;
         measured_ms = now_ms;
     }
 }
@@ -70,10 +70,10 @@ impl Watchdog {
         let beyond =
             |stall_ms: u64, bytes: u64| stall_ms.saturating_sub(bytes / DISK_BYTES_PER_MS_MIN);
 
-        let log = node.log();
+        let log = node.durability.log();
         let log_ms = self.log.tick(log.and_then(LogQueue::busy_since_ms), elapsed_ms);
         let mut disk_stall_ms = beyond(log_ms, log.map_or(0, LogQueue::unsynced_bytes));
-        if let Some(spill) = &node.spill {
+        if let Some(spill) = &node.memory.spill {
             let reads = &spill.store.pending_reads;
             let writes = &spill.store.pending_writes;
             let read_ms = self.spill_reads.tick(reads.progress(), elapsed_ms);

@@ -19,7 +19,7 @@ impl Member {
     async fn answers_probes(&self) {
         let mut probe = Wire::to(&self.peer).await;
         probe.send(&request(&["PROBE"])).await;
-        let alive = ["ALIVE", "127.0.0.1:1", &self.node.me().inc.to_string()];
+        let alive = ["ALIVE", "127.0.0.1:1", &self.node.topology.me().inc.to_string()];
         probe.receives(&request(&alive)).await;
     }
 }
@@ -43,7 +43,8 @@ async fn a_node_whose_workers_are_busy_answers_probes_and_lets_others_in() {
     let mut link = Wire::link(&member).await;
     link.send(&request(&["PROBE"])).await;
     drop(release);
-    link.receives(&request(&["ALIVE", "127.0.0.1:1", &member.node.me().inc.to_string()])).await;
+    link.receives(&request(&["ALIVE", "127.0.0.1:1", &member.node.topology.me().inc.to_string()]))
+        .await;
 }
 
 #[tokio::test]

@@ -101,7 +101,7 @@ async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
         let kind = ChannelKind::Named;
         let channel = b"news".to_vec();
         let text = vec![b'x'; 2_000_000];
-        member.node.channels.publish(PubSubMessage { kind, channel, text }.into());
+        member.node.pubsub.broker.publish(PubSubMessage { kind, channel, text }.into());
     }
     for client in &mut subscribers {
         client.receives(b"*3\r\n$7\r\nmessage\r\n$4\r\nnews\r\n$2000000\r\nxxx").await;
@@ -164,13 +164,13 @@ async fn the_worker_serves_on_while_many_subscriptions_are_ended() {
             format!("*3\r\n$9\r\nsubscribe\r\n${}\r\n{name}\r\n:{}\r\n", name.len(), at + 1);
         leaving.receives(words.as_bytes()).await;
     }
-    let subscribed = || member.node.channels.count(ChannelKind::Named);
+    let subscribed = || member.node.pubsub.broker.count(ChannelKind::Named);
     assert_eq!(subscribed(), CHANNELS);
     // Another task of the only worker, which runs whenever the worker lets others run.
     let node = Arc::clone(&member.node);
     let (sender, mut counts) = mpsc::unbounded_channel();
     let observe = async move |_| {
-        while sender.send(node.channels.count(ChannelKind::Named)).is_ok() {
+        while sender.send(node.pubsub.broker.count(ChannelKind::Named)).is_ok() {
             tokio::task::yield_now().await;
         }
     };

@@ -41,9 +41,9 @@ async fn assert_nothing_ran(client: &mut Wire) {
 #[tokio::test]
 async fn a_request_for_an_earlier_ownership_does_not_run_although_the_incarnation_is_the_same() {
     let member = Member::new();
-    let addresses = member.node.resolved.announce.clone();
+    let addresses = member.node.settings.resolved.announce.clone();
     member.configure(addresses.clone(), another(), (2, Epoch(2)));
-    member.configure(addresses, member.node.me(), (3, Epoch(3)));
+    member.configure(addresses, member.node.topology.me(), (3, Epoch(3)));
     let mut client = producer(&member).await;
     let mut link = Wire::link(&member).await;
 
@@ -62,7 +62,11 @@ async fn a_request_for_an_earlier_ownership_does_not_run_although_the_incarnatio
 #[tokio::test]
 async fn a_sender_with_an_old_topology_is_served_while_the_ownership_lasts() {
     let member = Member::new();
-    member.configure(member.node.resolved.announce.clone(), member.node.me(), (2, Epoch(2)));
+    member.configure(
+        member.node.settings.resolved.announce.clone(),
+        member.node.topology.me(),
+        (2, Epoch(2)),
+    );
     let mut link = Wire::link(&member).await;
     link.send(&incr("1")).await;
     link.receives(&answer(1, &[4], b":1\r\n")).await;

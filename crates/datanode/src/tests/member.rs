@@ -21,8 +21,9 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::pubsub::broker::{Mailbox, PubSubBroker};
+use crate::reconfiguration::assignment;
 use crate::state::clients::Clients;
-use crate::state::lifecycle::ControlLinkState;
+use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -46,13 +47,13 @@ impl Member {
         let (control, said) = mpsc::channel(64);
         let addresses = resolved.announce.clone();
         let workers = Workers::start(1).expect("a thread");
-        let node = Arc::new(Node::new((config, None), resolved, workers, control));
-        node.join("c".repeat(32), 7);
-        node.control_link.send_replace(ControlLinkState::Linked);
+        let node = Arc::new(Node::new(config, resolved, Default::default(), workers, control));
+        assignment::join(&node, "c".repeat(32), 7);
+        node.network.control_link.send_replace(ControlLinkState::Linked);
         let state = MemberState::Active;
         let info = MemberInfo {
             domain: Default::default(),
-            node: node.me(),
+            node: node.topology.me(),
             addresses,
             state,
             weight: 100,
@@ -66,7 +67,7 @@ impl Member {
     /// Creates a member that accepts copies.
     pub(crate) fn serving(number: u16, config: Config) -> Member {
         let (member, peer) = Member::new(number, config);
-        member.node.has_opened_ports.store(true, std::sync::atomic::Ordering::Relaxed);
+        member.node.lifecycle.has_opened_ports.store(true, std::sync::atomic::Ordering::Relaxed);
         crate::server::handshake::listen(&member.node, peer);
         member
     }
@@ -78,7 +79,7 @@ impl Member {
             instance: 1,
             timelines: Default::default(),
             from_version: None,
-            version: self.node.view().version() + 1,
+            version: self.node.topology.view().version() + 1,
             slots: vec![decision.clone()],
             members: members.iter().map(|member| member.info.clone()).collect(),
             settings: Settings::default(),
@@ -87,27 +88,27 @@ impl Member {
                 ..Default::default()
             },
         };
-        drop(self.node.configure(&config).expect("a configuration"));
+        drop(assignment::configure(&self.node, &config).expect("a configuration"));
     }
 
     pub(crate) fn put(&self, key: &str, value: &[u8]) {
-        let mut guard = self.node.keyspace().lock(Slot::of_key(key.as_bytes()));
+        let mut guard = self.node.slots.keyspace().lock(Slot::of_key(key.as_bytes()));
         guard.entries().put(UnixMillis(1), Db::default(), key.as_bytes(), value, Some(FAR_FUTURE));
     }
 
     pub(crate) fn get(&self, key: &str) -> Option<Vec<u8>> {
-        let mut guard = self.node.keyspace().lock(Slot::of_key(key.as_bytes()));
+        let mut guard = self.node.slots.keyspace().lock(Slot::of_key(key.as_bytes()));
         let mut entries = guard.entries();
         let entry = entries.get(UnixMillis(1), Db::default(), key.as_bytes())?;
         entry.value().as_string().map(<[u8]>::to_vec)
     }
 
     pub(crate) fn state(&self, slot: Slot) -> SlotState {
-        self.node.keyspace().lock(slot).companion().state().clone()
+        self.node.slots.keyspace().lock(slot).companion().state().clone()
     }
 
     pub(crate) fn keys(&self) -> usize {
-        Slot::all().map(|slot| self.node.keyspace().lock(slot).entries().total_len()).sum()
+        Slot::all().map(|slot| self.node.slots.keyspace().lock(slot).entries().total_len()).sum()
     }
 
     /// Returns the node's next message to the NameNode.
@@ -143,12 +144,12 @@ pub(crate) fn decision(
     replicas: &[&Member],
 ) -> SlotsConfig {
     SlotsConfig {
-        replicas: replicas.iter().map(|it| it.node.me()).collect(),
+        replicas: replicas.iter().map(|it| it.node.topology.me()).collect(),
         failover: Epoch(0),
         waiting_since: None,
         slots: slots.clone(),
         epoch: Epoch(epoch),
-        owner: owner.map(|it| it.node.me()),
+        owner: owner.map(|it| it.node.topology.me()),
         attempt: None,
         began: Epoch(1),
     }

@@ -5,7 +5,6 @@ use annulet_store::{Db, DbKind, UnixMillis};
 use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
-use crate::memory;
 
 const LIMIT: u64 = 8_000_000;
 
@@ -41,19 +40,19 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let node = &member.node;
     let put = |db: Db, key: &[u8], value: &[u8]| {
-        let mut guard = node.keyspace().lock(db.slot_of(key));
+        let mut guard = node.slots.keyspace().lock(db.slot_of(key));
         guard.entries().put(UnixMillis(1), db, key, value, None);
     };
     let unsharded = Db::unsharded(0).expect("a database");
     put(unsharded, b"queue", &vec![0; LIMIT as usize]);
     assert!(
-        (0..100).all(|_| !memory::evict_to_fit(node, unsharded, None)),
+        (0..100).all(|_| !node.memory.evict_to_fit(unsharded, None)),
         "unsharded keys are kept"
     );
     put(Db::default(), b"b", &vec![0; 1_000_000]);
     let evicted = async {
         while stats::get(&node.memory.evicted) == 0 {
-            assert!(!memory::evict_to_fit(node, unsharded, None));
+            assert!(!node.memory.evict_to_fit(unsharded, None));
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -63,11 +62,10 @@ async fn keys_are_evicted_again_soon_after_there_were_none_to_evict() {
 /// Writes values of 10 kB, as much as twice the limit. Returns how many were refused.
 fn overfill(node: &Node, db: Db) -> usize {
     let is_refused = |number: &u64| {
-        let has_room =
-            memory::is_below_limit(node, db, None) || memory::evict_to_fit(node, db, None);
+        let has_room = node.memory.is_below_limit(db, None) || node.memory.evict_to_fit(db, None);
         if has_room {
             let key = number.to_string().into_bytes();
-            let mut guard = node.keyspace().lock(db.slot_of(&key));
+            let mut guard = node.slots.keyspace().lock(db.slot_of(&key));
             guard.entries().put(UnixMillis(1), db, &key, &[0; 10_000], None);
         }
         !has_room
@@ -77,7 +75,7 @@ fn overfill(node: &Node, db: Db) -> usize {
 
 /// Returns the shares of the limit that the sharded and the unsharded keyspace take, in percent.
 fn shares(node: &Node) -> [u64; 2] {
-    DbKind::ALL.map(|kind| node.keyspace().used_bytes_of(kind) * 100 / LIMIT)
+    DbKind::ALL.map(|kind| node.slots.keyspace().used_bytes_of(kind) * 100 / LIMIT)
 }
 
 #[tokio::test]
@@ -88,7 +86,7 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
     assert_eq!(overfill(node, Db::default()), 0);
     assert!(overfill(node, queue) > 0);
     assert!(matches!(shares(node), [2..=3, 96..=97]), "{:?}", shares(node));
-    let mut guard = node.keyspace().lock(queue.slot_of(b"large"));
+    let mut guard = node.slots.keyspace().lock(queue.slot_of(b"large"));
     guard.entries().put(UnixMillis(1), queue, b"large", &vec![0; LIMIT as usize / 4], None);
     drop(guard);
     assert_eq!(overfill(node, Db::default()), 0, "the queue has overshot the limit");
@@ -100,10 +98,10 @@ async fn two_keyspaces_that_evict_share_the_memory_and_refuse_nothing() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let node = &member.node;
     let unsharded = Db::unsharded(0).expect("a database");
-    memory::set_policy(node, DbKind::Unsharded, "allkeys-lru");
+    node.memory.set_policy(DbKind::Unsharded, "allkeys-lru");
     assert_eq!(overfill(node, unsharded) + overfill(node, Db::default()), 0);
     assert!(matches!(shares(node), [48..=51, 48..=51]), "{:?}", shares(node));
-    memory::set_policy(node, DbKind::Sharded, "noeviction");
+    node.memory.set_policy(DbKind::Sharded, "noeviction");
     assert!(overfill(node, Db::default()) > 0);
     assert_eq!(overfill(node, unsharded), 0, "it has a reserve, too");
 }
@@ -153,7 +151,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
         let mut out = bytes::BytesMut::new();
         let mut reply = annulet_resp::Reply::new(&mut out, annulet_resp::Version::Resp2);
         reply.limit(1000);
-        let sequence = || member.node.keyspace().lock(slot).entries().sequence();
+        let sequence = || member.node.slots.keyspace().lock(slot).entries().sequence();
         let before = sequence();
         // A transaction is offloaded if this thread is very slow.
         while execute(&member.node, &call, &[slot], &mut reply).is_err() {}
@@ -185,22 +183,22 @@ async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_wri
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let node = &member.node;
     let db = Db::unsharded(0).expect("a database");
-    memory::set_policy(node, DbKind::Unsharded, "allkeys-lru");
+    node.memory.set_policy(DbKind::Unsharded, "allkeys-lru");
     let put = |db: Db, key: &[u8], bytes: u64| {
-        let mut guard = node.keyspace().lock(db.slot_of(key));
+        let mut guard = node.slots.keyspace().lock(db.slot_of(key));
         guard.entries().put(UnixMillis(1), db, key, &vec![0; bytes as usize], None);
     };
     put(Db::default(), b"b", LIMIT / 4);
     (0..50).for_each(|key| put(db, &[key], LIMIT / 64));
-    let lock = || node.keyspace().lock(db.slot_of(b""));
+    let lock = || node.slots.keyspace().lock(db.slot_of(b""));
     let call = Arc::default();
-    let mut entries = node.busy.check_out(&call, &mut [lock()]);
-    assert!(!memory::is_below_limit(node, db, None) && memory::evict_to_fit(node, db, None));
+    let mut entries = node.slots.busy.check_out(&call, &mut [lock()]);
+    assert!(!node.memory.is_below_limit(db, None) && node.memory.evict_to_fit(db, None));
     assert_eq!(stats::get(&node.memory.evicted), 0);
     lock().check_in(entries.remove(0)).expect("not revoked");
-    node.busy.remove(&call);
+    node.slots.busy.remove(&call);
     (50..90).for_each(|key| put(db, &[key], LIMIT / 64));
-    assert!(memory::evict_to_fit(node, db, None));
+    assert!(node.memory.evict_to_fit(db, None));
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use super::*;
+use crate::reconfiguration::assignment;
 use crate::state::slots::busy::{CHECKOUT_THREADS_MAX, SNAPSHOT_THREADS_MAX};
 use crate::state::slots::paused::WritePause;
 
@@ -24,7 +25,7 @@ pub(super) async fn with_sets_and(config: Config) -> Member {
 
 /// Keeps offloaded commands from beginning, until the result is dropped.
 async fn take_all_threads(member: &Member) -> impl Sized {
-    let busy = &member.node.busy;
+    let busy = &member.node.slots.busy;
     (
         busy.snapshot_threads.acquire_many(SNAPSHOT_THREADS_MAX as u32).await,
         busy.checkout_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await,
@@ -118,7 +119,7 @@ async fn a_long_command_does_not_wait_for_its_turn_when_another_node_owns_its_sl
     let turns = take_all_threads(&member).await;
     link.send(&forward(1, &[&request(&UNION)])).await;
     link.receives(&answer(1, &[0], b"")).await;
-    let addresses = member.node.resolved.announce.clone();
+    let addresses = member.node.settings.resolved.announce.clone();
     member.configure(addresses, another(), (2, Epoch(EPOCH.0 + 1)));
     // An empty answer, and one by which the other node sends the command to the new owner.
     link.receives(&answer(1, &[0], b"")).await;
@@ -141,12 +142,12 @@ async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_i
         SlotEvent::StartExport { attempt: ATTEMPT, target: another(), epoch: EPOCH },
         SlotEvent::Freeze { attempt: ATTEMPT },
     ] {
-        assert!(member.node.slot_event(slot, event));
+        assert!(assignment::slot_event(&member.node, slot, event));
     }
     drop(turns);
     let reply = tokio::time::timeout(Duration::from_millis(timeout_ms / 3), client.0.readable());
     assert!(reply.await.is_err(), "both wait for the slot");
-    assert!(member.node.slot_event(slot, SlotEvent::Cancel { attempt: ATTEMPT }));
+    assert!(assignment::slot_event(&member.node, slot, SlotEvent::Cancel { attempt: ATTEMPT }));
     client.receives(format!(":{}\r\n:1\r\n", 2 * MEMBERS).as_bytes()).await;
 }
 
@@ -160,7 +161,7 @@ async fn a_client_has_one_turn_at_a_time_and_none_when_it_has_left() {
         let sets = ["one", "other"].map(|name| format!("{{{tag}}}{name}"));
         request(&["SINTERCARD", "2", &sets[0], &sets[1]])
     };
-    let turns = &member.node.busy.snapshot_threads;
+    let turns = &member.node.slots.busy.snapshot_threads;
     let [one, rest] = [turns.acquire().await, turns.acquire().await];
     greedy.send(&[count("b"), count("c")].concat()).await;
     member.waits(2).await;
@@ -373,7 +374,7 @@ async fn writes_to_a_slot_wait_while_they_are_paused_and_reads_go_on() {
     let mut worker = Wire::to(&member.client).await;
     reader.send(&request(&["RPUSH", "{b}jobs", "job"])).await;
     reader.receives(b":1\r\n").await;
-    let hold = WritePause::new(&member.node, Slot::of_key(b"b"));
+    let hold = WritePause::new(&member.node.slots, Slot::of_key(b"b"));
     writer.send(&request(&["SADD", "{b}one", "new"])).await;
     worker.send(&request(&["BLMOVE", "{b}jobs", "{b}taken", "LEFT", "LEFT", "0"])).await;
     member.waits(2).await;
@@ -487,7 +488,7 @@ async fn a_large_blocking_pop_is_offloaded_and_later_clients_get_what_is_left() 
         let rename = [("RENAME {b}new {b}z", "+OK\r\n")];
         check(&mut other, &[("ZUNIONSTORE {b}new 1 {b}one", ":60000\r\n")]).await;
         let threads =
-            member.node.busy.unblock_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await;
+            member.node.slots.busy.unblock_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await;
         check(&mut other, &rename[..usize::from(!has_to_wait)]).await;
         check(&mut large, &[("BZMPOP 0 1 {b}z MIN COUNT 59999", "")]).await;
         member.waits(1).await;
@@ -518,7 +519,8 @@ async fn a_large_blocking_pop_waits_for_no_script_and_is_not_overtaken_through_a
     member.waits(1).await;
     check(&mut small, &[("BZPOPMIN {b}z {b}second 0", "")]).await;
     member.waits(2).await;
-    let held = member.node.busy.unblock_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await;
+    let held =
+        member.node.slots.busy.unblock_threads.acquire_many(CHECKOUT_THREADS_MAX as u32).await;
     let steps = [
         ("MULTI", "+OK\r\n"),
         ("RENAME {b}new {b}z", "+QUEUED\r\n"),

@@ -1,12 +1,14 @@
 //! Tests of a node that cannot reach another one.
 
 use super::*;
+use crate::reconfiguration::assignment;
 
 impl Member {
     /// Makes `owner` the owner of every slot in this node's view, with its peer port at `peer`.
     fn give_everything(&self, owner: &Member, peer: &str) {
-        let addresses = Addresses { peer: peer.to_owned(), ..owner.node.resolved.announce.clone() };
-        let node = owner.node.me();
+        let addresses =
+            Addresses { peer: peer.to_owned(), ..owner.node.settings.resolved.announce.clone() };
+        let node = owner.node.topology.me();
         let state = MemberState::Active;
         let slots = SlotsConfig {
             replicas: Vec::new(),
@@ -38,7 +40,7 @@ impl Member {
                 pid: 1,
             }],
         };
-        drop(self.node.configure(&topology).expect("a configuration"));
+        drop(assignment::configure(&self.node, &topology).expect("a configuration"));
     }
 }
 
@@ -55,16 +57,19 @@ async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
     let mut client = Wire::to(&member.client).await;
     client.send(&OPEN.repeat(3)).await;
     let lost = async {
-        while member.node.unreachable.ids(&member.node.view()) != [owner.node.me().id] {
+        while member.node.network.unreachable.ids(&member.node.topology.view())
+            != [owner.node.topology.me().id]
+        {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
     tokio::time::timeout(TIMEOUT, lost).await.expect("it finds out");
-    let reason = member.node.unreachable.reason(&owner.node.me()).expect("a reason");
+    let reason =
+        member.node.network.unreachable.reason(&owner.node.topology.me()).expect("a reason");
     assert!(reason.contains("no connection from") && reason.contains("refused"), "{reason}");
 
     crate::server::handshake::listen(&owner.node, tcp::listen(&peer).expect("the same port"));
     client.receives(&b"$-1\r\n".repeat(3)).await;
-    assert!(member.node.unreachable.ids(&member.node.view()).is_empty());
+    assert!(member.node.network.unreachable.ids(&member.node.topology.view()).is_empty());
     assert!(stats::get(&owner.node.stats.peer_commands_received) >= 3);
 }

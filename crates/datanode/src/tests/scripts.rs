@@ -13,10 +13,10 @@ fn eval(script: &str) -> Vec<u8> {
 
 /// Starts a script that sets `b` and never ends, and waits until its slot is busy. No command gets `-BUSY`.
 async fn start_endless(member: &Member) -> Wire {
-    member.node.busy_reply_threshold_ms.store(0, Relaxed);
+    member.node.settings.busy_reply_threshold_ms.store(0, Relaxed);
     let mut client = Wire::to(&member.client).await;
     client.send(&eval("redis.call('SET', 'b', 'script') while true do end")).await;
-    while !member.node.busy.await_slot(Slot::of_key(b"b")) {
+    while !member.node.slots.busy.await_slot(Slot::of_key(b"b")) {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     client
@@ -62,7 +62,7 @@ async fn commands_that_wait_get_busy_at_the_threshold_and_blocked_clients_wait_o
     let _script = start_endless(&member).await;
     other.send(OPEN).await;
     member.waits(3).await;
-    member.node.busy_reply_threshold_ms.store(1, Relaxed);
+    member.node.settings.busy_reply_threshold_ms.store(1, Relaxed);
     assert!(other.line().await.starts_with("-BUSY "));
     kill(&member, &["FORCE"]).await;
     other.send(&eval(&format!("redis.call('RPUSH', '{{b}}q', 'x') {SPIN}"))).await;
@@ -73,7 +73,7 @@ async fn commands_that_wait_get_busy_at_the_threshold_and_blocked_clients_wait_o
 async fn script_kill_waits_for_the_threshold_and_spares_a_script_that_ends_before() {
     let member = Member::new();
     let mut client = Wire::to(&member.client).await;
-    member.node.busy_reply_threshold_ms.store(3_600_000, Relaxed);
+    member.node.settings.busy_reply_threshold_ms.store(3_600_000, Relaxed);
     client.send(&eval(&format!("{SPIN} return 1"))).await;
     tokio::select! {
         reply = kill(&member, &[]) => panic!("{reply}"),
@@ -82,7 +82,7 @@ async fn script_kill_waits_for_the_threshold_and_spares_a_script_that_ends_befor
     // Another node, since the last SCRIPT KILL may still be under way.
     let member = Member::new();
     let mut client = Wire::to(&member.client).await;
-    member.node.busy_reply_threshold_ms.store(50, Relaxed);
+    member.node.settings.busy_reply_threshold_ms.store(50, Relaxed);
     client.send(&request(&["EVAL", "while true do end", "0"])).await;
     assert_eq!(kill(&member, &[]).await, "+OK\r\n");
     client.receives(b"-ERR Script killed by user with SCRIPT KILL.").await;
@@ -92,10 +92,14 @@ async fn script_kill_waits_for_the_threshold_and_spares_a_script_that_ends_befor
 async fn a_topology_change_does_not_wait_for_a_script_and_ends_it() {
     let member = Member::new();
     let _script = start_endless(&member).await;
-    member.configure(member.node.resolved.announce.clone(), another(), (2, Epoch(EPOCH.0 + 1)));
-    let queue = member.node.busy.queue(Some(Slot::of_key(b"b")));
+    member.configure(
+        member.node.settings.resolved.announce.clone(),
+        another(),
+        (2, Epoch(EPOCH.0 + 1)),
+    );
+    let queue = member.node.slots.busy.queue(Some(Slot::of_key(b"b")));
     drop(tokio::time::timeout(TIMEOUT, queue.lock()).await.expect("the script ends"));
-    assert_eq!(member.node.slot_stats(Slot::of_key(b"b")).keys, 0);
+    assert_eq!(member.node.slots.stats(Slot::of_key(b"b")).keys, 0);
 }
 
 #[tokio::test]
@@ -174,21 +178,21 @@ async fn running_scripts_share_one_limit_for_their_growth() {
     let mut second = Wire::to(&member.client).await;
     let grow = "redis.call('SETRANGE', KEYS[1], 9e7, 'x') while true do end";
     first.send(&eval(grow)).await;
-    while stats::get(&member.node.busy.uncommitted_bytes) == 0 {
+    while stats::get(&member.node.slots.busy.uncommitted_bytes) == 0 {
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
     second.send(&request(&["EVAL", grow, "1", "c"])).await;
     second.receives(b"-OOM").await;
-    member.node.busy_reply_threshold_ms.store(0, Relaxed);
+    member.node.settings.busy_reply_threshold_ms.store(0, Relaxed);
     kill(&member, &["FORCE"]).await;
     first.receives(b"-ERR Script killed").await;
-    assert_eq!(stats::get(&member.node.busy.uncommitted_bytes), 0);
+    assert_eq!(stats::get(&member.node.slots.busy.uncommitted_bytes), 0);
 }
 
 #[tokio::test]
 async fn no_script_waits_for_ever_behind_an_endless_one_without_keys() {
     let member = Member::new();
-    member.node.busy_reply_threshold_ms.store(1, Relaxed);
+    member.node.settings.busy_reply_threshold_ms.store(1, Relaxed);
     let mut first = Wire::to(&member.client).await;
     let mut second = Wire::to(&member.client).await;
     first.send(&request(&["EVAL", "while true do end", "0"])).await;

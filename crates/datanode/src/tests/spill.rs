@@ -15,7 +15,7 @@ fn spilling() -> Config {
 async fn with_stalled_spiller() -> Member {
     let member = with_sets_and(spilling()).await;
     let node = &member.node;
-    node.memory.set_max(node.keyspace().used_bytes() / 99 * 100, &node.clients);
+    node.memory.set_max(node.slots.keyspace().used_bytes() / 99 * 100);
     member
 }
 
@@ -28,8 +28,8 @@ async fn a_large_write_waits_for_the_spiller_while_small_ones_run() {
     member.waits(1).await;
     small.send(&[request(&["SET", "small", "v"]), request(&["EXISTS", "large"])].concat()).await;
     small.receives(b"+OK\r\n:0\r\n").await;
-    member.node.memory.set_max(0, &member.node.clients);
-    member.node.changed();
+    member.node.memory.set_max(0);
+    member.node.slots.changed();
     large.receives(b"+OK\r\n").await;
 }
 
@@ -47,12 +47,12 @@ async fn a_slow_write_waits_for_the_spiller_although_its_request_is_small() {
     let mut slow = Wire::to(&member.client).await;
     let mut small = Wire::to(&member.client).await;
     slow.send(&request(&["SINTERSTORE", "{b}one", "{b}one", "{b}other"])).await;
-    let spill = member.node.spill.as_ref().expect("it spills");
+    let spill = member.node.memory.spill.as_ref().expect("it spills");
     until("the write waits", || spill.has_waiters.load(SeqCst)).await;
     small.send(&[request(&["SET", "small", "v"]), request(&["EXISTS", "{b}one"])].concat()).await;
     small.receives(b"+OK\r\n:1\r\n").await;
-    member.node.memory.set_max(0, &member.node.clients);
-    member.node.changed();
+    member.node.memory.set_max(0);
+    member.node.slots.changed();
     slow.receives(b":0\r\n").await;
 }
 
@@ -63,19 +63,19 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     const GROWTH_BYTES: u64 = 50_000;
     let member = with_stalled_spiller().await;
     let node = &member.node;
-    let spill = member.node.spill.as_ref().expect("it spills");
-    node.memory.set_max(0, &node.clients);
+    let spill = member.node.memory.spill.as_ref().expect("it spills");
+    node.memory.set_max(0);
     let mut clients = Vec::new();
     for key in (0..CLIENTS).map(|number| format!("cold{number}")) {
         let mut client = Wire::to(&member.client).await;
         client.send(&request(&["SET", &key, &"v".repeat(10_000)])).await;
         client.receives(b"+OK\r\n").await;
-        node.lock(Slot::of_key(key.as_bytes())).expect("a slot").entries().spill_all();
+        node.slots.lock(Slot::of_key(key.as_bytes())).expect("a slot").entries().spill_all();
         clients.push((client, key));
     }
     spill.flush();
-    let max = node.keyspace().used_bytes() / 95 * 100;
-    node.memory.set_max(max, &node.clients);
+    let max = node.slots.keyspace().used_bytes() / 95 * 100;
+    node.memory.set_max(max);
 
     // All writes are admitted before the first of them has its value.
     spill.readers.forget_permits(usize::MAX);
@@ -88,11 +88,11 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
     spill.readers.add_permits(1);
     until("each write has run or waits", || pinned_bytes(spill) == 0).await;
 
-    let used = node.keyspace().used_bytes();
+    let used = node.slots.keyspace().used_bytes();
     let bound = max + max / 16 + pinned;
     assert!((bound..bound + 2 * GROWTH_BYTES).contains(&used), "{used} bytes, bound {bound}");
-    node.memory.set_max(0, &node.clients);
-    node.changed();
+    node.memory.set_max(0);
+    node.slots.changed();
     for (client, _) in &mut clients {
         client.receives(format!(":{GROWTH_BYTES}\r\n").as_bytes()).await;
     }
@@ -103,17 +103,16 @@ async fn a_write_that_exceeds_the_credit_is_not_refused_again_for_its_cold_value
     let member = Member::with(Config { maxmemory_policy: "noeviction".to_owned(), ..spilling() });
     member.thaw();
     let node = &member.node;
-    let spill = member.node.spill.as_ref().expect("it spills");
+    let spill = member.node.memory.spill.as_ref().expect("it spills");
     let mut client = Wire::to(&member.client).await;
     let value = "v".repeat(10_000);
     for key in (0..300).map(|number| format!("key{number}")) {
         client.send(&request(&["SET", &key, &value])).await;
         client.receives(b"+OK\r\n").await;
     }
-    node.lock(Slot::of_key(b"key0")).expect("a slot").entries().spill_all();
+    node.slots.lock(Slot::of_key(b"key0")).expect("a slot").entries().spill_all();
     // Loads have room, but the request has none: without eviction it counts against the limit.
-    let leave_little_room =
-        || node.memory.set_max(node.keyspace().used_bytes() / 97 * 100, &node.clients);
+    let leave_little_room = || node.memory.set_max(node.slots.keyspace().used_bytes() / 97 * 100);
     leave_little_room();
     client.send(&request(&["APPEND", "key0", &value.repeat(10)])).await;
     // Each batch grants a small part of the request as credit.
@@ -121,9 +120,9 @@ async fn a_write_that_exceeds_the_credit_is_not_refused_again_for_its_cold_value
         loop {
             until("the write waits", || spill.has_waiters.swap(false, SeqCst)).await;
             spill.flush();
-            assert!(spill.select_batch(node) > 0, "the write starves");
+            assert!(spill.select_batch(&node.memory) > 0, "the write starves");
             leave_little_room();
-            node.changed();
+            node.slots.changed();
         }
     };
     tokio::select! {

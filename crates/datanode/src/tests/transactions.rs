@@ -11,7 +11,7 @@ async fn full_node() -> (Member, Wire) {
     let mut client = Wire::to(&member.client).await;
     call(&mut client, &["RPUSH", "{b}jobs", "1", "2", "3"], ":3").await;
     call(&mut client, &["SETRANGE", "{b}large", "3999999", "x"], ":4000000").await;
-    member.node.memory.set_max(2 << 20, &member.node.clients);
+    member.node.memory.set_max(2 << 20);
     call(&mut client, &["SET", "b", "1"], "-OOM").await;
     (member, client)
 }
@@ -82,7 +82,7 @@ async fn an_aborted_transaction_changes_neither_its_connection_nor_the_scripts()
     call(&mut client, &["WATCH", "{b}large"], "+OK").await;
     transaction(&mut client, &commands, "*-1\r\n").await;
     call(&mut client, &["CLIENT", "GETNAME"], "$-1").await;
-    assert_eq!(member.node.scripts.count(), 0);
+    assert_eq!(member.node.scripts.cache.count(), 0);
     let sha1 = "e0e1f9fabfc9d4800c877a703b823ac0578ff8db";
     let commands = [commands[0], commands[1], &["EVALSHA", sha1, "0"]];
     transaction(&mut client, &commands, &format!("*3\r\n+OK\r\n$40\r\n{sha1}\r\n:1\r\n")).await;
@@ -94,7 +94,13 @@ async fn no_watcher_is_left_however_a_transaction_ends() {
     let member = Member::new();
     let is_watched = || {
         let mut watchers = Vec::new();
-        member.node.keyspace().lock(Slot::of_key(b"b")).entries().export_watchers(&mut watchers);
+        member
+            .node
+            .slots
+            .keyspace()
+            .lock(Slot::of_key(b"b"))
+            .entries()
+            .export_watchers(&mut watchers);
         !watchers.is_empty()
     };
     for end in [

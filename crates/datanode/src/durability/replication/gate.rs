@@ -11,7 +11,7 @@ use annulet_resp::Error;
 use annulet_ring::Slot;
 
 use super::{Replication, ReplicationStream};
-use crate::durability::persistence::DiskFault;
+use crate::durability::log_queue::DiskFault;
 
 /// How often a task yields while another thread writes the log, before it leaves its records to the log writer.
 const YIELDS_MAX: u8 = 3;
@@ -73,7 +73,7 @@ impl ReplyBarrier {
         Self { log: position, ..self }
     }
 
-    pub(super) fn log_position(&self) -> u64 {
+    pub(crate) fn log_position(&self) -> u64 {
         self.log
     }
 
@@ -172,7 +172,7 @@ impl Replication {
     }
 
     /// Returns a barrier without the streams that have acknowledged it.
-    pub(super) fn unacknowledged_part(&self, barrier: ReplyBarrier) -> ReplyBarrier {
+    pub(crate) fn unacknowledged_part(&self, barrier: ReplyBarrier) -> ReplyBarrier {
         let streams = self.streams.load();
         let waiting = streams.iter().filter(|it| !it.has_acknowledged(barrier.last));
         ReplyBarrier::new(barrier.last, waiting.fold(0, |bits, it| bits | it.bit) & barrier.streams)
@@ -296,7 +296,7 @@ impl Replication {
     }
 
     /// Wakes the tasks whose barriers have passed or failed.
-    pub(super) fn wake_waiters(&self) {
+    pub(crate) fn wake_waiters(&self) {
         let mut waiters = self.waiters.lock();
         let ready = waiters.waiting.extract_if(.., |it| self.check(it.barrier).is_ready());
         if ready.map(|it| it.waker.wake()).count() > 0 {

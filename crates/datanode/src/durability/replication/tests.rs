@@ -32,13 +32,14 @@ impl Owner {
         let resolved = config.resolve().expect("settings");
         let workers = Workers::start(1);
         let control = tokio::sync::mpsc::channel(1).0;
-        let node = Node::new((config, None), resolved, workers.expect("a thread"), control);
+        let node =
+            Node::new(config, resolved, Default::default(), workers.expect("a thread"), control);
         let streams = [0, 1].map(|index| {
-            let stream = node.replication.join_stream(&node_ref(index), SLOTS[index]);
-            node.replication.slot(SLOTS[index]).streams.push(Arc::clone(&stream));
+            let stream = node.durability.replication.join_stream(&node_ref(index), SLOTS[index]);
+            node.durability.replication.slot(SLOTS[index]).streams.push(Arc::clone(&stream));
             stream
         });
-        Self { subscriber: subscribe(&node.channels), node, streams }
+        Self { subscriber: subscribe(&node.pubsub.broker), node, streams }
     }
 
     /// Writes to the slots with these indices, publishes `text`, and returns the barrier of the reply.
@@ -48,19 +49,19 @@ impl Owner {
         for slot in slots.clone() {
             let record =
                 ChangeRecord { slot, sequence: 1, effects: b"x", offloaded: None, annotation: &[] };
-            self.node.replication.append(record, true);
-            barrier.merge(self.node.replication.slot_barrier(slot));
+            self.node.durability.replication.append(record, true);
+            barrier.merge(self.node.durability.replication.slot_barrier(slot));
         }
         let audience = DeliveryScope::Channel;
         let channel = b"news".to_vec();
         let message = Publication { audience, channel, text: text.into() };
-        self.node.publish_after(barrier, slots, vec![message], None)
+        self.node.pubsub.publish_after(barrier, slots, vec![message], None)
     }
 
     fn acknowledge(&self, index: usize) {
         self.streams[index].take_unsent(&mut VecDeque::new(), &mut Vec::new());
         self.streams[index].acknowledge(self.streams[index].backlog_bytes(), u64::MAX);
-        self.node.release_held_replies();
+        self.node.pubsub.release_held_replies();
     }
 
     /// Returns the texts of the messages since the last call.
@@ -79,7 +80,10 @@ fn a_message_does_not_overtake_an_earlier_one_of_its_slot_that_waits_for_another
     let third = owner.write(&[0], "third");
     owner.acknowledge(0);
     assert_eq!(owner.received(), ["first"]);
-    assert!(owner.node.replication.check(third).is_pending(), "the reply follows its message");
+    assert!(
+        owner.node.durability.replication.check(third).is_pending(),
+        "the reply follows its message"
+    );
     owner.acknowledge(1);
     assert_eq!(owner.received(), ["second", "third"]);
 }
@@ -88,9 +92,9 @@ fn a_message_does_not_overtake_an_earlier_one_of_its_slot_that_waits_for_another
 fn the_loss_of_a_slot_fails_no_reply_that_waits_only_for_other_replicas() {
     let owner = Owner::new();
     let barriers = [owner.write(&[0], "lost"), owner.write(&[1], "kept")];
-    owner.node.replication.fail_held_replies(SLOTS[0], |_| true);
+    owner.node.durability.replication.fail_held_replies(SLOTS[0], |_| true);
     [0, 1].into_iter().for_each(|index| owner.acknowledge(index));
-    let outcomes = barriers.map(|barrier| owner.node.replication.check(barrier));
+    let outcomes = barriers.map(|barrier| owner.node.durability.replication.check(barrier));
     assert_eq!(outcomes, [Poll::Ready(Err(NotAcknowledged::Replica)), Poll::Ready(Ok(()))]);
     assert!(!owner.subscriber.is_open());
 }
@@ -100,10 +104,10 @@ fn messages_for_an_unresponsive_replica_are_discarded_before_they_pause_other_sl
     let owner = Owner::new();
     let text = "x".repeat(400 * 1024);
     (0..100).for_each(|_| _ = owner.write(&[0], &text));
-    assert!(owner.node.is_publishing_paused() && owner.subscriber.is_open());
+    assert!(owner.node.pubsub.is_publishing_paused() && owner.subscriber.is_open());
     owner.streams[0].set_unresponsive(true);
-    owner.node.release_held_replies();
-    assert!(!owner.node.is_publishing_paused() && !owner.subscriber.is_open());
+    owner.node.pubsub.release_held_replies();
+    assert!(!owner.node.pubsub.is_publishing_paused() && !owner.subscriber.is_open());
 }
 
 #[test]
@@ -122,8 +126,8 @@ fn a_replica_reports_pending_messages_as_lost_whether_it_hears_of_them_or_the_fa
         let failed = node_ref(9);
         for step in &steps {
             match *step {
-                Some(pending_at) => replica.node.note_pending_messages(&failed, pending_at),
-                None => replica.node.note_failover_of(&failed, 8),
+                Some(pending_at) => replica.node.pubsub.note_pending_messages(&failed, pending_at),
+                None => replica.node.pubsub.note_failover_of(&failed, 8),
             }
         }
         assert_eq!(replica.subscriber.is_open(), !is_lost, "{steps:?}");
@@ -135,11 +139,11 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
     for is_promoting in [true, false] {
         let replica = Owner::new();
         let failed = node_ref(9);
-        replica.node.note_pending_messages(&failed, Some(7));
-        replica.node.note_failover_of(&failed, 8);
-        replica.node.replication.is_promoting.store(is_promoting, SeqCst);
-        let subscriber = subscribe(&replica.node.channels);
-        replica.node.note_pending_messages(&failed, Some(7));
+        replica.node.pubsub.note_pending_messages(&failed, Some(7));
+        replica.node.pubsub.note_failover_of(&failed, 8);
+        replica.node.durability.replication.is_promoting.store(is_promoting, SeqCst);
+        let subscriber = subscribe(&replica.node.pubsub.broker);
+        replica.node.pubsub.note_pending_messages(&failed, Some(7));
         assert_eq!(subscriber.is_open(), !is_promoting);
     }
 }
@@ -147,7 +151,7 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
 #[test]
 fn a_message_does_not_overtake_an_earlier_one_whose_barrier_is_pending_again() {
     let owner = Owner::new();
-    let late_position = owner.node.replication.position.fetch_add(1, SeqCst) + 1;
+    let late_position = owner.node.durability.replication.position.fetch_add(1, SeqCst) + 1;
     owner.write(&[0, 1], "first");
     for stream in &owner.streams {
         stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
@@ -180,7 +184,7 @@ fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
 fn a_barrier_fails_without_a_yield_when_the_disk_has_failed() {
     let log = Arc::new(LogQueue::default());
     log.reset(Slot::FIRST);
-    log.report(0, 0, Some((crate::durability::persistence::DiskFault::Failed, "EIO".to_owned())));
+    log.report(0, 0, Some((crate::durability::log_queue::DiskFault::Failed, "EIO".to_owned())));
     let barrier = ReplyBarrier::default().with_log(log.position());
     let context = std::task::Context::from_waker(std::task::Waker::noop());
     let outcome = Replication::with_log(log).poll_barrier(

@@ -6,59 +6,63 @@ use annulet_ring::Slot;
 use annulet_store::DbKind;
 
 use super::{MetricRow, MetricsSnapshot};
-use crate::state::lifecycle::ControlLinkState;
+use crate::state::network::ControlLinkState;
 use crate::state::stats::get;
 
 pub(super) const CLUSTER: &[MetricRow] =
     &[MetricRow::gauge("cluster_enabled", |it| u64::from(it.mode == Mode::Cluster))];
 
 pub(super) const ANNULET: &[MetricRow] = &[
-    MetricRow::text("node_id", |it| it.node.me().id.to_string()),
+    MetricRow::text("node_id", |it| it.node.topology.me().id.to_string()),
     MetricRow::gauge("worker_threads", |it| it.node.workers.count() as u64)
         .exported("annulet_worker_threads", "Threads that serve clients"),
-    MetricRow::text("annulet_incarnation", |it| it.node.me().inc.to_string()),
-    MetricRow::text("annulet_cluster_id", |it| it.node.cluster_id().cloned().unwrap_or_default()),
-    MetricRow::text("annulet_namenode", |it| it.node.config.namenode.clone()),
+    MetricRow::text("annulet_incarnation", |it| it.node.topology.me().inc.to_string()),
+    MetricRow::text("annulet_cluster_id", |it| {
+        it.node.topology.cluster_id().cloned().unwrap_or_default()
+    }),
+    MetricRow::text("annulet_namenode", |it| it.node.settings.initial.namenode.clone()),
     MetricRow::text("annulet_namenode_link", |it| {
         if is_linked(it) { "up" } else { "down" }.to_owned()
     }),
     MetricRow::unlisted(|it| f64::from(u8::from(is_linked(it))))
         .exported("annulet_namenode_link_up", "Whether the link to the NameNode is up"),
     MetricRow::gauge("annulet_healthy", |it| {
-        it.node.health.problem(it.node.view().replication()).is_none().into()
+        it.node.lifecycle.health.problem(it.node.topology.view().replication()).is_none().into()
     })
     .exported("annulet_healthy", "Whether the node can serve and is not demoted"),
     MetricRow::gauge("annulet_disk_stall_usec", |it| {
-        it.node.health.report.lock().disk_stall_ms * 1000
+        it.node.lifecycle.health.report.lock().disk_stall_ms * 1000
     })
     .exported_in_seconds(
         "annulet_disk_stall_seconds",
         "How long the present disk operation is overdue",
     ),
     MetricRow::gauge("annulet_worker_stall_usec", |it| {
-        it.node.health.report.lock().worker_stall_ms * 1000
+        it.node.lifecycle.health.report.lock().worker_stall_ms * 1000
     })
     .exported_in_seconds(
         "annulet_worker_stall_seconds",
         "How long the slowest worker has been stuck",
     ),
-    MetricRow::gauge("annulet_topology_version", |it| it.node.view().version())
+    MetricRow::gauge("annulet_topology_version", |it| it.node.topology.view().version())
         .exported("annulet_topology_version", "Version of the topology that the node knows"),
-    MetricRow::gauge("annulet_members", |it| it.node.view().members().len() as u64)
+    MetricRow::gauge("annulet_members", |it| it.node.topology.view().members().len() as u64)
         .exported("annulet_members", "Members of the cluster that the node knows"),
     // `annulet backup`, `restore` and `import` compare the next six rows. None is a counter, which CONFIG RESETSTAT would reset.
     MetricRow::text("annulet_member_addresses", |it| {
-        let view = it.node.view();
+        let view = it.node.topology.view();
         let members = view.members_in_service();
         Vec::from_iter(members.map(|it| format!("{}@{}", it.node.inc, it.addresses.client)))
             .join(",")
     }),
     MetricRow::gauge("annulet_departed_members", |it| get(&it.node.stats.departed_members)),
     MetricRow::gauge("annulet_slot_reset_epoch_sum", |it| {
-        let view = it.node.view();
+        let view = it.node.topology.view();
         Slot::all().fold(0, |sum, slot| view.began(slot).0.wrapping_add(sum))
     }),
-    MetricRow::gauge("annulet_write_loss_version", |it| it.node.replication.loss_version()),
+    MetricRow::gauge("annulet_write_loss_version", |it| {
+        it.node.durability.replication.loss_version()
+    }),
     MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
     MetricRow::gauge("annulet_unsharded_evicted_keys", |it| evicted_keys(it, DbKind::Unsharded)),
     MetricRow::gauge("annulet_sharded_keys", |it| {
@@ -76,13 +80,13 @@ pub(super) const ANNULET: &[MetricRow] = &[
         Mode::Unsharded => it.unsharded().missing_slots().count() as u64,
     }),
     MetricRow::text("annulet_state", |it| {
-        let view = it.node.view();
-        let me = it.node.me();
+        let view = it.node.topology.view();
+        let me = it.node.topology.me();
         let mut members = view.members().iter();
         let state = members.find(|member| member.node == me).map(|member| member.state);
         state.map_or("unknown", MemberState::as_str).to_owned()
     }),
-    MetricRow::gauge("annulet_slots_owned", |it| it.node.slots_owned() as u64)
+    MetricRow::gauge("annulet_slots_owned", |it| it.node.topology.slots_owned() as u64)
         .exported("annulet_slots_owned", "Slots that the node owns"),
     MetricRow::gauge("annulet_slots_leaving", |it| get(&it.node.migration.slots_leaving))
         .exported("annulet_slots_leaving", "Slots migrating to other nodes"),
@@ -150,15 +154,17 @@ pub(super) const ANNULET: &[MetricRow] = &[
     })
     .alias("annulet_served_for_others")
     .exported("annulet_peer_commands_received_total", "Commands received from peers"),
-    MetricRow::gauge("annulet_tracking_bytes", |it| it.node.channels.tracking_stats().bytes)
+    MetricRow::gauge("annulet_tracking_bytes", |it| it.node.pubsub.broker.tracking_stats().bytes)
         .exported("annulet_tracking_bytes", "Memory of tracked keys and unsent invalidations"),
-    MetricRow::counter("annulet_pubsub_lost_messages", |it| get(&it.node.channels.lost_messages))
-        .exported(
-            "annulet_pubsub_lost_messages_total",
-            "Messages dropped for unreachable or dead nodes",
-        ),
+    MetricRow::counter("annulet_pubsub_lost_messages", |it| {
+        get(&it.node.pubsub.broker.lost_messages)
+    })
+    .exported(
+        "annulet_pubsub_lost_messages_total",
+        "Messages dropped for unreachable or dead nodes",
+    ),
     MetricRow::counter("annulet_pubsub_closed_subscribers", |it| {
-        get(&it.node.channels.closed_subscribers)
+        get(&it.node.pubsub.broker.closed_subscribers)
     })
     .exported(
         "annulet_pubsub_closed_subscribers_total",
@@ -171,13 +177,13 @@ pub(super) const ANNULET: &[MetricRow] = &[
 ];
 
 fn is_linked(snapshot: &MetricsSnapshot) -> bool {
-    *snapshot.node.control_link.borrow() == ControlLinkState::Linked
+    *snapshot.node.network.control_link.borrow() == ControlLinkState::Linked
 }
 
 fn evicted_keys(snapshot: &MetricsSnapshot, kind: DbKind) -> u64 {
-    if snapshot.has_joined() { snapshot.node.keyspace().evicted_keys(kind) } else { 0 }
+    if snapshot.has_joined() { snapshot.node.slots.keyspace().evicted_keys(kind) } else { 0 }
 }
 
 fn migration_log_bytes(snapshot: &MetricsSnapshot) -> u64 {
-    if snapshot.has_joined() { snapshot.node.keyspace().log_bytes() as u64 } else { 0 }
+    if snapshot.has_joined() { snapshot.node.slots.keyspace().log_bytes() as u64 } else { 0 }
 }

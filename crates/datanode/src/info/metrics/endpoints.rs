@@ -45,33 +45,34 @@ pub(crate) fn pages(
 }
 
 fn metrics(node: &Arc<Node>) -> String {
-    let address = &node.resolved.listen.client;
+    let address = &node.settings.resolved.listen.client;
     let port = address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     exposition(&MetricsSnapshot::new(node, Mode::Standalone, port.unwrap_or_default()))
 }
 
 /// Returns why clients should use another node; `None`: they should not.
 fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
-    if let Some(reason) = node.suspension.reason() {
+    if let Some(reason) = node.lifecycle.suspension.reason() {
         return Some(reason);
     }
     match &*opened.borrow() {
-        None if node.is_loading() => {
+        None if node.lifecycle.is_loading() => {
             return Some("loading the data directory, or waiting for the NameNode".to_owned());
         }
         None => return Some("waiting for the NameNode, or for slots without an owner".to_owned()),
         Some(Err(reason)) => return Some(reason.clone()),
         Some(Ok(())) => {}
     }
-    let view = node.view();
-    if let Some(problem) = node.health.problem(view.replication()) {
+    let view = node.topology.view();
+    if let Some(problem) = node.lifecycle.health.problem(view.replication()) {
         return Some(format!("this node is unhealthy or demoted: {problem}"));
     }
-    let is_joining = view.member(&node.me().id).is_some_and(|it| it.state == MemberState::Joining);
+    let is_joining =
+        view.member(&node.topology.me().id).is_some_and(|it| it.state == MemberState::Joining);
     if is_joining && view.replication().replicas > 0 {
         return Some("waiting for the initial sync of this node's slots and replicas".to_owned());
     }
-    match *node.drain.borrow() {
+    match *node.lifecycle.drain.borrow() {
         DrainState::Staying | DrainState::Refused(_) => None,
         DrainState::Requested { .. } | DrainState::Leaving { .. } => Some("draining".to_owned()),
         DrainState::Drained { .. } => Some("drained".to_owned()),

@@ -55,7 +55,7 @@ pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposit
 /// Appends facts that are not numbers, as the labels of a sample that is always 1.
 fn write_instance(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     let node = &snapshot.node;
-    let id = node.me().id.to_string();
+    let id = node.topology.me().id.to_string();
     let port = snapshot.port.to_string();
     let process_id = process::id().to_string();
     let labels = [
@@ -65,7 +65,7 @@ fn write_instance(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
         ("os", &process::operating_system()),
         ("maxmemory_policy", node.memory.policy(annulet_store::DbKind::Sharded).name()),
         ("tcp_port", &port),
-        ("run_id", &node.run_id),
+        ("run_id", &node.lifecycle.run_id),
         ("process_id", &process_id),
         ("annulet_version", env!("CARGO_PKG_VERSION")),
         ("node_id", &id),

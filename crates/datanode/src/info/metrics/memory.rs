@@ -42,16 +42,18 @@ pub(super) const MEMORY: &[MetricRow] = &[
     MetricRow::gauge("used_memory_vm_eval", |_| lua_bytes()),
     MetricRow::text("used_memory_lua_human", |_| human(lua_bytes())),
     MetricRow::gauge("used_memory_scripts_eval", script_bytes),
-    MetricRow::gauge("number_of_cached_scripts", |it| it.node.scripts.count() as u64),
+    MetricRow::gauge("number_of_cached_scripts", |it| it.node.scripts.cache.count() as u64),
     MetricRow::gauge("number_of_functions", |it| {
-        it.node.scripts.functions().function_count() as u64
+        it.node.scripts.cache.functions().function_count() as u64
     }),
-    MetricRow::gauge("number_of_libraries", |it| it.node.scripts.functions().iter().len() as u64),
+    MetricRow::gauge("number_of_libraries", |it| {
+        it.node.scripts.cache.functions().iter().len() as u64
+    }),
     MetricRow::fixed("used_memory_vm_functions", "0"),
     MetricRow::gauge("used_memory_vm_total", |_| lua_bytes()),
     MetricRow::text("used_memory_vm_total_human", |_| human(lua_bytes())),
     MetricRow::gauge("used_memory_functions", |it| {
-        it.node.scripts.functions().encoded_bytes() as u64
+        it.node.scripts.cache.functions().encoded_bytes() as u64
     }),
     MetricRow::gauge("used_memory_scripts", script_bytes),
     MetricRow::text("used_memory_scripts_human", |it| human(script_bytes(it))),
@@ -99,7 +101,7 @@ fn lua_bytes() -> u64 {
 
 /// Returns the memory of the script cache, in bytes.
 fn script_bytes(snapshot: &MetricsSnapshot) -> u64 {
-    snapshot.node.scripts.memory_bytes() as u64
+    snapshot.node.scripts.cache.memory_bytes() as u64
 }
 
 /// Returns the highest value of `used_memory`, which is measured once a second and whenever it is shown.

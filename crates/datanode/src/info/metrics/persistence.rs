@@ -6,10 +6,11 @@ use annulet_disk::LoadProgress;
 use annulet_net::clock;
 
 use super::{MetricRow, MetricsSnapshot};
-use crate::durability::persistence::{LogQueue, SnapshotStatus};
+use crate::durability::log_queue::LogQueue;
+use crate::durability::persistence::SnapshotStatus;
 
 pub(super) const PERSISTENCE: &[MetricRow] = &[
-    MetricRow::gauge("loading", |it| it.node.is_loading().into()).exported(
+    MetricRow::gauge("loading", |it| it.node.lifecycle.is_loading().into()).exported(
         "redis_loading_dump_file",
         "Whether the node loads its data directory, or waits for the NameNode afterwards",
     ),
@@ -42,9 +43,9 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
     MetricRow::gauge("rdb_saves", |it| status(it).success_count),
     MetricRow::fixed("rdb_last_load_keys_expired", "0"),
     MetricRow::gauge("rdb_last_load_keys_loaded", |it| {
-        it.node.persistence.as_ref().map_or(0, |it| it.load_progress.keys.load(Relaxed))
+        it.node.durability.persistence.as_ref().map_or(0, |it| it.load_progress.keys.load(Relaxed))
     }),
-    MetricRow::gauge("aof_enabled", |it| it.node.persistence.is_some().into())
+    MetricRow::gauge("aof_enabled", |it| it.node.durability.persistence.is_some().into())
         .exported("redis_aof_enabled", "Whether the node has a data directory"),
     MetricRow::gauge("aof_rewrite_in_progress", |it| status(it).is_in_progress().into()),
     MetricRow::gauge("aof_rewrite_scheduled", |it| {
@@ -74,15 +75,21 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
 ];
 
 fn status(metrics: &MetricsSnapshot) -> SnapshotStatus {
-    metrics.node.persistence.as_ref().map(|it| it.snapshots.lock().clone()).unwrap_or_default()
+    metrics
+        .node
+        .durability
+        .persistence
+        .as_ref()
+        .map(|it| it.snapshots.lock().clone())
+        .unwrap_or_default()
 }
 
 fn of_log(metrics: &MetricsSnapshot, read: fn(&LogQueue) -> u64) -> u64 {
-    metrics.node.log().map_or(0, read)
+    metrics.node.durability.log().map_or(0, read)
 }
 
 fn progress(metrics: &MetricsSnapshot) -> Option<&LoadProgress> {
-    metrics.node.persistence.as_ref().map(|it| &it.load_progress)
+    metrics.node.durability.persistence.as_ref().map(|it| &it.load_progress)
 }
 
 fn total_bytes(metrics: &MetricsSnapshot) -> u64 {
@@ -94,7 +101,7 @@ fn loaded_bytes(metrics: &MetricsSnapshot) -> u64 {
 }
 
 fn has_fault(metrics: &MetricsSnapshot) -> bool {
-    metrics.node.log().is_some_and(|log| log.fault().is_some())
+    metrics.node.durability.log().is_some_and(|log| log.fault().is_some())
 }
 
 fn ok_or_err(has_failed: bool) -> String {

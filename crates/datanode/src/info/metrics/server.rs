@@ -28,20 +28,22 @@ pub(super) const SERVER: &[MetricRow] = &[
     MetricRow::gauge("process_id", |_| process::id().into())
         .exported("redis_process_id", "Process id"),
     MetricRow::fixed("process_supervised", "no"),
-    MetricRow::text("run_id", |it| it.node.run_id.clone()),
+    MetricRow::text("run_id", |it| it.node.lifecycle.run_id.clone()),
     MetricRow::gauge("tcp_port", |it| it.port.into()),
     MetricRow::gauge("server_time_usec", |it| it.now_micros),
     MetricRow::gauge("uptime_in_seconds", |it| it.uptime_seconds())
         .exported("redis_uptime_in_seconds", "Time since the start"),
-    MetricRow::unlisted(|it| (it.node.started_at_millis / 1000) as f64)
+    MetricRow::unlisted(|it| (it.node.lifecycle.started_at_millis / 1000) as f64)
         .exported("redis_start_time_seconds", "Start time as a Unix timestamp"),
     MetricRow::gauge("uptime_in_days", |it| it.uptime_seconds() / SECONDS_PER_DAY),
-    MetricRow::gauge("tls_certificate_expiry", |it| it.node.tls.expires_at_s().unwrap_or(0))
-        .exported(
-            "annulet_tls_certificate_expiry_seconds",
-            "Unix time at which the certificate expires; 0 without TLS",
-        ),
-    MetricRow::gauge("tls_reload_failed", |it| it.node.tls.has_reload_failed().into())
+    MetricRow::gauge("tls_certificate_expiry", |it| {
+        it.node.network.tls.expires_at_s().unwrap_or(0)
+    })
+    .exported(
+        "annulet_tls_certificate_expiry_seconds",
+        "Unix time at which the certificate expires; 0 without TLS",
+    ),
+    MetricRow::gauge("tls_reload_failed", |it| it.node.network.tls.has_reload_failed().into())
         .exported("annulet_tls_reload_failed", "Whether the certificate files are unusable now"),
     MetricRow::fixed("hz", "10"),
     MetricRow::fixed("configured_hz", "10"),
@@ -58,8 +60,10 @@ pub(super) const SERVER: &[MetricRow] = &[
 pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::gauge("connected_clients", |it| it.node.clients.count() as u64)
         .exported("redis_connected_clients", "Open connections on the client ports"),
-    MetricRow::gauge("cluster_connections", |it| it.node.peers_inbound.load(Relaxed) as u64)
-        .exported("redis_cluster_connections", "Open links from other nodes"),
+    MetricRow::gauge("cluster_connections", |it| {
+        it.node.network.peers_inbound.load(Relaxed) as u64
+    })
+    .exported("redis_cluster_connections", "Open links from other nodes"),
     MetricRow::gauge("maxclients", |it| it.node.clients.max() as u64)
         .exported("redis_max_clients", "Maximum number of client connections"),
     MetricRow::unlisted(|it| it.node.clients.max() as f64)
@@ -68,7 +72,7 @@ pub(super) const CLIENTS: &[MetricRow] = &[
     MetricRow::fixed("client_recent_max_output_buffer", "0"),
     MetricRow::gauge("blocked_clients", |it| it.node.clients.count_blocked() as u64)
         .exported("redis_blocked_clients", "Clients in a blocking command, such as BLPOP"),
-    MetricRow::gauge("tracking_clients", |it| it.node.channels.tracking_stats().clients)
+    MetricRow::gauge("tracking_clients", |it| it.node.pubsub.broker.tracking_stats().clients)
         .exported("redis_tracking_clients", "Clients with a client-side cache"),
     MetricRow::gauge("pubsub_clients", |it| it.node.clients.count_subscribed() as u64),
     MetricRow::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
@@ -81,20 +85,22 @@ pub(super) const CLIENTS: &[MetricRow] = &[
 pub(super) const REPLICATION: &[MetricRow] = &[
     MetricRow::fixed("role", "master"),
     MetricRow::gauge("connected_slaves", |it| {
-        let streams = it.node.replication.streams();
+        let streams = it.node.durability.replication.streams();
         streams.iter().filter(|stream| stream.is_online.load(Relaxed)).count() as u64
     })
     .exported("redis_connected_slaves", "Nodes that follow slots of this node as replicas"),
-    MetricRow::text("annulet_replication_mode", |it| it.node.view().replication().mode.to_string()),
+    MetricRow::text("annulet_replication_mode", |it| {
+        it.node.topology.view().replication().mode.to_string()
+    }),
     MetricRow::gauge("annulet_replicas_configured", |it| {
-        it.node.view().replication().replicas as u64
+        it.node.topology.view().replication().replicas as u64
     })
     .exported("annulet_replicas_configured", "Replicas that each slot should have"),
-    MetricRow::gauge("annulet_replica_slots", |it| it.node.slots_replicated() as u64)
+    MetricRow::gauge("annulet_replica_slots", |it| it.node.topology.slots_replicated() as u64)
         .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
     MetricRow::gauge("annulet_under_replicated_slots", |it| {
-        let view = it.node.view();
-        let me = it.node.me();
+        let view = it.node.topology.view();
+        let me = it.node.topology.me();
         let lacks = |slot: &Slot| view.replicas(*slot).len() < view.replication().replicas;
         Slot::all().filter(lacks).filter(|&slot| view.owner(slot) == Some(&me)).count() as u64
     })
@@ -102,13 +108,15 @@ pub(super) const REPLICATION: &[MetricRow] = &[
         "annulet_under_replicated_slots",
         "Slots of this node that have too few in-sync replicas",
     ),
-    MetricRow::gauge("annulet_replication_lag_bytes", |it| it.node.replication.lag_bytes())
-        .exported(
-            "annulet_replication_lag_bytes",
-            "Bytes of changes that the slowest replica has not acknowledged",
-        ),
+    MetricRow::gauge("annulet_replication_lag_bytes", |it| {
+        it.node.durability.replication.lag_bytes()
+    })
+    .exported(
+        "annulet_replication_lag_bytes",
+        "Bytes of changes that the slowest replica has not acknowledged",
+    ),
     MetricRow::fixed("master_failover_state", "no-failover"),
-    MetricRow::text("master_replid", |it| it.node.run_id.clone()),
+    MetricRow::text("master_replid", |it| it.node.lifecycle.run_id.clone()),
     MetricRow::fixed("master_replid2", "0000000000000000000000000000000000000000"),
     MetricRow::fixed("master_repl_offset", "0"),
     MetricRow::fixed("second_repl_offset", "-1"),

@@ -10,7 +10,6 @@ use annulet_net::{clock, process};
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
 
-use crate::memory;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::node::Node;
 use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
@@ -65,21 +64,21 @@ impl MetricsSnapshot {
 
     /// Returns whether the node has a keyspace.
     pub(super) fn has_joined(&self) -> bool {
-        self.node.cluster_id().is_some()
+        self.node.topology.cluster_id().is_some()
     }
 
     pub(super) fn uptime_seconds(&self) -> u64 {
-        (self.now_micros / 1000).saturating_sub(self.node.started_at_millis) / 1000
+        (self.now_micros / 1000).saturating_sub(self.node.lifecycle.started_at_millis) / 1000
     }
 
     /// Returns the bytes that count towards the memory limit.
     pub(super) fn used_bytes(&self) -> u64 {
-        if self.has_joined() { memory::used_bytes(&self.node) } else { 0 }
+        if self.has_joined() { self.node.memory.used_bytes() } else { 0 }
     }
 
     /// Returns the bytes of entries and their tables.
     pub(super) fn dataset_bytes(&self) -> u64 {
-        if self.has_joined() { self.node.keyspace().used_bytes() } else { 0 }
+        if self.has_joined() { self.node.slots.keyspace().used_bytes() } else { 0 }
     }
 
     pub(super) fn resident_bytes(&self) -> u64 {
@@ -117,7 +116,7 @@ impl SlotTotals {
     fn of(node: &Node, script_slots: &BTreeMap<Slot, SlotStats>) -> Self {
         let mut sums = Self::default();
         let stats_of =
-            |slot| script_slots.get(&slot).copied().unwrap_or_else(|| node.slot_stats(slot));
+            |slot| script_slots.get(&slot).copied().unwrap_or_else(|| node.slots.stats(slot));
         sums.unsharded.count_with(stats_of);
         for slot in Slot::all() {
             let snapshot = stats_of(slot);

@@ -9,20 +9,20 @@ use crate::memory::spill::{self, Spill, SpillCounters};
 use crate::state::stats;
 
 pub(super) const SPILL: &[MetricRow] = &[
-    MetricRow::gauge("spill_enabled", |it| it.node.spill.is_some().into()),
+    MetricRow::gauge("spill_enabled", |it| it.node.memory.spill.is_some().into()),
     MetricRow::gauge("spill_values", |it| of_spill(it, |spill| spill.area.values()))
         .exported("annulet_spill_values", "Values that are spilled to disk"),
-    MetricRow::gauge("spill_value_bytes", |it| spill::spilled_bytes(&it.node))
+    MetricRow::gauge("spill_value_bytes", |it| spill::spilled_bytes(&it.node.memory))
         .exported("annulet_spill_value_bytes", "Memory that the spilled values would take"),
     MetricRow::gauge("spill_disk_bytes", |it| of_spill(it, |spill| spill.store.size_bytes()))
         .exported(
             "annulet_spill_disk_bytes",
             "Size of the spill file, including free space that it will reuse",
         ),
-    MetricRow::gauge("spill_max", |it| it.node.config.spill_max)
+    MetricRow::gauge("spill_max", |it| it.node.settings.initial.spill_max)
         .exported("annulet_spill_max_bytes", "The setting spill-max"),
     MetricRow::gauge("spill_exhausted", |it| {
-        of_spill(it, |_| (it.has_joined() && !spill::is_active(&it.node)).into())
+        of_spill(it, |_| (it.has_joined() && !spill::is_active(&it.node.memory)).into())
     })
     .exported(
         "annulet_spill_exhausted",
@@ -59,7 +59,7 @@ pub(super) const SPILL: &[MetricRow] = &[
 ];
 
 fn of_spill(metrics: &MetricsSnapshot, read: impl FnOnce(&Spill) -> u64) -> u64 {
-    metrics.node.spill.as_deref().map_or(0, read)
+    metrics.node.memory.spill.as_deref().map_or(0, read)
 }
 
 fn count(metrics: &MetricsSnapshot, counter: fn(&SpillCounters) -> &AtomicU64) -> u64 {

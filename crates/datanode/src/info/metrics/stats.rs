@@ -1,8 +1,7 @@
 //! Rows about connections, commands and keys.
 
-use annulet_commands::DenialReason;
-
 use annulet_commands::ChannelKind;
+use annulet_commands::DenialReason;
 
 use super::MetricRow;
 use crate::state::stats::get;
@@ -31,9 +30,12 @@ pub(super) const STATS: &[MetricRow] = &[
     MetricRow::fixed("instantaneous_output_repl_kbps", "0.00"),
     MetricRow::counter("rejected_connections", |it| get(&it.node.stats.rejected_connections))
         .exported("redis_rejected_connections_total", "Connections rejected because of maxclients"),
-    MetricRow::counter("sync_full", |it| get(&it.node.replication.full_syncs))
+    MetricRow::counter("sync_full", |it| get(&it.node.durability.replication.full_syncs))
         .exported("annulet_full_syncs_total", "Slots that this node has copied to a new replica"),
-    MetricRow::counter("sync_partial_ok", |it| get(&it.node.replication.resumed_streams)).exported(
+    MetricRow::counter("sync_partial_ok", |it| {
+        get(&it.node.durability.replication.resumed_streams)
+    })
+    .exported(
         "annulet_resumed_streams_total",
         "Replication streams that went on after a broken connection",
     ),
@@ -52,12 +54,16 @@ pub(super) const STATS: &[MetricRow] = &[
         .exported("redis_keyspace_hits_total", "Lookups of reading commands that found their key"),
     MetricRow::counter("keyspace_misses", |it| it.tally.misses)
         .exported("redis_keyspace_misses_total", "Lookups of reading commands that found nothing"),
-    MetricRow::gauge("pubsub_channels", |it| it.node.channels.count(ChannelKind::Named) as u64)
-        .exported("redis_pubsub_channels", "Channels with subscribers on this node"),
-    MetricRow::gauge("pubsub_patterns", |it| it.node.channels.count(ChannelKind::Pattern) as u64)
-        .exported("redis_pubsub_patterns", "Patterns with subscribers on this node"),
+    MetricRow::gauge("pubsub_channels", |it| {
+        it.node.pubsub.broker.count(ChannelKind::Named) as u64
+    })
+    .exported("redis_pubsub_channels", "Channels with subscribers on this node"),
+    MetricRow::gauge("pubsub_patterns", |it| {
+        it.node.pubsub.broker.count(ChannelKind::Pattern) as u64
+    })
+    .exported("redis_pubsub_patterns", "Patterns with subscribers on this node"),
     MetricRow::gauge("pubsubshard_channels", |it| {
-        it.node.channels.count(ChannelKind::Sharded) as u64
+        it.node.pubsub.broker.count(ChannelKind::Sharded) as u64
     })
     .exported("redis_pubsubshard_channels", "Shard channels with subscribers on this node"),
     MetricRow::fixed("latest_fork_usec", "0"),
@@ -70,10 +76,12 @@ pub(super) const STATS: &[MetricRow] = &[
     MetricRow::fixed("active_defrag_key_misses", "0"),
     MetricRow::fixed("total_active_defrag_time", "0"),
     MetricRow::fixed("current_active_defrag_time", "0"),
-    MetricRow::gauge("tracking_total_keys", |it| it.node.channels.tracking_stats().keys)
+    MetricRow::gauge("tracking_total_keys", |it| it.node.pubsub.broker.tracking_stats().keys)
         .exported("redis_tracking_total_keys", "Keys that are tracked for client-side caches"),
-    MetricRow::gauge("tracking_total_items", |it| it.node.channels.tracking_stats().items),
-    MetricRow::gauge("tracking_total_prefixes", |it| it.node.channels.tracking_stats().prefixes),
+    MetricRow::gauge("tracking_total_items", |it| it.node.pubsub.broker.tracking_stats().items),
+    MetricRow::gauge("tracking_total_prefixes", |it| {
+        it.node.pubsub.broker.tracking_stats().prefixes
+    }),
     MetricRow::fixed("unexpected_error_replies", "0"),
     MetricRow::counter("total_error_replies", |it| it.node.stats.errors.total()),
     MetricRow::fixed("dump_payload_sanitizations", "0"),

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use super::*;
 use crate::config::Config;
 use crate::node::Node;
+use crate::reconfiguration::assignment;
 use crate::state::stats::{CallCount, ConnectionCounters, Timing, add, set_worker};
 use crate::state::workers::Workers;
 
@@ -16,7 +17,7 @@ fn node() -> Arc<Node> {
     let config = Config::default();
     let resolved = config.resolve().expect("settings");
     let workers = Workers::start(1).expect("a thread");
-    Arc::new(Node::new((config, None), resolved, workers, mpsc::channel(1).0))
+    Arc::new(Node::new(config, resolved, Default::default(), workers, mpsc::channel(1).0))
 }
 
 fn everything(node: &Arc<Node>, mode: Mode) -> String {
@@ -61,7 +62,7 @@ fn a_node_that_has_not_joined_shows_metrics_too() {
         exposition(&MetricsSnapshot::new(&node, Mode::Standalone, 7001)).contains("\nredis_up 1\n")
     );
     assert_eq!(lines(&node)["used_memory"], "0");
-    node.join("c".repeat(32), 7);
+    assignment::join(&node, "c".repeat(32), 7);
     assert_eq!(lines(&node)["expired_keys"], "0");
 }
 

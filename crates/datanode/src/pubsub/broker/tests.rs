@@ -340,7 +340,7 @@ async fn a_failover_a_reset_and_a_departure_invalidate_all_keys_and_a_migration_
     let slots = SlotSet::from_iter([Slot::FIRST]);
     let owned = |epoch, owner| decision(&slots, epoch, Some(owner), &[]);
     me.configure(&all[..2], &owned(1, &a));
-    let node = TestNode { me: me.node.me(), channels: Arc::clone(&me.node.channels) };
+    let node = TestNode { me: me.node.topology.me(), channels: Arc::clone(&me.node.pubsub.broker) };
     node.start_tracking(&[]);
     for (members, change, expected) in [
         (&all[..], owned(2, &b), ""),

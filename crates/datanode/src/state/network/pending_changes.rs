@@ -3,23 +3,10 @@
 //! When the client has been told that the NameNode is down, its change is not sent any more.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::ToNameNode;
-use annulet_cluster::settings::{Settings, VERSION_CONFLICT};
-use annulet_resp::Error;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
-
-use crate::node::Node;
-use crate::reconfiguration::settings::ConfigChange;
-
-/// How long a change may wait for the link to the NameNode.
-const SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the NameNode may take to answer then: after a start it decides nothing for a while.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
 
 /// Changes that clients wait for.
 #[derive(Default)]
@@ -59,7 +46,7 @@ impl PendingConfigChanges {
         self.0.lock().by_number.retain(|_, pending| !pending.is_sent);
     }
 
-    fn begin(&self) -> (PendingGuard<'_>, oneshot::Receiver<Option<String>>) {
+    pub(crate) fn begin(&self) -> (PendingGuard<'_>, oneshot::Receiver<Option<String>>) {
         let (answer, answered) = oneshot::channel();
         let mut waiting = self.0.lock();
         waiting.issued += 1;
@@ -70,14 +57,14 @@ impl PendingConfigChanges {
 }
 
 /// A registered change whose answer a client waits for. Dropping it removes the change from the list.
-struct PendingGuard<'a> {
+pub(crate) struct PendingGuard<'a> {
     changes: &'a PendingConfigChanges,
-    number: u64,
+    pub(crate) number: u64,
 }
 
 impl PendingGuard<'_> {
     /// Withdraws the change. False: it was sent already.
-    fn withdraw(&self) -> bool {
+    pub(crate) fn withdraw(&self) -> bool {
         let mut waiting = self.changes.0.lock();
         let is_unsent = waiting.by_number.get(&self.number).is_some_and(|pending| !pending.is_sent);
         if is_unsent {
@@ -90,56 +77,6 @@ impl PendingGuard<'_> {
 impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.changes.0.lock().by_number.remove(&self.number);
-    }
-}
-
-/// What has become of a change that was valid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ChangeOutcome {
-    Applied,
-    /// Nothing was changed, because another change of users or functions came first. This node has that one by now.
-    Conflict,
-}
-
-/// Changes settings of the whole cluster through the NameNode. They hold on this node when this returns.
-///
-/// # Errors
-/// When the NameNode is down or refuses, and nothing was changed; or when the outcome is unknown.
-pub(crate) async fn change_cluster(
-    node: &Node,
-    change: ConfigChange,
-) -> Result<ChangeOutcome, Error> {
-    let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
-    let base_version = change.base_version;
-    let settings = change.into_texts(node);
-    // Limits are checked here first: larger values might exceed those of the link.
-    Settings::default().set(settings.clone(), 0).map_err(refused)?;
-    let (guard, mut answered) = node.config_changes.begin();
-    let message = ToNameNode::Change { number: guard.number, settings, base_version };
-    let exchange = async {
-        // Fails only when the node stops.
-        let _ = node.control.send(message).await;
-        (&mut answered).await.ok()
-    };
-    let answer = match timeout(SEND_TIMEOUT, exchange).await {
-        Ok(answer) => answer,
-        Err(_) if guard.withdraw() => {
-            let reason = format!(
-                "the NameNode at {} is unreachable, and it stores the cluster settings and users; nothing was changed (a cluster port changes settings for one node)",
-                node.config.namenode
-            );
-            return Err(Error::TryAgain { reason });
-        }
-        Err(_) => timeout(ANSWER_TIMEOUT, answered).await.ok().and_then(Result::ok),
-    };
-    match answer {
-        Some(None) => Ok(ChangeOutcome::Applied),
-        Some(Some(reason)) if reason == VERSION_CONFLICT => Ok(ChangeOutcome::Conflict),
-        Some(Some(reason)) => Err(refused(reason)),
-        None => {
-            let reason = "the NameNode did not answer; CONFIG GET or ACL LIST shows the current value, and the same change may be sent again";
-            Err(Error::Indeterminate { reason: reason.to_owned() })
-        }
     }
 }
 

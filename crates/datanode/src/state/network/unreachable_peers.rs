@@ -8,8 +8,6 @@ use annulet_ring::{NodeId, NodeRef};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::node::Node;
-
 /// The largest number of nodes that a heartbeat names.
 const NAMED_MAX: usize = 16;
 
@@ -24,20 +22,16 @@ pub(crate) struct UnreachablePeers {
 }
 
 impl UnreachablePeers {
-    /// Notes that `member` cannot be reached, and logs it the first time.
-    pub(crate) fn add(&self, node: &Node, member: &MemberInfo, reason: &str) {
-        // A node that has left or was declared dead is not reported.
-        if *node.stop.borrow() || !node.view().knows(&member.node) {
-            return;
-        }
+    /// Notes that `member` cannot be reached, and logs it the first time. Returns whether this is the first time.
+    pub(crate) fn add(&self, member: &MemberInfo, reason: &str) -> bool {
         let known = self.nodes.lock().insert(member.node.clone(), reason.to_owned());
         if known.is_none() {
             let peer = &member.node.id;
             let address = &member.addresses.peer;
             tracing::warn!(%peer, %address, %reason, "another node cannot be reached from here: commands for its slots fail on this node");
             self.some.notify_one();
-            node.heartbeat_requested.notify_one();
         }
+        known.is_none()
     }
 
     /// Notes that a node can be reached, and logs it if it was unreachable before.

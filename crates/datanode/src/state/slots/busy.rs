@@ -17,8 +17,8 @@ use annulet_store::{DATABASES, Db, OwnedEntries};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use super::SlotLock;
 use super::slot_stats::SlotStats;
-use crate::node::SlotLock;
 
 /// Slow reads that run at a time. Any number of them may build a result from the same large keys.
 pub(crate) const SNAPSHOT_THREADS_MAX: usize = 2;

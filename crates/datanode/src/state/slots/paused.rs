@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use annulet_ring::Slot;
 use parking_lot::Mutex;
 
-use crate::node::Node;
+use super::LocalSlots;
 
 /// Which commands wait, as in CLIENT PAUSE.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub(crate) struct PausedSlots {
 }
 
 impl PausedSlots {
-    /// Returns whether a command on the slot has to wait for a [change](Node::changes).
+    /// Returns whether a command on the slot has to wait for a [change](LocalSlots::changes).
     #[inline]
     pub(crate) fn delays(&self, slot: Slot, is_write: bool) -> bool {
         let applies = move |it: &Pause| it.slot == slot && (is_write || it.mode == PauseMode::All);
@@ -48,32 +48,31 @@ impl PausedSlots {
 
 /// Pauses the writes to a slot until it is dropped.
 pub(crate) struct WritePause<'n> {
-    node: &'n Node,
+    slots: &'n LocalSlots,
     slot: Slot,
 }
 
 impl<'n> WritePause<'n> {
-    pub(crate) fn new(node: &'n Node, slot: Slot) -> Self {
-        node.pause(slot, PauseMode::Write);
-        Self { node, slot }
+    pub(crate) fn new(slots: &'n LocalSlots, slot: Slot) -> Self {
+        slots.pause(slot, PauseMode::Write);
+        Self { slots, slot }
     }
 }
 
 impl Drop for WritePause<'_> {
     fn drop(&mut self) {
-        self.node.resume(self.slot, PauseMode::Write);
+        self.slots.resume(self.slot, PauseMode::Write);
     }
 }
 
-impl Node {
+impl LocalSlots {
     /// Pauses a slot, until [`resume`](Self::resume) has been called as often.
     pub(crate) fn pause(&self, slot: Slot, mode: PauseMode) {
-        self.paused_slots.update(|slots| slots.push(Pause { slot, mode }));
+        self.paused.update(|slots| slots.push(Pause { slot, mode }));
     }
 
     pub(crate) fn resume(&self, slot: Slot, mode: PauseMode) {
-        self.paused_slots
-            .update(|slots| slots.extract_if(.., |it| *it == Pause { slot, mode }).next());
+        self.paused.update(|slots| slots.extract_if(.., |it| *it == Pause { slot, mode }).next());
         self.changed();
     }
 }

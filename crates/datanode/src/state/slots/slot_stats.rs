@@ -1,10 +1,7 @@
 //! Counts of one slot, also while it is busy.
 
 use annulet_cluster::slot::Slot as SlotRole;
-use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db, Entries, SlotGuard};
-
-use crate::node::Node;
 
 /// Counts of a slot at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -62,14 +59,5 @@ impl SlotStats {
     /// Returns the contents of a database in the slot.
     pub(crate) fn database(&self, db: Db) -> KeyCounts {
         self.databases[usize::from(db.code())]
-    }
-}
-
-impl Node {
-    /// Returns the counts of a slot. While it is busy, they are those from before.
-    pub(crate) fn slot_stats(&self, slot: Slot) -> SlotStats {
-        let mut guard = self.keyspace().lock(slot);
-        let before = if guard.is_checked_out() { self.busy.stats(slot) } else { None };
-        before.unwrap_or_else(|| SlotStats::of(&mut guard))
     }
 }

@@ -8,9 +8,9 @@ use annulet_resp::{Args, Error, Reply, Version};
 use annulet_store::ColdBox;
 use bytes::{Buf, BufMut, BytesMut};
 
+use super::monitored_calls::MonitoredCall;
 use super::slow_log::{SlowCall, SlowLog};
 use crate::durability::replication::ReplyBarrier;
-use crate::pubsub::monitor::MonitoredCall;
 
 /// Longest error code that is counted by its name, in bytes.
 const CODE_BYTES_MAX: usize = 32;

@@ -26,35 +26,36 @@ const ACTIVE_WITHIN_MICROS: u64 = 300_000;
 /// Returns whether the NameNode has to keep the node as a member even without slots.
 pub(crate) fn serves_clients(node: &Node) -> bool {
     // A node that believes its drain refused would never close its clients.
-    let is_refused = matches!(*node.drain.borrow(), DrainState::Refused(_));
-    !is_refused && *node.client_ports.borrow() != ClientPortState::Closed
+    let is_refused = matches!(*node.lifecycle.drain.borrow(), DrainState::Refused(_));
+    !is_refused && *node.lifecycle.client_ports.borrow() != ClientPortState::Closed
 }
 
 /// Stops the node after a drain, and then sets `ended`.
 pub(crate) async fn run(node: Arc<Node>, ended: watch::Sender<bool>) {
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => {}
         () = leave(&node) => {}
     }
     node.migration.sockets.retain(|_| false);
-    node.halt();
+    node.lifecycle.halt(&node.clients);
     until_none(GRACE_TIMEOUT, || node.clients.count()).await;
     ended.send_replace(true);
 }
 
 /// Follows drains, each in a tracing span of its own, until one ends with the node leaving the cluster.
 async fn leave(node: &Node) {
-    let mut state = node.drain.subscribe();
+    let mut state = node.lifecycle.drain.subscribe();
     while state.wait_for(is_leaving).await.is_ok() {
-        let span = tracing::info_span!("drain", node = %node.me().id);
+        let span = tracing::info_span!("drain", node = %node.topology.me().id);
         if !until_empty(node).instrument(span.clone()).await {
             continue;
         }
         // The node may get slots again, for instance when all others have died. One that is stopping repeats its drain.
         let is_cancelled = |state: &DrainState| {
-            matches!(state, DrainState::Refused(_)) && !node.is_stopping.load(Ordering::Relaxed)
+            matches!(state, DrainState::Refused(_))
+                && !node.lifecycle.is_stopping.load(Ordering::Relaxed)
         };
         tokio::select! {
             biased;
@@ -63,7 +64,7 @@ async fn leave(node: &Node) {
         }
         tracing::warn!("the drain is cancelled; serving clients again");
         node.clients.reopen();
-        node.client_ports.send_replace(ClientPortState::Open);
+        node.lifecycle.client_ports.send_replace(ClientPortState::Open);
     }
 }
 
@@ -78,40 +79,48 @@ async fn disconnect(node: &Node) {
     // sent a command cannot know that the command did not run.
     let since = || clock::unix_micros().saturating_sub(ACTIVE_WITHIN_MICROS);
     until_none(GRACE_TIMEOUT, || node.clients.count_active_since(since())).await;
-    close_clients(node, Duration::from_secs(node.config.drain_timeout_s).max(CLOSE_TIMEOUT_MIN))
-        .await;
-    let mut state = node.drain.subscribe();
+    close_clients(
+        node,
+        Duration::from_secs(node.settings.initial.drain_timeout_s).max(CLOSE_TIMEOUT_MIN),
+    )
+    .await;
+    let mut state = node.lifecycle.drain.subscribe();
     let is_drained = |state: &DrainState| matches!(state, DrainState::Drained { .. });
     while state.wait_for(is_drained).await.is_ok_and(|state| state.stays()) {
         // The request to stay has come too late: the client ports are closed.
         super::request(node, false).await;
     }
     node.migration.sockets.retain(|_| false);
-    let others =
-        || node.peers_inbound.load(Ordering::Relaxed) + node.drain_sessions.load(Ordering::Relaxed);
+    let others = || {
+        node.network.peers_inbound.load(Ordering::Relaxed)
+            + node.lifecycle.drain_sessions.load(Ordering::Relaxed)
+    };
     until_none(GRACE_TIMEOUT, others).await;
-    if node.config.shares_process {
+    if node.settings.initial.shares_process {
         tracing::info!("{}", super::final_message(node));
     }
 }
 
 /// Waits until a leaving node owns no slot and, unless it is stopping, has no replica. Returns false if the node is to stay after all.
 async fn until_empty(node: &Node) -> bool {
-    tracing::info!(slots = node.slots_owned(), "migrating slots to other nodes");
+    tracing::info!(slots = node.topology.slots_owned(), "migrating slots to other nodes");
     let mut counted_at = None;
     loop {
-        let state = node.drain.borrow().clone();
+        let state = node.lifecycle.drain.borrow().clone();
         if !is_leaving(&state) {
             tracing::info!("the node stays in the cluster");
             return false;
         }
-        let version = node.view().version();
-        let is_stopping = node.is_stopping.load(Ordering::Relaxed);
+        let version = node.topology.view().version();
+        let is_stopping = node.lifecycle.is_stopping.load(Ordering::Relaxed);
         let has_changed =
             counted_at.replace((version, is_stopping)) != Some((version, is_stopping));
         // The drain is cancelled if its replicas fit nowhere, and the clients must not have been closed then. That of a node that
         // is stopping never is, and its clients need their time before the process ends.
-        let is_empty = || node.slots_owned() == 0 && (is_stopping || node.slots_replicated() == 0);
+        let is_empty = || {
+            node.topology.slots_owned() == 0
+                && (is_stopping || node.topology.slots_replicated() == 0)
+        };
         if state.is_over() || (has_changed && is_empty()) {
             return true;
         }
@@ -122,11 +131,11 @@ async fn until_empty(node: &Node) -> bool {
 /// Closes the client ports, and each connection after the replies to its commands in progress. Blocking commands are
 /// cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
-    node.client_ports.send_replace(ClientPortState::Closing);
+    node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
     node.clients.close_all();
     until_none(timeout, || node.clients.count()).await;
-    let _ = tokio::time::timeout(timeout, node.channels.flushed()).await;
-    node.client_ports.send_replace(ClientPortState::Closed);
+    let _ = tokio::time::timeout(timeout, node.pubsub.broker.flushed()).await;
+    node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
 }
 
 /// Waits until the count is zero, for `timeout` at most.

@@ -34,7 +34,7 @@ impl<'a> Backpressure<'a> {
     /// Creates the backpressure for a batch. No write waits before the first [`Self::adjust`].
     pub(super) fn new(node: &'a Node, slots: &SlotSet) -> Self {
         // Only a drain is worth so long a pause: other migrations can be tried again later.
-        let is_draining = matches!(*node.drain.borrow(), DrainState::Leaving { .. });
+        let is_draining = matches!(*node.lifecycle.drain.borrow(), DrainState::Leaving { .. });
         let mut overrun = node.migration.overrun_slots.lock();
         let writes = |slot| {
             let stays_paused = is_draining && overrun.contains(slot);
@@ -51,7 +51,7 @@ impl<'a> Backpressure<'a> {
         let mut added_bytes = 0;
         let mut log_bytes = 0;
         for writes in &mut self.slots {
-            if let Some(mut guard) = node.lock(writes.slot) {
+            if let Some(mut guard) = node.slots.lock(writes.slot) {
                 writes.added_bytes += guard.entries().take_added_bytes();
                 log_bytes += guard.entries().log_bytes() as u64;
             }
@@ -61,7 +61,7 @@ impl<'a> Backpressure<'a> {
         let mean_bytes = added_bytes / self.slots.len().max(1) as u64;
         for writes in &mut self.slots {
             if writes.stays_paused || is_behind && writes.added_bytes >= mean_bytes {
-                writes.pause.get_or_insert_with(|| WritePause::new(node, writes.slot));
+                writes.pause.get_or_insert_with(|| WritePause::new(&node.slots, writes.slot));
             } else if !is_behind {
                 writes.pause = None;
             }

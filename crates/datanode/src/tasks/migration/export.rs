@@ -13,6 +13,7 @@ use super::frames::{
 };
 use crate::durability::replication::ReplyBarrier;
 use crate::node::Node;
+use crate::reconfiguration::assignment;
 use crate::state::lock_time::measured;
 use crate::state::slots::slot_stats::SlotStats;
 
@@ -74,7 +75,7 @@ impl<'a> BatchExport<'a> {
     ) -> Self {
         let exported = |slot| ExportedSlot {
             slot,
-            epoch: node.keyspace().lock(slot).companion().epoch(),
+            epoch: node.slots.keyspace().lock(slot).companion().epoch(),
             digest: Digest::default(),
             keys: 0,
             frozen_at: 0,
@@ -89,7 +90,7 @@ impl<'a> BatchExport<'a> {
     /// Returns the frame that offers the slots to the target.
     pub(super) fn learn(&self, overcommit_bytes: u64, is_urgent: bool) -> ImportOfferFrame {
         let offers = self.slots.iter().map(|exported| {
-            let SlotStats { keys, content_bytes: bytes, .. } = self.node.slot_stats(exported.slot);
+            let SlotStats { keys, content_bytes: bytes, .. } = self.node.slots.stats(exported.slot);
             SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
         });
         ImportOfferFrame {
@@ -109,7 +110,7 @@ impl<'a> BatchExport<'a> {
             let epoch = exported.epoch;
             let event =
                 SlotEvent::StartExport { attempt: self.attempt, target: target.clone(), epoch };
-            if !self.node.slot_event(slot, event) {
+            if !assignment::slot_event(self.node, slot, event) {
                 return Err(format!("this node does not own slot {slot} any more"));
             }
         }
@@ -124,11 +125,11 @@ impl<'a> BatchExport<'a> {
     /// Returns whether the next slot of the round is busy, or an error if the batch should not wait for it any longer.
     pub(super) fn is_next_busy(&self) -> Result<bool, String> {
         let next = self.slots.get(self.next).map(|it| it.slot);
-        let Some(slot) = next.filter(|slot| self.node.lock(*slot).is_none()) else {
+        let Some(slot) = next.filter(|slot| self.node.slots.lock(*slot).is_none()) else {
             return Ok(false);
         };
         let ms_max = if self.slots.len() > 1 { BUSY_MS_MAX } else { SINGLE_BUSY_MS_MAX };
-        if self.node.busy.await_for_migration(slot) > ms_max {
+        if self.node.slots.busy.await_for_migration(slot) > ms_max {
             return Err(busy(slot));
         }
         Ok(true)
@@ -138,7 +139,11 @@ impl<'a> BatchExport<'a> {
     pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, String> {
         if self.kind == MigrationKind::Switchover {
             // The target has the entries. The round only waits for each slot that is busy.
-            while self.slots.get(self.next).is_some_and(|it| self.node.lock(it.slot).is_some()) {
+            while self
+                .slots
+                .get(self.next)
+                .is_some_and(|it| self.node.slots.lock(it.slot).is_some())
+            {
                 self.next += 1;
             }
             return Ok(self.next == self.slots.len());
@@ -153,7 +158,9 @@ impl<'a> BatchExport<'a> {
             let slot = exported.slot;
             let mut spilled = SpilledEntries::default();
             let mut read_locked = |out: &mut Vec<u8>, spilled: &mut SpilledEntries| {
-                let Some(mut guard) = self.node.lock(slot) else { return Ok(ExportProgress::More) };
+                let Some(mut guard) = self.node.slots.lock(slot) else {
+                    return Ok(ExportProgress::More);
+                };
                 check(guard.companion().state(), attempt, slot)?;
                 if !std::mem::replace(&mut exported.has_begun, true)
                     && !guard.entries().is_exporting()
@@ -195,7 +202,7 @@ impl<'a> BatchExport<'a> {
 
     /// Approximately how many bytes of changes have not been sent. A busy slot counts as far behind.
     pub(super) fn unsent_bytes(&self) -> u64 {
-        let unsent = |slot| match self.node.lock(slot) {
+        let unsent = |slot| match self.node.slots.lock(slot) {
             None => u32::MAX.into(),
             Some(_) if self.kind == MigrationKind::Switchover => 0,
             Some(mut guard) => guard.entries().unsent_bytes(),
@@ -210,7 +217,7 @@ impl<'a> BatchExport<'a> {
         let mut barrier = ReplyBarrier::default();
         for exported in &mut self.slots {
             let slot = exported.slot;
-            let mut guard = self.node.lock(slot).ok_or_else(|| busy(slot))?;
+            let mut guard = self.node.slots.lock(slot).ok_or_else(|| busy(slot))?;
             check(guard.companion().state(), self.attempt, slot)?;
             if self.kind == MigrationKind::Switchover {
                 guard.stop_export();
@@ -242,7 +249,7 @@ impl<'a> BatchExport<'a> {
             if self.kind != MigrationKind::FullSync {
                 entries.export_watchers(&mut watched);
             }
-            barrier.merge(self.node.replication.slot_barrier(slot));
+            barrier.merge(self.node.durability.replication.slot_barrier(slot));
             drop(guard);
             self.data.send(now(), out);
             if !watched.is_empty() {
@@ -259,13 +266,19 @@ impl<'a> BatchExport<'a> {
     /// Puts every slot in doubt. False: the NameNode has decided about one of them meanwhile.
     pub(super) fn ask(&self) -> bool {
         self.each(|slot| {
-            self.node.slot_event(slot, SlotEvent::PrepareCommit { attempt: self.attempt })
+            assignment::slot_event(
+                self.node,
+                slot,
+                SlotEvent::PrepareCommit { attempt: self.attempt },
+            )
         })
     }
 
     /// Ends the attempt: the slots that it still has are served again.
     pub(super) fn cancel(&self) {
-        self.each(|slot| self.node.slot_event(slot, SlotEvent::Cancel { attempt: self.attempt }));
+        self.each(|slot| {
+            assignment::slot_event(self.node, slot, SlotEvent::Cancel { attempt: self.attempt })
+        });
     }
 
     /// Calls `act` for each slot. Returns whether all calls returned true.
@@ -276,7 +289,7 @@ impl<'a> BatchExport<'a> {
     /// Returns the slots that are in doubt, with their epochs.
     pub(super) fn slots_in_doubt(&self) -> Vec<SlotsAtEpoch> {
         let slots_in_doubt = self.slots.iter().filter_map(|exported| {
-            let guard = self.node.keyspace().lock(exported.slot);
+            let guard = self.node.slots.keyspace().lock(exported.slot);
             let role = guard.companion();
             match role.state() {
                 SlotState::InDoubt { attempt, .. } if *attempt == self.attempt => {
@@ -291,9 +304,9 @@ impl<'a> BatchExport<'a> {
     /// Whether the NameNode has committed the batch, of which no slot is in doubt any more.
     pub(super) fn is_committed(&self, target: &NodeRef) -> bool {
         self.each(|slot| match self.kind {
-            MigrationKind::FullSync => self.node.replication.is_attached(slot, target),
+            MigrationKind::FullSync => self.node.durability.replication.is_attached(slot, target),
             MigrationKind::Move | MigrationKind::Switchover => {
-                !self.node.keyspace().lock(slot).companion().serves()
+                !self.node.slots.keyspace().lock(slot).companion().serves()
             }
         })
     }

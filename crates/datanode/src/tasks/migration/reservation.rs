@@ -73,18 +73,19 @@ impl<'a> MemoryReservation<'a> {
     /// # Errors
     /// When the node has no room for what has arrived.
     pub(super) fn cover_arrivals(&mut self) -> Result<(), ImportRefusal> {
-        if ImportCapacity::is_system_exhausted(self.node) {
+        if ImportCapacity::is_system_exhausted(&self.node.memory) {
             let reason = "it has no memory for more: its machine or container is full".to_owned();
             return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
         }
         if self.memory_bytes <= self.granted_bytes {
             // The spill file may have turned out not to take these values. A recheck may lock every slot, so it is done once.
-            let needs_recheck =
-                self.memory_bytes > 0 && self.relies_on_spilling && !spill::is_active(self.node);
+            let needs_recheck = self.memory_bytes > 0
+                && self.relies_on_spilling
+                && !spill::is_active(&self.node.memory);
             return if needs_recheck { self.reserve(0, 0) } else { Ok(()) };
         }
         self.granted_bytes = self.memory_bytes;
-        self.reserve(0, ImportCapacity::of(self.node).limit_bytes(0) / GROWTH_SHARE)
+        self.reserve(0, ImportCapacity::of(&self.node.memory).limit_bytes(0) / GROWTH_SHARE)
     }
 
     /// Releases what has not been used.
@@ -100,9 +101,9 @@ impl<'a> MemoryReservation<'a> {
     /// Reserves `needed` bytes, and as many of `spare` further ones as fit.
     fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
         // Read before and after the capacity, since the spiller may change it in between.
-        let was_spilling = spill::is_active(self.node);
-        let capacity = ImportCapacity::of(self.node);
-        self.relies_on_spilling = was_spilling || spill::is_active(self.node);
+        let was_spilling = spill::is_active(&self.node.memory);
+        let capacity = ImportCapacity::of(&self.node.memory);
+        self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
         let mut limit = capacity.limit_bytes(self.overcommit_bytes);
         let used = capacity.used_bytes();
         if self.kind == MigrationKind::FullSync {

@@ -21,7 +21,7 @@ use super::freeze_permit::FreezeTicket;
 use crate::node::Node;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::peer::{open, scripts};
-use crate::state::lifecycle::ControlLinkState;
+use crate::state::network::ControlLinkState;
 use crate::state::stats;
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -66,9 +66,13 @@ pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
 
 async fn run(node: Arc<Node>, order: MigrationOrder) {
     let MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent } = order;
-    if node.replication.is_promoting.load(Relaxed) {
+    if node.durability.replication.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
-        let _ = node.changes().wait_for(|_| !node.replication.is_promoting.load(Relaxed)).await;
+        let _ = node
+            .slots
+            .changes()
+            .wait_for(|_| !node.durability.replication.is_promoting.load(Relaxed))
+            .await;
         tokio::time::sleep(MIGRATION_DELAY_AFTER_PROMOTION).await;
     }
     if !node.migration.attempts.lock().insert(attempt) {
@@ -78,7 +82,7 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
     node.migration.slots_leaving.fetch_add(slots.len() as u64, Relaxed);
     // Reads the slots' epochs before the sync below. An abort during the sync raises them, and the export then fails.
     let export = BatchExport::new(&node, attempt, kind, &slots);
-    if let Some(log) = node.log() {
+    if let Some(log) = node.durability.log() {
         // Syncs the topology, so that a NameNode that has lost its store learns of the target from this node. The result is ignored:
         // a faulty disk must not prevent a drain.
         let _ = tokio::time::timeout(TOPOLOGY_SYNC_TIMEOUT, log.sync()).await;
@@ -116,9 +120,9 @@ impl SourceTask<'_> {
         let target = self.stream.target.clone();
         let mut batch =
             MigrationSource::new(self.attempt, target, clock::boot_millis(), &mut effects);
-        let mut control_link = node.control_link.subscribe();
-        let mut changes = node.changes();
-        let mut stop = node.stop.subscribe();
+        let mut control_link = node.network.control_link.subscribe();
+        let mut changes = node.slots.changes();
+        let mut stop = node.lifecycle.stop.subscribe();
         loop {
             for effect in std::mem::take(&mut effects) {
                 if let Some(event) = self.perform(effect).await {
@@ -193,14 +197,18 @@ impl SourceTask<'_> {
                 let slots = stream.export.groups();
                 // The control link sends it as soon as it is up; the node holds the receiver.
                 let commit = ToNameNode::Commit { attempt: self.attempt, target, slots };
-                let _ = node.control.send(commit).await;
+                let _ = node.network.control.send(commit).await;
             }
             MigrationEffect::Query => {
                 // Without a link the question would only be queued; each new link begins with it anyway.
                 let slots = stream.export.slots_in_doubt();
-                if *node.control_link.borrow() == ControlLinkState::Linked && !slots.is_empty() {
-                    let _ =
-                        node.control.try_send(ToNameNode::Query { attempt: self.attempt, slots });
+                if *node.network.control_link.borrow() == ControlLinkState::Linked
+                    && !slots.is_empty()
+                {
+                    let _ = node
+                        .network
+                        .control
+                        .try_send(ToNameNode::Query { attempt: self.attempt, slots });
                 }
             }
             MigrationEffect::Abort { reason, cause } => self.abort(reason, cause).await,
@@ -217,7 +225,11 @@ impl SourceTask<'_> {
         self.freeze_ticket.withdraw();
         stats::add(&node.stats.migrations_aborted, 1);
         tracing::info!(%reason, "aborted the migration of {} slots to {}; this node keeps them", self.slots, stream.target);
-        let _ = node.control.send(ToNameNode::Abort { attempt: self.attempt, reason, cause }).await;
+        let _ = node
+            .network
+            .control
+            .send(ToNameNode::Abort { attempt: self.attempt, reason, cause })
+            .await;
         if let Some(socket) = &mut stream.socket {
             write_request(&mut socket.output, [b"CANCEL".as_slice()]);
             let cancel =
@@ -241,7 +253,7 @@ impl SourceTask<'_> {
         let (keys, bytes) = stream.export.sent();
         stats::add(&node.stats.slots_sent, self.slots as u64);
         if stream.export.kind == MigrationKind::FullSync {
-            stats::add(&node.replication.full_syncs, self.slots as u64);
+            stats::add(&node.durability.replication.full_syncs, self.slots as u64);
         }
         stats::add(&node.stats.keys_sent, keys);
         stats::add(&node.stats.bytes_sent, bytes);
@@ -325,7 +337,7 @@ impl MigrationStream<'_> {
             return Err("there is no connection".to_owned());
         };
         if let Some(frozen) = &self.frozen {
-            let passed = self.node.replication.wait_for_acks(frozen.barrier).await;
+            let passed = self.node.durability.replication.wait_for_acks(frozen.barrier).await;
             passed.map_err(|_| "a replica has not acknowledged the last changes")?;
             socket.output.extend_from_slice(&frozen.fins);
             self.frozen = None;
@@ -397,7 +409,7 @@ impl MigrationStream<'_> {
                 return Ok(event);
             }
         }
-        let view = self.node.view();
+        let view = self.node.topology.view();
         let member = view.members().iter().find(|member| member.node == self.target);
         let member = member.ok_or("the target is not a member (any more)")?;
         let socket = open(self.node, member, LinkPurpose::Migration).await?;
@@ -409,7 +421,7 @@ impl MigrationStream<'_> {
         // Scripts go ahead of the slots, so that EVALSHA works at the target at once.
         let sent = &self.node.migration.scripts_sent;
         let mut sequence = sent.lock().get(&self.target).copied().unwrap_or_default();
-        for cached in self.node.scripts.inserted_after(sequence) {
+        for cached in self.node.scripts.cache.inserted_after(sequence) {
             write_request(&mut socket.output, [b"SCRIPT", &scripts::encode(&cached)[..]]);
             sequence = cached.sequence;
         }

@@ -22,13 +22,15 @@ use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
 };
 use super::reservation::MemoryReservation;
-use crate::durability::persistence::LogQueue;
+use crate::durability::log_queue::LogQueue;
 use crate::memory;
 use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
-use crate::node::{Node, SlotLock};
+use crate::node::Node;
 use crate::peer::wire::LIMITS;
+use crate::reconfiguration::assignment;
 use crate::state::lock_time::measured;
+use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::util::clock_offset::ClockOffset;
 use crate::util::parse::number;
@@ -108,7 +110,7 @@ struct SwitchoverSlot {
 impl Importer<'_> {
     async fn serve(&mut self, socket: &mut Socket) -> Result<(), String> {
         let mut parser = RequestParser::new(LIMITS);
-        let mut stop = self.node.stop.subscribe();
+        let mut stop = self.node.lifecycle.stop.subscribe();
         let mut taken_bytes = 0;
         loop {
             let missing = match parser.parse(&socket.input).map_err(|error| error.to_string())? {
@@ -120,7 +122,7 @@ impl Importer<'_> {
                         refusal.encode(&mut socket.output);
                         self.forget_all();
                     }
-                    if let Some(log) = self.node.log() {
+                    if let Some(log) = self.node.durability.log() {
                         // The answer to the frame is not sent before this.
                         let is_due = std::mem::take(&mut self.needs_sync);
                         if (if is_due { log.sync().await } else { log.until_writable().await })
@@ -131,7 +133,7 @@ impl Importer<'_> {
                         }
                     }
                     if is_data {
-                        spill::until_room_for_import(self.node).await;
+                        spill::until_room_for_import(&self.node.memory).await;
                     }
                     taken_bytes += length;
                     if taken_bytes >= TURN_BYTES_MAX {
@@ -214,14 +216,14 @@ impl Importer<'_> {
         self.forget_unpromised();
         self.clock = ClockOffset::default();
         self.clock.heard(learn.now, now());
-        if let Some(error) = self.node.log().and_then(LogQueue::error) {
+        if let Some(error) = self.node.durability.log().and_then(LogQueue::error) {
             return Err(format!("it cannot write to its disk: {error}").into());
         }
         if learn.kind != MigrationKind::Switchover && !learn.is_urgent {
             check_spill_file(self.node)?;
         }
         let attempt = learn.attempt;
-        let capacity = ImportCapacity::of(self.node);
+        let capacity = ImportCapacity::of(&self.node.memory);
         let kept = learn.offers.iter().filter(|offer| {
             learn.kind != MigrationKind::Switchover && capacity.may_keep(offer.slot)
         });
@@ -255,7 +257,7 @@ impl Importer<'_> {
         let mut refused = None;
         for offer in &learn.offers {
             let event = SlotEvent::StartImport { attempt, epoch: offer.epoch };
-            match self.node.slot_event(offer.slot, event) {
+            match assignment::slot_event(self.node, offer.slot, event) {
                 true => drop(batch.open.insert(offer.slot, Digest::default())),
                 false => refused = Some(offer.slot),
             }
@@ -267,7 +269,7 @@ impl Importer<'_> {
         for offer in &learn.offers {
             // Limited by the reserved memory, since the source's number is not verified.
             let keys = offer.keys.min(offer.bytes / ENTRY_BYTES_MIN).min(EXPECTED_KEYS_MAX);
-            let mut guard = self.node.keyspace().lock(offer.slot);
+            let mut guard = self.node.slots.keyspace().lock(offer.slot);
             let mut entries = guard.entries();
             let before = entries.used_bytes();
             entries.reserve_keys(keys as usize);
@@ -287,9 +289,9 @@ impl Importer<'_> {
             return Err("DATA for a slot that is not being imported".to_owned().into());
         };
         digest.update(effects);
-        spill::apply_in_parts(self.node, slot, effects, |effects| {
+        spill::apply_in_parts(&self.node.memory, slot, effects, |effects| {
             let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
-                let mut guard = self.node.keyspace().lock(slot);
+                let mut guard = self.node.slots.keyspace().lock(slot);
                 check_importing(guard.companion().state(), batch.attempt, slot)?;
                 let mut entries = guard.entries();
                 let before = entries.used_bytes() + entries.spilled_bytes();
@@ -308,14 +310,14 @@ impl Importer<'_> {
         }
         for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
             // If nothing can be evicted, the reservation decides.
-            if !memory::is_below_limit(self.node, db, None) {
-                memory::evict_to_fit(self.node, db, None);
+            if !self.node.memory.is_below_limit(db, None) {
+                self.node.memory.evict_to_fit(db, None);
             }
         }
         let Some(batch) = &mut self.batch else { return Ok(()) };
         // Only an owner evicts, so a replica must fit as it is.
         if batch.kind == MigrationKind::FullSync
-            && memory::replicas::is_too_full_for_replica(self.node)
+            && memory::replicas::is_too_full_for_replica(&self.node.memory)
         {
             let reason = "it has no memory for a replica".to_owned();
             return Err(ImportRefusal { cause: AbortCause::TargetFull, reason });
@@ -332,7 +334,7 @@ impl Importer<'_> {
             replica.watchers = changes.to_vec();
             return Ok(());
         }
-        let mut guard = self.node.keyspace().lock(slot);
+        let mut guard = self.node.slots.keyspace().lock(slot);
         check_importing(guard.companion().state(), batch.attempt, slot)?;
         guard
             .entries()
@@ -349,7 +351,7 @@ impl Importer<'_> {
             return Err(format!("slot {slot}: checksum mismatch"));
         }
         {
-            let mut guard = self.node.lock(slot).ok_or_else(|| changed_state(slot))?;
+            let mut guard = self.node.slots.lock(slot).ok_or_else(|| changed_state(slot))?;
             let found = guard.entries().total_len() as u64;
             if found != fin.keys {
                 return Err(format!(
@@ -368,7 +370,7 @@ impl Importer<'_> {
                         return Err(changed_state(slot));
                     }
                     guard.entries().set_sequence(fin.sequence);
-                    if let Some(log) = self.node.log() {
+                    if let Some(log) = self.node.durability.log() {
                         log.begin_term(slot, guard.companion().epoch(), fin.sequence);
                     }
                 }
@@ -388,7 +390,7 @@ impl Importer<'_> {
         batch.reservation.release();
         let attempt = batch.attempt;
         let digest = batch.digest.0;
-        let promise = ImportReceipt { attempt, target: self.node.me(), digest };
+        let promise = ImportReceipt { attempt, target: self.node.topology.me(), digest };
         #[cfg(annulet_sim)]
         crate::sim_hooks::ready(&promise, &batch.sealed);
         Ok(Some(promise))
@@ -411,7 +413,11 @@ impl Importer<'_> {
                 .fetch_sub((batch.open.len() + batch.sealed.len()) as u64, Relaxed);
         }
         for slot in batch.open.into_keys().chain(batch.sealed) {
-            self.node.slot_event(slot, SlotEvent::DiscardImport { attempt: batch.attempt });
+            assignment::slot_event(
+                self.node,
+                slot,
+                SlotEvent::DiscardImport { attempt: batch.attempt },
+            );
             task::preemption_point();
         }
     }
@@ -439,7 +445,7 @@ impl SwitchoverSlot {
 impl BatchImport<'_> {
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
     fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
-        if ImportCapacity::of(node).may_keep(slot) {
+        if ImportCapacity::of(&node.memory).may_keep(slot) {
             self.reservation.note_arrival(before, after);
         }
     }
@@ -448,7 +454,7 @@ impl BatchImport<'_> {
 /// Returns an error if the spill file is unwritable. Keys that arrive would be evicted, while their source can keep them
 /// unless the batch is urgent.
 fn check_spill_file(node: &Node) -> Result<(), String> {
-    match spill::is_unwritable(node) {
+    match spill::is_unwritable(&node.memory) {
         true => Err("it cannot write to its spill file".to_owned()),
         false => Ok(()),
     }

@@ -14,7 +14,7 @@ use annulet_store::{Db, Digest, Effect, UnixMillis};
 use super::frames::{FinFrame, ImportOfferFrame, SlotOffer, encode_ready};
 use crate::config::Config;
 use crate::peer::wire::LinkPurpose;
-use crate::state::lifecycle::ControlLinkState;
+use crate::state::network::ControlLinkState;
 use crate::tests::member::{FakePeer, Member, decide, until};
 use crate::util::socket::Socket;
 

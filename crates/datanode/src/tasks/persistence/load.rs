@@ -13,8 +13,9 @@ use annulet_ring::Slot;
 use annulet_store::{ClockShift, UnixMillis, ValueStore};
 
 use crate::durability::persistence::Persistence;
-use crate::memory::{self, spill};
+use crate::memory::spill;
 use crate::node::Node;
+use crate::reconfiguration::assignment;
 
 /// How often the progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -24,10 +25,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// # Errors
 /// When a file cannot be read or is damaged, or the disk of the spill file does not take the values.
 pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
-    let Some(persistence) = &node.persistence else { return Ok(()) };
+    let Some(persistence) = &node.durability.persistence else { return Ok(()) };
     let loading_node = Arc::clone(node);
     let mut loading = task::spawn_on_disk(move || {
-        loading_node.persistence.as_ref().map(|it| read(&loading_node, it))
+        loading_node.durability.persistence.as_ref().map(|it| read(&loading_node, it))
     });
     let end = loop {
         tokio::select! {
@@ -51,12 +52,12 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
     let now = UnixMillis(clock::unix_millis());
     // Deadlines stay as they are, so the time for which the node was down counts.
     let shift = ClockShift { sender_now: now, receiver_now: now };
-    if node.spill.is_some() {
-        memory::set_limit(node, &node.current_config.lock());
+    if node.memory.spill.is_some() {
+        node.memory.set_limit(&node.settings.current.lock());
     }
     let spill_error = OnceLock::new();
     let end = persistence.directory.load(&persistence.load_progress, |record| {
-        if !node.is_loading() {
+        if !node.lifecycle.is_loading() {
             return Err("a record in a directory that belongs to no cluster".to_owned());
         }
         apply(node, persistence, record, shift)?;
@@ -65,18 +66,18 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
     // The directory would report the error of the spill file as damage of its own.
     let end = end.map_err(|error| spill_error.into_inner().unwrap_or_else(|| error.to_string()))?;
     log.start_at(end.position);
-    if !node.is_loading() {
+    if !node.lifecycle.is_loading() {
         return Ok(end);
     }
     // The earlier process had released the directory's lock before `started_ms`. It has synced a topology before it became a replica.
     let view = Arc::clone(&persistence.loaded_view.lock());
     if view.members().len() > 1 || view.replication().replicas > 0 {
-        node.replication.grants.lock().assume_granted_at(started_ms);
+        node.durability.replication.grants.lock().assume_granted_at(started_ms);
     }
     let mut slots = 0;
     let mut keys = 0;
     for slot in Slot::all() {
-        let mut guard = node.keyspace().lock(slot);
+        let mut guard = node.slots.keyspace().lock(slot);
         match log.term(slot) {
             Some(term) => {
                 *guard.companion_mut() =
@@ -84,7 +85,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
                 (slots, keys) = (slots + 1, keys + guard.entries().total_len());
             }
             // An import that had not ended.
-            None if !guard.entries().is_empty() => drop(node.detach(&mut guard)),
+            None if !guard.entries().is_empty() => drop(assignment::detach(node, &mut guard)),
             None => {}
         }
         guard.set_persistent();
@@ -99,11 +100,13 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
 /// Returns an error if values pile up in memory because the spill file has failed before it has reached `spill_max`. Going on would
 /// exhaust the memory, and then evict keys that the node is configured to hold.
 fn check_spill_disk(node: &Node) -> Result<(), String> {
-    let Some(spill) = node.spill.as_ref().filter(|_| spill::is_overdrawn(node)) else {
+    let Some(spill) = node.memory.spill.as_ref().filter(|_| spill::is_overdrawn(&node.memory))
+    else {
         return Ok(());
     };
     // A full file may be smaller than `spill_max` by the reserve for its write-ahead log and by one batch.
-    let has_reached_max = spill.store.size_bytes() + SPILL_FILE_BYTES_MIN >= node.config.spill_max;
+    let has_reached_max =
+        spill.store.size_bytes() + SPILL_FILE_BYTES_MIN >= node.settings.initial.spill_max;
     if has_reached_max && !spill.area.is_unwritable() {
         return Ok(());
     }
@@ -121,17 +124,17 @@ fn apply(
 ) -> Result<(), String> {
     match record {
         Record::Changes { slot, sequence, effects } => {
-            spill::apply_in_parts(node, slot, effects, |effects| {
-                let mut guard = node.keyspace().lock(slot);
+            spill::apply_in_parts(&node.memory, slot, effects, |effects| {
+                let mut guard = node.slots.keyspace().lock(slot);
                 let mut entries = guard.entries();
                 entries.apply(effects, shift).map(|_| entries.set_sequence(sequence))
             })
             .map_err(|error| format!("slot {slot}: {error} of a record in the block"))?;
-            spill::make_room_blocking(node);
+            spill::make_room_blocking(&node.memory);
         }
         Record::Reset { slot, keys } => {
             persistence.log.set_term(slot, None);
-            let mut guard = node.keyspace().lock(slot);
+            let mut guard = node.slots.keyspace().lock(slot);
             drop(guard.detach());
             // Each key takes some bytes of the files.
             let keys = keys.min(persistence.load_progress.total_bytes.load(Relaxed));
@@ -141,7 +144,7 @@ fn apply(
         }
         Record::Term { slot, term, sequence } => {
             persistence.log.set_term(slot, Some(term));
-            node.keyspace().lock(slot).entries().set_sequence(sequence);
+            node.slots.keyspace().lock(slot).entries().set_sequence(sequence);
         }
         Record::Topology(json) => {
             let topology = Topology::decode(json).map_err(|error| error.to_string())?;

@@ -15,7 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::fsync_policy::FsyncPolicy;
-use crate::durability::persistence::{DiskFault, InlineWriter, LogQueue};
+use crate::durability::log_queue::{DiskFault, InlineWriter, LogQueue};
 use crate::node::Node;
 
 /// How often the writer looks at the clock, and tries again after an error.
@@ -73,7 +73,9 @@ struct Writer<'a> {
 
 /// Writes the log until the node stops.
 pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Receiver<Rotation>) {
-    let (Some(queue), mut stop) = (node.log(), node.stop.subscribe()) else { return };
+    let (Some(queue), mut stop) = (node.durability.log(), node.lifecycle.stop.subscribe()) else {
+        return;
+    };
     let mut syncs = SyncState {
         begun: log.position(),
         unsynced_since_ms: clock::boot_millis(),
@@ -252,8 +254,8 @@ impl Writer<'_> {
             self.log.synced(),
             fault.map(|(fault, error)| (fault, error.reason())),
         ) {
-            self.node.changed();
+            self.node.slots.changed();
         }
-        self.node.release_held_replies();
+        self.node.pubsub.release_held_replies();
     }
 }

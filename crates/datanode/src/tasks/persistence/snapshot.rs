@@ -15,9 +15,9 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::log_writer::Rotation;
 use crate::durability::persistence::Persistence;
-use crate::memory;
-use crate::node::{Node, SlotLock};
+use crate::node::Node;
 use crate::state::lock_time::measured;
+use crate::state::slots::SlotLock;
 
 /// How often the size of the log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -36,11 +36,15 @@ const EXPORT_BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Writes a snapshot whenever one is requested or the log has grown, until the node stops.
 pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
-    let (Some(persistence), mut stop) = (&node.persistence, node.stop.subscribe()) else { return };
+    let (Some(persistence), mut stop) =
+        (&node.durability.persistence, node.lifecycle.stop.subscribe())
+    else {
+        return;
+    };
     let work = async {
         let mut measured_at = None;
         let mut retry_ms = 0;
-        let mut saved_bytes = memory::content_bytes(&node);
+        let mut saved_bytes = node.memory.content_bytes();
         let mut rotator = LogRotator { requests: rotations, start: None };
         loop {
             let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
@@ -52,9 +56,9 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
             };
             // Fast writers must not fill a small disk before the next check.
             pause_writes_at(&node, space_limit(position, usage));
-            let bytes_min = node.current_config.lock().compaction_min_size;
+            let bytes_min = node.settings.current.lock().compaction_min_size;
             // A few records can delete most keys, and the snapshot still has them.
-            let used_bytes = memory::content_bytes(&node);
+            let used_bytes = node.memory.content_bytes();
             let has_shrunk = usage.snapshot_bytes > bytes_min && used_bytes < saved_bytes / 4;
             if (has_shrunk || needs_compaction(usage, bytes_min))
                 && clock::boot_millis() >= retry_ms
@@ -65,7 +69,7 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
                 continue;
             }
             match save(&node, persistence, &mut rotator).await {
-                true => saved_bytes = used_bytes.max(memory::content_bytes(&node)),
+                true => saved_bytes = used_bytes.max(node.memory.content_bytes()),
                 false => retry_ms = clock::boot_millis() + RETRY_PAUSE_MS,
             }
         }
@@ -209,7 +213,12 @@ impl Snapshot<'_> {
             if index == 0 {
                 // After the checkpoints, so that every later topology is in a log file that is loaded.
                 Record::Topology(
-                    self.node.view_after_pending_config().to_config().encode().as_bytes(),
+                    self.node
+                        .durability
+                        .view_after_pending_config(&self.node.topology)
+                        .to_config()
+                        .encode()
+                        .as_bytes(),
                 )
                 .encode(&mut self.records);
             }
@@ -232,7 +241,8 @@ impl Snapshot<'_> {
         loop {
             let node = self.node;
             let step = measured(&node.stats, || {
-                node.lock(slot)
+                node.slots
+                    .lock(slot)
                     .map_or(SlotStep::Wait, |mut guard| self.read_slot(&mut guard, export_id))
             });
             self.finish_part(slot)?;
@@ -259,7 +269,7 @@ impl Snapshot<'_> {
                 SlotStep::More { .. } | SlotStep::Overflowed => {}
                 SlotStep::Wait => {
                     // Slow commands then leave a gap, as they do for a migration.
-                    node.busy.await_for_migration(slot);
+                    node.slots.busy.await_for_migration(slot);
                     polls += 1;
                     if polls == POLLS_UNTIL_WARNING {
                         tracing::warn!(%slot, "the snapshot waits for a slot that is busy or migrates; the log grows meanwhile");
@@ -341,7 +351,7 @@ impl Snapshot<'_> {
                 guard.stop_export();
             }
         };
-        while export_id.is_some() && self.node.lock(slot).map(stop).is_none() {
+        while export_id.is_some() && self.node.slots.lock(slot).map(stop).is_none() {
             pause_writes_at(self.node, u64::MAX);
             tokio::time::sleep(SLOT_POLL_INTERVAL).await;
         }
@@ -356,7 +366,7 @@ impl Snapshot<'_> {
 
 /// Makes all writes wait while the log is at `position` or beyond.
 fn pause_writes_at(node: &Node, position: u64) {
-    if node.log().is_some_and(|log| log.pause_at(position)) {
-        node.changed();
+    if node.durability.log().is_some_and(|log| log.pause_at(position)) {
+        node.slots.changed();
     }
 }

@@ -10,7 +10,9 @@ use smallvec::SmallVec;
 
 use crate::durability::replication::NO_SEQUENCE;
 use crate::durability::replication::record::{Attach, Changes, Record, RecordBody};
-use crate::node::{Node, SlotLock};
+use crate::node::Node;
+use crate::reconfiguration::assignment;
+use crate::state::slots::SlotLock;
 use crate::state::slots::busy::OffloadedCall;
 use crate::util::lazy_free;
 
@@ -55,17 +57,17 @@ pub(super) fn try_pin_inputs(
     node: &Node,
     record: &Record<'_>,
 ) -> Result<Vec<ValuePin>, Vec<SpilledValue>> {
-    let (RecordBody::Changes(changes), Some(_)) = (&record.body, &node.spill) else {
+    let (RecordBody::Changes(changes), Some(_)) = (&record.body, &node.memory.spill) else {
         return Ok(Vec::new());
     };
-    let Some(mut guard) = node.lock(record.slot) else { return Ok(Vec::new()) };
+    let Some(mut guard) = node.slots.lock(record.slot) else { return Ok(Vec::new()) };
     let values = guard.entries().spilled_for_effects(changes.effects, u64::MAX).values;
     values.iter().map(SpilledValue::try_pin).collect::<Option<_>>().ok_or(values)
 }
 
 /// Prefetches the first key of each of the next few records of `input`. Returns their length in bytes.
 pub(super) fn prefetch(node: &Node, input: &[u8]) -> usize {
-    let keyspace = node.keyspace();
+    let keyspace = node.slots.keyspace();
     let mut rest = input;
     let mut keys = SmallVec::<[(Slot, KeyHash); PREFETCHED_RECORDS]>::new();
     for _ in 0..PREFETCHED_RECORDS {
@@ -105,14 +107,14 @@ impl Applier {
         term: Epoch,
         changes: Changes<'_>,
     ) -> Result<(), &'static str> {
-        let mut guard = node.keyspace().lock(slot);
+        let mut guard = node.slots.keyspace().lock(slot);
         let sequence = sequence_unless_checked_out(&mut guard);
         match guard.companion().check_record(term, changes.base, sequence) {
             RecordAction::Skip => return Ok(()),
             RecordAction::Duplicate if ![NO_SEQUENCE, CHECKED_OUT].contains(&sequence) => {
                 // The tail of another replica has overtaken it, and may have begun after a record that changes nothing.
                 if changes.effects.is_empty() {
-                    node.replication.dedup.insert(slot, changes.annotation, self.now_ms);
+                    node.durability.replication.dedup.insert(slot, changes.annotation, self.now_ms);
                 }
                 return Ok(());
             }
@@ -130,13 +132,13 @@ impl Applier {
             // Topology updates are not blocked meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
             let call = Arc::new(OffloadedCall::new(None));
             let mut entries =
-                node.busy.check_out(&call, std::slice::from_mut(&mut guard)).remove(0);
+                node.slots.busy.check_out(&call, std::slice::from_mut(&mut guard)).remove(0);
             drop(guard);
             let applied = entries.entries().apply(changes.effects, self.shift);
-            guard = node.keyspace().lock(slot);
+            guard = node.slots.keyspace().lock(slot);
             let checked_in = guard.check_in(entries);
-            if node.busy.remove(&call) {
-                node.changed();
+            if node.slots.busy.remove(&call) {
+                node.slots.changed();
             }
             if let Err(dropped) = checked_in {
                 // This node is no replica of the slot any more.
@@ -146,11 +148,12 @@ impl Applier {
             }
             applied
         };
-        let dedup = || node.replication.dedup.insert(slot, changes.annotation, self.now_ms);
+        let dedup =
+            || node.durability.replication.dedup.insert(slot, changes.annotation, self.now_ms);
         let is_valid = applied.is_ok() && (changes.annotation.is_empty() || dedup().is_some());
         if !is_valid {
             tracing::error!(%slot, "the replica has diverged from its owner, and is dropped");
-            let dropped = node.detach(&mut guard);
+            let dropped = assignment::detach(node, &mut guard);
             guard.entries().discard_all(dropped);
         }
         guard.entries().set_sequence(if is_valid { changes.sequence } else { NO_SEQUENCE });
@@ -173,20 +176,20 @@ fn begin_term(
     // The owner has received the decision, so the stream does not wait for the NameNode to tell this node.
     let decision =
         Assignment { epoch: term, role: Role::Replica, attempt: None, began, failover: Epoch(0) };
-    let mut guard = node.keyspace().lock(slot);
+    let mut guard = node.slots.keyspace().lock(slot);
     let mut effects = Vec::new();
     let was_owner = guard.companion().access(false) != Access::NotOwner;
-    let dropped = node.assign_slot(&mut guard, decision, topology, &mut effects);
+    let dropped = assignment::assign_slot(node, &mut guard, decision, topology, &mut effects);
     let sequence = sequence_unless_checked_out(&mut guard);
     let action = guard.companion_mut().attach(term, base, sequence);
-    if let Some(log) = node.log().filter(|_| action == RecordAction::Apply) {
+    if let Some(log) = node.durability.log().filter(|_| action == RecordAction::Apply) {
         log.begin_term(slot, term, sequence);
     }
     drop(guard);
     lazy_free::free_large(dropped.into_iter().collect());
     if was_owner && !effects.is_empty() {
-        node.changed();
-        node.release_held_replies();
+        node.slots.changed();
+        node.pubsub.release_held_replies();
     }
     match action {
         RecordAction::Apply | RecordAction::Skip | RecordAction::Duplicate => Ok(()),

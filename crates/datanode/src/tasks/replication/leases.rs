@@ -16,6 +16,7 @@ use super::connect;
 use super::frames::LeaseFrame;
 use crate::durability::replication::ReplicationStream;
 use crate::node::Node;
+use crate::peer::reachability::note_unreachable;
 use crate::peer::wire::{LIMITS, LinkPurpose};
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -27,13 +28,13 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Renews the leases of all streams until the node stops. Must be called inside the control runtime.
 pub(crate) async fn renew_all(node: Arc<Node>) {
-    let mut changes = node.changes();
-    let mut stop = node.stop.subscribe();
+    let mut changes = node.slots.changes();
+    let mut stop = node.lifecycle.stop.subscribe();
     // Dropping the set ends its tasks.
     let mut tasks = tokio::task::JoinSet::new();
     let mut started = 0;
     loop {
-        for stream in node.replication.streams_after(&mut started) {
+        for stream in node.durability.replication.streams_after(&mut started) {
             tasks.spawn(renew(Arc::clone(&node), stream));
         }
         tokio::select! {
@@ -54,18 +55,19 @@ async fn renew(node: Arc<Node>, stream: Arc<ReplicationStream>) {
         }
         if let Some(socket) = &mut connection {
             let sent_ms = clock::boot_millis();
-            LeaseFrame { topology: node.view().version(), sent_ms }.encode(&mut socket.output);
+            LeaseFrame { topology: node.topology.view().version(), sent_ms }
+                .encode(&mut socket.output);
             match next_frame(socket).await {
                 Some(granted) => stream.extend_lease(granted.sent_ms.saturating_add(LEASE_MS)),
                 None => {
                     connection = None;
                     // The NameNode has to hear of a partition before the stream's sender asks it to remove the replica.
                     let is_silent = clock::boot_millis() >= sent_ms + SILENCE_MS;
-                    let view = node.view();
+                    let view = node.topology.view();
                     let member =
                         view.member(&stream.replica.id).filter(|it| it.node == stream.replica);
                     if let Some(member) = member.filter(|_| is_silent) {
-                        node.unreachable.add(&node, member, "it does not renew the lease");
+                        note_unreachable(&node, member, "it does not renew the lease");
                     }
                 }
             }
@@ -76,11 +78,15 @@ async fn renew(node: Arc<Node>, stream: Arc<ReplicationStream>) {
 
 /// Grants leases to `owner`, until it is fenced or its connection ends.
 pub(crate) async fn grant(node: &Node, mut socket: Socket, owner: &NodeRef) {
-    let me = node.me();
+    let me = node.topology.me();
     while let Some(request) = next_frame(&mut socket).await
-        && node.me() == me
-        && !*node.stop.borrow()
-        && node.replication.grants.lock().grant(clock::boot_millis(), owner, request.topology)
+        && node.topology.me() == me
+        && !*node.lifecycle.stop.borrow()
+        && node.durability.replication.grants.lock().grant(
+            clock::boot_millis(),
+            owner,
+            request.topology,
+        )
     {
         request.encode(&mut socket.output);
     }

@@ -46,10 +46,10 @@ pub(crate) async fn serve(
     owner: NodeRef,
     handshake_at: UnixMillis,
 ) {
-    let me = node.me();
+    let me = node.topology.me();
     let clock = ClockOffset::after_handshake(handshake_at);
     let mut receiver = Receiver { node, me, owner, socket, clock, last_refusal: None };
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     let ended = tokio::select! {
         biased;
         ended = receiver.receive() => ended,
@@ -86,8 +86,9 @@ enum BatchEnd {
 
 impl Receiver<'_> {
     async fn receive(&mut self) -> Result<(), String> {
-        let inbound =
-            Arc::clone(self.node.replication.inbound.lock().entry(self.owner.clone()).or_default());
+        let inbound = Arc::clone(
+            self.node.durability.replication.inbound.lock().entry(self.owner.clone()).or_default(),
+        );
         let mut parser = RequestParser::new(LIMITS);
         let mut missing = 0;
         let mut silence = pin!(tokio::time::sleep(SILENCE_MAX));
@@ -139,15 +140,15 @@ impl Receiver<'_> {
             let Some(frame) = latest else { continue };
             // Before the records, which a failover may let survive.
             let pending_at = frame.has_pending_messages.then_some(frame.topology);
-            self.node.note_pending_messages(&self.owner, pending_at);
+            self.node.pubsub.note_pending_messages(&self.owner, pending_at);
             let shift = self.clock.heard(frame.now, received_at);
             self.apply_all(&mut inbound, shift).await?;
             // So every in-sync copy survives what the owner's does. A replica whose disk fails falls silent, and is removed.
-            if let Some(log) = self.node.log() {
+            if let Some(log) = self.node.durability.log() {
                 log.until_acknowledged().await.map_err(|_| DISK_FAILED)?;
             }
             // After the records: one that was skipped because this node is promoted finds the fence raised.
-            if self.node.replication.grants.lock().grant(
+            if self.node.durability.replication.grants.lock().grant(
                 clock::boot_millis(),
                 &self.owner,
                 frame.topology,
@@ -160,7 +161,7 @@ impl Receiver<'_> {
     }
 
     fn acknowledge(&mut self, offset: u64, sent_ms: u64) -> Result<(), String> {
-        AckFrame { offset, sent_ms, memory: pressure_on(self.node, Some(&self.owner)) }
+        AckFrame { offset, sent_ms, memory: pressure_on(&self.node.memory, Some(&self.owner)) }
             .encode(&mut self.socket.output);
         self.socket.write_ready().map(drop).map_err(|error| error.to_string())
     }
@@ -173,18 +174,18 @@ impl Receiver<'_> {
     ) -> Result<(), String> {
         let mut _pins = Vec::new();
         while !inbound.unapplied.is_empty() {
-            if self.node.me() != self.me {
+            if self.node.topology.me() != self.me {
                 return Err("this node has rejoined with a new incarnation".to_owned());
             }
-            if let Some(log) = self.node.log() {
+            if let Some(log) = self.node.durability.log() {
                 log.until_writable().await.map_err(|_| DISK_FAILED)?;
             }
-            spill::until_room(self.node).await;
-            let applier = Applier::new(shift, !make_room_for_replica(self.node));
+            spill::until_room(&self.node.memory).await;
+            let applier = Applier::new(shift, !make_room_for_replica(&self.node.memory));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
             self.last_refusal.take_if(|_| applied_bytes > 0);
             let InboundStream { unapplied, tail, topology, .. } = inbound;
-            if self.node.replication.has_several_replicas() {
+            if self.node.durability.replication.has_several_replicas() {
                 tail.extend(&unapplied[..applied_bytes]);
                 tail.clock_ahead_ms =
                     shift.sender_now.0.wrapping_sub(shift.receiver_now.0).cast_signed();
@@ -212,7 +213,7 @@ impl Receiver<'_> {
                     }
                     self.last_refusal = None;
                 }
-                BatchEnd::Spilled(values) => _pins = spill::pin(self.node, values).await,
+                BatchEnd::Spilled(values) => _pins = spill::pin(&self.node.memory, values).await,
                 BatchEnd::Refused(refused) => self.handle_refusal(refused, *topology).await,
             }
         }
@@ -222,7 +223,7 @@ impl Receiver<'_> {
     /// Applies the record at the start of `bytes` on a background thread.
     async fn apply_slow(&mut self, shift: ClockShift, bytes: Bytes) -> Result<(), RefusedRecord> {
         let node = Arc::clone(self.node);
-        let applier = Applier::new(shift, !make_room_for_replica(self.node));
+        let applier = Applier::new(shift, !make_room_for_replica(&self.node.memory));
         let applying = task::blocking(move || {
             Record::decode(&mut &bytes[..]).map_or(Ok(()), |record| applier.apply(&node, record))
         });
@@ -242,7 +243,7 @@ impl Receiver<'_> {
             match tokio::time::timeout(interval, &mut work).await {
                 Ok(result) => return result,
                 // A broken connection is noticed afterwards.
-                Err(_) if self.node.busy.is_applying_record() => drop(self.acknowledge(0, 0)),
+                Err(_) if self.node.slots.busy.is_applying_record() => drop(self.acknowledge(0, 0)),
                 Err(_) => {}
             }
         }
@@ -251,9 +252,9 @@ impl Receiver<'_> {
     /// Waits until a record that was refused is worth another attempt. It may be from the successor of a failed owner, and continue
     /// records that are still being applied. `topology` is the version that its sender has applied.
     async fn handle_refusal(&mut self, refused: RefusedRecord, topology: u64) {
-        let mut changes = self.node.changes();
+        let mut changes = self.node.slots.changes();
         let is_repeated = self.last_refusal.take() == Some(refused);
-        if self.node.view().version() < topology {
+        if self.node.topology.view().version() < topology {
             let deadline = clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS;
             self.with_keepalives(notify::for_change(&mut changes, deadline)).await;
         } else if let Some(stream) = self.busy_stream_of_failed_owner() {
@@ -268,8 +269,8 @@ impl Receiver<'_> {
 
     /// Returns a stream that is applying records of an owner that has lost all its slots. Such a stream waits for no other one.
     fn busy_stream_of_failed_owner(&self) -> Option<Arc<tokio::sync::Mutex<InboundStream>>> {
-        let view = self.node.view();
-        let inbound = self.node.replication.inbound.lock();
+        let view = self.node.topology.view();
+        let inbound = self.node.durability.replication.inbound.lock();
         // A demoted owner is still a member.
         let has_slots = |owner| Slot::all().any(|slot| view.owner(slot) == Some(owner));
         let mut others = inbound.iter().filter(|_| has_slots(&self.owner));
@@ -280,15 +281,15 @@ impl Receiver<'_> {
     /// Asks the NameNode to remove this node from the in-sync replicas of a slot, and waits for a decision about it. Once it is
     /// removed, the record is skipped.
     async fn request_removal(&self, RefusedRecord { slot, reason }: RefusedRecord) {
-        let mut changes = self.node.changes();
+        let mut changes = self.node.slots.changes();
         let deadline = clock::boot_millis() + REMOVAL_REQUEST_INTERVAL_MS;
-        let epoch = || self.node.keyspace().lock(slot).companion().epoch();
+        let epoch = || self.node.slots.keyspace().lock(slot).companion().epoch();
         let before = epoch();
-        if self.node.has_namenode() {
+        if self.node.network.has_namenode() {
             let replica = self.me.clone();
             let slots = SlotSet::from_iter([slot]);
             // Repeated after the interval if the queue is full.
-            let _ = self.node.control.try_send(ToNameNode::RemoveReplica {
+            let _ = self.node.network.control.try_send(ToNameNode::RemoveReplica {
                 replica,
                 slots,
                 reason: reason.to_owned(),
@@ -337,7 +338,7 @@ async fn apply_tail(node: &Node, mut records: &[u8], shift: ClockShift) {
         if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
             let _pins = match try_pin_inputs(node, &record) {
                 Ok(pins) => pins,
-                Err(values) => spill::pin(node, values).await,
+                Err(values) => spill::pin(&node.memory, values).await,
             };
             // Duplicates are ignored, and so are records after a gap.
             let _ = applier.apply(node, record);

@@ -34,7 +34,7 @@ const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 /// Sends a stream until it is closed or the node stops.
 pub(super) async fn run(node: Arc<Node>, stream: Arc<ReplicationStream>) {
     let unanswered = AckTimer::default();
-    let mut stop = node.stop.subscribe();
+    let mut stop = node.lifecycle.stop.subscribe();
     let mut sender = Sender {
         node: &node,
         stream: &stream,
@@ -71,17 +71,23 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, unanswered: &Ack
         ticks.tick().await;
         unanswered.tick.notify_one();
         let silent_ms = unanswered.ms.replace(unanswered.ms.get() + LEASE_RENEWAL_MS);
-        if silent_ms >= node.config.replica_timeout_ms && node.has_namenode() {
+        if silent_ms >= node.settings.initial.replica_timeout_ms && node.network.has_namenode() {
             let replica = stream.replica.clone();
             let slots = stream.slots.lock().clone();
-            let reason = format!("it has not answered {} for {silent_ms} ms", node.me().id);
+            let reason =
+                format!("it has not answered {} for {silent_ms} ms", node.topology.me().id);
             // Repeated at the next tick if the queue is full.
-            let _ = node.control.try_send(ToNameNode::RemoveReplica { replica, slots, reason });
+            let _ =
+                node.network.control.try_send(ToNameNode::RemoveReplica { replica, slots, reason });
         }
-        let limit_ms = node.config.forward_timeout_ms.max(2 * node.config.replica_timeout_ms);
+        let limit_ms = node
+            .settings
+            .initial
+            .forward_timeout_ms
+            .max(2 * node.settings.initial.replica_timeout_ms);
         if silent_ms >= limit_ms && stream.set_unresponsive(true) {
             tracing::warn!(replica = %stream.replica, "a replica does not answer, and the NameNode has not removed it: commands on its slots fail until the replica or the NameNode is reachable");
-            node.release_held_replies();
+            node.pubsub.release_held_replies();
         }
     }
 }
@@ -124,7 +130,7 @@ impl Sender<'_> {
         let mut needs_frame = true;
         // A connection can break without notice, and a new one may work before the replica is given up.
         let mut reconnect_after_ms =
-            self.unanswered.ms.get() + self.node.config.replica_timeout_ms / 2;
+            self.unanswered.ms.get() + self.node.settings.initial.replica_timeout_ms / 2;
         self.sent = self.start;
         while !self.stream.is_closed() {
             let has_more = self.write_frame(&mut socket, std::mem::take(&mut needs_frame));
@@ -137,7 +143,7 @@ impl Sender<'_> {
                         return Err("the replica closed the connection".to_owned());
                     }
                     if self.take_acknowledgements(&mut socket, &mut parser)? {
-                        reconnect_after_ms = self.node.config.replica_timeout_ms / 2;
+                        reconnect_after_ms = self.node.settings.initial.replica_timeout_ms / 2;
                     }
                 }
                 () = self.unanswered.tick.notified() => {
@@ -176,7 +182,7 @@ impl Sender<'_> {
         if needs_frame || !bytes.is_empty() {
             let now = UnixMillis(clock::unix_millis());
             let sent_ms = clock::boot_millis();
-            let topology = self.node.view().version();
+            let topology = self.node.topology.view().version();
             RecordsFrame {
                 stream: self.stream.id,
                 offset: self.sent,
@@ -184,7 +190,7 @@ impl Sender<'_> {
                 now,
                 sent_ms,
                 // Read after the records were taken.
-                has_pending_messages: self.node.has_pending_messages(),
+                has_pending_messages: self.node.pubsub.has_pending_messages(),
                 bytes,
             }
             .encode(&mut socket.output);
@@ -235,14 +241,14 @@ impl Sender<'_> {
         if !self.stream.is_online.swap(true, Relaxed)
             && std::mem::replace(&mut self.has_been_online, true)
         {
-            stats::add(&self.node.replication.resumed_streams, 1);
+            stats::add(&self.node.durability.replication.resumed_streams, 1);
         }
         self.unanswered.ms.set(0);
         if self.stream.set_unresponsive(false) || was_full && !self.stream.is_full() {
-            self.node.changed();
+            self.node.slots.changed();
         }
         if self.start > before {
-            self.node.release_held_replies();
+            self.node.pubsub.release_held_replies();
         }
         Ok(true)
     }

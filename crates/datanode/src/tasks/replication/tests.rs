@@ -84,13 +84,20 @@ impl ReplicaSet {
     async fn during_slow_record<T>(&self, test: impl Future<Output = T>) -> T {
         let node = &self.replica.node;
         let call = Arc::new(OffloadedCall::new(None));
-        let stream =
-            Arc::clone(node.replication.inbound.lock().entry(self.owner.node.me()).or_default());
+        let stream = Arc::clone(
+            node.durability
+                .replication
+                .inbound
+                .lock()
+                .entry(self.owner.node.topology.me())
+                .or_default(),
+        );
         let _stream = stream.lock().await;
-        let entries = node.busy.check_out(&call, &mut [node.keyspace().lock(slot())]).remove(0);
+        let entries =
+            node.slots.busy.check_out(&call, &mut [node.slots.keyspace().lock(slot())]).remove(0);
         let result = test.await;
-        assert!(node.keyspace().lock(slot()).check_in(entries).is_ok());
-        node.busy.remove(&call);
+        assert!(node.slots.keyspace().lock(slot()).check_in(entries).is_ok());
+        node.slots.busy.remove(&call);
         result
     }
 }
@@ -156,7 +163,7 @@ async fn a_replica_that_differs_from_the_successor_asks_to_be_removed() {
 #[tokio::test]
 async fn a_flush_waits_for_a_slow_record_in_either_keyspace() {
     let set = ReplicaSet::new();
-    let is_skipped = |db| set.replica.node.busy.is_irrelevant_to(slot(), db);
+    let is_skipped = |db| set.replica.node.slots.busy.is_irrelevant_to(slot(), db);
     let databases = [Db::default(), Db::unsharded(0).expect("a database")];
     assert_eq!(set.during_slow_record(async { databases.map(is_skipped) }).await, [false; 2]);
 }
@@ -164,12 +171,12 @@ async fn a_flush_waits_for_a_slow_record_in_either_keyspace() {
 #[tokio::test]
 async fn pending_messages_are_lost_when_their_slot_is_left_without_an_owner() {
     let ReplicaSet { owner, successor, replica } = &ReplicaSet::new();
-    let subscriber = subscribe(&replica.node.channels);
-    replica.node.note_pending_messages(&owner.node.me(), Some(1));
+    let subscriber = subscribe(&replica.node.pubsub.broker);
+    replica.node.pubsub.note_pending_messages(&owner.node.topology.me(), Some(1));
     replica.configure(&[successor, replica], &decision(&slots(), 2, None, &[successor, replica]));
     assert!(!subscriber.is_open());
-    let subscriber = subscribe(&replica.node.channels);
-    replica.node.note_pending_messages(&owner.node.me(), Some(1));
+    let subscriber = subscribe(&replica.node.pubsub.broker);
+    replica.node.pubsub.note_pending_messages(&owner.node.topology.me(), Some(1));
     assert!(!subscriber.is_open(), "the records of a late frame survive too");
 }
 
@@ -179,8 +186,8 @@ async fn a_read_of_a_busy_slot_waits_for_the_replicas() {
     owner.configure(&[owner, replica], &decision(&slots(), 1, Some(owner), &[replica]));
     let node = &owner.node;
     let call = Arc::new(OffloadedCall::new(Some(Db::default())));
-    let _entries = node.busy.check_out(&call, &mut [node.keyspace().lock(slot())]);
-    let confirming = pin!(node.confirm_read(slot()));
+    let _entries = node.slots.busy.check_out(&call, &mut [node.slots.keyspace().lock(slot())]);
+    let confirming = pin!(node.durability.confirm_read(&node.slots, slot()));
     assert!(confirming.poll(&mut Context::from_waker(Waker::noop())).is_pending());
 }
 
@@ -199,10 +206,10 @@ async fn an_offloaded_write_fails_if_its_slot_falls_below_min_replicas_to_write_
         let mut running = pin!(offload::run(node, call, Slots::from_slice(&[slot()]), || u64::MAX));
         let raise_minimum = until("the script runs", || {
             // The lock delays the check-in.
-            let guard = node.keyspace().lock(slot());
+            let guard = node.slots.keyspace().lock(slot());
             guard
                 .is_checked_out()
-                .then(|| node.replication.min_replicas_to_write.store(1, SeqCst))
+                .then(|| node.durability.replication.min_replicas_to_write.store(1, SeqCst))
                 .is_some()
         });
         tokio::select! {
@@ -221,7 +228,7 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
     let other = SlotSet::from_iter([Slot::of_key(b"other")]);
     owner.configure(&members, &decision(&slots(), 1, Some(owner), &[replica]));
     owner.configure(&members, &decision(&other, 1, Some(owner), &[successor]));
-    node.key_events.set_classes(EventClasses::parse("E$").expect("classes"));
+    node.pubsub.key_events.set_classes(EventClasses::parse("E$").expect("classes"));
     let execute = |args: &[&str]| {
         let head = head_of(args[0]);
         let args = OwnedArgs::from_iter(args);
@@ -236,11 +243,20 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
         execute(&["SET", KEY, "2"]),
         execute(&["EVAL", "redis.call('PUBLISH', 'news', 'x')", "1", KEY]),
     ];
-    for stream in node.replication.streams().iter().filter(|it| it.replica == replica.node.me()) {
+    for stream in node
+        .durability
+        .replication
+        .streams()
+        .iter()
+        .filter(|it| it.replica == replica.node.topology.me())
+    {
         stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
         stream.acknowledge(stream.backlog_bytes(), u64::MAX);
     }
-    assert_eq!(barriers.map(|it| node.replication.check(it).is_pending()), [true, false, true]);
+    assert_eq!(
+        barriers.map(|it| node.durability.replication.check(it).is_pending()),
+        [true, false, true]
+    );
 }
 
 #[tokio::test]
@@ -258,18 +274,18 @@ async fn a_reply_waits_until_a_replica_that_has_restarted_from_disk_is_removed()
     assert_eq!(restarted.info.node.id, replica.info.node.id);
     owner.configure(&[owner, restarted], &decision(&slots(), 2, Some(owner), &[restarted]));
     // An acknowledgement of the new process would say nothing about the write.
-    assert!(!owner.node.replication.is_attached(slot(), &restarted.info.node));
-    assert!(owner.node.replication.check(barrier).is_pending());
+    assert!(!owner.node.durability.replication.is_attached(slot(), &restarted.info.node));
+    assert!(owner.node.durability.replication.check(barrier).is_pending());
     owner.configure(&[owner, restarted], &decision(&slots(), 3, Some(owner), &[]));
-    assert_eq!(owner.node.replication.check(barrier), std::task::Poll::Ready(Ok(())));
+    assert_eq!(owner.node.durability.replication.check(barrier), std::task::Poll::Ready(Ok(())));
 }
 
 #[tokio::test]
 async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
     let ReplicaSet { replica, .. } = &ReplicaSet::new();
     // Its promotion waits for a lease, and it will refuse writes afterwards.
-    replica.node.replication.grants.lock().assume_granted_at(u64::MAX / 2);
-    replica.node.replication.min_replicas_to_write.store(1, SeqCst);
+    replica.node.durability.replication.grants.lock().assume_granted_at(u64::MAX / 2);
+    replica.node.durability.replication.min_replicas_to_write.store(1, SeqCst);
     let promotion = SlotsConfig { failover: Epoch(2), ..decision(&slots(), 2, Some(replica), &[]) };
     replica.configure(&[replica], &promotion);
     let RequestHead { spec, db, version } = head_of("BLPOP");

@@ -20,7 +20,7 @@ async fn a_batch_moves_with_everything_that_is_written_meanwhile() {
     let names = |number: usize| format!("{{{}}}{number}", ["a", "b", "c"][number % 3]);
     (0..3_000).for_each(|number| source.put(&names(number), &[1; 100]));
     source.put("{a}large", &[2; 3_000_000]);
-    start(&source, &target.node.me(), ATTEMPT, &slots);
+    start(&source, &target.node.topology.me(), ATTEMPT, &slots);
     let mut writes = 0;
     let said = loop {
         if let Ok(said) = source.said.try_recv() {
@@ -30,7 +30,7 @@ async fn a_batch_moves_with_everything_that_is_written_meanwhile() {
             break source.says().await;
         }
         for slot in slots.iter() {
-            let mut guard = source.node.keyspace().lock(slot);
+            let mut guard = source.node.slots.keyspace().lock(slot);
             if !guard.companion().may_write() {
                 continue;
             }
@@ -46,7 +46,7 @@ async fn a_batch_moves_with_everything_that_is_written_meanwhile() {
     let ToNameNode::Commit { attempt, target: named, slots: groups } = said else {
         panic!("{said:?}")
     };
-    assert_eq!((attempt, &named, groups.len()), (ATTEMPT, &target.node.me(), 1));
+    assert_eq!((attempt, &named, groups.len()), (ATTEMPT, &target.node.topology.me(), 1));
     assert_eq!((&groups[0].slots, groups[0].epoch), (&slots, Epoch(1)));
     assert!(writes > 0, "something was written while it was copied");
     let expected: Vec<_> = ["{a}large", "{a}log", "{b}log", "{c}large", "{a}0", "{c}2999"]
@@ -54,7 +54,7 @@ async fn a_batch_moves_with_everything_that_is_written_meanwhile() {
         .into();
     let keys = source.keys();
     let sequences = |member: &Member| -> Vec<u64> {
-        let of = |slot| member.node.keyspace().lock(slot).entries().sequence();
+        let of = |slot| member.node.slots.keyspace().lock(slot).entries().sequence();
         slots.iter().map(of).collect()
     };
     let before = sequences(&source);
@@ -83,13 +83,14 @@ async fn the_connection_of_a_batch_serves_the_next_one() {
     for (number, key) in ["{a}", "{b}", "{c}"].into_iter().enumerate() {
         source.put(key, b"value");
         let attempt = AttemptId { number: number as u64, ..ATTEMPT };
-        start(&source, &target.node.me(), attempt, &slots_of(&[key]));
+        start(&source, &target.node.topology.me(), attempt, &slots_of(&[key]));
         assert!(matches!(source.says().await, ToNameNode::Commit { .. }));
         decide(&[&target, &source], &slots_of(&[key]), (2, &target, Some(attempt)));
         until("the batch is over", || source.node.migration.attempts.lock().is_empty()).await;
-        let idle = source.node.migration.sockets.take(&target.node.me()).expect("an idle one");
-        source.node.migration.sockets.put(target.node.me(), idle);
-        assert_eq!(target.node.peers_inbound.load(std::sync::atomic::Ordering::Relaxed), 1);
+        let idle =
+            source.node.migration.sockets.take(&target.node.topology.me()).expect("an idle one");
+        source.node.migration.sockets.put(target.node.topology.me(), idle);
+        assert_eq!(target.node.network.peers_inbound.load(std::sync::atomic::Ordering::Relaxed), 1);
     }
     assert_eq!(target.keys(), 3);
 }
@@ -99,7 +100,7 @@ async fn a_commit_that_is_refused_leaves_the_slots_where_they_were() {
     let (mut source, target) = pair();
     source.put("{a}", b"value");
     let slots = slots_of(&["{a}"]);
-    start(&source, &target.node.me(), ATTEMPT, &slots);
+    start(&source, &target.node.topology.me(), ATTEMPT, &slots);
     assert!(matches!(source.says().await, ToNameNode::Commit { .. }));
     let asked_again = source.says().await;
     assert!(matches!(asked_again, ToNameNode::Query { attempt: ATTEMPT, .. }), "{asked_again:?}");
@@ -113,7 +114,7 @@ async fn a_commit_that_is_refused_leaves_the_slots_where_they_were() {
 async fn only_what_is_still_in_doubt_is_asked_for_again() {
     let (mut source, target) = pair();
     let slots = slots_of(&["{a}", "{b}"]);
-    start(&source, &target.node.me(), ATTEMPT, &slots);
+    start(&source, &target.node.topology.me(), ATTEMPT, &slots);
     assert!(matches!(source.says().await, ToNameNode::Commit { .. }));
     decide(&[&source, &target], &slots_of(&["{a}"]), (2, &source, None));
     // An earlier request may have named both slots.
@@ -137,7 +138,7 @@ async fn one_batch_at_a_time_has_its_slots_in_doubt() {
     };
     for number in 0..4 {
         let attempt = AttemptId { number, ..ATTEMPT };
-        start(&source, &target.node.me(), attempt, &batch(number));
+        start(&source, &target.node.topology.me(), attempt, &batch(number));
     }
     for _ in 0..4 {
         let attempt = loop {

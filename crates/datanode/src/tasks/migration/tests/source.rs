@@ -25,7 +25,7 @@ impl World {
     }
 
     fn start(&self, attempt: AttemptId) {
-        start(&self.source, &self.target.node.me(), attempt, &self.slots);
+        start(&self.source, &self.target.node.topology.me(), attempt, &self.slots);
     }
 
     async fn called(&self) -> FakePeer {
@@ -37,7 +37,9 @@ impl World {
         peer.until("CANCEL").await;
         assert!(peer.next().await.is_none(), "nothing follows");
         assert_eq!(self.source.state(Slot::of_key(b"{a}")), SlotState::Owner);
-        assert!(!self.source.node.keyspace().lock(Slot::of_key(b"{a}")).entries().is_exporting());
+        assert!(
+            !self.source.node.slots.keyspace().lock(Slot::of_key(b"{a}")).entries().is_exporting()
+        );
         until("it is over", || self.source.node.migration.attempts.lock().is_empty()).await;
     }
 }
@@ -123,16 +125,16 @@ async fn nothing_freezes_before_the_target_has_marked_what_was_sent() {
     let mark = peer.until("MARK").await;
     assert_eq!(mark.as_args().at(1), b"1");
     tokio::time::sleep(Duration::from_millis(50)).await;
-    assert!(world.source.node.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
+    assert!(world.source.node.slots.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
     world.source.put("{a}since", b"value");
     peer.send(&["MARKED", "1"]).await;
     peer.until("DATA").await;
     let fin = FinFrame::decode(peer.until("FIN").await.as_args()).expect("FIN");
     assert_eq!((fin.keys, fin.sequence), (101, 101));
-    assert!(!world.source.node.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
+    assert!(!world.source.node.slots.keyspace().lock(Slot::of_key(b"{a}")).companion().may_write());
     let promise = annulet_cluster::migration::ImportReceipt {
         attempt: ATTEMPT,
-        target: world.target.node.me(),
+        target: world.target.node.topology.me(),
         digest: 12,
     };
     encode_ready(&promise, &mut peer.0.output);
@@ -147,16 +149,16 @@ async fn a_batch_is_aborted_with_the_link_to_the_namenode() {
     world.start(ATTEMPT);
     let mut peer = world.called().await;
     peer.until("LEARN").await;
-    world.source.node.control_link.send_replace(ControlLinkState::Unreachable);
+    world.source.node.network.control_link.send_replace(ControlLinkState::Unreachable);
     assert!(world.source.aborts().await.contains("NameNode"));
     world.is_cancelled(&mut peer).await;
-    world.source.node.control_link.send_replace(ControlLinkState::Linked);
+    world.source.node.network.control_link.send_replace(ControlLinkState::Linked);
     world.start(NEXT);
     let mut peer = world.called().await;
     peer.until("LEARN").await;
     peer.send(&["LEARNING"]).await;
     peer.until("MARK").await;
-    world.source.node.control_link.send_replace(ControlLinkState::Unreachable);
+    world.source.node.network.control_link.send_replace(ControlLinkState::Unreachable);
     assert!(world.source.aborts().await.contains("NameNode"));
     world.is_cancelled(&mut peer).await;
 }
@@ -172,7 +174,7 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
         .node
         .migration
         .sockets
-        .put(world.target.node.me(), Socket::new(annulet_net::Stream::plaintext(stream)));
+        .put(world.target.node.topology.me(), Socket::new(annulet_net::Stream::plaintext(stream)));
     world.start(ATTEMPT);
     let mut peer = world.called().await;
     let learn = ImportOfferFrame::decode(peer.until("LEARN").await.as_args()).expect("LEARN");
@@ -185,7 +187,7 @@ async fn an_idle_connection_that_is_dead_is_replaced() {
 async fn writes_that_outrun_a_migration_wait_until_it_ends_and_those_of_other_slots_do_not() {
     let mut world = World { slots: slots_of(&["{a}", "{b}"]), ..World::new() };
     let node = Arc::clone(&world.source.node);
-    let waits = |key: &str| node.paused_slots.delays(Slot::of_key(key.as_bytes()), true);
+    let waits = |key: &str| node.slots.paused.delays(Slot::of_key(key.as_bytes()), true);
     world.start(ATTEMPT);
     let mut peer = world.called().await;
     peer.until("LEARN").await;
@@ -217,13 +219,13 @@ async fn a_log_that_overflows_ends_the_batch_and_a_drain_pauses_writes_for_the_n
     let reason = world.source.aborts().await;
     assert!(reason.contains("faster than"), "{reason}");
     world.is_cancelled(&mut peer).await;
-    assert_eq!(world.source.node.keyspace().log_bytes(), 0);
+    assert_eq!(world.source.node.slots.keyspace().log_bytes(), 0);
 
-    world.source.node.drain.send_if_modified(|state| state.leaving(false, 0));
+    world.source.node.lifecycle.drain.send_if_modified(|state| state.leaving(false, 0));
     world.start(NEXT);
     let mut peer = world.called().await;
     peer.until("LEARN").await;
     peer.send(&["LEARNING"]).await;
     peer.until("DATA").await;
-    assert!(world.source.node.paused_slots.delays(Slot::of_key(b"{a}"), true));
+    assert!(world.source.node.slots.paused.delays(Slot::of_key(b"{a}"), true));
 }

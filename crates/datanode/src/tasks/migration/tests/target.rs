@@ -120,7 +120,7 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
             b"READY" => {
                 let mut batch = Digest::default();
                 fin.add_to(&mut batch);
-                let me = target.node.me();
+                let me = target.node.topology.me();
                 let words = [
                     "READY".to_owned(),
                     attempt.to_string(),
@@ -174,7 +174,7 @@ async fn a_deadline_is_not_late_by_the_time_its_frame_has_waited() {
     peer.data(written - 5_000, Slot::of_key(b"{a}"), &stream).await;
     peer.send(&["MARK", "1"]).await;
     peer.answer_is(&["MARKED", "1"]).await;
-    let mut guard = target.node.keyspace().lock(Slot::of_key(b"{a}"));
+    let mut guard = target.node.slots.keyspace().lock(Slot::of_key(b"{a}"));
     let mut entries = guard.entries();
     let at = entries.get(UnixMillis(1), Db::default(), b"{a}").and_then(|entry| entry.expires_at());
     let late = at.expect("a deadline").0.checked_sub(expected).expect("never early");
@@ -200,7 +200,7 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
     assert_eq!((target.state(Slot::of_key(b"{a}")), target.keys()), (SlotState::None, 0));
     peer.learn(NEXT, now(), vec![large(990_000)]).await;
     peer.answer_is(&["LEARNING"]).await;
-    let table = target.node.keyspace().lock(Slot::of_key(b"{a}")).entries().used_bytes();
+    let table = target.node.slots.keyspace().lock(Slot::of_key(b"{a}")).entries().used_bytes();
     assert!(table > 7_000, "{table} bytes of table for 1000 keys");
     // The slot grows beyond its declared size, and beyond the free memory.
     let value = vec![0; 60_000];
@@ -224,7 +224,7 @@ async fn what_a_source_declares_takes_no_memory() {
     )
     .await;
     peer.answer_is(&["LEARNING"]).await;
-    let table = target.node.keyspace().lock(slot).entries().used_bytes();
+    let table = target.node.slots.keyspace().lock(slot).entries().used_bytes();
     assert!(table < 32 << 20, "{table} bytes of table for keys that may never come");
     let both = vec![
         SlotOffer { bytes: u64::MAX, ..offer("{a}", 1) },

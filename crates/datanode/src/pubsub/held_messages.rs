@@ -15,8 +15,8 @@ use annulet_ring::{NodeRef, Slot, SlotSet};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-use super::{NotAcknowledged, Replication, ReplyBarrier};
-use crate::node::Node;
+use super::PubSub;
+use crate::durability::replication::{NotAcknowledged, ReplyBarrier};
 use crate::pubsub::broker::Publication;
 
 /// Bytes of held messages above which commands that may publish wait.
@@ -39,7 +39,7 @@ pub(super) struct HeldMessages {
     /// The number of [`PendingMessagesGuard`].
     pending: Arc<AtomicUsize>,
     /// What this node knows as a replica, by owner.
-    pub(super) owners: Mutex<BTreeMap<NodeRef, LossDetector>>,
+    owners: Mutex<BTreeMap<NodeRef, LossDetector>>,
 }
 
 #[derive(Debug, Default)]
@@ -81,42 +81,46 @@ impl Drop for PendingMessagesGuard {
     }
 }
 
-impl Replication {
+impl PubSub {
     /// Returns whether commands that may publish have to wait. The node's `changes` say when that is over.
     #[inline]
     pub(crate) fn holds_too_many_messages(&self) -> bool {
-        self.held_messages.bytes.load(SeqCst) >= HELD_BYTES_MAX
+        self.held.bytes.load(SeqCst) >= HELD_BYTES_MAX
     }
 
     /// Returns a guard under which messages count as pending, whether or not they have subscribers.
     pub(crate) fn pending_guard(&self) -> PendingMessagesGuard {
-        self.held_messages.pending.fetch_add(1, SeqCst);
-        PendingMessagesGuard(Arc::clone(&self.held_messages.pending))
+        self.held.pending.fetch_add(1, SeqCst);
+        PendingMessagesGuard(Arc::clone(&self.held.pending))
     }
-}
 
-impl Node {
     /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
     pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessagesGuard> {
-        (!messages.is_empty() && self.channels.has_remote_subscribers(messages))
-            .then(|| self.replication.pending_guard())
+        (!messages.is_empty() && self.broker.has_remote_subscribers(messages))
+            .then(|| self.pending_guard())
     }
 
     /// Returns whether messages of the records that are sealed by now may be pending.
     pub(crate) fn has_pending_messages(&self) -> bool {
-        let held = &self.replication.held_messages;
+        let held = &self.held;
         // Read first: a guard is dropped after its messages have got their numbers.
         if held.pending.load(SeqCst) > 0 {
             return true;
         }
         let published = held.published.load(SeqCst);
         if published > held.delivered.load(SeqCst) {
-            if !self.channels.has_delivered(published) {
+            if !self.broker.has_delivered(published) {
                 return true;
             }
             held.delivered.fetch_max(published, SeqCst);
         }
         false
+    }
+
+    /// Forgets the owners from which this node no longer has a replication stream.
+    pub(crate) fn prune_former_owners(&self) {
+        let inbound = self.durability.replication.inbound.lock();
+        self.held.owners.lock().retain(|owner, _| inbound.contains_key(owner));
     }
 
     /// Notes the topology version of an owner's frame if that says that messages are pending, and else `None`.
@@ -131,7 +135,7 @@ impl Node {
 
     /// Updates what is known of an owner, and reports a loss if it failed with pending messages. Its last frame may arrive before its failover or after it.
     fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut LossDetector)) {
-        let mut owners = self.replication.held_messages.owners.lock();
+        let mut owners = self.held.owners.lock();
         let state = owners.entry(owner.clone()).or_default();
         update(state);
         // An owner that has not heard of its failover goes on sending frames, whose records count only until the promotion is complete.
@@ -139,15 +143,15 @@ impl Node {
             && (std::mem::replace(&mut state.reported_at, state.failed_at) < state.failed_at
                 || self.awaits_promotion())
         {
-            self.channels.report_loss();
+            self.broker.report_loss();
         }
     }
 
     /// Returns whether this node has a copy of a slot that has lost its owner and is not served again yet.
     fn awaits_promotion(&self) -> bool {
-        let view = self.view();
-        let me = self.me();
-        self.replication.is_promoting.load(SeqCst)
+        let view = self.topology.view();
+        let me = self.topology.me();
+        self.durability.replication.is_promoting.load(SeqCst)
             || Slot::all().any(|it| view.owner(it).is_none() && view.replicas(it).contains(&me))
     }
 
@@ -160,7 +164,7 @@ impl Node {
         messages: Vec<Publication>,
         pending: Option<PendingMessagesGuard>,
     ) -> ReplyBarrier {
-        let held = &self.replication.held_messages;
+        let held = &self.held;
         if messages.is_empty() || barrier.is_empty() && held.bytes.load(SeqCst) == 0 {
             messages.into_iter().for_each(|message| self.publish_now(message));
             return barrier;
@@ -171,18 +175,19 @@ impl Node {
         let mut queue = held.queue.lock();
         // An earlier command may wait for other replicas: it had further slots, or ran in another mode.
         for earlier in slots.iter().filter_map(|slot| queue.last_barriers.get(slot)) {
-            barrier.merge(self.replication.unacknowledged_part(*earlier));
+            barrier.merge(self.durability.replication.unacknowledged_part(*earlier));
         }
         queue.last_barriers.extend(slots.iter().map(|&slot| (slot, barrier)));
         queue.groups.push(MessageGroup { barrier, slots, messages, bytes, _pending: pending });
         held.bytes.fetch_add(bytes, SeqCst);
         drop(queue);
         // No reply may wait for their records, and only the log writer releases them.
-        self.log()
+        self.durability
+            .log()
             .filter(|log| !log.has_acknowledged(barrier.log_position()))
             .inspect(|log| log.wake.notify_one());
         // An acknowledgement from now on finds the messages.
-        if self.replication.check(barrier).is_ready() {
+        if self.durability.replication.check(barrier).is_ready() {
             self.release_messages();
         }
         barrier
@@ -190,11 +195,11 @@ impl Node {
 
     /// Publishes the held messages whose barriers have passed. Returns a number that is not below that of any such message.
     pub(crate) fn release_messages(&self) -> u64 {
-        let replication = &self.replication;
-        let held = &self.replication.held_messages;
+        let replication = &self.durability.replication;
+        let held = &self.held;
         if held.bytes.load(SeqCst) > 0 {
             let MessageQueue { groups, last_barriers } = &mut *held.queue.lock();
-            let was_full = replication.holds_too_many_messages();
+            let was_full = self.holds_too_many_messages();
             let can_wait = held.bytes.load(SeqCst) <= UNRESPONSIVE_BYTES_MAX;
             // A barrier that passes meanwhile must not let a later message of a slot overtake an earlier one.
             let mut blocked = SlotSet::new();
@@ -206,7 +211,7 @@ impl Node {
                     // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
                     Poll::Ready(Err(_)) if !can_wait || replication.has_failed(group.barrier) => {
                         for message in &group.messages {
-                            held.published.fetch_max(self.channels.discard(message), SeqCst);
+                            held.published.fetch_max(self.broker.discard(message), SeqCst);
                         }
                     }
                     Poll::Ready(_) | Poll::Pending => {
@@ -222,22 +227,22 @@ impl Node {
                 held.bytes.fetch_sub(group.bytes, SeqCst);
                 false
             });
-            if was_full && !replication.holds_too_many_messages() {
-                self.changed();
+            if was_full && !self.holds_too_many_messages() {
+                self.slots.changed();
             }
         }
         held.published.load(SeqCst)
     }
 
     fn publish_now(&self, message: Publication) {
-        let number = self.channels.publish(message).number;
-        self.replication.held_messages.published.fetch_max(number, SeqCst);
+        let number = self.broker.publish(message).number;
+        self.held.published.fetch_max(number, SeqCst);
     }
 
     /// Releases the messages and replies whose barriers have passed or failed. To be called after each change that can cause that.
     pub(crate) fn release_held_replies(&self) {
         self.release_messages();
-        self.replication.wake_waiters();
+        self.durability.replication.wake_waiters();
     }
 
     /// Waits until a reply may be sent: its barrier has passed, and the messages of its command have reached all nodes, through any of
@@ -247,9 +252,9 @@ impl Node {
         barrier: ReplyBarrier,
         published: u64,
     ) -> Result<(), NotAcknowledged> {
-        self.replication.wait_for_acks(barrier).await?;
+        self.durability.replication.wait_for_acks(barrier).await?;
         if published > 0 {
-            self.channels.arrived(self.resolve_published(published)).await;
+            self.broker.arrived(self.resolve_published(published)).await;
         }
         Ok(())
     }
@@ -257,7 +262,7 @@ impl Node {
     /// Returns the number of the last message of a command whose barrier has passed, from that in its report.
     pub(crate) fn resolve_published(&self, published: u64) -> u64 {
         if published == PUBLISHED_LATER {
-            self.release_messages().max(self.channels.last_invalidation())
+            self.release_messages().max(self.broker.last_invalidation())
         } else {
             published
         }

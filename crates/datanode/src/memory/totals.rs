@@ -1,0 +1,54 @@
+//! The sums over all slots of a node, for heartbeats and INFO.
+
+use std::collections::BTreeMap;
+
+use annulet_cluster::message::UnevictableMemory;
+use annulet_ring::{NodeRef, Slot};
+
+use super::Memory;
+use super::capacity::ImportCapacity;
+
+/// Sums over all slots of a node.
+#[derive(Debug, Default)]
+pub(crate) struct OwnedSlotTotals {
+    pub(crate) keys: u64,
+    /// Bytes of entries and tables.
+    pub(crate) bytes: u64,
+    /// `bytes`, and the memory that the spilled values would take.
+    pub(crate) content_bytes: u64,
+    /// Number of keys that have expired since the start, removed by commands or in the background.
+    pub(crate) expired: u64,
+    pub(crate) unevictable: UnevictableMemory,
+    /// By owner: the bytes of the slots of which this node is a replica.
+    pub(crate) replica_bytes: BTreeMap<NodeRef, u64>,
+}
+
+impl Memory {
+    /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
+    pub(crate) fn served(&self) -> OwnedSlotTotals {
+        let mut served = OwnedSlotTotals::default();
+        let view = self.topology.view();
+        let me = self.topology.me();
+        let capacity = ImportCapacity::of(self);
+        let mut sizes = Vec::new();
+        let mut slots = 0;
+        for slot in Slot::all() {
+            let figures = self.slots.stats(slot);
+            served.expired += figures.expired;
+            if figures.serves {
+                served.keys += figures.keys;
+                served.bytes += figures.bytes;
+                served.content_bytes += figures.content_bytes;
+                slots += 1;
+                let size = capacity.slot_size(slot, &figures);
+                sizes.extend((size.total_bytes() > 0).then_some(size));
+            } else if let Some(owner) =
+                view.owner(slot).filter(|_| view.replicas(slot).contains(&me))
+            {
+                *served.replica_bytes.entry(owner.clone()).or_default() += figures.bytes;
+            }
+        }
+        served.unevictable = capacity.summary(&sizes, slots);
+        served
+    }
+}
