@@ -18,41 +18,13 @@
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod accept;
-mod acl;
 mod barrier;
 mod batch;
-mod blocking;
-mod chunked;
-mod client_pause;
-mod connection_state;
-mod cross_db_move;
+mod commands;
+mod connection;
 mod dispatch;
-mod failover;
-mod forward;
-mod frame;
-mod functions;
-mod held_replies;
-mod info;
-mod keyless;
-mod merge;
-mod monitor;
-mod offload;
-pub(crate) mod order;
-mod owners;
-mod persistence;
-mod replies;
 mod retry;
-mod scan;
-mod scatter_gather;
-mod scripts;
-mod settings;
-mod split;
-mod subscriptions;
-mod tracking;
-mod transaction;
-mod transaction_split;
-mod wait;
-mod watch;
+mod routing;
 
 use std::cell::RefCell;
 use std::io;
@@ -71,10 +43,10 @@ use bytes::BytesMut;
 use self::accept::AcceptedClient;
 pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
-use self::connection_state::ConnectionState;
-use self::subscriptions::Subscriptions;
-use self::tracking::DeferredReads;
-use self::transaction::TransactionQueue;
+use self::commands::subscriptions::Subscriptions;
+use self::commands::tracking::DeferredReads;
+use self::commands::transaction::TransactionQueue;
+use self::connection::state::ConnectionState;
 use crate::state::clients::{BufferUsage, Client};
 use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
@@ -162,7 +134,7 @@ fn limits(session: &Session) -> Limits {
     if session.authenticated { Limits::default() } else { Limits::unauthenticated() }
 }
 
-struct Connection {
+pub(crate) struct Connection {
     shared: Rc<ConnectionState>,
     /// The buffers of the worker.
     buffers: Rc<RefCell<WorkerBuffers>>,

@@ -8,14 +8,14 @@ use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply};
 use bytes::BytesMut;
 
-use super::connection_state::{ConnectionState, Request, is_rejection};
-use super::replies::ReplyIndex;
+use super::connection::replies::ReplyIndex;
+use super::connection::state::{ConnectionState, Request, is_rejection};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::state::stats::{CallReport, Timing};
 
 /// A command that runs as a barrier.
-pub(super) struct BarrierCommand {
+pub(crate) struct BarrierCommand {
     pub(super) head: RequestHead,
     pub(super) args: OwnedArgs,
     /// The index of the command's reply, which is the next one to be sent.

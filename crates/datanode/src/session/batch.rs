@@ -18,7 +18,7 @@ use annulet_store::KeyHash;
 use bytes::{Buf, BytesMut};
 
 use super::Connection;
-use super::connection_state::Request;
+use super::connection::state::Request;
 use crate::exec::run;
 use crate::node::Node;
 use crate::util::socket::BufferPool;
@@ -79,7 +79,7 @@ enum BatchEnd {
 
 /// What the loop over a batch has to do after a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum BatchFlow {
+pub(crate) enum BatchFlow {
     /// Continue with the next request.
     Continue,
     /// Leave this request in the input until all earlier ones have finished.

@@ -6,12 +6,13 @@ use annulet_ring::Slot;
 use annulet_store::UnixMillis;
 use smallvec::SmallVec;
 
+use super::Connection;
 use super::batch::BatchFlow;
-use super::connection_state::Request;
-use super::{
-    Connection, blocking, chunked, cross_db_move, info, persistence, scan, scatter_gather, scripts,
-    transaction, wait,
+use super::commands::{
+    blocking, cross_db_move, info, persistence, scan, scatter_gather, scripts, transaction, wait,
 };
+use super::connection::state::Request;
+use super::routing::chunked;
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
 use crate::exec::run;
@@ -257,7 +258,7 @@ impl Connection {
             error = exec_abort(&error);
         }
         self.reset_caching_flag(spec);
-        let out = super::connection_state::encode(&error);
+        let out = super::connection::state::encode(&error);
         match spec {
             Some(spec) => {
                 self.shared.record(spec, RequestArgs::Encoded(&[]), &CallReport::rejected(), &out)

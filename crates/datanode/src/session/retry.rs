@@ -49,7 +49,7 @@ const PAUSE_FIRST_MS: u64 = 5;
 const PAUSE_MAX_MS: u64 = 100;
 
 /// Retries a command that asks the owners of its slots by itself. Created before the first try, so that it misses no change.
-pub(super) struct Retry<'a> {
+pub(crate) struct Retry<'a> {
     node: &'a Node,
     changes: tokio::sync::watch::Receiver<u64>,
     backoff: Backoff,

@@ -1,0 +1,21 @@
+//! The commands that need more than the keys of one slot. Each feature has one module.
+
+pub(super) mod acl;
+pub(super) mod blocking;
+pub(super) mod client_pause;
+pub(super) mod cross_db_move;
+pub(super) mod functions;
+pub(super) mod info;
+pub(super) mod keyless;
+pub(super) mod monitor;
+pub(super) mod persistence;
+pub(super) mod scan;
+pub(super) mod scatter_gather;
+pub(super) mod scripts;
+pub(super) mod settings;
+pub(super) mod subscriptions;
+pub(super) mod tracking;
+pub(super) mod transaction;
+pub(super) mod transaction_split;
+pub(super) mod wait;
+pub(super) mod watch;

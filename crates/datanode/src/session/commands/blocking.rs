@@ -1,0 +1,269 @@
+//! Commands that wait for an element in a key, such as BLPOP: here, or at the owner of the slot.
+
+use std::pin::pin;
+use std::rc::Rc;
+
+use annulet_commands::{BlockingSpec, Run, Spec, UnblockMode};
+use annulet_net::{clock, random};
+use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
+use annulet_ring::Slot;
+use bytes::BytesMut;
+
+use super::acl::BlockedCall;
+use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
+use crate::durability::dedup::LONG_POLL_MS_MAX;
+use crate::exec::blocking;
+use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
+use crate::exec::call::outcome_unknown;
+use crate::exec::call::{RequestHead, slots_of};
+use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
+use crate::peer::{PeerLink, PeerResponse, exchange};
+use crate::session::barrier;
+use crate::session::barrier::BarrierCommand;
+use crate::session::connection::failover::InDoubtRequest;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::retry::{Retry, WaitReason};
+use crate::session::routing::forward;
+use crate::state::slots::fence::NOT_FORWARDED;
+use crate::util::notify::Cancellation;
+
+/// Most keys on which a command blocks: each takes memory at the owner of the slot, which cannot close the client.
+const KEYS_MAX: usize = 4096;
+/// Memory of a waiting request for each of its keys, here or at the owner of the slot, in bytes.
+const WAITING_KEY_BYTES: usize = 512;
+
+/// A blocking command that waits at another node.
+pub(crate) struct RemoteWait {
+    pub(crate) link: Rc<PeerLink>,
+    /// The id of the request on the link.
+    pub(crate) id: u64,
+}
+
+/// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
+pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
+    match spec.run {
+        Run::Blocking(BlockingSpec { timeout, .. }) => timeout(args),
+        _ => Ok(None),
+    }
+}
+
+/// Runs a command that has a [`timeout`].
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    let keys = request.spec.keys.positions(request.args).len();
+    shared.is_blocked.set(true);
+    let call = BlockedCall { spec: request.spec, args: request.args.to_owned(), denial: None };
+    let call_bytes = call.args.memory_bytes();
+    shared.blocked_call.replace(Some(Box::new(call)));
+    barrier::spawn(shared, request, async move |shared, command, out| {
+        let ended = run(shared, command, out).await;
+        shared.is_blocked.set(false);
+        shared.blocked_call.take();
+        let spec = command.head.spec;
+        let args = command.args.as_args();
+        if shared.tracker_id.get() != 0 && !spec.is_write() && ended.is_ok() {
+            let keys: Vec<_> = spec.keys.positions(args).map(|at| args.at(at)).collect();
+            shared.node.pubsub.broker.track_reported(shared.client_id, Some(&keys));
+        }
+        ended
+    });
+    shared.add_barrier_bytes(call_bytes + keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
+}
+
+/// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
+async fn run(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    out: &mut BytesMut,
+) -> Result<(), Error> {
+    let RequestHead { spec, db, .. } = command.head;
+    let args = command.args.as_args();
+    if spec.keys.positions(args).len() > KEYS_MAX {
+        return Err(Error::Other(format!(
+            "ERR {} takes at most {KEYS_MAX} keys",
+            spec.name.to_ascii_uppercase()
+        )));
+    }
+    let [slot] = slots_of(spec, db, args)[..] else { return Err(Error::CrossSlot) };
+    let since = (clock::unix_micros(), random::u64());
+    let deadline = match timeout(spec, args)? {
+        None | Some(0) => u64::MAX,
+        Some(timeout_ms) => clock::boot_millis().saturating_add(timeout_ms),
+    };
+    let blocking = shared.node.clients.begin_blocking(&shared.client);
+    if shared.has_hung_up() {
+        // As in Redis, the command gets an element that is there already, and waits for none.
+        shared.cancel_wait();
+    }
+    let mut args = command.args.clone();
+    let mut retry = Retry::new(&shared.node);
+    let mut is_failing = false;
+    // Only a turn that lasts until the deadline proves that no element has come: an earlier one may have ended at a replaced owner.
+    let mut has_run = false;
+    let mut is_timed_out = false;
+    loop {
+        let now = clock::boot_millis();
+        // Checked after `begin_blocking`, so that a later close cancels the wait.
+        if shared.client.is_closing() {
+            // No reply: a null would say that the timeout is over, which cannot be for a command without one.
+            return Ok(());
+        }
+        if let Some(reason) = shared.pending_failover_reason(slot) {
+            retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
+            continue;
+        }
+        let denial = shared.blocked_call.borrow().as_ref().and_then(|it| it.denial.clone());
+        match blocking.unblocked() {
+            // The attempt that was lost may have taken an element.
+            _ if shared.local_retry(command.reply_index).is_some() => {}
+            _ if let Some(error) = denial => return Err(error),
+            Some(UnblockMode::WithError) => return Err(Error::Unblocked),
+            None if !is_timed_out => {}
+            Some(UnblockMode::AsTimeout) | None => {
+                Reply::new(out, command.head.version).null_array();
+                return Ok(());
+            }
+        }
+        let turn_ms = match spec.run {
+            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
+            // The owner says at once what `$` stands for, which its successor could not.
+            Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
+            _ => LONG_POLL_MS_MAX,
+        };
+        let budget_ms = deadline.saturating_sub(now).min(turn_ms);
+        let turn = LongPoll { slot, since, has_waited: has_run, budget_ms };
+        match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
+            WaitOutcome::Reply(done) => {
+                command.report.replace(done.report);
+                *out = done.reply;
+                return Ok(());
+            }
+            WaitOutcome::Again(_) | WaitOutcome::NotRun if shared.has_hung_up() => {
+                shared.client.close()
+            }
+            WaitOutcome::NotRun
+                if blocking.cancellation.is_cancelled()
+                    && shared.local_retry(command.reply_index).is_none() => {}
+            WaitOutcome::Again(pinned) => {
+                shared.take_in_doubt(command.reply_index);
+                (has_run, is_failing, args) = (true, false, pinned);
+                is_timed_out = clock::boot_millis() >= deadline;
+                if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
+                    // The slot has migrated; this node may learn the new owner later than the old one did.
+                    Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
+                }
+            }
+            WaitOutcome::NotRun => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    // The owner may have kept the request for long before its first failure.
+                    retry.renew();
+                }
+                retry
+                    .wait(slot, &WaitReason::Unreachable("it does not serve the slot".to_owned()))
+                    .await?;
+            }
+        }
+    }
+}
+
+/// One wait at the owner of the slot.
+struct LongPoll {
+    slot: Slot,
+    since: ArrivalOrder,
+    /// Whether the client has waited before.
+    has_waited: bool,
+    budget_ms: u64,
+}
+
+/// Waits once at the owner of the slot, for [`TURN_MS`](crate::exec::blocking::TURN_MS) at most.
+async fn ask(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    LongPoll { slot, since, has_waited, budget_ms }: LongPoll,
+    args: OwnedArgs,
+    cancellation: &Cancellation,
+) -> Result<WaitOutcome, Error> {
+    let head = command.head;
+    let view = shared.node.topology.view();
+    if view.owner(slot) == Some(&shared.node.topology.me()) {
+        let RequestHead { spec, db, version } = head;
+        let cancellation = cancellation.clone();
+        let blocked = BlockedRequest {
+            spec,
+            db,
+            version,
+            args,
+            since,
+            has_waited,
+            origin: None,
+            routed_by: NOT_FORWARDED,
+            tracker_id: shared.tracker_id.get(),
+            dedup: shared.local_retry(command.reply_index),
+            cancellation,
+        };
+        return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
+    }
+    let Some(route) = forward::route(shared, &view, slot) else { return Ok(WaitOutcome::NotRun) };
+    let mut request = BytesMut::new();
+    write_request(&mut request, args.as_args().iter());
+    // Each sign of life of the owner extends this deadline.
+    let keepalive_ms = budget_ms.min(CHECK_INTERVAL.as_millis() as u64);
+    let deadline =
+        clock::boot_millis() + keepalive_ms + shared.node.settings.initial.forward_timeout_ms;
+    let mut request_id = 0;
+    let sent = shared.retryable_send_time();
+    let owner = route.owner.peer().clone();
+    let ids = sent
+        .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
+        .unwrap_or_default();
+    let answer = exchange(&route.owner, deadline, |id, out| {
+        request_id = id;
+        let db = head.db;
+        let version = head.version;
+        BlockRequest {
+            id,
+            db,
+            version,
+            since,
+            has_waited,
+            budget_ms,
+            topology: route.topology,
+            request: &request,
+            ids: &ids,
+            tracker_id: shared.tracker_id.get(),
+        }
+        .encode(out);
+    });
+    shared.remote_wait.set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
+    let mut response = pin!(answer.response());
+    let response = tokio::select! {
+        biased;
+        response = &mut response => response,
+        () = cancellation.cancelled() => {
+            // The owner answers at once: it may have taken an element meanwhile.
+            shared.cancel_wait();
+            response.await
+        }
+    };
+    if let (Some(wait), PeerResponse::Unknown { .. }) = (shared.remote_wait.take(), &response) {
+        // The owner is late, and must take no element when it goes on.
+        wait.link.end_wait(wait.id);
+    }
+    match response {
+        PeerResponse::Gathered(parts) => {
+            let result = parts.first().and_then(|(_, result)| decode_outcome(result));
+            Ok(result.unwrap_or(WaitOutcome::NotRun))
+        }
+        PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
+            let Some(sent) = sent else { return Err(outcome_unknown(head.spec, &reason)) };
+            shared.note_in_doubt(
+                command.reply_index,
+                InDoubtRequest { spec: head.spec, slot, owner, sent, reason },
+            );
+            Ok(WaitOutcome::NotRun)
+        }
+        PeerResponse::Unsent(_)
+        | PeerResponse::Unknown { .. }
+        | PeerResponse::NotOwner
+        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
+    }
+}

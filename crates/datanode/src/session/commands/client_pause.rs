@@ -1,0 +1,153 @@
+//! CLIENT PAUSE: begins and ends a pause, and holds the requests of a connection meanwhile.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulet_cluster::settings::CLIENT_PAUSE;
+use annulet_commands::{
+    ClientPause, Flags, Mode, PubSub, Run, ScriptSource, Spec, Transaction, is_fcall,
+};
+use annulet_net::clock;
+use annulet_resp::{Args, Error};
+
+use super::{settings, subscriptions};
+use crate::node::Node;
+use crate::reconfiguration::settings::ConfigChange;
+use crate::session::Connection;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::state::clients::pause::{StoredPause, extended};
+
+/// The longest sleep of a paused connection, in milliseconds: the wall clock may be set meanwhile.
+const SLEEP_MS_MAX: u64 = 1000;
+
+impl Connection {
+    /// Confirms the latest pause, unless a write from before is in progress. Returns whether it is confirmed.
+    #[inline]
+    pub(crate) fn confirm_pause(&self) -> bool {
+        let shared = &self.shared;
+        let generation = self.shared.node.clients.pause.generation();
+        if self.record.has_confirmed_pause(generation) {
+            return true;
+        }
+        let is_writing = self.has_written && !shared.order.borrow().is_empty()
+            || shared.is_barrier_writing.get() && !shared.is_blocked.get();
+        if !is_writing {
+            self.record.confirm_pause(generation);
+        }
+        !is_writing
+    }
+
+    /// Returns whether a request has to wait because of a pause, and then lets the connection sleep until that changes.
+    pub(crate) fn waits_for_unpause(&mut self, node: &Node, request: &Request<'_>) -> bool {
+        if !node.clients.pause.is_on(request.now_micros / 1000) {
+            return false;
+        }
+        // Reads wait for earlier writes too: an endless pipeline would never confirm.
+        if !self.confirm_pause() {
+            return true;
+        }
+        let pause = *node.clients.pause.current.borrow();
+        if !self.is_delayed_by(pause, node, request) {
+            return false;
+        }
+        if self.shared.has_hung_up() {
+            // The client has given up, and does not expect its write to run later.
+            self.session.closing = true;
+        } else if self.shared.is_idle() {
+            let shared = Rc::clone(&self.shared);
+            subscriptions::pause(&self.shared, async move |_| sleep(&shared, pause).await);
+        }
+        true
+    }
+
+    fn is_delayed_by(&self, pause: ClientPause, node: &Node, request: &Request<'_>) -> bool {
+        let Request { spec, args, .. } = *request;
+        let may_write = |spec: &Spec, args: Args<'_>| {
+            has_effects(spec)
+                && !(is_fcall(spec)
+                    && node.scripts.cache.functions().declares_no_writes(args.at(1)))
+                && !ScriptSource::of(spec, args)
+                    .is_some_and(|it| it.declares_no_writes(&node.scripts.cache))
+        };
+        match (spec.run, &self.queue) {
+            // A pause survives restarts, so an administrator must be able to log in and end it.
+            _ if spec.flags.contains(Flags::NO_AUTH) || spec.name == "client|unpause" => false,
+            _ if pause.includes_reads => true,
+            (Run::Transaction(Transaction::Exec), Some(queue)) => queue.has_command(may_write),
+            _ => may_write(spec, args),
+        }
+    }
+}
+
+/// Returns whether a command may change keys or publish.
+pub(crate) fn has_effects(spec: &Spec) -> bool {
+    spec.is_write()
+        || spec.flags.contains(Flags::MAY_REPLICATE)
+        || matches!(spec.run, Run::PubSub(PubSub::Publish(_)))
+}
+
+/// Waits until a pause ends or changes, or the connection ends.
+async fn sleep(shared: &ConnectionState, pause: ClientPause) {
+    let blocked = shared.node.clients.begin_paused(&shared.client);
+    // Checked after the registration, so that a later close cancels the wait.
+    if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
+        return;
+    }
+    let mut current = shared.node.clients.pause.current.subscribe();
+    while let left_ms @ 1.. = pause.until_ms.saturating_sub(clock::unix_millis()) {
+        tokio::select! {
+            biased;
+            () = blocked.cancellation.cancelled() => return,
+            _ = current.wait_for(|it| *it != pause) => return,
+            () = tokio::time::sleep(Duration::from_millis(left_ms.min(SLEEP_MS_MAX))) => {}
+        }
+    }
+}
+
+/// Begins a pause and waits for the writes in progress, or with `None` ends it.
+pub(crate) async fn change(
+    shared: &ConnectionState,
+    new: Option<ClientPause>,
+) -> Result<(), Error> {
+    let node = &shared.node;
+    if shared.mode == Mode::Cluster {
+        return change_node(node, new).await;
+    }
+    let stored = || {
+        StoredPause::decode(node.topology.view().settings().get(CLIENT_PAUSE).unwrap_or_default())
+    };
+    let store = |it: StoredPause| settings::change(shared, ConfigChange::of_pause(it.encode()));
+    let StoredPause { unpauses, mut pause } = stored();
+    let Some(new) = new else {
+        return store(StoredPause {
+            unpauses: unpauses.wrapping_add(1),
+            pause: ClientPause::default(),
+        })
+        .await
+        .map(drop);
+    };
+    loop {
+        store(StoredPause { unpauses, pause: extended(pause, new) }).await?;
+        // A shorter pause of another node may have overwritten this one.
+        let latest = stored();
+        pause = latest.pause;
+        if latest.unpauses != unpauses || extended(new, pause) == pause {
+            return Ok(());
+        }
+    }
+}
+
+async fn change_node(node: &Node, new: Option<ClientPause>) -> Result<(), Error> {
+    node.clients
+        .pause
+        .change(&node.clients, |old| new.map(|new| extended(old, new)).unwrap_or_default());
+    let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
+    while !node.clients.pause.is_confirmed(&node.clients) {
+        if clock::boot_millis() >= deadline {
+            let reason = "the clients are paused, but an earlier write is still in progress";
+            return Err(Error::Indeterminate { reason: reason.to_owned() });
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(())
+}

@@ -1,0 +1,211 @@
+//! MOVE and COPY from one unsharded database to another.
+//!
+//! Where one node holds both databases, the command runs there while both are locked. Where two nodes do, this one asks both in
+//! turn. A key that is moved is first stored in its new database, then removed from the old one if it has not changed meanwhile;
+//! else it is taken back, and moved anew. So no failure loses the key, and for a moment other clients see it in both databases.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use annulet_cluster::message::MemberInfo;
+use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
+use annulet_net::clock;
+use annulet_resp::{Error, OwnedArgs, Reply, Version};
+use annulet_store::{Db, WatchToken};
+use bytes::BytesMut;
+
+use super::watch::WatchRegistration;
+use super::{persistence, watch};
+use crate::durability::persistence::DiskRequest;
+use crate::exec::call::outcome_unknown;
+use crate::exec::call::{OwnedCall, RequestHead, slots_of};
+use crate::exec::stall;
+use crate::peer::PeerResponse;
+use crate::session::barrier;
+use crate::session::barrier::BarrierCommand;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::retry::{Retry, WaitReason};
+use crate::session::routing::split::SplitRequest;
+use crate::session::routing::{forward, split};
+
+/// How often a key is moved anew because it has changed meanwhile.
+const TRIES_MAX: usize = 100;
+
+/// Runs MOVE or COPY with a key that goes to another unsharded database.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let head = command.head;
+        let args = command.args.as_args();
+        let slots = slots_of(head.spec, head.db, args);
+        let mut retry = Retry::new(&shared.node);
+        let done = loop {
+            let view = shared.node.topology.view();
+            let owner = view.owner(slots[0]);
+            // Two slots have a change record each: a failover or a crash must not keep the deletion and lose the copy.
+            let has_disks = view.members().iter().any(|member| member.is_persistent);
+            let has_change_records =
+                slots.len() > 1 && (view.replication().replicas > 0 || has_disks);
+            if has_change_records || slots.iter().any(|slot| view.owner(*slot) != owner) {
+                return run_across_nodes(shared, command, out).await;
+            }
+            let reason = match forward::route(shared, &view, slots[0]) {
+                None if owner != Some(&shared.node.topology.me()) => WaitReason::NoOwner,
+                None => match split::run_local(shared, OwnedCall::new(head, command.args.clone()))
+                    .await
+                {
+                    Some(done) => break done,
+                    None => WaitReason::Unavailable,
+                },
+                Some(route) => {
+                    match split::send(shared, route, head, retry.deadline, args, &[])
+                        .response()
+                        .await
+                    {
+                        PeerResponse::Reply(done) => break done,
+                        PeerResponse::NotOwner | PeerResponse::Gathered(_) => {
+                            WaitReason::Unavailable
+                        }
+                        PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
+                        PeerResponse::Unknown { reason, .. } => {
+                            return Err(outcome_unknown(head.spec, &reason));
+                        }
+                    }
+                }
+            };
+            let slot = slots.iter().find(|slot| stall::will_reopen(&shared.node, **slot));
+            retry.wait(*slot.unwrap_or(&slots[0]), &reason).await?;
+        };
+        command.report.replace(done.report);
+        *out = done.reply;
+        Ok(())
+    });
+}
+
+/// Runs the command between two nodes.
+async fn run_across_nodes(
+    shared: &Rc<ConnectionState>,
+    command: &BarrierCommand,
+    out: &mut BytesMut,
+) -> Result<(), Error> {
+    let head = command.head;
+    let args = command.args.clone();
+    let shared = Rc::clone(shared);
+    // It goes on when the client has closed its connection: a key that is half moved would stay in both databases.
+    let transfer = tokio::task::spawn_local(async move {
+        let transfer =
+            CrossDbTransfer::parse(head.spec, args.as_args(), head.db).ok_or(Error::Syntax)?;
+        match transfer.moves {
+            true => {
+                let watcher = WatchToken { is_strict: true, ..watch::new_watcher(&shared.node) };
+                let moved = move_key(&shared, transfer, head.db, &watcher.encode()).await;
+                let registration =
+                    |db| WatchRegistration { db, key: transfer.key.to_vec(), watcher };
+                watch::release(&shared, [head.db, transfer.target].map(registration).into());
+                moved
+            }
+            false => copy_key(&shared, transfer, head.db).await,
+        }
+    });
+    let ended = || Error::Indeterminate { reason: "The node is stopping".to_owned() };
+    let is_done = transfer.await.map_err(|_| ended())??;
+    Reply::new(out, head.version).integer(is_done.into());
+    Ok(())
+}
+
+async fn copy_key(
+    shared: &ConnectionState,
+    transfer: CrossDbTransfer<'_>,
+    source: Db,
+) -> Result<bool, Error> {
+    let value = ask(shared, &VALUE, source, &[transfer.key]).await?;
+    if value.is_empty() {
+        return Ok(false);
+    }
+    let replaces: &[u8] = if transfer.replaces { b"1" } else { b"" };
+    let stored = ask(shared, &COPY_TO, transfer.target, &[transfer.new, replaces, &value]).await?;
+    Ok(!stored.is_empty())
+}
+
+async fn move_key(
+    shared: &ConnectionState,
+    transfer: CrossDbTransfer<'_>,
+    source: Db,
+    watcher: &[u8],
+) -> Result<bool, Error> {
+    let CrossDbTransfer { key, target, .. } = transfer;
+    for _ in 0..TRIES_MAX {
+        // Before the value is read, so that every change after it counts.
+        ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;
+        let value = ask(shared, &VALUE, source, &[key]).await?;
+        if value.is_empty() {
+            return Ok(false);
+        }
+        let stored = ask(shared, &MOVE_TO, target, &[key, watcher, &value]).await?;
+        if stored.is_empty() {
+            return Ok(false);
+        }
+        let removed = async {
+            sync_copies(shared, target).await?;
+            ask(shared, &MOVE_FROM, source, &[key, watcher]).await
+        };
+        let removed = removed.await;
+        match &removed {
+            Ok(removed) if removed == b"1" => return Ok(true),
+            Err(Error::Indeterminate { .. }) => {
+                let reason = format!(
+                    "The key is in database {target}, and may still be in database {source}: its node has not answered"
+                );
+                return Err(Error::Indeterminate { reason });
+            }
+            Ok(_) | Err(_) => {}
+        }
+        let taken_back = ask(shared, &MOVE_FROM, target, &[key, watcher]).await;
+        if taken_back.is_ok_and(|taken_back| taken_back == b"1") {
+            removed?;
+            continue;
+        }
+        let reason = format!(
+            "The key has changed while it was moved, and may be in both databases, {source} and {target}"
+        );
+        return Err(Error::Indeterminate { reason });
+    }
+    let reason = "The key changes too often to be moved to another node; it is where it was";
+    Err(Error::TryAgain { reason: reason.to_owned() })
+}
+
+/// Has the nodes that keep a database on disk sync their logs. Else a power loss could undo the copy of an old key and keep its deletion.
+async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
+    let (view, Some(slot)) = (shared.node.topology.view(), db.slot()) else { return Ok(()) };
+    let holds = |member: &&MemberInfo| {
+        view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
+    };
+    let members: Vec<_> =
+        view.members().iter().filter(|it| it.is_persistent).filter(holds).collect();
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+    match persistence::ask(shared, &members, DiskRequest::Sync, deadline).await.contains(&None) {
+        true => Err(Error::TryAgain {
+            reason: format!(
+                "A node of database {db} has not synced its disk; the key is where it was"
+            ),
+        }),
+        false => Ok(()),
+    }
+}
+
+/// Asks the node that holds a database, and returns the string that it answers; it is empty for null.
+async fn ask(
+    shared: &ConnectionState,
+    spec: &'static Spec,
+    db: Db,
+    words: &[&[u8]],
+) -> Result<Vec<u8>, Error> {
+    let args: OwnedArgs =
+        std::iter::once(spec.name.as_bytes()).chain(words.iter().copied()).collect();
+    let head = RequestHead { spec, db, version: Version::Resp2 };
+    let split = SplitRequest { head, args: args.as_args() };
+    let [answer] =
+        split::run_parts(shared, &split, 0..1, &RefCell::default()).await?.into_strings();
+    // The value, and its request to the other node.
+    shared.set_barrier_bytes(2 * answer.len());
+    Ok(answer)
+}

@@ -1,0 +1,132 @@
+//! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE: for all nodes, or on a cluster port for this one.
+
+use std::time::Duration;
+
+use annulet_cluster::message::MemberInfo;
+use annulet_commands::{Mode, SaveAction, Spec};
+use annulet_net::clock;
+use annulet_resp::{Error, Reply, Version, write_request};
+use bytes::BytesMut;
+
+use crate::durability::persistence::{DiskReply, DiskRequest};
+use crate::peer::{PeerLinks, PeerResponse, exchange};
+use crate::session::connection::state::ConnectionState;
+
+/// How often nodes are asked whether their snapshots have ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// Returns whether a command may end in [`run`].
+pub(crate) fn is_save_command(spec: &Spec) -> bool {
+    matches!(spec.name, "save" | "bgsave" | "bgrewriteaof" | "lastsave")
+}
+
+/// Carries out what a command has asked for. Returns its reply: `out`, or the time for LASTSAVE.
+pub(crate) async fn run(
+    shared: &ConnectionState,
+    action: SaveAction,
+    mut out: BytesMut,
+) -> Result<BytesMut, Error> {
+    let view = shared.node.topology.view();
+    let me = shared.node.topology.me();
+    let members: Vec<_> = view
+        .members_in_service()
+        .filter(|it| shared.mode != Mode::Cluster || it.node == me)
+        .collect();
+    let without_disk = members.iter().find(|it| !it.is_persistent);
+    if action == SaveAction::LastSave && (without_disk.is_some() || members.is_empty()) {
+        return Ok(out);
+    }
+    if let Some(member) = without_disk {
+        return Err(Error::Other(format!(
+            "ERR the node {} has no data directory; start it with --data-dir, or use \"annulet backup\"",
+            member.node.id
+        )));
+    }
+    let ask_all = async |request| {
+        let replies = ask(
+            shared,
+            &members,
+            request,
+            clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms,
+        )
+        .await;
+        let unreachable = |member: &MemberInfo| {
+            Error::Other(format!(
+                "ERR the node {} does not answer; check it with \"annulet status\", and try again",
+                member.node.id
+            ))
+        };
+        members
+            .iter()
+            .zip(replies)
+            .map(|(member, reply)| reply.ok_or_else(|| unreachable(member)))
+            .collect::<Result<Vec<_>, _>>()
+    };
+    let started = ask_all(if action == SaveAction::LastSave {
+        DiskRequest::Status
+    } else {
+        DiskRequest::Save
+    })
+    .await?;
+    match action {
+        SaveAction::Start => {}
+        SaveAction::LastSave => {
+            out.clear();
+            Reply::new(&mut out, Version::Resp2)
+                .integer(started.iter().map(|it| it.saved_at_s).min().unwrap_or(0) as i64);
+        }
+        SaveAction::StartAndWait => loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let mut is_done = true;
+            for ((member, first), now) in
+                members.iter().zip(&started).zip(ask_all(DiskRequest::Status).await?)
+            {
+                if now.ended >= first.requested && now.succeeded < first.requested {
+                    return Err(Error::Other(format!(
+                        "ERR the snapshot of the node {} has failed; its log says why",
+                        member.node.id
+                    )));
+                }
+                is_done &= now.succeeded >= first.requested;
+            }
+            if is_done {
+                break;
+            }
+        },
+    }
+    Ok(out)
+}
+
+/// Sends a request to the data directories of `members` at once, and returns their replies. `None` stands for a member without one,
+/// with a failed one, or without an answer by `deadline`, in boot milliseconds.
+pub(crate) async fn ask(
+    shared: &ConnectionState,
+    members: &[&MemberInfo],
+    request: DiskRequest,
+    deadline: u64,
+) -> Vec<Option<DiskReply>> {
+    let node = &shared.node;
+    let me = shared.node.topology.me();
+    let send = |member: &MemberInfo| {
+        let link = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
+        exchange(&link, deadline, |id, out| {
+            write_request(out, ["DISK", &id.to_string(), request.name()].map(str::as_bytes))
+        })
+    };
+    let answers: Vec<_> =
+        members.iter().map(|member| (member.node != me).then(|| send(member))).collect();
+    let mut replies = Vec::new();
+    for answer in answers {
+        let reply = async {
+            let Some(answer) = answer else {
+                return node.durability.answer_disk_request(request).await;
+            };
+            let PeerResponse::Gathered(parts) = answer.response().await else { return None };
+            DiskReply::decode(&parts.first()?.1)
+        };
+        replies.push(
+            tokio::time::timeout(crate::util::notify::until(deadline), reply).await.ok().flatten(),
+        );
+    }
+    replies
+}

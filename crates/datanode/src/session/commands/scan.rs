@@ -1,0 +1,137 @@
+//! SCAN: one call goes through a part of the cluster's slots, here or at their owners.
+//!
+//! Slots are scanned in ascending order. A call that cannot continue at once ends, unless it has found nothing yet: the
+//! next call continues from its cursor. So no slot is skipped, and an unreachable node only stops scans that have
+//! reached its slots.
+
+use std::rc::Rc;
+
+use annulet_commands::{Mode, ScanArgs, ScanCursor, ScanPage};
+use annulet_net::clock;
+use annulet_resp::{Error, Reply, write_request};
+use annulet_ring::Slot;
+use bytes::BytesMut;
+
+use crate::exec::call::NotRun;
+use crate::exec::scan::scan_local;
+use crate::node::Node;
+use crate::peer::wire::ScanRequest;
+use crate::peer::{PeerResponse, exchange};
+use crate::session::barrier;
+use crate::session::barrier::BarrierCommand;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::retry::{Retry, WaitReason};
+use crate::session::routing::forward;
+
+/// Runs one call of SCAN.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        run(shared, command).await?.write(&mut Reply::new(out, command.head.version));
+        Ok(())
+    });
+}
+
+async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanPage, Error> {
+    let scan = ScanArgs::parse(command.args.as_args())?;
+    let mut scanned = ScanPage::at(scan.cursor);
+    // An unsharded database is in one slot.
+    let only = command.head.db.slot();
+    if let Some(slot) = only
+        && scan.cursor == Some(ScanCursor::START)
+    {
+        scanned.next = Some(ScanCursor::at(slot));
+    }
+    let last = only.unwrap_or(Slot::LAST);
+    let mut retry = Retry::new(&shared.node);
+    while let Some(cursor) = scanned.next
+        && !scan.is_done(&scanned)
+    {
+        let wait_reason = match shared.mode {
+            Mode::Standalone | Mode::Unsharded => {
+                scan_at_owner(shared, command, &scan, last, &mut scanned).await?
+            }
+            Mode::Cluster => scan_for_cluster_client(shared, command, &scan, &mut scanned).await?,
+        };
+        if scanned.next.is_some_and(|next| next.slot() > last) {
+            scanned.next = None;
+        }
+        if scanned.next != Some(cursor) {
+            continue;
+        }
+        if scan.cursor != Some(cursor) {
+            break;
+        }
+        retry.wait(cursor.slot(), &wait_reason).await?;
+    }
+    Ok(scanned)
+}
+
+/// Continues through slots of the node that owns the cursor's slot, up to slot `last`. Returns the reason if it could
+/// not scan anything.
+async fn scan_at_owner(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    scan: &ScanArgs<'_>,
+    last: Slot,
+    scanned: &mut ScanPage,
+) -> Result<WaitReason, Error> {
+    let Some(cursor) = scanned.next else { return Ok(WaitReason::Unavailable) };
+    let view = shared.node.topology.view();
+    if view.owner(cursor.slot()) == Some(&shared.node.topology.me()) {
+        scan_local(&shared.node, &command.head.call(command.args.as_args()), scan, last, scanned)
+            .await?;
+        return Ok(WaitReason::Unavailable);
+    }
+    let Some(route) = forward::route(shared, &view, cursor.slot()) else {
+        return Ok(WaitReason::NoOwner);
+    };
+    let mut request = BytesMut::new();
+    write_request(&mut request, scanned.rest(scan, command.args.as_args()).as_args().iter());
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+    let answer = exchange(&route.owner, deadline, |id, out| {
+        ScanRequest { id, db: command.head.db, last, request: &request }.encode(out);
+    });
+    match answer.response().await {
+        PeerResponse::Gathered(parts) => {
+            let part = parts.first().and_then(|(_, result)| ScanPage::decode(result));
+            match part.is_some_and(|part| scanned.advance(&part)) {
+                true => Ok(WaitReason::Unavailable),
+                false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
+            }
+        }
+        PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
+            Ok(WaitReason::Unreachable(reason))
+        }
+        PeerResponse::Reply(failed) => Err(failed.to_error()),
+        PeerResponse::NotOwner => Ok(WaitReason::Unavailable),
+    }
+}
+
+/// Continues for a cluster client, which scans each node itself: through the slots of this node, and at their new
+/// owners through those that this node has migrated away within the last hour.
+async fn scan_for_cluster_client(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    scan: &ScanArgs<'_>,
+    scanned: &mut ScanPage,
+) -> Result<WaitReason, Error> {
+    let node = &shared.node;
+    let call = command.head.call(command.args.as_args());
+    while scan_local(node, &call, scan, Slot::LAST, scanned).await? == Some(NotRun::NotOwner)
+        && let Some(cursor) = scanned.next
+    {
+        if let Some(last) = end_of_migrated(node, cursor.slot()) {
+            return scan_at_owner(shared, command, scan, last, scanned).await;
+        }
+        scanned.next = cursor.next_slot();
+    }
+    Ok(WaitReason::Unavailable)
+}
+
+/// Returns the last of the consecutive slots from `first` on that this node has migrated recently; `None` if `first` is
+/// not one.
+fn end_of_migrated(node: &Node, first: Slot) -> Option<Slot> {
+    let now_ms = clock::boot_millis();
+    let slots = (first.get()..).map_while(Slot::new);
+    slots.take_while(|&slot| node.migration.recently_migrated.contains(slot, now_ms)).last()
+}

@@ -1,0 +1,211 @@
+//! Runs a command on all slots of the cluster: on each exactly once, also if slots migrate meanwhile.
+
+use std::rc::Rc;
+
+use annulet_commands::{Mode, PartialResult, Run};
+use annulet_net::clock;
+use annulet_resp::{Error, Reply, write_request};
+use annulet_ring::{Slot, SlotSet};
+use annulet_store::Db;
+use bytes::BytesMut;
+
+use crate::exec::call::RequestHead;
+use crate::exec::call::outcome_unknown;
+use crate::exec::gather::gather_local;
+use crate::peer::wire::GatherRequest;
+use crate::peer::{PeerResponse, exchange};
+use crate::session::barrier;
+use crate::session::barrier::BarrierCommand;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::retry::{Retry, WaitReason};
+use crate::session::routing::owners::{OwnerGroups, by_owner};
+use crate::util::time_slice::TimeSlice;
+
+/// Items that are written between two reads of the clock.
+const ITEMS_PER_STEP: usize = 1024;
+
+/// The slots that are left, and the results so far.
+struct GatherProgress {
+    todo: SlotSet,
+    total: PartialResult,
+}
+
+/// Runs the command on all slots.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let gather = run(shared, command).await?;
+        match command.head.spec.run {
+            Run::Slots { finish: Some(finish), .. } => {
+                let reply = &mut Reply::new(out, command.head.version);
+                finish(&gather, command.args.as_args(), reply);
+            }
+            _ => list(shared, command, &gather, out).await,
+        }
+        Ok(())
+    });
+}
+
+/// Writes all items, in several parts if they are many.
+async fn list(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    gather: &PartialResult,
+    out: &mut BytesMut,
+) {
+    let version = command.head.version;
+    let mut pause = TimeSlice::new();
+    Reply::new(out, version).array(gather.items_len());
+    for (index, item) in gather.items().enumerate() {
+        Reply::new(out, version).bulk(item);
+        if index % ITEMS_PER_STEP == ITEMS_PER_STEP - 1 {
+            shared.send_part(command.reply_index, out).await;
+            pause.step().await;
+        }
+    }
+}
+
+async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<PartialResult, Error> {
+    if let Run::Slots { check, .. } = command.head.spec.run {
+        check(command.args.as_args())?;
+    }
+    let mut rounds = GatherProgress { todo: slots_of(&command.head), total: PartialResult::new() };
+    let mut retry = Retry::new(&shared.node);
+    loop {
+        let left = rounds.todo.len();
+        let mut reason = WaitReason::Unavailable;
+        if shared.mode == Mode::Cluster {
+            // Cluster clients ask every node themselves.
+            rounds.todo = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
+        } else if !round(shared, command, &mut rounds).await? {
+            reason = WaitReason::NoOwner;
+        }
+        let Some(slot) = rounds.todo.iter().next() else { return Ok(rounds.total) };
+        if rounds.todo.len() < left {
+            retry.renew();
+        }
+        retry
+            .wait(slot, &reason)
+            .await
+            .map_err(|_| unfinished(&command.head, rounds.todo.len()))?;
+    }
+}
+
+/// Returns the slots on which the command has to run.
+fn slots_of(head: &RequestHead) -> SlotSet {
+    let is_whole = |slots: SlotSet| if slots.is_empty() { SlotSet::all() } else { slots };
+    match head.spec.name {
+        "flushall" => is_whole(head.db.siblings().filter_map(Db::slot).collect()),
+        _ => is_whole(head.db.slot().into_iter().collect()),
+    }
+}
+
+/// Sends the command to the owners of the remaining slots, and removes those that have answered. False: not every owner
+/// could be reached.
+async fn round(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    rounds: &mut GatherProgress,
+) -> Result<bool, Error> {
+    let OwnerGroups { local, remote, unreachable } =
+        by_owner::<SlotSet, Slot>(shared, rounds.todo.iter().map(|slot| (slot, slot)));
+    let mut request = BytesMut::new();
+    write_request(&mut request, command.args.as_args().iter());
+    // Each part of an answer extends the time by as much again.
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+    let mut asked = Vec::new();
+    for (route, slots) in remote {
+        let answer = exchange(&route.owner, deadline, |id, out| {
+            GatherRequest {
+                id,
+                db: command.head.db,
+                topology: route.topology,
+                slots: slots.clone(),
+                request: &request,
+            }
+            .encode(out);
+        });
+        asked.push((answer, slots));
+    }
+    let mut all_in_reach = unreachable.is_empty();
+    let mut failure = gather(shared, command, &local, rounds).await.err();
+    for (answer, slots) in asked {
+        match answer.response().await {
+            PeerResponse::Gathered(parts) => take(parts, &slots, rounds)?,
+            // A node that did not answer may still run the command; a retry would hide that from the client.
+            PeerResponse::Unknown { reason, .. } if command.head.spec.is_write() => {
+                failure = Some(outcome_unknown(command.head.spec, &reason));
+            }
+            // Reads may run twice on a slot.
+            PeerResponse::Unknown { parts, .. } => {
+                take(parts, &slots, rounds)?;
+                all_in_reach = false;
+            }
+            PeerResponse::Unsent(_) => all_in_reach = false,
+            PeerResponse::Reply(failed) => {
+                failure = Some(partial_failure(&command.head, failed.to_error()))
+            }
+            PeerResponse::NotOwner => {}
+        }
+    }
+    // All other parts have ended: later requests of the client run after them.
+    failure.map_or(Ok(all_in_reach), Err)
+}
+
+/// Adds the results of another node.
+fn take(
+    parts: Vec<(SlotSet, Vec<u8>)>,
+    asked: &SlotSet,
+    rounds: &mut GatherProgress,
+) -> Result<(), Error> {
+    let garbled = || Error::Other("ERR unexpected reply from another node".to_owned());
+    for (done, result) in parts {
+        let gather = PartialResult::decode(&result)
+            .filter(|_| done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)));
+        rounds.total.absorb(gather.ok_or_else(garbled)?);
+        rounds.todo.difference_with(&done);
+    }
+    Ok(())
+}
+
+/// Runs the command on slots of this node. Returns those that are frozen or in doubt.
+async fn gather(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    slots: &SlotSet,
+    rounds: &mut GatherProgress,
+) -> Result<SlotSet, Error> {
+    let head = command.head;
+    let args = command.args.as_args();
+    let mut closed = SlotSet::new();
+    let mut take = |part: crate::exec::gather::PartialGather| {
+        rounds.total.absorb(part.gather);
+        shared.set_barrier_bytes(rounds.total.items_bytes());
+        rounds.todo.difference_with(&part.done);
+        closed.union_with(&part.closed);
+    };
+    let rest = gather_local(&shared.node, &head.call(args), slots, &mut take).await;
+    take(rest.map_err(|error| partial_failure(&head, error))?);
+    Ok(closed)
+}
+
+/// Returns the error for a timeout. For writes it is not `TRYAGAIN`, which clients may understand as "not run".
+fn unfinished(head: &RequestHead, slots: usize) -> Error {
+    let reason = format!("{slots} slots did not answer in time; the others did");
+    match head.spec.is_write() {
+        true => Error::Indeterminate { reason },
+        false => Error::TryAgain { reason },
+    }
+}
+
+/// Returns the reply when some slots have failed with `error`. A write may have run on other slots, which a refusal would deny.
+fn partial_failure(head: &RequestHead, error: Error) -> Error {
+    let obstacle = match &*error.code() {
+        "BUSY" if head.spec.is_write() => "is busy running a script",
+        "NOREPLICAS" => "has too few replicas",
+        "MISCONF" => "is on a disk that is full or has failed",
+        _ => return error,
+    };
+    Error::Indeterminate {
+        reason: format!("The command ran on only some slots: another one {obstacle}"),
+    }
+}

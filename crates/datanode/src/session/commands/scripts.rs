@@ -1,0 +1,109 @@
+//! Requests of a client that concern the script caches of all nodes: see [`crate::peer::scripts`].
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use annulet_commands::{FunctionChange, KillOutcome, ScriptSource, Sha1, Spec, compile_script};
+use annulet_net::{clock, task};
+use annulet_resp::{Args, Error, Reply, Version};
+use bytes::BytesMut;
+
+use super::{functions, keyless};
+use crate::node::Node;
+use crate::peer::scripts;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::state::slots::busy::KillScope;
+use crate::util::notify::Cancellation;
+
+/// How often SCRIPT KILL checks scripts that are not busy yet, in milliseconds.
+const KILL_POLL_MS: u64 = 10;
+/// Longest text that SCRIPT LOAD compiles on the worker, in bytes.
+const WORKER_TEXT_BYTES_MAX: usize = 8 * 1024;
+
+/// Keeps the script that a request runs in the cache of the client's node, where the owner of any key can fetch it.
+pub(crate) fn cache(node: &Node, request: Request<'_>) {
+    match ScriptSource::of(request.spec, request.args) {
+        // A text that is no script gets its error where it runs.
+        Some(ScriptSource::Text(text)) => drop(node.scripts.cache.insert(text, false)),
+        Some(ScriptSource::Sha1(sha1)) => drop(node.scripts.cache.find(sha1)),
+        None => {}
+    }
+}
+
+/// Runs a subcommand of SCRIPT or FUNCTION on the whole cluster, as part of the barrier command. Returns its reply.
+pub(crate) async fn run(
+    shared: &ConnectionState,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> Result<BytesMut, Error> {
+    let node = &shared.node;
+    let worker = &shared.worker;
+    match spec.name {
+        _ if FunctionChange::is_made_by(spec) => functions::change(shared, spec, args).await,
+        "function|stats" => Ok(functions::stats(shared).await),
+        "script|kill" | "function|kill" => {
+            let scope = match spec.name {
+                "function|kill" => KillScope::Functions,
+                _ if annulet_commands::is_kill_forced(args)? => KillScope::Forced,
+                _ => KillScope::Scripts,
+            };
+            let sent_ms = clock::boot_millis();
+            loop {
+                // The clocks count whole milliseconds, and may differ by some.
+                let waited_ms = (clock::boot_millis() - sent_ms).saturating_sub(KILL_POLL_MS);
+                let words = ["KILL".to_owned(), (scope as u8).to_string(), waited_ms.to_string()];
+                let local = scripts::kill(node, scope, waited_ms);
+                let others =
+                    scripts::broadcast(node, worker, &words.each_ref().map(String::as_bytes)).await;
+                match others
+                    .iter()
+                    .map(|answer| KillOutcome::of_number(answer.count))
+                    .fold(local, KillOutcome::max)
+                {
+                    KillOutcome::BelowThreshold => {
+                        tokio::time::sleep(Duration::from_millis(KILL_POLL_MS)).await
+                    }
+                    outcome => break outcome.check()?,
+                }
+            }
+            let mut out = BytesMut::new();
+            Reply::new(&mut out, Version::default()).ok();
+            Ok(out)
+        }
+        "script|exists" => {
+            let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
+            let _scripts = scripts::fetch(node, sha1s).await;
+            keyless::run_on_connection(shared, spec, args).await
+        }
+        "script|load" => {
+            compile(node, args.at(2)).await?;
+            let sha1 = node.scripts.cache.insert(args.at(2), true)?.sha1();
+            if let Some(cached) = node.scripts.cache.find(sha1) {
+                scripts::broadcast(node, worker, &[b"STORE", &scripts::encode(&cached)]).await;
+            }
+            let mut out = BytesMut::new();
+            Reply::new(&mut out, Version::default()).bulk(sha1.to_string().as_bytes());
+            Ok(out)
+        }
+        name => {
+            let reply = keyless::run_on_connection(shared, spec, args).await?;
+            if name == "script|flush" {
+                scripts::broadcast(node, worker, &[b"FLUSH"]).await;
+            }
+            Ok(reply)
+        }
+    }
+}
+
+/// Checks that a text is Lua. A long one is compiled on a background thread, until this future is dropped.
+async fn compile(node: &Node, text: &[u8]) -> Result<(), Error> {
+    if text.len() <= WORKER_TEXT_BYTES_MAX {
+        return compile_script(text, || false);
+    }
+    let permit = Arc::clone(&node.slots.busy.checkout_threads).acquire_owned().await;
+    let (_guard, cancellation) = Cancellation::new();
+    let text = text.to_vec();
+    let compiled =
+        task::blocking(move || (compile_script(&text, || cancellation.is_cancelled()), permit).0);
+    compiled.await.unwrap_or_else(|_| Err(Error::Other("ERR the node is shutting down".to_owned())))
+}

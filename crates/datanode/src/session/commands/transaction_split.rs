@@ -1,0 +1,72 @@
+//! Commands of a transaction with keys in several slots: each is cut into one part per slot, and the replies to the
+//! parts are merged after EXEC.
+
+use std::collections::BTreeMap;
+
+use annulet_commands::{Run, Spec};
+use annulet_resp::{Reply, write_request};
+use annulet_ring::Slot;
+use bytes::BytesMut;
+
+use crate::exec::call::RequestHead;
+use crate::session::connection::state::Request;
+use crate::session::routing::merge::MergedReply;
+use crate::session::routing::split::SplitRequest;
+
+/// A command that was cut into parts.
+pub(crate) struct SplitCommand {
+    /// The first key and the request of each part.
+    pub(crate) requests: Vec<(Vec<u8>, Vec<u8>)>,
+    pub(crate) replies: PartReplies,
+}
+
+/// How the replies to the parts of a command are merged.
+pub(crate) struct PartReplies {
+    spec: &'static Spec,
+    /// For each part the indices of its keys in the command.
+    keys: Vec<Vec<usize>>,
+}
+
+impl SplitCommand {
+    /// Cuts a command. `None` if its keys have to be in one slot.
+    pub(crate) fn of(request: Request<'_>) -> Option<Self> {
+        let Request { spec, args, db, version, .. } = request;
+        let Run::Split { .. } = spec.run else { return None };
+        let split = SplitRequest { head: RequestHead { spec, db, version }, args };
+        let mut keys = BTreeMap::<Slot, Vec<usize>>::new();
+        (0..split.keys()).for_each(|key| keys.entry(split.slot(key)).or_default().push(key));
+        let keys: Vec<_> = keys.into_values().collect();
+        let request = |keys: &Vec<usize>| {
+            let part = split.part(keys);
+            let mut request = BytesMut::new();
+            write_request(&mut request, part.as_args().iter());
+            (part.as_args().at(1).to_vec(), request.to_vec())
+        };
+        let requests = keys.iter().map(request).collect();
+        Some(Self { requests, replies: PartReplies { spec, keys } })
+    }
+
+    /// Returns the bytes of memory that the parts take.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        let keys = self.replies.keys.iter().map(|keys| size_of_val(keys) + size_of_val(&keys[..]));
+        let requests = self.requests.iter();
+        let requests = requests.map(|it| size_of_val(it) + it.0.capacity() + it.1.capacity());
+        keys.sum::<usize>() + requests.sum::<usize>()
+    }
+}
+
+impl PartReplies {
+    /// Takes the replies to the parts, and writes the reply to the command.
+    pub(crate) fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
+        let count = self.keys.iter().map(Vec::len).sum();
+        let mut merged = MergedReply::new(&self.spec.run, 0..count);
+        let mut failed = None;
+        for (keys, part) in self.keys.iter().zip(replies) {
+            failed = failed.or(merged.add(keys, &part).err());
+        }
+        match failed {
+            Some(error) => reply.error(&error),
+            None => merged.write(reply),
+        }
+    }
+}

@@ -1,0 +1,248 @@
+//! WAIT and WAITAOF: ask the nodes of the slots that the connection has written to how many copies have those writes.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use annulet_commands::{Group, Run};
+use annulet_net::clock;
+use annulet_resp::{Reply, write_request};
+use annulet_ring::{NodeRef, Slot, SlotSet};
+use smallvec::SmallVec;
+
+use super::{keyless, persistence};
+use crate::durability::persistence::DiskRequest;
+use crate::exec::wait::count_acknowledgements;
+use crate::peer::{PeerResponse, exchange};
+use crate::session::barrier;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::routing::owners::{OwnerGroups, by_owner};
+use crate::util::notify;
+use crate::util::parse::{number, words};
+
+/// The number of slots that a connection remembers one by one. Beyond it, all slots count as written.
+const WRITTEN_SLOTS_MAX: usize = 8;
+/// How long an owner waits for all of its replicas before it answers with those that it has, in milliseconds.
+const ROUND_MS_MAX: u64 = 100;
+/// Pause before the owners are asked again, in milliseconds.
+const PAUSE_MS: u64 = 10;
+
+/// The writes of a connection since WAIT or WAITAOF last found them on enough copies.
+pub(crate) struct UnconfirmedWrites {
+    /// `None`: they may be in any slot.
+    slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
+    /// The topology version at the first of them.
+    since_version: u64,
+    /// Whether the command has found that they may be lost. It says so until the next write.
+    are_lost: bool,
+}
+
+/// The unconfirmed writes of a connection, if it has any.
+pub(crate) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
+
+impl ConnectionState {
+    /// Notes a write for WAIT and WAITAOF. `first_slot` is the slot of its first key.
+    #[inline(never)]
+    pub(crate) fn note_write(&self, request: &Request<'_>, first_slot: Option<Slot>) {
+        let note_in = |tracker: &WriteTracker| {
+            let mut writes =
+                tracker.take().filter(|writes| !writes.are_lost).unwrap_or_else(|| {
+                    let since_version = self.node.topology.view().version();
+                    Box::new(UnconfirmedWrites {
+                        slots: Some(SmallVec::new()),
+                        since_version,
+                        are_lost: false,
+                    })
+                });
+            writes.add(request, first_slot);
+            tracker.set(Some(writes));
+        };
+        if self.node.durability.replication.is_enabled() {
+            note_in(&self.unconfirmed);
+        }
+        if self.node.durability.log().is_some() {
+            note_in(&self.unsynced);
+        }
+    }
+}
+
+impl UnconfirmedWrites {
+    fn add(&mut self, request: &Request<'_>, first_slot: Option<Slot>) {
+        let Request { spec, db, .. } = *request;
+        // The commands of a transaction were noted when they were queued.
+        let Some(slots) = self.slots.as_mut().filter(|_| spec.group != Group::Transactions) else {
+            return;
+        };
+        let has_one_slot = match db.slot() {
+            Some(_) => {
+                !crate::session::dispatch::is_transfer(request)
+                    && !matches!(spec.run, Run::Slots { .. })
+            }
+            None => {
+                !matches!(spec.run, Run::Split { .. })
+                    || spec.keys.positions(request.args).len() == 1
+            }
+        };
+        match db.slot().or(first_slot).filter(|_| has_one_slot) {
+            Some(slot) if slots.contains(&slot) => {}
+            Some(slot) if slots.len() < WRITTEN_SLOTS_MAX => slots.push(slot),
+            Some(_) | None => self.slots = None,
+        }
+    }
+}
+
+/// Runs WAIT on an idle connection.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let args = command.args.as_args();
+        // The command itself only checks its arguments.
+        keyless::run_on_connection(shared, command.head.spec, args).await?;
+        let wanted = number(args.at(1)).unwrap_or(0);
+        let deadline = deadline_of(args.at(2));
+        let count = async |slots: &SlotSet| {
+            let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
+            CopyCounts { owners: 0, replicas: count_replicas(shared, slots, budget_ms).await }
+        };
+        let counts = wait(
+            shared,
+            &shared.unconfirmed,
+            CopyCounts { owners: 0, replicas: wanted },
+            deadline,
+            count,
+        )
+        .await;
+        Reply::new(out, command.head.version).integer(counts.replicas as i64);
+        Ok(())
+    });
+}
+
+/// Runs WAITAOF on an idle connection of a node with a data directory.
+pub(crate) fn spawn_waitaof(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let args = command.args.as_args();
+        // The command itself only checks its arguments.
+        keyless::run_on_connection(shared, command.head.spec, args).await?;
+        let wanted = CopyCounts {
+            owners: number(args.at(1)).unwrap_or(0),
+            replicas: number(args.at(2)).unwrap_or(0),
+        };
+        let deadline = deadline_of(args.at(3));
+        let counts = wait(shared, &shared.unsynced, wanted, deadline, async |slots| {
+            count_synced(shared, slots, deadline).await
+        })
+        .await;
+        let mut reply = Reply::new(out, command.head.version);
+        reply.array(2);
+        reply.integer(counts.owners as i64);
+        reply.integer(counts.replicas as i64);
+        Ok(())
+    });
+}
+
+/// The copies that have all writes of a connection, in the slot with the fewest.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct CopyCounts {
+    /// 1 if the owner has synced them.
+    owners: u64,
+    replicas: u64,
+}
+
+/// Returns the end of a timeout in milliseconds that begins now, in boot milliseconds. 0 is none.
+fn deadline_of(timeout: &[u8]) -> u64 {
+    match number(timeout).unwrap_or(0) {
+        0 => u64::MAX,
+        timeout_ms => clock::boot_millis().saturating_add(timeout_ms),
+    }
+}
+
+/// Returns what `count` says of the slots of the writes in `tracker`, as soon as it is `wanted` or at the deadline.
+async fn wait(
+    shared: &ConnectionState,
+    tracker: &WriteTracker,
+    wanted: CopyCounts,
+    deadline: u64,
+    count: impl AsyncFn(&SlotSet) -> CopyCounts,
+) -> CopyCounts {
+    let node = &shared.node;
+    let mut writes = tracker.take();
+    let slots = match writes.as_ref().and_then(|it| it.slots.as_ref()) {
+        Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
+        Some(_) | None => SlotSet::all(),
+    };
+    let mut changes = node.slots.changes();
+    loop {
+        let counts = count(&slots).await;
+        // Checked afterwards: the answers may be from the successor of an owner that took the writes with it.
+        if let Some(mut lost) = writes
+            .take_if(|it| node.durability.replication.may_have_lost_writes_since(it.since_version))
+        {
+            lost.are_lost = true;
+            tracker.set(Some(lost));
+            return CopyCounts::default();
+        }
+        let is_enough = counts.owners >= wanted.owners && counts.replicas >= wanted.replicas;
+        if is_enough && counts != CopyCounts::default() {
+            return counts;
+        }
+        if is_enough || clock::boot_millis() >= deadline || shared.client.is_closing() {
+            tracker.set(writes);
+            return counts;
+        }
+        notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
+    }
+}
+
+/// Has all nodes with a copy of one of the slots sync their logs, and counts those that have.
+async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) -> CopyCounts {
+    let node = &shared.node;
+    let now_ms = clock::boot_millis();
+    // First: a replica syncs only what it has received.
+    let received = match node.durability.replication.is_enabled() {
+        true => {
+            count_replicas(shared, slots, deadline.saturating_sub(now_ms).min(ROUND_MS_MAX)).await
+        }
+        false => 0,
+    };
+    let view = node.topology.view();
+    let holds = |node: &NodeRef| {
+        slots.iter().any(|it| view.owner(it) == Some(node) || view.replicas(it).contains(node))
+    };
+    let members: Vec<_> = view.members().iter().filter(|member| holds(&member.node)).collect();
+    let deadline = deadline.min(now_ms + node.settings.initial.forward_timeout_ms);
+    let replies = persistence::ask(shared, &members, DiskRequest::Sync, deadline).await;
+    let has_synced = |node: &NodeRef| {
+        members.iter().zip(&replies).any(|(member, reply)| member.node == *node && reply.is_some())
+    };
+    let unsynced_replicas =
+        |slot| view.replicas(slot).iter().filter(|it| !has_synced(it)).count() as u64;
+    CopyCounts {
+        owners: slots.iter().all(|slot| view.owner(slot).is_some_and(has_synced)).into(),
+        replicas: received.saturating_sub(slots.iter().map(unsynced_replicas).max().unwrap_or(0)),
+    }
+}
+
+/// Returns the lowest number of replicas that have all present records of one of the slots. An owner that does not answer counts 0.
+async fn count_replicas(shared: &ConnectionState, slots: &SlotSet, budget_ms: u64) -> u64 {
+    let OwnerGroups::<SlotSet> { local, remote, unreachable } =
+        by_owner(shared, slots.iter().map(|slot| (slot, slot)));
+    let deadline = clock::boot_millis() + budget_ms + ROUND_MS_MAX;
+    let answers: Vec<_> = remote
+        .iter()
+        .map(|(route, slots)| {
+            exchange(&route.owner, deadline, |id, out| {
+                let words =
+                    ["WAIT".to_owned(), id.to_string(), budget_ms.to_string(), slots.to_string()];
+                write_request(out, words.iter().map(String::as_bytes));
+            })
+        })
+        .collect();
+    let mut count = if unreachable.is_empty() { u64::MAX } else { 0 };
+    if !local.is_empty() {
+        count = count.min(count_acknowledgements(&shared.node, &local, budget_ms).await);
+    }
+    for answer in answers {
+        let PeerResponse::Gathered(parts) = answer.response().await else { return 0 };
+        count = count
+            .min(parts.first().and_then(|(_, result)| words(result)).map_or(0, |[count]| count));
+    }
+    count
+}

@@ -1,0 +1,152 @@
+//! WATCH: the keys on which the next transaction of a connection depends.
+//!
+//! The owner of each key registers a watcher and removes it when the key changes (`annulet_store::WatchToken`). The connection
+//! keeps the same watchers, to send them with EXEC or to release them.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use annulet_commands::{Spec, UNWATCH_KEYS, WATCH_KEYS};
+use annulet_net::{clock, random};
+use annulet_resp::{Error, OwnedArgs, Reply, Version};
+use annulet_store::{Db, WatchToken};
+
+use crate::exec::call::RequestHead;
+use crate::node::Node;
+use crate::session::barrier;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::routing::split::SplitRequest;
+use crate::session::routing::{chunked, split};
+use crate::state::stats;
+use crate::util::time_slice::TimeSlice;
+
+/// Memory of a watched key besides its name, here and at its owner, in bytes.
+const OVERHEAD_BYTES: usize = 256;
+/// Pause before a release that has failed is repeated.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A watcher that may be registered at the owner of a key.
+pub(crate) struct WatchRegistration {
+    pub(crate) db: Db,
+    pub(crate) key: Vec<u8>,
+    pub(crate) watcher: WatchToken,
+}
+
+/// The keys that one connection watches.
+#[derive(Default)]
+pub(crate) struct WatchedKeys {
+    watchers: BTreeMap<(Db, Vec<u8>), WatchToken>,
+    /// Memory of the keys, in bytes.
+    pub(crate) bytes: usize,
+}
+
+/// Returns a watcher that differs from all others in the cluster.
+pub(crate) fn new_watcher(node: &Node) -> WatchToken {
+    WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64(), is_strict: false }
+}
+
+/// Runs WATCH: for keys of any node, or for a cluster client of this one.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let head = command.head;
+        let args = command.args.as_args();
+        chunked::check_slot(shared, &SplitRequest { head, args }).await?;
+        let mut pause = TimeSlice::new();
+        for first in (1..args.len()).step_by(chunked::KEYS_MAX) {
+            let keys = (first..args.len()).take(chunked::KEYS_MAX).map(|at| args.at(at));
+            watch(shared, head.db, keys.collect()).await?;
+            pause.step().await;
+        }
+        Reply::new(out, head.version).ok();
+        Ok(())
+    });
+}
+
+/// Adds keys to those of the connection.
+async fn watch(
+    shared: &Rc<ConnectionState>,
+    db: Db,
+    mut keys: BTreeSet<&[u8]>,
+) -> Result<(), Error> {
+    if let Some(watched) = &*shared.watched.borrow() {
+        // A second WATCH of a key must not hide a change since the first one.
+        keys.retain(|key| !watched.watchers.contains_key(&(db, key.to_vec())));
+    }
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+    loop {
+        // A new watcher for each try: a request of unknown outcome may still arrive, after the key has changed.
+        let watcher = new_watcher(&shared.node);
+        let registrations: Vec<_> =
+            keys.iter().map(|key| WatchRegistration { db, key: key.to_vec(), watcher }).collect();
+        let outcome = send(shared, &WATCH_KEYS, &registrations).await;
+        if matches!(outcome, Err(Error::Indeterminate { .. })) && clock::boot_millis() < deadline {
+            release(shared, registrations);
+            continue;
+        }
+        if shared.is_abandoned() {
+            release(shared, registrations);
+            return outcome;
+        }
+        // Also after an error: a pipelined EXEC then finds no watcher and aborts, instead of running unguarded.
+        let mut watched = shared.watched.borrow_mut();
+        stats::adjust(&shared.node.stats.watching_clients, watched.is_some().into(), 1);
+        stats::adjust(&shared.node.stats.watched_keys, 0, registrations.len());
+        let watched = watched.get_or_insert_default();
+        for WatchRegistration { db, key, watcher } in registrations {
+            watched.bytes += OVERHEAD_BYTES + 2 * key.len();
+            watched.watchers.insert((db, key), watcher);
+        }
+        return outcome;
+    }
+}
+
+/// Takes the watched keys of a connection. The caller sends them with a transaction, or [releases](release) them.
+pub(crate) fn take(shared: &ConnectionState) -> Vec<WatchRegistration> {
+    let Some(watched) = shared.watched.take() else { return Vec::new() };
+    stats::adjust(&shared.node.stats.watching_clients, 1, 0);
+    stats::adjust(&shared.node.stats.watched_keys, watched.watchers.len(), 0);
+    watched
+        .watchers
+        .into_iter()
+        .map(|((db, key), watcher)| WatchRegistration { db, key, watcher })
+        .collect()
+}
+
+/// Removes watchers at the owners of their keys, in the background. No later request uses them, so none has to wait.
+pub(crate) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegistration>) {
+    if registrations.is_empty() {
+        return;
+    }
+    let shared = Rc::clone(shared);
+    tokio::task::spawn_local(async move {
+        let mut pause = TimeSlice::new();
+        let databases = registrations.chunk_by(|one, other| one.db == other.db);
+        for chunk in databases.flat_map(|database| database.chunks(chunked::KEYS_MAX)) {
+            while send(&shared, &UNWATCH_KEYS, chunk).await.is_err()
+                && !*shared.node.lifecycle.stop.borrow()
+            {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+            pause.step().await;
+        }
+    });
+}
+
+/// Runs [`WATCH_KEYS`] or [`UNWATCH_KEYS`] for keys of one database at their owners.
+async fn send(
+    shared: &ConnectionState,
+    spec: &'static Spec,
+    registrations: &[WatchRegistration],
+) -> Result<(), Error> {
+    let Some(first) = registrations.first() else { return Ok(()) };
+    let mut args = OwnedArgs::from_iter([spec.name]);
+    for WatchRegistration { key, watcher, .. } in registrations {
+        args.push(key);
+        args.push(&watcher.encode());
+    }
+    let head = RequestHead { spec, db: first.db, version: Version::Resp2 };
+    let split = SplitRequest { head, args: args.as_args() };
+    split::run_parts(shared, &split, 0..split.keys(), &RefCell::default()).await.map(drop)
+}

@@ -1,0 +1,182 @@
+//! Runs a command with many or long keys of several slots in chunks, each under locks of its own.
+//!
+//! No other request of the connection runs meanwhile. Other clients may see the command half done.
+
+use std::ops::Range;
+use std::rc::Rc;
+
+use annulet_commands::{MergePolicy, Mode, Run, load_too_large};
+use annulet_net::LogRateLimiter;
+use annulet_resp::{Error, Reply, reply_too_large};
+use bytes::BytesMut;
+
+use super::merge::MergedReply;
+use super::split::SplitRequest;
+use super::{forward, split};
+use crate::session::barrier;
+use crate::session::barrier::BarrierCommand;
+use crate::session::connection::state::{ConnectionState, Request};
+use crate::util::time_slice::TimeSlice;
+
+/// Commands with up to this many keys run under the locks of all their slots at once.
+pub(crate) const KEYS_MAX: usize = 512;
+/// Requests with several keys and up to this many bytes run under the locks of all their slots at once.
+pub(crate) const BYTES_MAX: usize = 1024 * 1024;
+/// Number of keys in the first chunk of a command that reads values, since their lengths are unknown.
+const FIRST_KEYS: usize = 64;
+/// The target for the bytes of values in a chunk.
+const CHUNK_REPLY_BYTES: usize = 1024 * 1024;
+/// A reply is buffered up to this many bytes before any of it is sent, so that a failure can still replace it by an error.
+const BUFFERED_REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// It is also sent once it exceeds one part in this many of the limit for client buffers, which would disconnect its client.
+const BUFFERED_REPLY_SHARE: usize = 8;
+
+/// Returns whether a request has to run in chunks: it is large, and its keys are in several slots.
+pub(crate) fn is_needed(request: Request<'_>) -> bool {
+    let Request { spec, args, db, .. } = request;
+    let mut slots = spec.keys.positions(args).map(|at| db.slot_of(args.at(at)));
+    matches!(spec.run, Run::Split { .. })
+        && (slots.len() > KEYS_MAX || request.length() > BYTES_MAX)
+        && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
+}
+
+/// Runs a command in chunks.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
+    barrier::spawn(shared, request, async |shared, command, out| {
+        let split = SplitRequest { head: command.head, args: command.args.as_args() };
+        check_slot(shared, &split).await?;
+        match command.head.spec.run {
+            Run::Split { merge: MergePolicy::Values, .. } => {
+                read(shared, split, command, out).await
+            }
+            _ => write(shared, split, command, out).await,
+        }
+    });
+}
+
+/// Runs a command with a single result for all keys.
+async fn write(
+    shared: &ConnectionState,
+    split: SplitRequest<'_>,
+    command: &BarrierCommand,
+    out: &mut BytesMut,
+) -> Result<(), Error> {
+    let keys = split.keys();
+    let mut next = 0;
+    let mut total = MergedReply::new(&split.head.spec.run, 0..0);
+    let mut pause = TimeSlice::new();
+    while next < keys {
+        let chunk = chunk_from(next, keys.min(next + KEYS_MAX), |key| split.key_bytes(key));
+        next = chunk.end;
+        total.join(&split::run_parts(shared, &split, chunk, &command.report).await?);
+        pause.step().await;
+    }
+    total.write(&mut Reply::new(out, split.head.version));
+    Ok(())
+}
+
+/// Runs a command that replies with a value for each key, and sends them as the client reads them. If a chunk fails after the reply
+/// has begun, the connection is closed: clients would take an error inside the array for a value.
+async fn read(
+    shared: &ConnectionState,
+    split: SplitRequest<'_>,
+    command: &BarrierCommand,
+    out: &mut BytesMut,
+) -> Result<(), Error> {
+    let keys = split.keys();
+    let mut next = 0;
+    let mut keys_max = FIRST_KEYS;
+    let version = split.head.version;
+    let mut is_sent = false;
+    let mut pause = TimeSlice::new();
+    Reply::new(out, version).array(keys);
+    while next < keys {
+        let chunk = chunk_from(next, keys.min(next + keys_max), |key| split.key_bytes(key));
+        let count = chunk.len();
+        let end = chunk.end;
+        match split::run_parts(shared, &split, chunk, &command.report).await {
+            Ok(merged) => {
+                let before = out.len();
+                merged.write_rest(&mut Reply::new(out, version));
+                let bytes_each = (out.len() - before) / count + 1;
+                keys_max = (CHUNK_REPLY_BYTES / bytes_each).clamp(1, KEYS_MAX);
+            }
+            Err(error) if count > 1 && [reply_too_large(), load_too_large()].contains(&error) => {
+                keys_max = count / 2;
+                continue;
+            }
+            Err(error) if !is_sent => return Err(error),
+            Err(error) => {
+                static LOG: LogRateLimiter = LogRateLimiter::new();
+                let client = shared.client_id;
+                let command = split.head.spec.name;
+                LOG.log(|others| tracing::warn!(client, command, %error, others, "closing a client: a command failed after its reply had begun. Fix the error, or read fewer keys at once to get it as a reply"));
+                shared.node.stats.errors.add(&error.code(), 1);
+                shared.abort_reply().await;
+            }
+        }
+        next = end;
+        let clients = &shared.node.clients;
+        let buffered_max =
+            BUFFERED_REPLY_BYTES_MAX.min(clients.buffer_bytes_max() / BUFFERED_REPLY_SHARE);
+        let must_send = is_sent || out.len() > buffered_max || clients.is_memory_short();
+        // Bytes that are sent count as unread replies instead.
+        let buffered_bytes = if must_send { 0 } else { out.capacity() };
+        shared.set_barrier_bytes(command.args.memory_bytes() + buffered_bytes);
+        if must_send && shared.send_part(command.reply_index, out).await {
+            // A kept buffer would count towards no limit, and the first part may be much larger than the later ones.
+            (*out, is_sent) = (BytesMut::new(), true);
+        }
+        pause.step().await;
+    }
+    Ok(())
+}
+
+/// Returns the next keys that fit under one lock, among those before `last`: at least one.
+fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> Range<usize> {
+    let mut end = first + 1;
+    let mut bytes = bytes_of(first);
+    while end < last {
+        bytes += bytes_of(end);
+        if bytes > BYTES_MAX {
+            break;
+        }
+        end += 1;
+    }
+    first..end
+}
+
+/// Checks for a cluster port that all keys are in one slot, and that this node owns it.
+pub(crate) async fn check_slot(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+) -> Result<(), Error> {
+    if shared.mode != Mode::Cluster {
+        return Ok(());
+    }
+    let mut pause = TimeSlice::new();
+    let slot = split.slot(0);
+    let keys = split.keys();
+    for first in (0..keys).step_by(KEYS_MAX) {
+        if (first..keys.min(first + KEYS_MAX)).any(|key| split.slot(key) != slot) {
+            return Err(Error::CrossSlot);
+        }
+        pause.step().await;
+    }
+    match forward::address(shared, slot) {
+        Some(address) => Err(Error::Moved { slot: slot.get(), address }),
+        None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_chunk_ends_with_its_keys_or_its_bytes_and_has_one_key_at_least() {
+        assert_eq!(chunk_from(0, 10, |_| 8), 0..10);
+        assert_eq!(chunk_from(0, 10, |_| BYTES_MAX / 3), 0..3);
+        assert_eq!(chunk_from(9, 10, |_| BYTES_MAX * 2), 9..10);
+    }
+}

@@ -1,0 +1,456 @@
+//! Runs commands in one slot: here if this node owns it, else at the owner, until they are answered or their time is
+//! over.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use annulet_cluster::slot::SlotState;
+use annulet_cluster::view::View;
+use annulet_commands::Mode;
+use annulet_net::clock;
+use annulet_resp::{Error, Progress, RequestParser};
+use annulet_ring::Slot;
+use bytes::BytesMut;
+
+use super::{offload, split};
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::{Call, NotRun, outcome_unknown};
+use crate::exec::run;
+use crate::exec::stall;
+use crate::info::server_view::cluster_host_and_port;
+use crate::node::Node;
+use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS, OVERLOADED};
+use crate::peer::{LinkResponse, PeerLink, PeerLinks, ResponseHandler};
+use crate::session::connection::failover::InDoubtRequest;
+use crate::session::connection::frame::Route;
+use crate::session::connection::order::{
+    AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand,
+};
+use crate::session::connection::state::ConnectionState;
+use crate::session::retry::WaitReason;
+use crate::state::stats;
+use crate::state::stats::CallReport;
+use crate::util::notify;
+
+/// Pause before an owner that could not be reached is tried again, unless the topology changes first, in milliseconds.
+const RETRY_PAUSE_MS: u64 = 20;
+/// How long a cluster client waits for a slot before it is redirected to the node that it may have come from (R11).
+const REDIRECT_DELAY_MS: u64 = 100;
+
+/// Returns the link to the owner of a slot, if it is another node that can be reached.
+pub(crate) fn route(
+    shared: &ConnectionState,
+    view: &View,
+    slot: Slot,
+) -> Option<Route<Rc<PeerLink>>> {
+    let node = &shared.node;
+    let member = view.owner_member(slot).filter(|member| member.node != node.topology.me())?;
+    let owner = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
+    Some(Route { owner, topology: view.version() })
+}
+
+/// The routes that one batch has used: to find a route takes longer than to forward a request.
+#[derive(Default)]
+pub(crate) struct RouteCache {
+    view: Option<Arc<View>>,
+    /// A slot of each owner, and the link to that owner.
+    links: Vec<(Slot, Rc<PeerLink>)>,
+}
+
+impl RouteCache {
+    /// Returns what [`route`] returned at the first call for the slot's owner.
+    pub(crate) fn route(
+        &mut self,
+        shared: &ConnectionState,
+        slot: Slot,
+    ) -> Option<Route<Rc<PeerLink>>> {
+        let view = self.view.get_or_insert_with(|| shared.node.topology.view());
+        let owner = |slot| view.owner(slot).map(std::ptr::from_ref);
+        if let Some((_, link)) = self.links.iter().find(|(known, _)| owner(*known) == owner(slot)) {
+            return Some(Route { owner: Rc::clone(link), topology: view.version() });
+        }
+        route(shared, view, slot).inspect(|route| self.links.push((slot, Rc::clone(&route.owner))))
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.view = None;
+        self.links.clear();
+    }
+}
+
+/// Runs or sends commands that are ready, and starts the task that retries blocked ones.
+pub(crate) fn advance(shared: &Rc<ConnectionState>) {
+    let mut order = shared.order.borrow_mut();
+    let mut executor = LocalExecutor { shared, started: Vec::new() };
+    if order.is_ready() {
+        shared.tried_at(change(&shared.node));
+        order.advance(&mut executor);
+    }
+    let newly_blocked = order.take_newly_blocked();
+    drop(order);
+    for command in executor.started {
+        match command.slots.len() {
+            0 | 1 => offload::spawn(shared, command),
+            _ => split::spawn(shared, command),
+        }
+    }
+    if newly_blocked {
+        match shared.retrying.replace(true) {
+            true => shared.blocked.raise(),
+            false => drop(tokio::task::spawn_local(retry(Rc::clone(shared)))),
+        }
+    }
+}
+
+/// The number of changes on this node so far.
+fn change(node: &Node) -> u64 {
+    *node.slots.changes().borrow()
+}
+
+/// Retries blocked slot queues after each change, and after a pause.
+async fn retry(shared: Rc<ConnectionState>) {
+    let mut changes = shared.node.slots.changes();
+    let mut tried_ms = clock::boot_millis();
+    while let Some(until) = next_try(&shared, tried_ms + RETRY_PAUSE_MS) {
+        let now = *changes.borrow_and_update();
+        if now == shared.tried.get() && clock::boot_millis() < until {
+            tokio::select! {
+                _ = changes.changed() => {}
+                () = tokio::time::sleep(notify::until(until)) => {}
+                () = shared.blocked.raised() => {}
+            }
+            continue;
+        }
+        tried_ms = clock::boot_millis();
+        shared.tried.set(now);
+        shared.order.borrow_mut().unblock();
+        shared.start();
+        shared.wake.raise();
+    }
+    shared.tried.set(u64::MAX);
+    shared.retrying.set(false);
+}
+
+/// Returns when a blocked slot queue is to be retried even without a change, in boot milliseconds, but not before `soon`.
+fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
+    let order = shared.order.borrow();
+    let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
+        // In time to renew the deadline.
+        WaitReason::Unavailable => {
+            deadline.min(soon + shared.node.settings.initial.forward_timeout_ms / 4)
+        }
+        WaitReason::NoOwner => deadline,
+        WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
+        WaitReason::Unreachable(_) => deadline.min(soon),
+    });
+    tries.min()
+}
+
+/// Returns until when a command with this deadline waits for a slot that is promised to this node.
+fn redirect_deadline(shared: &ConnectionState, deadline: u64) -> u64 {
+    deadline.saturating_sub(shared.node.settings.initial.forward_timeout_ms) + REDIRECT_DELAY_MS
+}
+
+/// Runs waiting commands on this node.
+struct LocalExecutor<'a> {
+    shared: &'a Rc<ConnectionState>,
+    started: Vec<Rc<PendingCommand>>,
+}
+
+impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
+    fn attempt(
+        &mut self,
+        slot: Slot,
+        command: &PendingCommand,
+        last: Option<&WaitReason>,
+    ) -> AttemptOutcome<Rc<PeerLink>> {
+        let shared = self.shared;
+        let now = clock::boot_millis();
+        let node = &shared.node;
+        if shared.is_abandoned() {
+            // Dropped like the unread input of the connection: what it popped would be lost, and what it wrote might overwrite a
+            // later write of the same client on a new connection.
+            shared.replies.borrow_mut().fill(command.reply_index, &[]);
+            return AttemptOutcome::Settled;
+        }
+        if !shared.has_room_at(command.reply_index)
+            && node.topology.view().owner(slot) == Some(&node.topology.me())
+        {
+            // Backpressure: tried again after a pause, for as long as the client needs.
+            command.deadline.set(now + node.settings.initial.forward_timeout_ms);
+            return AttemptOutcome::Blocked(WaitReason::Unreachable(
+                "earlier replies are unread".to_owned(),
+            ));
+        }
+        let deadline = command.deadline.get();
+        let is_late = now >= deadline;
+        if let Some(reason) = shared.pending_failover_reason(slot) {
+            let wait_reason = WaitReason::Unreachable(reason);
+            if !is_late {
+                return AttemptOutcome::Blocked(wait_reason);
+            }
+            shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
+            return AttemptOutcome::Settled;
+        }
+        let wait_reason = match (run_local(shared, slot, command), shared.mode) {
+            (Ok(()), _) => return AttemptOutcome::Settled,
+            (Err(NotRun::NeedsOffload), _) => return AttemptOutcome::NeedsOffload,
+            (Err(NotRun::Unavailable), _) => WaitReason::Unavailable,
+            // The owner has redirected the client here, and this node has not received that configuration yet.
+            (Err(NotRun::NotOwner), Mode::Cluster)
+                if is_about_to_be_ours(shared, slot)
+                    && now < redirect_deadline(shared, deadline) =>
+            {
+                WaitReason::AwaitingCommit
+            }
+            (Err(NotRun::NotOwner), Mode::Cluster) => match address(shared, slot) {
+                Some(address) => {
+                    let error = Error::Moved { slot: slot.get(), address };
+                    shared.fail(command.reply_index, command.head.spec, &error);
+                    return AttemptOutcome::Settled;
+                }
+                None => WaitReason::NoOwner,
+            },
+            (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
+                match route(shared, &shared.node.topology.view(), slot) {
+                    Some(route) if !is_late => return AttemptOutcome::NotOwner(route),
+                    Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
+                    None => WaitReason::NoOwner,
+                }
+            }
+        };
+        let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
+        // Renewed early enough that there is time left to ask a new owner.
+        let is_due = now + timeout_ms / 2 >= deadline;
+        // The slot may have reopened since the command was tried.
+        let is_passing =
+            || stall::will_reopen(&shared.node, slot) || stall::is_open(&shared.node, slot);
+        if is_due && wait_reason == WaitReason::Unavailable && is_passing() {
+            command.deadline.set(now + timeout_ms);
+        }
+        if now < command.deadline.get() {
+            return AttemptOutcome::Blocked(wait_reason);
+        }
+        shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
+        AttemptOutcome::Settled
+    }
+
+    fn start(&mut self, command: Rc<PendingCommand>) {
+        self.started.push(command);
+    }
+}
+
+/// Returns the address for cluster clients of a slot's owner, if it is another node.
+pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
+    let view = shared.node.topology.view();
+    let me = shared.node.topology.me();
+    let owner = view.owner_member(slot).filter(|member| member.node != me)?;
+    let (host, port) = cluster_host_and_port(&owner.addresses);
+    Some(format!("{host}:{port}"))
+}
+
+/// The error for a command that was not sent in time, because earlier ones were not answered.
+fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
+    let view = shared.node.topology.view();
+    let reason = view.owner(slot).and_then(|owner| shared.node.network.unreachable.reason(owner));
+    let silent = || "it has not answered the commands before this one".to_owned();
+    WaitReason::Unreachable(reason.unwrap_or_else(silent))
+}
+
+/// Whether this node holds a complete export of the slot that the NameNode has not confirmed yet.
+fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
+    let guard = shared.node.slots.keyspace().lock(slot);
+    matches!(guard.companion().state(), SlotState::Importing { sealed: true, .. })
+}
+
+/// Runs a waiting command on this node if possible, and stores its reply.
+fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> Result<(), NotRun> {
+    let mut parser = RequestParser::new(LIMITS);
+    let mut out = BytesMut::new();
+    let Ok(Progress::Request { .. }) = parser.parse(&command.request) else {
+        debug_assert!(false, "only requests that were understood wait");
+        return Err(NotRun::Unavailable);
+    };
+    let dedup = shared.local_retry(command.reply_index);
+    let call = Call {
+        dedup: dedup.as_ref(),
+        tracker_id: shared.tracker_id.get(),
+        ..command.head.call(parser.args(&command.request))
+    };
+    let report =
+        run::execute_buffered(&shared.node, &call, &[slot], &mut out, command.head.version)?;
+    shared.answer(command, &report, &out);
+    Ok(())
+}
+
+/// Sends a frame to its owner.
+pub(crate) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
+    let sent = {
+        let order = shared.order.borrow();
+        let Some(frame) = order.frame(id) else { return };
+        stats::add(&shared.node.stats.forwarded, frame.commands.len() as u64);
+        let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
+        frame.retryable_since.set(shared.retryable_send_time());
+        let ids = frame
+            .retryable_since
+            .get()
+            .map(|sent| shared.encode_ids(sent, frame.commands.iter().map(|it| it.reply_index)));
+        frame.owner.ask((handler, id), frame.deadline, |id, out| {
+            ForwardRequest {
+                id,
+                db: frame.db,
+                version: frame.version,
+                budget_ms: frame.deadline.saturating_sub(clock::boot_millis()),
+                topology: frame.topology,
+                count: frame.commands.len() as u32,
+                requests: &frame.requests,
+                tracker_id: shared.tracker_id.get(),
+                ids: ids.as_deref().unwrap_or_default(),
+            }
+            .encode(out);
+        })
+    };
+    if let Err(reason) = sent {
+        shared.send_back(id, &reason);
+        advance(shared);
+    }
+}
+
+impl ResponseHandler for ConnectionState {
+    fn answered(&self, id: usize, answer: LinkResponse<'_>) -> bool {
+        match answer {
+            LinkResponse::Results(table, replies) => {
+                if !replies.is_empty() {
+                    // The owner makes progress: the rest of a pipeline that it slows down must not time out.
+                    let deadline =
+                        clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
+                    self.waits_until(id, deadline);
+                }
+                self.settle(id, table.results(replies));
+            }
+            LinkResponse::Unsent(reason) => self.send_back(id, reason),
+            LinkResponse::Unknown { reason, may_fail_over } => {
+                self.give_up(id, reason, may_fail_over)
+            }
+            LinkResponse::Gathered(_) => self.give_up(id, "unexpected response", true),
+        }
+        self.wake.raise();
+        self.count();
+        self.order.borrow().frame(id).is_none()
+    }
+
+    fn waits_until(&self, id: usize, deadline: u64) {
+        self.order.borrow_mut().extend_frame(id, deadline);
+    }
+}
+
+impl ConnectionState {
+    /// Notes for [`retry`] the number of changes at which slot queues were tried.
+    fn tried_at(&self, change: u64) {
+        self.tried.set(self.tried.get().min(change));
+    }
+
+    /// Stores the replies of an answer, and puts back the commands that did not run.
+    fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
+        let mut order = self.order.borrow_mut();
+        let mut replies = self.replies.borrow_mut();
+        for (index, result) in results.enumerate() {
+            if let ForwardResult::Deferred = result {
+                continue;
+            }
+            let Some(sent) = order.unsettled(id, index) else { continue };
+            let settled = match result {
+                ForwardResult::Reply { reply, report } => {
+                    let request = order
+                        .frame(id)
+                        .filter(|_| !report.is_empty())
+                        .map_or(&[][..], |frame| frame.request(index));
+                    self.record(
+                        sent.spec,
+                        RequestArgs::Encoded(request),
+                        &CallReport::decode(report).unwrap_or_default(),
+                        reply,
+                    );
+                    replies.fill(sent.reply_index, reply);
+                    FrameOutcome::Answered
+                }
+                ForwardResult::Deferred | ForwardResult::Again => FrameOutcome::Again,
+                ForwardResult::NotOwner => {
+                    // The number first, then the view: a change in between leads to one more try.
+                    self.tried_at(change(&self.node));
+                    match order.frame(id).map(|frame| frame.topology) {
+                        Some(topology) if topology == self.node.topology.view().version() => {
+                            FrameOutcome::Blocked(WaitReason::Unavailable)
+                        }
+                        Some(_) | None => FrameOutcome::Again,
+                    }
+                }
+                ForwardResult::Overloaded | ForwardResult::Malformed => {
+                    self.tried_at(change(&self.node));
+                    let reason = match result {
+                        ForwardResult::Overloaded => {
+                            // Backpressure: the owner is up, and the commands that wait there end.
+                            let timeout_ms = self.node.settings.initial.forward_timeout_ms;
+                            order.extend_frame(id, clock::boot_millis() + timeout_ms);
+                            OVERLOADED
+                        }
+                        _ => "it does not know the command",
+                    };
+                    FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()))
+                }
+            };
+            order.settle(id, index, settled);
+        }
+    }
+
+    /// Puts back commands that did not run.
+    fn send_back(&self, id: FrameId, reason: &str) {
+        self.tried_at(change(&self.node));
+        let mut order = self.order.borrow_mut();
+        for (index, _) in order.all_unsettled(id) {
+            order.settle(
+                id,
+                index,
+                FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned())),
+            );
+        }
+    }
+
+    /// Handles the commands of a frame that may have run: they are retried after a failover, or fail.
+    fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
+        self.tried_at(change(&self.node));
+        let mut order = self.order.borrow_mut();
+        let retryable = order
+            .frame(id)
+            .filter(|_| may_fail_over)
+            .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since.get()?)));
+        for (index, command, again) in order.all_unknown(id) {
+            let blocked = FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()));
+            let settled = match retryable.clone() {
+                _ if again => blocked,
+                Some((owner, sent)) => {
+                    self.note_in_doubt(
+                        command.reply_index,
+                        InDoubtRequest {
+                            spec: command.spec,
+                            slot: command.slot,
+                            owner,
+                            sent,
+                            reason: reason.to_owned(),
+                        },
+                    );
+                    blocked
+                }
+                None => {
+                    self.fail(
+                        command.reply_index,
+                        command.spec,
+                        &outcome_unknown(command.spec, reason),
+                    );
+                    FrameOutcome::Answered
+                }
+            };
+            order.settle(id, index, settled);
+        }
+    }
+}

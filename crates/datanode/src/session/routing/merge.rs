@@ -1,0 +1,186 @@
+//! Merges the replies to the parts of a split command.
+
+use std::ops::Range;
+
+use annulet_commands::{MergePolicy, Run};
+use annulet_resp::{Error, Reply};
+
+/// The merged replies so far.
+#[derive(Debug)]
+pub(crate) enum MergedReply {
+    Sum(i64),
+    Ok,
+    /// A transaction has not run, because a watched key has changed.
+    Aborted,
+    /// The element of each key in the reply.
+    Values {
+        /// Index of the first key among all keys of the command.
+        first: usize,
+        values: Vec<Vec<u8>>,
+    },
+}
+
+impl MergedReply {
+    /// Creates an empty result for these of the command's keys.
+    pub(crate) fn new(run: &Run, keys: Range<usize>) -> Self {
+        match run {
+            Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
+            Run::Split { merge: MergePolicy::Values, .. } => {
+                Self::Values { first: keys.start, values: vec![Vec::new(); keys.len()] }
+            }
+            Run::Split { merge: MergePolicy::Ok, .. }
+            | Run::Keys(_)
+            | Run::Blocking(_)
+            | Run::Session(_)
+            | Run::Slots { .. }
+            | Run::Scan
+            | Run::Transaction(_)
+            | Run::PubSub(_) => Self::Ok,
+        }
+    }
+
+    /// Adds the reply to the part with these keys. An error reply becomes the reply to the whole command.
+    pub(crate) fn add(&mut self, keys: &[usize], reply: &[u8]) -> Result<(), Error> {
+        let unexpected = || Error::Other("ERR unexpected reply from another node".to_owned());
+        let (line, rest) = split_line(reply).ok_or_else(unexpected)?;
+        match (self, line.split_first()) {
+            (_, Some((b'-', text))) => {
+                return Err(Error::Other(String::from_utf8_lossy(text).into_owned()));
+            }
+            (merged @ Self::Values { .. }, Some((b'*', b"-1") | (b'_', _))) => {
+                *merged = Self::Aborted
+            }
+            (Self::Sum(sum), Some((b':', number))) => {
+                *sum += annulet_resp::parse_integer(number).ok_or_else(unexpected)?;
+            }
+            (Self::Ok, Some((b'+', _))) => {}
+            (Self::Values { first, values }, Some((b'*', _))) => {
+                let mut rest = rest;
+                for &key in keys {
+                    let (element, tail) = split_element(rest).ok_or_else(unexpected)?;
+                    values[key - *first] = element.to_vec();
+                    rest = tail;
+                }
+            }
+            (Self::Sum(_) | Self::Ok | Self::Aborted | Self::Values { .. }, _) => {
+                return Err(unexpected());
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the result for the next keys: a sum, or OK.
+    pub(crate) fn join(&mut self, next: &Self) {
+        if let (Self::Sum(sum), Self::Sum(more)) = (self, next) {
+            *sum += more;
+        }
+    }
+
+    /// Returns all values as they are encoded.
+    pub(crate) fn into_values(self) -> Vec<Vec<u8>> {
+        match self {
+            Self::Values { values, .. } => values,
+            Self::Sum(_) | Self::Ok | Self::Aborted => Vec::new(),
+        }
+    }
+
+    /// Returns all values as plain strings; a missing one is empty.
+    fn strings(&self) -> Vec<Vec<u8>> {
+        let Self::Values { values, .. } = self else { return Vec::new() };
+        let string = |element: &Vec<u8>| {
+            let (line, _) = split_line(element)?;
+            element.get(line.len() + 2..element.len().checked_sub(2)?).map(<[u8]>::to_vec)
+        };
+        values.iter().map(|element| string(element).unwrap_or_default()).collect()
+    }
+
+    /// Returns the first values as plain strings; a missing one is empty.
+    pub(crate) fn into_strings<const N: usize>(self) -> [Vec<u8>; N] {
+        let mut strings = self.strings().into_iter();
+        std::array::from_fn(|_| strings.next().unwrap_or_default())
+    }
+
+    /// Writes the whole reply.
+    pub(crate) fn write(&self, reply: &mut Reply<'_>) {
+        if let Self::Values { values, .. } = self {
+            reply.array(values.len());
+        }
+        self.write_rest(reply);
+    }
+
+    /// Writes the reply without its header.
+    pub(crate) fn write_rest(&self, reply: &mut Reply<'_>) {
+        match self {
+            Self::Sum(sum) => reply.integer(*sum),
+            Self::Ok => reply.ok(),
+            Self::Aborted => reply.null_array(),
+            Self::Values { values, .. } => values.iter().for_each(|value| reply.raw(value)),
+        }
+    }
+}
+
+fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+    let end = reply.windows(2).position(|pair| pair == b"\r\n")?;
+    Some((&reply[..end], &reply[end + 2..]))
+}
+
+/// Splits the first complete reply from the rest.
+fn split_element(reply: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut end = 0;
+    let mut left = 1_usize;
+    while left > 0 {
+        left -= 1;
+        let (line, _) = split_line(reply.get(end..)?)?;
+        end += line.len() + 2;
+        let (kind, number) = line.split_first()?;
+        let length = || usize::try_from(annulet_resp::parse_integer(number)?.max(0)).ok();
+        match kind {
+            b'$' | b'=' if number != b"-1" => end = end.checked_add(length()? + 2)?,
+            b'*' | b'~' | b'>' => left = left.checked_add(length()?)?,
+            b'%' => left = left.checked_add(length()?.checked_mul(2)?)?,
+            _ => {}
+        }
+    }
+    reply.split_at_checked(end)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+
+    #[test]
+    fn values_of_the_parts_come_in_the_order_of_the_keys() {
+        let mut merged = MergedReply::Values { first: 0, values: vec![Vec::new(); 4] };
+        merged.add(&[1, 3], b"*2\r\n$2\r\n\r\n\r\n$-1\r\n").expect("two values");
+        merged.add(&[0, 2], b"*2\r\n_\r\n$0\r\n\r\n").expect("two values");
+        let mut out = BytesMut::new();
+        merged.write(&mut Reply::new(&mut out, annulet_resp::Version::Resp2));
+        assert_eq!(&out[..], b"*4\r\n_\r\n$2\r\n\r\n\r\n$0\r\n\r\n$-1\r\n");
+    }
+
+    #[test]
+    fn values_are_strings_again_and_empty_where_there_is_none() {
+        let mut merged = MergedReply::Values { first: 0, values: vec![Vec::new(); 4] };
+        merged
+            .add(&[0, 1, 2, 3], b"*4\r\n$3\r\na\r\n\r\n$-1\r\n_\r\n$0\r\n\r\n")
+            .expect("four values");
+        assert_eq!(merged.into_strings(), [&b"a\r\n"[..], b"", b"", b""]);
+    }
+
+    #[test]
+    fn an_error_of_a_part_is_the_error_of_all_and_nonsense_is_refused() {
+        let mut merged = MergedReply::Sum(1);
+        assert_eq!(
+            merged.add(&[0], b"-WRONGTYPE x\r\n").expect_err("an error").to_string(),
+            "WRONGTYPE x"
+        );
+        assert!(merged.add(&[0], b"+OK\r\n").is_err());
+        assert!(merged.add(&[0], b":12").is_err());
+        assert!(merged.add(&[0], b":41\r\n").is_ok());
+        assert!(matches!(merged, MergedReply::Sum(42)));
+        let mut values = MergedReply::Values { first: 7, values: vec![Vec::new(); 1] };
+        assert!(values.add(&[7], b"*1\r\n$9\r\nshort\r\n").is_err());
+    }
+}

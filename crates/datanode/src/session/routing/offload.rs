@@ -1,0 +1,63 @@
+//! Offloads a slow command of a client. Later commands of the connection on the same slot wait for it.
+
+use std::rc::Rc;
+
+use annulet_net::clock;
+use bytes::BytesMut;
+
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::OwnedCall;
+use crate::peer::scripts;
+use crate::peer::wire::parse_request;
+use crate::session::connection::order::PendingCommand;
+use crate::session::connection::state::ConnectionState;
+
+/// Runs a command that is the first in the queue of its slot, or has no slot, and sets its reply.
+pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
+    let shared = Rc::clone(shared);
+    tokio::task::spawn_local(async move {
+        let mut has_run = run(&shared, &command).await;
+        // No queue retries a script without keys.
+        while !has_run && command.slots.is_empty() {
+            has_run = run(&shared, &command).await;
+        }
+        // The time for which it has waited and run counts neither for it nor for those behind it.
+        let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+        shared.order.borrow_mut().extend(&command, deadline);
+        if has_run {
+            shared.release(&command);
+        } else {
+            shared.order.borrow_mut().put_back(&command);
+            shared.wake.raise();
+        }
+    });
+}
+
+/// Returns false if the command has not run.
+async fn run(shared: &ConnectionState, command: &PendingCommand) -> bool {
+    let work = async {
+        // One at a time, so that one connection neither takes all threads nor doubles all its requests in memory.
+        let _permit = shared.offload_permit().acquire().await;
+        let call = OwnedCall::new(command.head, parse_request(&command.request)?);
+        let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
+        scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), || u64::MAX)
+            .await
+            .ok()
+    };
+    let done = tokio::select! {
+        biased;
+        // The client has closed its connection. What it wanted to write is still written.
+        () = shared.abandoned(), if !command.head.spec.is_write() => return true,
+        done = work => done,
+    };
+    let Some(done) = done else { return false };
+    shared.record(
+        command.head.spec,
+        RequestArgs::Encoded(&command.request),
+        &done.report,
+        &done.reply,
+    );
+    let reply = if shared.is_abandoned() { BytesMut::new() } else { done.reply };
+    shared.replies.borrow_mut().fill_owned(command.reply_index, reply);
+    true
+}
