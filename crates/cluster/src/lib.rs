@@ -5,6 +5,7 @@
 
 pub mod activity;
 pub mod coordinator;
+pub mod gate;
 pub mod message;
 pub mod migration;
 #[cfg(test)]

@@ -9,12 +9,13 @@
 //! leader goes on.
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
-//! model, of replicas and failover.
+//! model, of replicas and failover. [`gate`] is a third one, of the reply gate alone.
 
 mod action;
 mod control_link;
 mod data_node;
 mod explore;
+mod gate;
 mod liveness;
 mod migration_stream;
 mod name_node;

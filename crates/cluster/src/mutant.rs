@@ -42,6 +42,16 @@ pub enum Mutant {
     M18,
     /// A NameNode writes to etcd without the fence, so also after another one has taken over.
     M19,
+    /// The reply gate does not fail the replies of a slot that the node has lost. In the model only.
+    M20,
+    /// A read without a lease is answered without a round trip to the replicas. In the model only.
+    M21,
+    /// The reply gate releases the replies that waited for a removed replica before the log has the removal. In the model only.
+    M22,
+    /// Merging two tickets forgets that the earlier one was revoked. In the model only.
+    M23,
+    /// The reply gate does not wait for the log. In the model only.
+    M24,
     /// A receiver runs forwarded requests that arrive late: it has no fence, lets no frame expire, and keeps its links when it is deposed.
     M30,
     /// The NameNode demotes no node.

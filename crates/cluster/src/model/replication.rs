@@ -1,7 +1,7 @@
 //! A model check of replication in sync mode: one slot, its owner and its replicas, on up to four DataNodes.
 //!
-//! [`crate::coordinator::Coordinator`], [`crate::slot::Slot`], [`crate::view::View`] and [`crate::replication::LeaseGrants`] are those
-//! of the product. [`data_node`] states what the DataNode has to do around them.
+//! [`crate::coordinator::Coordinator`], [`crate::slot::Slot`], [`crate::view::View`], [`crate::replication::LeaseGrants`] and
+//! [`crate::gate::Gate`] are those of the product. [`data_node`] states what the DataNode has to do around them.
 //!
 //! Simplifications, each of which allows at least as much as reality:
 //! - A crash, a pause and a partition are one fault: the NameNode's probes fail, and the node may go on or not.

@@ -57,7 +57,7 @@ impl ReplicatedCluster {
         let can_submit = !node.outbox.is_empty() && self.name_node.is_linked[n];
         actions.extend(can_submit.then_some(ReplicationAction::Submit(n)));
         for (peer, stream) in node.streams.iter().enumerate() {
-            let is_due = !stream.records.is_empty() || stream.is_awaited && !stream.has_lease;
+            let is_due = !stream.records.is_empty() || stream.is_awaited() && !stream.has_lease;
             if is_due && stream.peer.as_ref() == Some(&self.nodes[peer].me) {
                 actions.push(ReplicationAction::Deliver(n, peer));
             }
@@ -85,7 +85,7 @@ impl ReplicatedCluster {
         allow(node.slot.access(false) == Access::Run, ReplicationAction::Read(n));
         allow(budget.aborts > 0 && node.migration.is_some(), ReplicationAction::Abort(n));
         for (peer, stream) in node.streams.iter().enumerate() {
-            allow(budget.removals > 0 && stream.is_awaited, ReplicationAction::Remove(n, peer));
+            allow(budget.removals > 0 && stream.is_awaited(), ReplicationAction::Remove(n, peer));
         }
         let is_awaited = !name_node.is_linked[n] && name_node.is_member(n);
         // Without a configuration to miss, a new link changes nothing that an abort does not.
@@ -156,10 +156,11 @@ impl ReplicatedCluster {
 
     fn read(&mut self, n: usize) -> bool {
         let seen = self.seen;
-        let held = self.nodes[n].held.len();
+        let held = self.nodes[n].gate.waiter_count();
         self.node(n).execute(None, seen);
         self.release_replies();
-        let left = self.budget.held_reads.checked_sub(u8::from(self.nodes[n].held.len() > held));
+        let left =
+            self.budget.held_reads.checked_sub(u8::from(self.nodes[n].gate.waiter_count() > held));
         left.map(|left| self.budget.held_reads = left).is_some()
     }
 

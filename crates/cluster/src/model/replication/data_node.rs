@@ -1,10 +1,12 @@
-//! What a DataNode does around the pure rules: replication streams, held replies, and the fence.
+//! What a DataNode does around the pure rules: it keeps replication streams, feeds the reply gate, and raises the fence.
 
 use std::collections::VecDeque;
+use std::task::Poll;
 
 use annulet_ring::{Epoch, NodeRef};
 
 use super::name_node::{MigrationOrder, NAMES, Notice, Request, Topology, index};
+use crate::gate::{self, Gate, GateEvent, StreamId, StreamOffset, Ticket};
 use crate::model::control_link::HashedRc;
 use crate::mutant::{self, Mutant};
 use crate::replication::{LeaseGrants, SlotVersion};
@@ -32,8 +34,19 @@ impl Writes {
 /// A record of a replication stream. `base` is the owner's content before it; a replica learns only its sequence number.
 #[derive(Debug, Clone, Copy, Hash)]
 pub(super) enum Record {
-    Attach { term: Epoch, base_term: Option<Epoch>, base: Writes, began: Epoch },
-    Changes { term: Epoch, base: Writes, write: u8 },
+    Attach {
+        term: Epoch,
+        base_term: Option<Epoch>,
+        base: Writes,
+        began: Epoch,
+    },
+    Changes {
+        term: Epoch,
+        base: Writes,
+        write: u8,
+    },
+    /// The record of a read without a lease.
+    Empty,
 }
 
 /// The replication stream to one node.
@@ -45,8 +58,17 @@ pub(super) struct Stream {
     /// The number of records that the peer has handled without an acknowledgement.
     pub(super) handled: usize,
     pub(super) has_lease: bool,
-    /// Whether replies wait for the peer.
-    pub(super) is_awaited: bool,
+    /// The id of the stream at the gate, while replies wait for the peer.
+    id: Option<StreamId>,
+    /// The offset before the first of `records`. Each record counts as one byte.
+    acknowledged: u64,
+}
+
+impl Stream {
+    /// Returns whether replies wait for the peer.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.id.is_some()
+    }
 }
 
 /// A reply that shows the content of the slot.
@@ -57,8 +79,6 @@ pub(super) struct Reply {
     pub(super) seen_before: Writes,
     /// The epoch at which the content had last become empty.
     pub(super) began: Epoch,
-    /// By stream: the number of records that have to be acknowledged first.
-    awaited: [u8; NAMES.len()],
 }
 
 /// One process of a DataNode.
@@ -70,7 +90,11 @@ pub(super) struct ReplicatingNode {
     pub(super) content: Writes,
     term: Epoch,
     pub(super) streams: [Stream; NAMES.len()],
-    pub(super) held: Vec<Reply>,
+    pub(super) gate: Gate<Reply>,
+    /// The id of the latest stream.
+    last_stream_id: StreamId,
+    /// The replies that have passed the gate in the present step.
+    pub(super) released: Vec<Reply>,
     /// The leases since time last passed; all are granted at time 0.
     pub(super) grants: LeaseGrants,
     /// The topology version of the latest promotion.
@@ -90,7 +114,9 @@ impl ReplicatingNode {
             content: Writes::default(),
             term: Epoch::default(),
             streams: Default::default(),
-            held: Vec::new(),
+            gate: Gate::default(),
+            last_stream_id: 0,
+            released: Vec::new(),
             grants: LeaseGrants::default(),
             fence: 0,
             migration: None,
@@ -117,7 +143,7 @@ impl ReplicatingNode {
         for effect in &effects {
             match effect {
                 SlotEffect::DropData => self.content = Writes::default(),
-                SlotEffect::Deposed => self.held.clear(),
+                SlotEffect::Deposed => self.revoke_replies(),
                 SlotEffect::Fence => {
                     self.fence = self.topology.version;
                     self.grants.fence(self.fence);
@@ -175,56 +201,100 @@ impl ReplicatingNode {
 
     fn begin_term(&mut self, base_term: Option<Epoch>) {
         self.term = self.slot.epoch();
-        for replica in &self.topology.record.replicas {
-            let stream = &mut self.streams[index(replica)];
-            if stream.peer.as_ref() != Some(replica) {
-                *stream = Stream { peer: Some(replica.clone()), ..Stream::default() };
-                self.held.iter_mut().for_each(|reply| reply.awaited[index(replica)] = 0);
+        for replica in &self.topology.clone().record.replicas {
+            let peer = index(replica);
+            if self.streams[peer].peer.as_ref() != Some(replica) {
+                self.stop_waiting_for(peer);
+                self.streams[peer] = Stream { peer: Some(replica.clone()), ..Stream::default() };
             }
-            stream.is_awaited = true;
+            if !self.streams[peer].is_awaited() {
+                self.open_stream(peer);
+            }
         }
         let began = self.topology.record.began;
         self.append(Record::Attach { term: self.term, base_term, base: self.content, began });
     }
 
     fn append(&mut self, record: Record) {
-        self.streams.iter_mut().filter(|it| it.is_awaited).for_each(|it| it.records.push(record));
+        self.streams.iter_mut().filter(|it| it.is_awaited()).for_each(|it| it.records.push(record));
     }
 
+    fn tell_gate(&mut self, event: GateEvent) {
+        // The client of a reply that fails sees nothing of the slot.
+        self.gate.step(event, |reply, outcome| self.released.extend(outcome.map(|()| reply)));
+    }
+
+    fn open_stream(&mut self, peer: usize) {
+        self.last_stream_id += 1;
+        self.streams[peer].id = Some(self.last_stream_id);
+        self.streams[peer].acknowledged = 0;
+        self.tell_gate(GateEvent::StreamOpened(self.last_stream_id));
+    }
+
+    /// Closes a stream at the gate. Its records may still arrive, as they do in a stream that has other slots.
     pub(super) fn stop_waiting_for(&mut self, peer: usize) {
-        (self.streams[peer].is_awaited, self.streams[peer].has_lease) = (false, false);
-        self.held.iter_mut().for_each(|reply| reply.awaited[peer] = 0);
+        self.streams[peer].has_lease = false;
+        if let Some(stream) = self.streams[peer].id.take() {
+            self.tell_gate(GateEvent::StreamClosed { stream, log_position: 0 });
+        }
+    }
+
+    /// Fails the held replies, and detaches the replicas.
+    fn revoke_replies(&mut self) {
+        for stream in self.streams.each_ref().map(|it| it.id).into_iter().flatten() {
+            self.tell_gate(GateEvent::Revoked { stream, generation: 1 });
+        }
+        (0..NAMES.len()).for_each(|peer| self.stop_waiting_for(peer));
+    }
+
+    /// Starts a new gate if no ticket is left, so that states which differ only in past ids and offsets count as one state.
+    pub(super) fn forget_history(&mut self) {
+        if self.gate.waiter_count() == 0 {
+            self.gate = Gate::default();
+            self.last_stream_id = 0;
+            for peer in 0..NAMES.len() {
+                self.streams[peer].acknowledged = 0;
+                if self.streams[peer].is_awaited() {
+                    self.open_stream(peer);
+                }
+            }
+        }
     }
 
     /// Whether all in-sync replicas have acknowledged all records.
     pub(super) fn is_replicated(&self) -> bool {
-        self.streams.iter().all(|it| !it.is_awaited || it.records.is_empty())
+        self.streams.iter().all(|it| !it.is_awaited() || it.records.is_empty())
     }
 
-    /// Runs a read, or the write with this number, and holds its reply.
+    /// Runs a read, or the write with this number, and gives its reply to the gate.
     pub(super) fn execute(&mut self, write: Option<u8>, seen_before: Writes) {
         if let Some(write) = write {
             self.append(Record::Changes { term: self.term, base: self.content, write });
             self.content = self.content.then(write);
         }
-        let waits = write.is_some() || !mutant::is(Mutant::M9);
-        let awaited = self
-            .streams
-            .each_ref()
-            .map(|it| if it.is_awaited && waits { it.records.len() as u8 } else { 0 });
-        let began = self.topology.record.began;
-        self.held.push(Reply { content: self.content, seen_before, began, awaited });
-    }
-
-    /// Returns the position of a held reply that may be sent.
-    pub(super) fn releasable(&self) -> Option<usize> {
-        let has_leases = self.streams.iter().all(|it| !it.is_awaited || it.has_lease);
-        self.held.iter().position(|reply| has_leases && reply.awaited == [0; NAMES.len()])
+        let has_all_leases = || self.streams.iter().all(|it| !it.is_awaited() || it.has_lease);
+        let needs_confirmation = gate::needs_confirmation(write.is_some(), has_all_leases);
+        if needs_confirmation {
+            self.append(Record::Empty);
+        }
+        let mut ticket = Ticket::default();
+        let waits = write.is_some() || needs_confirmation || !mutant::is(Mutant::M9);
+        for it in self.streams.iter().filter(|it| waits && !it.records.is_empty()) {
+            let offset = it.acknowledged + it.records.len() as u64;
+            if let Some(stream) = it.id {
+                ticket.wait_for_replica(StreamOffset { stream, generation: 0, offset });
+            }
+        }
+        let reply = Reply { content: self.content, seen_before, began: self.topology.record.began };
+        if self.gate.check_or_wait(&ticket, || reply) == Poll::Ready(Ok(())) {
+            self.released.push(reply);
+        }
     }
 
     /// Handles a record as a replica.
     pub(super) fn follow(&mut self, record: Record) -> RecordAction {
         let (action, base, write) = match record {
+            Record::Empty => return RecordAction::Skip,
             Record::Attach { term, base_term, base, began } => {
                 let role = Role::Replica;
                 let failover = Epoch::default();
@@ -256,10 +326,11 @@ impl ReplicatingNode {
     /// Handles the acknowledgement of all records that a peer has handled.
     pub(super) fn acknowledged(&mut self, peer: usize) {
         let stream = &mut self.streams[peer];
-        let count = stream.records.drain(..std::mem::take(&mut stream.handled)).count() as u8;
-        stream.has_lease = stream.is_awaited;
-        for reply in &mut self.held {
-            reply.awaited[peer] = reply.awaited[peer].saturating_sub(count);
+        stream.acknowledged +=
+            stream.records.drain(..std::mem::take(&mut stream.handled)).count() as u64;
+        stream.has_lease = stream.is_awaited();
+        if let Stream { id: Some(stream), acknowledged: offset, .. } = *stream {
+            self.tell_gate(GateEvent::Acknowledged { stream, offset });
         }
     }
 

@@ -99,7 +99,8 @@ fn a_node_that_misses_configurations_survives_a_failover() {
 #[test]
 #[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
 fn two_replicas_survive_a_failover() {
-    assert_clean((3, 2, Start::Settled, "write write read fail"));
+    assert_clean((3, 2, Start::Settled, "write write fail"));
+    assert_clean((3, 2, Start::Settled, "write read fail"));
     assert_clean((3, 2, Start::Settled, "write fail fail"));
     assert_clean((3, 2, FULL_SYNC, "write fail"));
 }
@@ -147,6 +148,8 @@ fn every_mutant_is_found() {
         (Mutant::M14, (3, 1, Start::Settled, "write fail"), "I"),
         (Mutant::M15, (4, 3, Start::Settled, "write write fail fail"), "R17"),
         (Mutant::M16, (3, 1, FULL_SYNC, "write"), "I14"),
+        (Mutant::M20, (3, 1, Start::Settled, "write fail fail"), "I"),
+        (Mutant::M21, (3, 1, Start::Settled, "write fail"), "I8"),
     ];
     for (mutant, scenario, invariant) in mutants {
         print!("{mutant:?}: ");

@@ -103,17 +103,17 @@ impl ReplicatedCluster {
         }
     }
 
-    /// Sends the held replies that may be sent.
+    /// Sends the replies that have passed the gate.
     pub(super) fn release_replies(&mut self) {
         for n in 0..self.nodes.len() {
-            while let Some(position) = self.nodes[n].releasable() {
-                let reply = self.node(n).held.remove(position);
-                self.observe(reply);
-            }
+            // Only a node that this step has changed is not shared with an earlier state.
+            let Some(node) = Rc::get_mut(&mut self.nodes[n]) else { continue };
+            node.forget_history();
+            std::mem::take(&mut node.released).into_iter().for_each(|reply| self.observe(reply));
         }
     }
 
-    fn observe(&mut self, Reply { content, seen_before, began, .. }: Reply) {
+    fn observe(&mut self, Reply { content, seen_before, began }: Reply) {
         self.action_log.tell(|| format!("    a client sees {content:?}"));
         // An owner that an administrator has given up may go on (R15).
         if began != self.name_node.latest.record.began {
@@ -169,7 +169,7 @@ impl ReplicatedCluster {
             replica.content == owner.content
                 && matches!(replica.slot.state(), SlotState::Replica { is_attached: true, .. })
         };
-        if *owner.slot.state() != SlotState::Owner || !owner.held.is_empty() {
+        if *owner.slot.state() != SlotState::Owner || owner.gate.waiter_count() > 0 {
             Some("I25: the owner does not answer")
         } else if !record.replicas.iter().all(is_attached) || !owner.is_replicated() {
             Some("I25: a replica does not follow")
