@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::durability::dedup::DedupRequest;
+use crate::gated::Gated;
 use crate::state::stats::Completion;
 use crate::util::notify::Cancellation;
 
@@ -62,7 +63,7 @@ pub(crate) enum WaiterState {
     /// It is too slow for that: its own task offloads it, and later requests wait meanwhile.
     Offloaded,
     /// It has run.
-    Served(Completion),
+    Served(Gated<Completion>),
     /// Its task has ended.
     Ended,
 }

@@ -1,41 +1,200 @@
-//! Replication and persistence.
+//! Keeps the promise that no acknowledged write is lost. It takes each write to the replicas and to the disk, and holds the reply until
+//! the write has arrived there.
+//!
+//! # One write through time
+//!
+//! A client sends `SET k v` to the owner of the key's slot. The slot has one replica in sync mode, and the owner has a data directory.
+//!
+//! ```text
+//!      worker of the client              log writer           sender of the stream         replica
+//!  1   locks the slot, runs SET
+//!  2   seals the change record -------> log queue
+//!                              -----------------------------> stream
+//!  3   takes a ticket, unlocks
+//!  4   holds the reply, and goes on
+//!  5                                    writes the file       sends RECORDS -------------> applies and logs the record
+//!  6   gate <-------------------------- log has advanced
+//!      gate <------------------------------------------------ gets ACK <------------------ sends ACK
+//!  7   is woken, and sends OK
+//! ```
+//!
+//! 1. The command changes the key at once. The store collects the effects of the command in the slot's open *change record*.
+//! 2. Before the slot is unlocked, [`Durability::add_to_ticket`] *seals* that record. The store passes it to [`Durability`], which
+//!    appends it to the [log's queue](log_queue) and to the [stream](replication) of each replica. All this happens under the slot's
+//!    lock, so the log and the replicas get the records of a slot in the order of their commands.
+//! 3. The command gets a [`Ticket`]. The ticket names the end of the record in the log and in each stream.
+//! 4. The connection keeps the reply aside, and runs its next commands. No lock is held while a reply waits.
+//! 5. The log writer writes the record to the file, and syncs it if `fsync` is `always`. On a healthy disk the worker writes a small
+//!    batch itself. Meanwhile the stream's sender sends the record, and the replica applies it and writes it to its own log.
+//! 6. Both report their progress to the [reply gate](gate).
+//! 7. When the log and all replicas have the record, the ticket passes. The gate wakes the connection, which sends the reply.
+//!
+//! # Reads
+//!
+//! Between steps 3 and 7 another client can read the new value, although a failover could still undo it. So a read gets a ticket too,
+//! for the latest record of its slot. Usually that record is acknowledged already, the ticket is empty, and the gate is not involved.
+//!
+//! A read also needs proof that this node was still the owner. Each acknowledgement grants a *lease*: the replica promises not to take
+//! over for a short time. A read that finds no valid lease appends an empty record, and waits for its acknowledgement.
+//!
+//! # When something fails
+//!
+//! | event | what happens to the held reply |
+//! |---|---|
+//! | A replica is slow. | The reply waits. When the stream's backlog is full, further writes wait before they run. |
+//! | A replica is silent. | The owner asks the NameNode to remove it. The reply is sent when that removal has arrived and is in the log. |
+//! | A replica is silent, and the NameNode does not remove it. | After some seconds the client gets an error. |
+//! | This node loses the slot. | The ticket is revoked, and the client gets an error. |
+//! | The disk fails. | The client gets an error, and further writes are refused. Reads go on. |
+//!
+//! The error for a write is `-INDETERMINATE`, because the write has run and may or may not last. The error for a read is `-TRYAGAIN`.
+//! If another node had forwarded the write, that node retries it at the new owner. The record has carried the request's id and reply
+//! to the replica, so the new owner [knows](dedup) whether the write has run.
+//!
+//! # What checks this
+//!
+//! The gate's rules are a pure state machine, [`annulet_cluster::gate`], which the model check runs through every order of events.
+//! Loom checks what threads share without a lock ([`positions`], [`gate`]). The simulator and `scripts/nemesis` check the whole.
 
 pub(crate) mod dedup;
+pub(crate) mod gate;
 pub(crate) mod log_queue;
 pub(crate) mod persistence;
+pub(crate) mod positions;
+pub(crate) mod replica;
 pub(crate) mod replication;
+#[cfg(test)]
+mod tests;
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
+use annulet_cluster::gate::{NotAcknowledged, Ticket, Verdict};
 use annulet_cluster::message::DiskReport;
 use annulet_cluster::view::View;
 use annulet_disk::LogEnd;
 use annulet_ring::Slot;
+use annulet_store::{ChangeRecord, ChangeSink};
 
+use self::dedup::DedupTable;
+use self::gate::{GateRegistration, ReplyGate};
 use self::log_queue::LogQueue;
 use self::persistence::{DiskReply, DiskRequest, Persistence, SnapshotStatus};
-use self::replication::{NotAcknowledged, Replication};
+use self::replica::ReplicaState;
+use self::replication::Replication;
 use crate::config::Config;
 use crate::state::slots::{LocalSlots, SlotLock};
 use crate::state::topology::LocalTopology;
+use crate::util::sync;
 
-/// The replicas and the data directory of one node.
+/// The replication, the data directory and the reply gate of one node.
 pub(crate) struct Durability {
-    pub(crate) replication: Arc<Replication>,
+    pub(crate) gate: Arc<ReplyGate>,
+    /// The streams from this node to the replicas of its slots.
+    pub(crate) replication: Replication,
+    /// What this node keeps as the replica of other owners.
+    pub(crate) replica: ReplicaState,
+    /// The ids and replies of recent forwarded writes, for retries after a failover.
+    pub(crate) dedup: DedupTable,
     /// The data directory, if there is one.
     pub(crate) persistence: Option<Persistence>,
+    /// The queue of the log, if there is a data directory.
+    log: Option<Arc<LogQueue>>,
+}
+
+/// What a task remembers between two calls of [`Durability::poll`].
+#[derive(Debug, Default)]
+pub(crate) struct TicketWait {
+    registration: GateRegistration,
+    /// How often the task has yielded before a write of the log.
+    yields: u8,
+}
+
+impl std::fmt::Debug for Durability {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Durability").finish_non_exhaustive()
+    }
+}
+
+impl ChangeSink for Durability {
+    fn append(&self, record: ChangeRecord<'_>, is_replicated: bool) {
+        if let Some(log) = &self.log {
+            log.append_changes(record);
+        }
+        if is_replicated {
+            self.replication.append(record);
+        }
+    }
 }
 
 impl Durability {
     pub(crate) fn new(persistence: Option<Persistence>) -> Self {
-        let replication = persistence.as_ref().map(|it| Replication::with_log(Arc::clone(&it.log)));
-        Self { replication: Arc::new(replication.unwrap_or_default()), persistence }
+        let log = persistence.as_ref().map(|it| Arc::clone(&it.log));
+        Self { persistence, ..Self::with_log(log) }
+    }
+
+    fn with_log(log: Option<Arc<LogQueue>>) -> Self {
+        let gate = Arc::new(ReplyGate::new(log.as_ref().map(|it| Arc::clone(&it.positions))));
+        Self {
+            replication: Replication::new(Arc::clone(&gate), log.clone()),
+            gate,
+            replica: ReplicaState::default(),
+            dedup: DedupTable::default(),
+            persistence: None,
+            log,
+        }
     }
 
     /// Returns the queue of the log, if the node has a data directory.
     #[inline]
     pub(crate) fn log(&self) -> Option<&LogQueue> {
-        self.replication.log.as_deref()
+        self.log.as_deref()
+    }
+
+    /// Seals the changes of a locked slot, and makes a command's ticket wait for the slot's latest record.
+    ///
+    /// `has_sealed` says that the command has sealed a record itself. `is_write` says that it may write, whether or not it did.
+    pub(crate) fn add_to_ticket(
+        &self,
+        guard: &mut SlotLock<'_>,
+        has_sealed: bool,
+        is_write: bool,
+        ticket: &mut Ticket,
+    ) {
+        let has_written = has_sealed || guard.has_unsealed_changes();
+        guard.seal(&[]);
+        if let Some(log) = &self.log {
+            ticket.wait_for_log(log.positions.reply_position(guard.slot().index(), is_write));
+        }
+        if guard.is_replicated() {
+            self.replication.wait_for_replicas(guard.slot(), has_written, ticket);
+        }
+    }
+
+    /// Checks a ticket, and has the log written if the ticket waits for it. If the ticket is pending, the task is woken later.
+    pub(crate) fn poll(
+        &self,
+        ticket: &Ticket,
+        wait: &mut TicketWait,
+        context: &Context<'_>,
+    ) -> Verdict {
+        // A task registers only after its flush. So the records that it has waited for before are on their way already.
+        if let Some(log) =
+            self.log().filter(|_| ticket.log_position() > wait.registration.log_position())
+        {
+            ready!(log.poll_flush(ticket.log_position(), &mut wait.yields, context));
+        }
+        self.gate.poll(ticket, &mut wait.registration, context)
+    }
+
+    /// Waits until a ticket has passed or failed. Cancel safe.
+    pub(crate) async fn wait(&self, ticket: &Ticket) -> Result<(), NotAcknowledged> {
+        let mut wait = TicketWait::default();
+        match self.gate.check(ticket) {
+            Poll::Ready(outcome) => outcome,
+            Poll::Pending => poll_fn(|context| self.poll(ticket, &mut wait, context)).await,
+        }
     }
 
     /// Carries out a request to the data directory. Returns `None` if there is none, or its log cannot be synced.
@@ -57,11 +216,14 @@ impl Durability {
         slots: &LocalSlots,
         slot: Slot,
     ) -> Result<(), NotAcknowledged> {
-        // Also while the slot is busy.
-        let guard = Some(slots.keyspace().lock(slot)).filter(SlotLock::has_change_records);
-        let barrier =
-            guard.map(|mut guard| self.replication.reply_barrier(&mut guard, false, false));
-        self.replication.wait_for_acks(barrier.unwrap_or_default()).await
+        let mut ticket = Ticket::default();
+        // The slot is locked directly, because the read needs its proof also while the slot is busy.
+        if let Some(mut guard) =
+            Some(slots.keyspace().lock(slot)).filter(SlotLock::has_change_records)
+        {
+            self.add_to_ticket(&mut guard, false, false, &mut ticket);
+        }
+        self.wait(&ticket).await
     }
 
     /// Returns the latest topology that this process has applied, or else an earlier one.

@@ -17,8 +17,8 @@
 //! - A command that returns [`NotRun`](call::NotRun) has had no effect and has written no reply. Its caller may run it again,
 //!   on any node.
 //! - Messages and keyspace events are published before the next command can run on the slot, so they stay in order.
-//! - A reply is sent only when its [barrier](crate::durability::replication::ReplyBarrier) has passed. The asynchronous functions here wait
-//!   for that; the callers of the others do.
+//! - A reply is sent only when its [hold](crate::gated) is released. The asynchronous functions here wait for that. The other functions
+//!   return the hold together with the result.
 //! - This layer talks to no other node.
 
 pub(crate) mod accounting;

@@ -19,6 +19,7 @@ mod blocked_clients;
 mod config;
 mod durability;
 mod exec;
+mod gated;
 mod info;
 mod memory;
 mod node;

@@ -40,7 +40,7 @@ use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::durability::Durability;
 use crate::pubsub::PubSub;
-use crate::pubsub::held_messages::PendingMessagesGuard;
+use crate::pubsub::pending_messages::PendingMessagesGuard;
 use crate::state::clients::Clients;
 use crate::state::lifecycle::Lifecycle;
 use crate::state::settings::NodeSettings;

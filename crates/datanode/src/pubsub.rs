@@ -4,6 +4,7 @@ pub(crate) mod broker;
 pub(crate) mod held_messages;
 pub(crate) mod key_events;
 pub(crate) mod monitor;
+pub(crate) mod pending_messages;
 
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use self::key_events::KeyEvents;
 use crate::durability::Durability;
 use crate::state::slots::LocalSlots;
 use crate::state::topology::LocalTopology;
+use crate::util::sync;
 
 /// Everything that a node sends to subscribers: messages, keyspace events, invalidations and the lines of MONITOR.
 pub(crate) struct PubSub {
@@ -21,7 +23,7 @@ pub(crate) struct PubSub {
     /// The keyspace events that are published.
     pub(crate) key_events: KeyEvents,
     held: HeldMessages,
-    durability: Arc<Durability>,
+    pub(crate) durability: Arc<Durability>,
     slots: Arc<LocalSlots>,
     topology: Arc<LocalTopology>,
 }

@@ -232,7 +232,7 @@ impl NodeInspector {
             ("promised bytes", stats::get(&node.migration.reserved_bytes)),
             ("bytes of logs", node.slots.keyspace().log_bytes() as u64),
             ("waiting commands", stats::get(&node.stats.waiting)),
-            ("held replies", node.durability.replication.held_replies() as u64),
+            ("held replies", node.durability.gate.waiter_count() as u64),
             ("bytes of replication backlog", node.durability.replication.lag_bytes()),
             (
                 "bytes of pinned values",

@@ -12,4 +12,5 @@ pub(crate) mod rate_limiter;
 pub(crate) mod rate_meter;
 pub(crate) mod socket;
 pub(crate) mod socket_pool;
+pub(crate) mod sync;
 pub(crate) mod time_slice;

@@ -11,15 +11,18 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
+use std::task::{Context, Poll};
 
 use annulet_disk::{LogWriter, Record};
 use annulet_net::clock;
 use annulet_resp::Error;
+use annulet_ring::SLOT_COUNT;
 use annulet_ring::{Epoch, Slot};
 use annulet_store::ChangeRecord;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::positions::{DiskFault, LogPositions};
 use crate::config::fsync_policy::FsyncPolicy;
 
 /// Bytes that are not durable, above which writes wait. The log writer keeps them in memory.
@@ -28,14 +31,8 @@ const UNSYNCED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 /// Pending bytes from which the log writer is woken although no task waits, and no worker writes them itself.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
 
-/// Why writes are refused with `-MISCONF`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DiskFault {
-    /// No further space can be allocated. Writes that have run still reach the log.
-    Full = 1,
-    /// The log cannot be written or synced.
-    Failed = 2,
-}
+/// How often a task yields while another thread writes the log, before it leaves its records to the log writer.
+const YIELDS_MAX: u8 = 3;
 
 impl DiskFault {
     /// Returns the reply to a write that has not run.
@@ -56,23 +53,17 @@ pub(crate) struct LogQueue {
     pending: Mutex<PendingRecords>,
     /// The file, while the log writer waits.
     inline: Mutex<Option<InlineWriter>>,
-    /// The position after the latest record. Written under the lock of `pending`.
-    appended: AtomicU64,
-    /// The position up to which replies may be sent.
-    acknowledged: AtomicU64,
+    /// The positions that replies depend on, and the fault of the disk. The reply gate shares them.
+    pub(super) positions: Arc<LogPositions>,
     /// The position up to which the log is durable.
     synced: AtomicU64,
     /// A position up to which some task waits for the log to be durable.
     sync_requested: AtomicU64,
-    /// By slot: the position for which its replies wait, usually that after its latest record.
-    slot_positions: Box<[AtomicU64]>,
     /// By slot: the term of this node's copy plus 1; 0 if it has none. Written under the slot's lock.
     terms: Box<[AtomicU64]>,
     /// A [`FsyncPolicy`].
     policy: AtomicU8,
-    /// 0 or a [`DiskFault`].
-    fault: AtomicU8,
-    /// The error behind `fault`.
+    /// The text of the error behind the present [`DiskFault`].
     error: Mutex<Option<String>>,
     /// The position from which writes wait, so that a snapshot can end.
     pause_position: AtomicU64,
@@ -112,18 +103,14 @@ struct PendingRecords {
 
 impl Default for LogQueue {
     fn default() -> Self {
-        let by_slot = || Slot::all().map(|_| AtomicU64::new(0)).collect();
         Self {
             pending: Mutex::default(),
             inline: Mutex::default(),
-            appended: AtomicU64::new(0),
-            acknowledged: AtomicU64::new(0),
+            positions: Arc::new(LogPositions::new(SLOT_COUNT)),
             synced: AtomicU64::new(0),
             sync_requested: AtomicU64::new(0),
-            slot_positions: by_slot(),
-            terms: by_slot(),
+            terms: Slot::all().map(|_| AtomicU64::new(0)).collect(),
             policy: AtomicU8::new(FsyncPolicy::default() as u8),
-            fault: AtomicU8::new(0),
             error: Mutex::default(),
             pause_position: AtomicU64::new(u64::MAX),
             is_closing: AtomicBool::new(false),
@@ -156,8 +143,7 @@ impl LogQueue {
         let mut pending = self.pending.lock();
         let start = pending.bytes.len();
         let body = record.encode_header(&mut pending.bytes);
-        let position =
-            self.appended.load(Relaxed) + (pending.bytes.len() - start + body.len()) as u64;
+        let length = pending.bytes.len() - start + body.len();
         match shared {
             Some(shared) => {
                 let before = Arc::new(std::mem::take(&mut pending.bytes));
@@ -166,21 +152,43 @@ impl LogQueue {
             None => pending.bytes.extend_from_slice(body),
         }
         pending.changes += u64::from(matches!(record, Record::Changes { .. }));
-        self.appended.store(position, SeqCst);
+        // The position rises under the lock, so the order of positions is the order of the records in the file.
+        let position = self.positions.append(length as u64);
         let is_due = shared.is_some()
             || start < PENDING_BYTES_MAX && pending.bytes.len() >= PENDING_BYTES_MAX;
         drop(pending);
         if let Some(slot) = record.slot() {
-            self.slot_positions[slot.index()].store(position, Relaxed);
+            self.positions.hold_slot(slot.index(), position);
         }
         if is_due {
             self.wake.notify_one();
         }
     }
 
+    /// Gets the records before `position` on their way to the file, for a task whose reply waits for them.
+    ///
+    /// The task yields first, so that the other tasks of its thread append their records and share the write. `yields` counts how
+    /// often it has done so. This function returns ready when the records are written, or the log writer has been woken.
+    pub(crate) fn poll_flush(
+        &self,
+        position: u64,
+        yields: &mut u8,
+        context: &Context<'_>,
+    ) -> Poll<()> {
+        // On a failed disk there is no write to wait for, and a task that polls two tickets in turn would yield for ever.
+        let is_needed = !self.has_acknowledged(position) && self.fault() != Some(DiskFault::Failed);
+        if is_needed && (*yields == 0 || !self.flush_to(position, *yields < YIELDS_MAX)) {
+            *yields += 1;
+            context.waker().wake_by_ref();
+            return Poll::Pending;
+        }
+        *yields = 0;
+        Poll::Ready(())
+    }
+
     /// Gets the records before `position` on their way to the file: writes them now if that is quick, or else wakes the log writer.
     /// Returns false if another thread is writing and `may_wait`; then nothing was done.
-    pub(crate) fn flush_to(&self, position: u64, may_wait: bool) -> bool {
+    fn flush_to(&self, position: u64, may_wait: bool) -> bool {
         let is_written = match self.inline.try_lock() {
             Some(mut inline) => inline.as_mut().is_some_and(|inline| self.write_pending(inline)),
             None if may_wait => return false,
@@ -218,7 +226,7 @@ impl LogQueue {
         // After an error the log writer tries again, and reports it.
         let is_written = inline.log.write().is_ok();
         if is_written {
-            self.acknowledged.fetch_max(inline.log.position(), SeqCst);
+            self.positions.acknowledge(inline.log.position());
         }
         is_written
     }
@@ -247,7 +255,7 @@ impl LogQueue {
 
     /// Returns the position after the latest record.
     pub(crate) fn position(&self) -> u64 {
-        self.appended.load(SeqCst)
+        self.positions.appended()
     }
 
     /// Returns the number of change records since the process started.
@@ -273,32 +281,19 @@ impl LogQueue {
 
     /// Makes the later replies of a locked slot wait for all records so far, also those of no slot.
     pub(crate) fn hold_slot_replies(&self, slot: Slot) {
-        self.slot_positions[slot.index()].store(self.position(), Relaxed);
-    }
-
-    /// Returns the position that the reply to a command on a locked slot waits for; 0 if none. Reads go on while the disk fails.
-    #[inline]
-    pub(crate) fn reply_position(&self, slot: Slot, is_write: bool) -> u64 {
-        let acknowledged = self.acknowledged.load(SeqCst);
-        // An idle log needs no look at the slot.
-        if acknowledged >= self.position() || !is_write && self.fault() == Some(DiskFault::Failed) {
-            return 0;
-        }
-        Some(self.slot_positions[slot.index()].load(Relaxed))
-            .filter(|&it| it > acknowledged)
-            .unwrap_or(0)
+        self.positions.hold_slot(slot.index(), self.position());
     }
 
     /// Returns whether replies that depend on the records before `position` may be sent.
     #[inline]
     pub(crate) fn has_acknowledged(&self, position: u64) -> bool {
-        self.acknowledged.load(SeqCst) >= position
+        self.positions.has_acknowledged(position)
     }
 
+    /// Returns the present fault of the disk.
     #[inline]
     pub(crate) fn fault(&self) -> Option<DiskFault> {
-        let code = self.fault.load(SeqCst);
-        [DiskFault::Full, DiskFault::Failed].into_iter().find(|fault| *fault as u8 == code)
+        self.positions.fault()
     }
 
     /// Returns the error behind the present [fault](Self::fault).
@@ -398,9 +393,10 @@ impl LogQueue {
 impl LogQueue {
     /// Sets the position at which the loaded log ends, before any record is appended.
     pub(crate) fn start_at(&self, position: u64) {
-        [&self.appended, &self.acknowledged, &self.synced]
-            .iter()
-            .for_each(|it| it.store(position, SeqCst));
+        assert_eq!(self.position(), 0, "a record was appended before the log was loaded");
+        self.positions.append(position);
+        self.positions.acknowledge(position);
+        self.synced.store(position, SeqCst);
     }
 
     /// Sets the time that [`Self::busy_since_ms`] returns.
@@ -438,13 +434,18 @@ impl LogQueue {
         synced: u64,
         fault: Option<(DiskFault, String)>,
     ) -> bool {
-        self.acknowledged.fetch_max(acknowledged, SeqCst);
+        self.positions.acknowledge(acknowledged);
         let synced_before = self.synced.swap(synced, SeqCst);
-        let code = fault.as_ref().map_or(0, |(fault, _)| *fault as u8);
-        let has_changed = self.fault.load(SeqCst) != code;
+        assert!(
+            (synced_before..=self.position()).contains(&synced),
+            "the log is synced to {synced}"
+        );
+        let (fault, error) = fault.unzip();
+        let has_changed = self.fault() != fault;
         if has_changed {
-            *self.error.lock() = fault.map(|(_, error)| error);
-            self.fault.store(code, SeqCst);
+            // The text is stored first, so a thread that sees the fault finds its text.
+            *self.error.lock() = error;
+            self.positions.set_fault(fault);
         }
         self.progress.notify_waiters();
         // The position is read after the swap, so it is not below one for which a write was made to wait.

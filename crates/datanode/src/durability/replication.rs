@@ -1,105 +1,66 @@
-//! The state of replication on one node, which is the owner of some slots and a replica of others.
+//! The owner's side of replication: which replicas each slot has, and the streams that carry its change records to them.
 //!
-//! ```text
-//! owner                                                         replica
-//! write -> change record -> stream (one per replica node) ====> apply under the slot's lock
-//!            |                                                    |
-//!            reply waits at the gate <======= acknowledgement, which is also a lease
-//! ```
-//!
-//! Each record gets a *position* from one counter of the node. A reply depends on the last record of its slots, so it needs no more than
-//! a position and a set of streams: a [`ReplyBarrier`]. The [log](super::persistence) gets the same records, and has a position of its own
-//! in the barrier.
+//! There is one stream for each node that holds replicas of this node's slots. The [overview](super) follows a write through it.
 //!
 //! Invariants
-//! - The records of a slot enter its streams under the slot's lock, and so in order.
-//! - The streams of a slot are those of its in-sync replicas. They change only with a configuration (R6).
-//! - Without replicas and a log a slot makes no record, and its commands test one flag.
+//! - The records of a slot enter its streams under the slot's lock, and so in the order of their commands.
+//! - The streams of a slot are those of its in-sync replicas. They change only with a configuration of the NameNode (R6).
+//! - A slot is marked as replicated exactly when it has streams. The commands of other slots test only that mark.
+//!
+//! Locks are taken in this order: the slot, its [`SlotReplication`], `streams_opened`, and then either a stream's lock or the gate.
 
-mod gate;
 pub(crate) mod memory_pressure;
 pub(crate) mod record;
 mod stream;
-mod tail;
-#[cfg(test)]
-mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
-use annulet_cluster::replication::{LeaseGrants, ReplicationMode, ReplicationPolicy, SlotVersion};
+use annulet_cluster::gate::{self, Ticket};
+use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy, SlotVersion};
 use annulet_cluster::view::View;
 use annulet_net::clock;
 use annulet_ring::{Epoch, NodeRef, Slot};
-use annulet_store::{ChangeRecord, ChangeSink, DbKind};
+use annulet_store::{ChangeRecord, DbKind};
 use arc_swap::ArcSwap;
-use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
-use self::gate::GateWaiters;
-pub(crate) use self::gate::{GateRegistration, NotAcknowledged, ReplyBarrier};
 use self::record::Record;
 use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
-pub(crate) use self::tail::{RecordTail, TailRecipient};
-use super::dedup::DedupTable;
+use super::gate::ReplyGate;
 use super::log_queue::LogQueue;
 use crate::state::slots::SlotLock;
 
-/// The sequence number of a replica that cannot be used: no record continues it, and no owner attaches to it.
-pub(crate) const NO_SEQUENCE: u64 = u64::MAX / 2;
-
-/// The replication streams from and to one node, and the replies that wait for them.
-#[derive(Debug, Default)]
+/// The replication streams from this node to the replicas of its slots.
+#[derive(Debug)]
 pub(crate) struct Replication {
+    gate: Arc<ReplyGate>,
     /// The queue of the log, if the node has a data directory.
-    pub(crate) log: Option<Arc<LogQueue>>,
+    log: Option<Arc<LogQueue>>,
     /// Whether replies wait for replicas.
     is_sync: AtomicBool,
-    /// The number of replicas that slots should have.
+    /// The number of replicas that each slot should have.
     replicas: AtomicUsize,
     /// The setting `min-replicas-to-write`.
     pub(crate) min_replicas_to_write: AtomicUsize,
     /// The latest topology version in which a slot may have lost acknowledged writes.
     loss_version: AtomicU64,
-    /// The position of the latest record.
-    position: AtomicU64,
-    /// Replies that depend on records before this position may have been failed.
-    failed_before: AtomicU64,
-    /// By the bit of a stream: the position before which its replies are failed. `failed_before` is the highest of them.
-    failed_streams: Mutex<BTreeMap<u64, u64>>,
-    /// Whether the mode has ever been async, so that a failover may lose writes that were acknowledged then.
+    /// Whether the mode has ever been async. A failover may lose the writes that were acknowledged at that time.
     has_been_async: AtomicBool,
-    /// The records from before the latest switch to sync mode.
-    sync_switch: Mutex<ReplyBarrier>,
+    /// A ticket for the records from before the latest switch to sync mode.
+    sync_switch: Mutex<Ticket>,
     /// The streams that have slots.
     streams: ArcSwap<Vec<Arc<ReplicationStream>>>,
-    /// The number of streams so far. Held while a stream gains or loses a slot.
+    /// The number of streams so far. This lock is held while a stream gains or loses a slot.
     streams_opened: Mutex<u64>,
-    /// By slot; allocated with the first replica. Each is locked after its slot.
+    /// The replicas of each slot. The table is allocated when the first slot gets a replica.
     slots: OnceLock<Box<[SlotCell]>>,
-    waiters: Mutex<GateWaiters>,
-    /// The leases that this node has granted to owners.
-    pub(crate) grants: Mutex<LeaseGrants>,
-    /// Whether slots wait for the end of such a lease.
-    pub(crate) is_promoting: AtomicBool,
-    /// How far this node has received the stream of each owner. It outlasts a connection, so that the next one resumes.
-    pub(crate) inbound: Mutex<BTreeMap<NodeRef, Arc<tokio::sync::Mutex<InboundStream>>>>,
-    /// The former owners of slots that have had a failover, whose last records the other replicas may lack, and those replicas.
-    pub(crate) tails_to_share: Mutex<BTreeSet<TailRecipient>>,
-    /// By owner: the bytes of the slots of which this node is a replica, at the last measurement.
-    pub(crate) replica_bytes: Mutex<BTreeMap<NodeRef, u64>>,
-    /// The unacknowledged records of the streams that were closed last, and the log position from which their replies may be sent.
-    removed_streams: Mutex<ReplyBarrier>,
-    /// That log position, for reading without the lock.
-    removed_streams_log_position: AtomicU64,
-    pub(crate) dedup: DedupTable,
-    /// Number of full syncs from this node, in slots.
+    /// The number of slots that this node has copied to a new replica.
     pub(crate) full_syncs: AtomicU64,
-    /// Number of streams from this node that were resumed after a broken connection.
+    /// The number of times that a stream was resumed after a broken connection.
     pub(crate) resumed_streams: AtomicU64,
 }
 
@@ -111,30 +72,21 @@ struct SlotCell(Mutex<SlotReplication>);
 /// The replicas of one slot that this node owns.
 #[derive(Debug, Default)]
 struct SlotReplication {
-    streams: SmallVec<[Arc<ReplicationStream>; 1]>,
+    streams: SmallVec<[AttachedStream; 1]>,
     /// The epoch at which the replicas were attached.
     term: Epoch,
     /// The topology version at which they were.
     topology: u64,
     /// The slot's sequence number after its latest record.
     sequence: u64,
-    /// The position of its latest record.
-    position: u64,
 }
 
-/// What a replica has received of one owner's stream.
-#[derive(Debug, Default)]
-pub(crate) struct InboundStream {
-    /// The number of the stream at its owner. A higher one replaces it.
-    pub(crate) id: u64,
-    /// Bytes that have been received.
-    pub(crate) offset: u64,
-    /// The last of them, which have not been applied.
-    pub(crate) unapplied: BytesMut,
-    /// The latest records that were applied, while slots have several replicas.
-    pub(crate) tail: RecordTail,
-    /// The topology version of the owner's latest frame.
-    pub(crate) topology: u64,
+/// The stream to one replica of a slot.
+#[derive(Debug)]
+struct AttachedStream {
+    stream: Arc<ReplicationStream>,
+    /// The offset after the slot's latest record in the stream.
+    offset: u64,
 }
 
 /// Why the commands of a slot have to wait for its replicas.
@@ -147,10 +99,30 @@ pub(crate) enum ReplicaStall {
 }
 
 impl Replication {
-    pub(crate) fn with_log(log: Arc<LogQueue>) -> Self {
-        Self { log: Some(log), ..Self::default() }
+    pub(super) fn new(gate: Arc<ReplyGate>, log: Option<Arc<LogQueue>>) -> Self {
+        Self {
+            gate,
+            log,
+            is_sync: AtomicBool::new(false),
+            replicas: AtomicUsize::new(0),
+            min_replicas_to_write: AtomicUsize::new(0),
+            loss_version: AtomicU64::new(0),
+            has_been_async: AtomicBool::new(false),
+            sync_switch: Mutex::default(),
+            streams: ArcSwap::default(),
+            streams_opened: Mutex::new(0),
+            slots: OnceLock::new(),
+            full_syncs: AtomicU64::new(0),
+            resumed_streams: AtomicU64::new(0),
+        }
     }
 
+    /// Locks the replicas of a slot, or returns `None` if no slot of this node has ever had one.
+    fn slot_if_used(&self, slot: Slot) -> Option<MutexGuard<'_, SlotReplication>> {
+        self.slots.get().map(|slots| slots[slot.index()].0.lock())
+    }
+
+    /// Locks the replicas of a slot.
     fn slot(&self, slot: Slot) -> MutexGuard<'_, SlotReplication> {
         self.slots.get_or_init(|| Slot::all().map(|_| SlotCell::default()).collect())[slot.index()]
             .0
@@ -173,8 +145,8 @@ impl Replication {
     /// Returns the streams whose ids are above `latest_id`, and raises that to the highest of them.
     pub(crate) fn streams_after(&self, latest_id: &mut u64) -> Vec<Arc<ReplicationStream>> {
         let new: Vec<_> =
-            self.streams.load().iter().filter(|it| it.id > *latest_id).cloned().collect();
-        *latest_id = new.iter().map(|it| it.id).max().unwrap_or(*latest_id);
+            self.streams.load().iter().filter(|it| it.offsets.id > *latest_id).cloned().collect();
+        *latest_id = new.iter().map(|it| it.offsets.id).max().unwrap_or(*latest_id);
         new
     }
 
@@ -230,9 +202,8 @@ impl Replication {
     /// Returns the number of a slot's streams that meet a condition.
     #[inline(never)]
     fn count_streams(&self, slot: Slot, predicate: impl Fn(&ReplicationStream) -> bool) -> usize {
-        self.slots.get().map_or(0, |slots| {
-            slots[slot.index()].0.lock().streams.iter().filter(|it| predicate(it)).count()
-        })
+        self.slot_if_used(slot)
+            .map_or(0, |state| state.streams().filter(|it| predicate(it)).count())
     }
 
     /// Returns whether a replica of one of these slots is full, and this node has no key to evict for it.
@@ -256,16 +227,17 @@ impl Replication {
         let is_sync = policy.mode == ReplicationMode::Sync;
         self.has_been_async.fetch_or(!is_sync, SeqCst);
         let mut switch = self.sync_switch.lock();
-        // A command that has read the old flag had appended its record before.
+        // A command reads the flag after it has appended its record under the lock of the stream. `ticket_for_all` takes that lock too.
+        // So either the command finds the new flag and waits, or the ticket includes its record.
         if !self.is_sync.swap(is_sync, SeqCst) && is_sync {
-            *switch = self.barrier_for_all();
+            *switch = self.ticket_for_all();
         }
     }
 
     /// Returns whether the mode is sync, and the replicas have all writes that were acknowledged before it was.
     pub(crate) fn is_synchronous(&self) -> bool {
         let switch = self.sync_switch.lock();
-        self.is_sync.load(SeqCst) && self.is_acknowledged(*switch)
+        self.is_sync.load(SeqCst) && !self.gate.unacknowledged_part(&switch).waits_for_replicas()
     }
 
     /// Makes the in-sync replicas of `view` those of a locked slot that this node owns. `base_term` is the term of the slot's content if
@@ -276,9 +248,9 @@ impl Replication {
         // Too few replicas will have the writes that wait, so the removal of a replica must not release their replies.
         if replicas.len() < self.min_replicas_to_write.load(Relaxed)
             && self.count_streams(slot, |_| true) > replicas.len()
-            && !self.slot_barrier(slot).is_empty()
+            && !self.slot_ticket(slot).is_empty()
         {
-            self.fail_held_replies(slot, |stream| !replicas.contains(&stream.replica));
+            self.revoke_tickets(slot, |stream| !replicas.contains(&stream.replica));
         }
         if replicas.is_empty() {
             return self.detach(guard);
@@ -287,7 +259,7 @@ impl Replication {
         let term = if state.streams.is_empty() { base_term } else { Some(state.term) };
         // A replica that has restarted from its disk may lack writes whose replies wait. So they go on waiting for its former process,
         // until the NameNode hears from this node and removes the new one (R19).
-        state.streams.retain(|stream| {
+        state.streams.retain(|AttachedStream { stream, .. }| {
             replicas.iter().any(|it| it.id == stream.replica.id) || {
                 self.leave_stream(stream, slot);
                 false
@@ -295,8 +267,10 @@ impl Replication {
         });
         let kept = state.streams.len();
         for replica in replicas {
-            if !state.streams.iter().any(|stream| stream.replica.id == replica.id) {
-                state.streams.push(self.join_stream(replica, slot));
+            if !state.streams().any(|stream| stream.replica.id == replica.id) {
+                state
+                    .streams
+                    .push(AttachedStream { stream: self.join_stream(replica, slot), offset: 0 });
             }
         }
         if state.streams.len() > kept {
@@ -309,7 +283,7 @@ impl Replication {
             let began = view.began(slot);
             let topology = state.topology;
             let attach = record::Attach { base, began, topology };
-            self.append_to_streams(&mut state, |out| {
+            state.append(|out| {
                 Record::encode_attach(slot, term, &attach, &mut out.bytes);
             });
         }
@@ -321,24 +295,24 @@ impl Replication {
         if guard.is_replicated() {
             guard.set_replicated(false);
             let streams = std::mem::take(&mut self.slot(guard.slot()).streams);
-            streams.iter().for_each(|stream| self.leave_stream(stream, guard.slot()));
+            streams.iter().for_each(|it| self.leave_stream(&it.stream, guard.slot()));
         }
     }
 
+    /// Adds a locked slot to the stream to a replica node. The node's first slot opens the stream.
     fn join_stream(&self, replica: &NodeRef, slot: Slot) -> Arc<ReplicationStream> {
         let mut opened = self.streams_opened.lock();
         let streams = self.streams.load();
         let stream =
             streams.iter().find(|it| it.replica == *replica).cloned().unwrap_or_else(|| {
                 *opened += 1;
-                let used = streams.iter().fold(0, |used, it| used | it.bit);
-                // Beyond 64 streams some share a bit, which only lets replies wait for more than they need.
-                let bit =
-                    1 << if used == u64::MAX { *opened % 64 } else { used.trailing_ones().into() };
-                let stream = Arc::new(ReplicationStream::new(replica.clone(), *opened, bit));
+                let stream = Arc::new(ReplicationStream::new(replica.clone(), *opened));
+                // The gate learns of the stream before any other thread can find it.
+                self.gate.open_stream(&stream.offsets);
                 self.streams.store(Arc::new(streams.iter().chain([&stream]).cloned().collect()));
                 stream
             });
+        assert!(!stream.is_closed(), "a closed stream is still listed");
         stream.slots.lock().insert(slot);
         stream
     }
@@ -350,7 +324,10 @@ impl Replication {
         let _one_at_a_time = self.streams_opened.lock();
         let mut slots = stream.slots.lock();
         if slots.remove(slot) && slots.is_empty() {
-            self.hold_replies_until_logged(stream);
+            // No slot appends to the stream any more. The topology that removes the replica is in the log's queue already.
+            let has_backlog = stream.backlog_bytes() > 0;
+            let log = self.log.as_ref().filter(|_| has_backlog);
+            self.gate.close_stream(&stream.offsets, log.map_or(0, |log| log.request_sync()));
             let streams = self.streams.load();
             let others = streams.iter().filter(|it| !Arc::ptr_eq(it, stream));
             self.streams.store(Arc::new(others.cloned().collect()));
@@ -358,57 +335,73 @@ impl Replication {
         }
     }
 
-    fn append_to_streams(&self, state: &mut SlotReplication, encode: impl Fn(&mut UnsentRecords)) {
-        state.position = self.position.fetch_add(1, SeqCst) + 1;
-        state.streams.iter().for_each(|stream| stream.append(state.position, &encode));
+    /// Appends a change record to the streams of its slot, which must be locked and replicated.
+    pub(super) fn append(&self, record: ChangeRecord<'_>) {
+        self.slot(record.slot).append_changes(record);
     }
 
-    /// Returns what the reply to a command on a locked slot with change records has to wait for. Seals the slot's changes.
-    pub(crate) fn reply_barrier(
-        &self,
-        guard: &mut SlotLock<'_>,
-        has_sealed: bool,
-        is_write: bool,
-    ) -> ReplyBarrier {
-        let has_written = has_sealed || guard.has_unsealed_changes();
-        guard.seal(&[]);
-        let log_position =
-            self.log.as_ref().map_or(0, |log| log.reply_position(guard.slot(), is_write));
-        if !guard.is_replicated() || !self.is_sync.load(SeqCst) {
-            return ReplyBarrier::default().with_log(log_position);
+    /// Makes a ticket wait for the replicas of a locked slot, if the mode is sync. The slot's changes must be sealed.
+    #[inline]
+    pub(super) fn wait_for_replicas(&self, slot: Slot, has_written: bool, ticket: &mut Ticket) {
+        if !self.is_sync.load(SeqCst) {
+            return;
         }
-        let slot = guard.slot();
-        let mut state = self.slot(guard.slot());
-        // The acknowledgement of a record proves that no replica was promoted before the command ran. A lease proves the same without a
-        // round trip; without one, an empty record asks for the proof.
-        if !has_written {
+        let mut state = self.slot(slot);
+        // The clock is read after the command has run, so a lease that is valid now was valid during the whole command.
+        let has_all_leases = || {
             let now_ms = clock::boot_millis();
-            if !state.streams.iter().all(|stream| stream.has_lease(now_ms)) {
-                let sequence = state.sequence;
-                let empty =
-                    ChangeRecord { slot, sequence, effects: &[], offloaded: None, annotation: &[] };
-                self.append_changes(&mut state, empty);
-            }
+            state.streams().all(|stream| stream.has_lease(now_ms))
+        };
+        if gate::needs_confirmation(has_written, has_all_leases) {
+            let sequence = state.sequence;
+            let empty =
+                ChangeRecord { slot, sequence, effects: &[], offloaded: None, annotation: &[] };
+            state.append_changes(empty);
         }
-        state.barrier().with_log(log_position)
+        state.add_to(ticket);
     }
 
-    /// Returns a barrier that passes when all replicas of a slot have its latest record, in either mode.
-    pub(crate) fn slot_barrier(&self, slot: Slot) -> ReplyBarrier {
-        self.slots.get().map(|slots| slots[slot.index()].0.lock().barrier()).unwrap_or_default()
+    /// Returns a ticket that passes when all replicas of a slot have its latest record, in either mode.
+    pub(crate) fn slot_ticket(&self, slot: Slot) -> Ticket {
+        let mut ticket = Ticket::default();
+        self.slot_if_used(slot).inspect(|state| state.add_to(&mut ticket));
+        ticket
     }
 
-    fn append_changes(&self, state: &mut SlotReplication, record: ChangeRecord<'_>) {
-        let term = state.term;
-        let base = std::mem::replace(&mut state.sequence, record.sequence);
-        self.append_to_streams(state, |out| {
-            Record::encode_changes_header(&record, term, base, &mut out.bytes);
-            match record.offloaded {
-                Some(effects) => out.extend_shared(effects),
-                None => out.bytes.extend_from_slice(record.effects),
-            }
-            record.annotation.iter().for_each(|part| out.bytes.extend_from_slice(part));
-        });
+    /// Returns a ticket that passes when all replicas have all records so far, in either mode.
+    pub(crate) fn ticket_for_all(&self) -> Ticket {
+        let _no_new_stream = self.streams_opened.lock();
+        let mut ticket = Ticket::default();
+        let streams = self.streams.load();
+        let records = streams.iter().filter_map(|it| it.offsets.unacknowledged(it.end_offset()));
+        records.for_each(|record| ticket.wait_for_replica(record));
+        ticket
+    }
+
+    /// Fails the replies that wait for those streams of a slot which meet a condition.
+    ///
+    /// The caller holds the lock of a slot that this node has lost, or that has lost a replica that it needs. It calls this before the
+    /// slot leaves its streams, because that could release the replies.
+    pub(crate) fn revoke_tickets(
+        &self,
+        slot: Slot,
+        predicate: impl Fn(&ReplicationStream) -> bool,
+    ) {
+        let Some(state) = self.slot_if_used(slot) else { return };
+        state.streams().filter(|it| predicate(it)).for_each(|it| self.gate.revoke(&it.offsets));
+    }
+
+    /// Returns the number of a slot's replicas that have all the records for which a ticket waits.
+    pub(crate) fn count_acknowledged(&self, slot: Slot, ticket: &Ticket) -> usize {
+        self.count_streams(slot, |it| it.offsets.has_acknowledged(ticket.offset_in(it.offsets.id)))
+    }
+
+    /// Returns whether a slot has replicas and the leases of all of them, so that reads need no round trip.
+    #[cfg(annulet_sim)]
+    pub(crate) fn has_leases(&self, slot: Slot) -> bool {
+        let state = self.slot(slot);
+        let now_ms = clock::boot_millis();
+        !state.streams.is_empty() && state.streams().all(|stream| stream.has_lease(now_ms))
     }
 
     /// Returns why a command on a replicated slot cannot run now. The end of a stall is a change of the node.
@@ -417,14 +410,14 @@ impl Replication {
         if !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive()) {
             return None;
         }
-        let stall_reason = |stream: &Arc<ReplicationStream>| {
+        let stall_reason = |stream: &ReplicationStream| {
             let is_full = is_write && stream.is_full();
             match stream.is_unresponsive() {
                 true if is_full || self.is_sync.load(Relaxed) => Some(ReplicaStall::Unresponsive),
                 _ => is_full.then_some(ReplicaStall::Backpressure),
             }
         };
-        self.slot(slot).streams.iter().filter_map(stall_reason).max()
+        self.slot(slot).streams().filter_map(stall_reason).max()
     }
 
     /// Returns whether this node sends the changes of a slot to `replica`.
@@ -437,19 +430,8 @@ impl Replication {
 
     /// Returns the topology version at which a slot of this node last got a new replica; 0 if it has none.
     pub(crate) fn attached_at(&self, slot: Slot) -> u64 {
-        let state = self.slots.get().map(|slots| slots[slot.index()].0.lock());
+        let state = self.slot_if_used(slot);
         state.filter(|it| !it.streams.is_empty()).map_or(0, |it| it.topology)
-    }
-
-    /// Drops what is kept for owners that have left the cluster.
-    pub(crate) fn prune_former_owners(&self, view: &View) {
-        let mut inbound = self.inbound.lock();
-        // An owner with a newer topology may have joined since this node's.
-        inbound.retain(|owner, stream| {
-            view.knows(owner)
-                || Arc::strong_count(stream) > 1
-                || !stream.try_lock().is_ok_and(|it| it.topology < view.version())
-        });
     }
 
     /// Returns the most bytes that a replica has not acknowledged.
@@ -459,19 +441,55 @@ impl Replication {
 }
 
 impl SlotReplication {
-    fn barrier(&self) -> ReplyBarrier {
-        let waiting = self.streams.iter().filter(|stream| !stream.has_acknowledged(self.position));
-        ReplyBarrier::new(self.position, waiting.fold(0, |bits, stream| bits | stream.bit))
+    fn streams(&self) -> impl Iterator<Item = &ReplicationStream> {
+        self.streams.iter().map(|attached| &*attached.stream)
+    }
+
+    /// Appends the record that `encode` writes to the stream of each replica.
+    fn append(&mut self, encode: impl Fn(&mut UnsentRecords)) {
+        assert!(!self.streams.is_empty(), "a slot is marked as replicated, but has no stream");
+        self.streams.iter_mut().for_each(|it| it.offset = it.stream.append(&encode));
+    }
+
+    fn append_changes(&mut self, record: ChangeRecord<'_>) {
+        let term = self.term;
+        let base = std::mem::replace(&mut self.sequence, record.sequence);
+        debug_assert!(
+            record.sequence >= base,
+            "the records of slot {} are out of order",
+            record.slot
+        );
+        self.append(|out| {
+            Record::encode_changes_header(&record, term, base, &mut out.bytes);
+            match record.offloaded {
+                Some(effects) => out.extend_shared(effects),
+                None => out.bytes.extend_from_slice(record.effects),
+            }
+            record.annotation.iter().for_each(|part| out.bytes.extend_from_slice(part));
+        });
+    }
+
+    /// Makes a ticket wait for each replica that has not acknowledged the slot's latest record.
+    #[inline]
+    fn add_to(&self, ticket: &mut Ticket) {
+        let records =
+            self.streams.iter().filter_map(|it| it.stream.offsets.unacknowledged(it.offset));
+        records.for_each(|record| ticket.wait_for_replica(record));
     }
 }
 
-impl ChangeSink for Replication {
-    fn append(&self, record: ChangeRecord<'_>, is_replicated: bool) {
-        if let Some(log) = &self.log {
-            log.append_changes(record);
-        }
-        if is_replicated {
-            self.append_changes(&mut self.slot(record.slot), record);
-        }
+#[cfg(test)]
+impl Replication {
+    /// Gives a slot one more replica, although the node has no keyspace.
+    pub(super) fn add_replica(&self, slot: Slot, replica: &NodeRef) -> Arc<ReplicationStream> {
+        let stream = self.join_stream(replica, slot);
+        self.slot(slot).streams.push(AttachedStream { stream: Arc::clone(&stream), offset: 0 });
+        stream
+    }
+
+    /// Undoes [`Self::add_replica`].
+    pub(super) fn remove_replicas(&self, slot: Slot) {
+        let streams = std::mem::take(&mut self.slot(slot).streams);
+        streams.iter().for_each(|it| self.leave_stream(&it.stream, slot));
     }
 }

@@ -7,7 +7,7 @@ use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
-use crate::durability::log_queue::DiskFault;
+use crate::durability::positions::DiskFault;
 use crate::exec::invoke::Invocation;
 use crate::memory::spill::{self, SpillRoom};
 use crate::node::Node;

@@ -25,10 +25,11 @@ use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, OwnedCall, RequestHead, Slots};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
-use super::{offload, run};
+use super::offload;
 use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
 use crate::exec::stall;
+use crate::gated::{Gated, Hold};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::state::slots::paused::PauseMode;
@@ -43,9 +44,9 @@ pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 /// The outcome of waiting for [`TURN_MS`] at most.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum WaitOutcome {
+pub(crate) enum WaitOutcome<R = Completion> {
     /// The command has its reply.
-    Reply(Completion),
+    Reply(R),
     /// No element has come yet, or the slot has migrated: repeat the request with these arguments.
     Again(OwnedArgs),
     /// The command has not run: the slot is in doubt, or another node owns it.
@@ -63,7 +64,9 @@ pub(crate) async fn wait(
     let spec = request.spec;
     let end_ms = clock::boot_millis().saturating_add(budget_ms);
     match wait_for_element(node, slot, request, budget_ms).await {
-        WaitOutcome::Reply(done) => WaitOutcome::Reply(run::await_sendable(node, spec, done).await),
+        WaitOutcome::Reply(done) => {
+            WaitOutcome::Reply(done.pass(&node.pubsub, spec.is_write()).await)
+        }
         // The client may be told next that there is no element, which only the owner can know.
         WaitOutcome::Again(args)
             if node.durability.replication.is_gating() || node.durability.log().is_some() =>
@@ -76,7 +79,8 @@ pub(crate) async fn wait(
                 Ok(()) | Err(_) => WaitOutcome::NotRun,
             }
         }
-        outcome => outcome,
+        WaitOutcome::Again(args) => WaitOutcome::Again(args),
+        WaitOutcome::NotRun => WaitOutcome::NotRun,
     }
 }
 
@@ -86,7 +90,7 @@ async fn wait_for_element(
     slot: Slot,
     request: BlockedRequest,
     budget_ms: u64,
-) -> WaitOutcome {
+) -> WaitOutcome<Gated<Completion>> {
     let mut changes = node.slots.changes();
     let mut turn = None;
     let mut pinned = PinnedValues::default();
@@ -105,12 +109,9 @@ async fn wait_for_element(
                 Some(reply) => Arrival::Served(Completion { reply, report: CallReport::default() }),
                 None => run_or_enqueue(locked, request.clone()),
             });
-        invocation.finish();
+        let hold = invocation.finish();
         match admitted {
-            Ok(Arrival::Served(mut done)) => {
-                done.report.barrier = invocation.report.barrier;
-                return WaitOutcome::Reply(done);
-            }
+            Ok(Arrival::Served(done)) => return WaitOutcome::Reply(Gated::new(done, hold)),
             Ok(Arrival::Enqueued(waiter)) => break waiter,
             Ok(Arrival::Missing(values)) => {
                 pinned.add(node, values, true).await;
@@ -130,7 +131,8 @@ async fn wait_for_element(
                     &call,
                     &mut Reply::new(&mut done.reply, request.version),
                 );
-                return answered.map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(done));
+                return answered
+                    .map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(Gated::new(done, hold)));
             }
         }
         pinned = PinnedValues::default();
@@ -179,7 +181,7 @@ async fn wait_for_element(
 }
 
 /// Returns the outcome of a wait that is over. Runs the request if its element has come, but it could not run on a worker.
-async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome {
+async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<Gated<Completion>> {
     let request = &waiter.request;
     {
         // The lock waits for a try that is under way on another thread, and no further one follows.
@@ -205,7 +207,8 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome 
     };
     let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
-        Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(done),
+        // An offloaded command has waited for its hold already.
+        Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::new(done, Hold::default())),
         Ok(_) => WaitOutcome::Again(request.args.clone()),
         Err(_) => WaitOutcome::NotRun,
     }
@@ -248,10 +251,11 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
     let is_behind = request.spec.takes_awaited()
         && request.keys().any(has_earlier)
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
-    let state = if is_behind { WaiterState::Waiting } else { run(locked, &request) };
-    if let WaiterState::Served(done) = state {
-        return Arrival::Served(done);
-    }
+    let state = match if is_behind { Attempt::Waiting } else { run(locked, &request) } {
+        Attempt::Served(done) => return Arrival::Served(done),
+        Attempt::Waiting => WaiterState::Waiting,
+        Attempt::Offloaded => WaiterState::Offloaded,
+    };
     request.has_waited = true;
     let waiter = Arc::new(Waiter { request, slot, state: Mutex::new(state), wake: Notify::new() });
     node.blocked.insert(&waiter);
@@ -262,19 +266,28 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
     Arrival::Enqueued(waiter)
 }
 
+/// The outcome of running a blocking request once.
+enum Attempt {
+    Served(Completion),
+    /// The request has found no element.
+    Waiting,
+    /// The request is too slow for a worker, and has had no effect.
+    Offloaded,
+}
+
 /// Runs a request once, unless it has waited and nothing has come for it.
-fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterState {
+fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> Attempt {
     let call = call_of(request);
     let mut reply = BytesMut::new();
     if request.has_waited
         && (request.cancellation.is_cancelled()
             || !call.spec.ends_wait(&mut locked.context(&call), call.args))
     {
-        return WaiterState::Waiting;
+        return Attempt::Waiting;
     }
     match locked.run(&call, &mut Reply::new(&mut reply, request.version)) {
-        Ok(()) if is_null(&reply) => WaiterState::Waiting,
-        Ok(()) => WaiterState::Served(Completion {
+        Ok(()) if is_null(&reply) => Attempt::Waiting,
+        Ok(()) => Attempt::Served(Completion {
             reply,
             report: std::mem::take(&mut locked.invocation.report),
         }),
@@ -284,7 +297,7 @@ fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> WaiterStat
             let slot = locked.guards[0].slot();
             node.slots.pause(slot, PauseMode::All);
             node.blocked.begin_offload(slot);
-            WaiterState::Offloaded
+            Attempt::Offloaded
         }
     }
 }
@@ -350,21 +363,27 @@ fn try_serve(
         _ => return QueueStep::Next,
     }
     let mut invocation = Invocation::new(node);
+    let mut attempt = Attempt::Waiting;
     let tried = admit(&mut invocation, &call, &[waiter.slot], |locked| {
         // Offloads begin under this lock, so another thread may have begun one since the caller has checked.
         if key.is_some_and(|key| node.blocked.defer(key)) {
             return false;
         }
-        *state = run(locked, &waiter.request);
+        attempt = run(locked, &waiter.request);
         key.is_some_and(|(_, key)| locked.context(&call).exists(key))
     });
     let Ok(has_more) = tried else {
         waiter.wake.notify_one();
         return QueueStep::WakeAll;
     };
-    if let WaiterState::Served(done) = &mut *state {
-        done.report.barrier = invocation.report.barrier;
-    }
+    // The state has been locked throughout, so no other thread has seen it between the run and this line.
+    *state = match attempt {
+        Attempt::Served(done) => {
+            WaiterState::Served(Gated::new(done, std::mem::take(&mut invocation.hold)))
+        }
+        Attempt::Waiting => WaiterState::Waiting,
+        Attempt::Offloaded => WaiterState::Offloaded,
+    };
     if let WaiterState::Waiting = *state {
         // Reading as a consumer changes a stream, but gives the other requests nothing new.
         return if has_more { QueueStep::Next } else { QueueStep::Stop };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use annulet_cluster::gate::Ticket;
 use annulet_commands::{PartialResult, Run};
 use annulet_net::{clock, random};
 use annulet_resp::Error;
@@ -11,8 +12,8 @@ use annulet_store::DbKind;
 use super::admission::{Refusal, admit, no_replicas};
 use super::call::{Call, NotRun};
 use super::scan::COMPARED_BYTES_MAX;
-use crate::durability::replication::ReplyBarrier;
 use crate::exec::invoke::Invocation;
+use crate::gated::failure_error;
 use crate::node::Node;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
@@ -62,13 +63,9 @@ pub(crate) async fn gather_local(
     let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
     let mut time_slice = TimeSlice::new();
-    let mut barrier = ReplyBarrier::default();
-    let pass_gate = async |barrier| {
-        node.durability
-            .replication
-            .wait_for_acks(barrier)
-            .await
-            .map_err(|it| it.error(call.spec.is_write()))
+    let mut ticket = Ticket::default();
+    let pass_gate = async |ticket: Ticket| {
+        node.durability.wait(&ticket).await.map_err(|it| failure_error(it, call.spec.is_write()))
     };
     let flush = (call.spec.is_flush() && !slots.is_empty())
         .then(|| FlushGuard { node, keyspace: call.db.kind() });
@@ -80,8 +77,7 @@ pub(crate) async fn gather_local(
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
                 locked.step(call, position, random, |it| run(it, call.args, &mut part.gather))
             });
-            invocation.finish();
-            barrier.merge(invocation.report.barrier);
+            ticket.merge(&invocation.finish().ticket);
             match stepped.or_else(|refusal| {
                 node.slots.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
             }) {
@@ -117,7 +113,7 @@ pub(crate) async fn gather_local(
                 free(std::mem::take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {
-                    pass_gate(std::mem::take(&mut barrier)).await?;
+                    pass_gate(std::mem::take(&mut ticket)).await?;
                     // In the middle of a slot only a sign of life, without results.
                     progress(if next.is_none() {
                         std::mem::take(&mut part)
@@ -134,6 +130,6 @@ pub(crate) async fn gather_local(
         drop(flush);
         node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;
     }
-    pass_gate(barrier).await?;
+    pass_gate(ticket).await?;
     Ok(part)
 }

@@ -6,10 +6,11 @@ use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledVa
 
 use super::call::{Call, NotRun};
 use super::{blocking, supervisor};
+use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::pubsub::broker::Publication;
-use crate::pubsub::held_messages::{PUBLISHED_LATER, PendingMessagesGuard};
+use crate::pubsub::pending_messages::PendingMessagesGuard;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats::CallReport;
@@ -27,6 +28,8 @@ pub(super) struct Invocation<'n> {
     /// Whether the command has sealed a change record itself.
     pub(super) has_sealed: bool,
     pub(super) report: CallReport,
+    /// What the reply has to wait for.
+    pub(super) hold: Hold,
     pub(super) deferred: ColdBox<DeferredWork>,
 }
 
@@ -57,13 +60,32 @@ impl<'n> Invocation<'n> {
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),
+            hold: Hold::default(),
             deferred: ColdBox::default(),
+        }
+    }
+
+    /// Serves blocked clients and frees removed values. Returns what the reply has to wait for. No slot may be locked.
+    #[inline(always)]
+    pub(super) fn finish(&mut self) -> Hold {
+        self.finish_deferred_work();
+        std::mem::take(&mut self.hold)
+    }
+
+    /// Ends like [`finish`](Self::finish), for a command that has written its reply into the caller's buffer.
+    #[inline(always)]
+    pub(super) fn finish_in_place(&mut self) -> Executed {
+        self.finish_deferred_work();
+        let report = std::mem::take(&mut self.report);
+        match self.hold.is_empty() {
+            true => Executed::Sendable(report),
+            false => Executed::Held(report, std::mem::take(&mut self.hold)),
         }
     }
 
     /// Serves blocked clients and frees removed values. No slot may be locked.
     #[inline(always)]
-    pub(super) fn finish(&mut self) {
+    pub(super) fn finish_deferred_work(&mut self) {
         if self.deferred.is_some() {
             self.do_deferred_work();
         }
@@ -94,18 +116,18 @@ impl<'n> Invocation<'n> {
         };
         let slots = guards.iter().map(SlotLock::slot);
         let messages = std::mem::take(&mut deferred.messages);
-        let barrier = self.node.pubsub.publish_after(
-            self.report.barrier,
+        let ticket = self.node.pubsub.publish_after(
+            self.hold.ticket.clone(),
             slots,
             messages,
             deferred.pending.take(),
         );
         // The reply of a command that only causes keyspace events must not wait for the replicas of other slots.
         if deferred.has_published {
-            self.report.barrier = barrier;
-            let is_held = !self.report.barrier.is_empty();
+            self.hold.ticket = ticket;
+            let is_held = !self.hold.ticket.is_empty();
             let last = if is_held { PUBLISHED_LATER } else { self.node.pubsub.release_messages() };
-            self.report.published = self.report.published.max(last);
+            self.hold.last_message = self.hold.last_message.max(last);
         }
     }
 
@@ -249,7 +271,7 @@ impl<'n> Invocation<'n> {
             true => self.node.pubsub.broker.publish_flush(call.db.kind()),
             false => self.node.pubsub.invalidate(&events.changes, call.tracker_id),
         };
-        self.report.published = self.report.published.max(last);
+        self.hold.last_message = self.hold.last_message.max(last);
         let deferred = self.deferred.get_or_insert_default();
         deferred.messages.append(&mut self.node.pubsub.key_events.messages(events.list));
         deferred.changes.append(&mut events.changes);

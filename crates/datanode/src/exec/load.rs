@@ -14,6 +14,7 @@ use tokio::sync::SemaphorePermit;
 use super::call::{NotRun, OwnedCall};
 use super::invoke::Invocation;
 use super::run::run_any;
+use crate::gated::Gated;
 use crate::memory::spill::{self, PINNED_BYTES_MAX, Readmission};
 use crate::node::Node;
 use crate::state::stats::Completion;
@@ -103,7 +104,7 @@ impl<'n> PinnedValues<'n> {
 }
 
 /// Runs a command on the calling worker, and reads the spilled values that it needs. It does not begin after the boot time in
-/// milliseconds that `deadline` returns. The reply may still have to wait for its barrier.
+/// milliseconds that `deadline` returns.
 ///
 /// # Errors
 /// [`NotRun::NeedsOffload`] if the command is slow by itself. Then `pinned` holds no memory, but knows the values that were needed.
@@ -113,7 +114,7 @@ pub(super) async fn run<'n>(
     call: &OwnedCall,
     slots: &[Slot],
     deadline: &impl Fn() -> u64,
-) -> Result<Completion, NotRun> {
+) -> Result<Gated<Completion>, NotRun> {
     let spec = call.head.spec;
     for attempt in 0..ATTEMPTS_MAX {
         if clock::boot_millis() >= deadline() {
@@ -129,12 +130,15 @@ pub(super) async fn run<'n>(
             &mut Reply::new(&mut reply, call.head.version),
         );
         let missing = invocation.deferred.as_mut().map(|it| std::mem::take(&mut it.missing_values));
-        invocation.finish();
+        let hold = invocation.finish();
         let mut missing = missing.unwrap_or_default();
         match result {
             Err(NotRun::NeedsOffload) if missing.is_empty() => break,
             Err(NotRun::NeedsOffload) => {}
-            result => return result.map(|()| Completion { reply, report: invocation.report }),
+            result => {
+                return result
+                    .map(|()| Gated::new(Completion { reply, report: invocation.report }, hold));
+            }
         }
         if attempt == 0 && spec.runs_other_commands() {
             missing.append(&mut declared_values(node, call));

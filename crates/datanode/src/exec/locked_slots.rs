@@ -70,7 +70,7 @@ impl<'n> LockedSlots<'_, 'n> {
     #[cold]
     pub(super) fn replay(&mut self, call: &Call<'_>) -> Option<BytesMut> {
         let dedup = call.dedup?;
-        let table = &self.invocation.node.durability.replication.dedup;
+        let table = &self.invocation.node.durability.dedup;
         match table.look_up(self.guards.first()?.slot(), dedup.id, dedup.first_attempt?) {
             PriorOutcome::NotRun => None,
             PriorOutcome::Replied(reply) => Some(reply[..].into()),
@@ -157,12 +157,13 @@ impl<'n> LockedSlots<'_, 'n> {
                 if guard.is_replicated() {
                     self.invocation.mark_messages_pending();
                 }
-                let Invocation { node, report, has_sealed, .. } = &mut *self.invocation;
-                report.barrier.merge(node.durability.replication.reply_barrier(
+                let Invocation { node, hold, has_sealed, .. } = &mut *self.invocation;
+                node.durability.add_to_ticket(
                     guard,
                     *has_sealed,
                     call.spec.is_write(),
-                ));
+                    &mut hold.ticket,
+                );
             }
         }
         if self.invocation.deferred.is_some() {

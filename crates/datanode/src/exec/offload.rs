@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use annulet_cluster::gate::Ticket;
 use annulet_net::{clock, task};
 use annulet_resp::Reply;
 use annulet_ring::Slot;
@@ -14,11 +15,10 @@ use tokio::sync::{AcquireError, OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
 use super::load::{self, PinnedValues};
-use super::run::await_sendable;
-use crate::durability::replication::ReplyBarrier;
 use crate::exec::call::Call;
 use crate::exec::invoke::Invocation;
 use crate::exec::locked_slots::LockedSlots;
+use crate::gated::Gated;
 use crate::node::Node;
 use crate::state::slots::busy::{OffloadedCall, busy_error};
 use crate::state::stats::{CallReport, Completion};
@@ -44,9 +44,9 @@ pub(crate) async fn run(
     let mut pinned = PinnedValues::default();
     if node.memory.spill.is_some() && !slots.is_empty() {
         let result = load::run(node, &mut pinned, &call, &slots, &deadline).await;
-        if result != Err(NotRun::NeedsOffload) {
+        if !matches!(result, Err(NotRun::NeedsOffload)) {
             drop(pinned);
-            return Ok(await_sendable(node, call.head.spec, result?).await);
+            return Ok(result?.pass(&node.pubsub, call.head.spec.is_write()).await);
         }
     }
     let reads_snapshot =
@@ -101,12 +101,13 @@ pub(crate) async fn run(
             }
             Ok(Some(slots)) => run_checked_out(&mut invocation, &call, &offloaded, slots, reply),
         };
-        invocation.finish();
+        let hold = invocation.finish();
         if let Some(mut queue) = queue {
             *queue = offloaded.next_turn_nanos();
         }
         // The permit goes with the reply, so that replies do not pile up before a worker that is behind.
-        let result = result.map(|()| Completion { reply: out, report: invocation.report });
+        let result =
+            result.map(|()| Gated::new(Completion { reply: out, report: invocation.report }, hold));
         drop(sender.send((result, permit)));
     });
     let result = result.await.map_or(Err(NotRun::Unavailable), |(result, _permit)| result);
@@ -114,7 +115,7 @@ pub(crate) async fn run(
     if result == Err(NotRun::Unavailable) {
         notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
     }
-    Ok(await_sendable(node, spec, result?).await)
+    Ok(result?.pass(&node.pubsub, spec.is_write()).await)
 }
 
 /// The right to run a slow command.
@@ -178,14 +179,14 @@ fn run_checked_out(
                     && guard.sequence() != sequence_before
                     && node.topology.view().replication().is_sync()
                 {
-                    invocation.report.barrier = ReplyBarrier::LOST;
+                    invocation.hold.ticket = Ticket::revoked();
                 }
                 guards.push(guard);
             }
             Err(lost) => {
                 invocation.deferred.get_or_insert_default().garbage.push(lost);
                 if node.topology.view().replication().is_sync() {
-                    invocation.report.barrier = ReplyBarrier::LOST;
+                    invocation.hold.ticket = Ticket::revoked();
                 }
             }
         }
@@ -200,7 +201,7 @@ fn run_checked_out(
     locked.defer_work(call);
     drop(guards);
     // Blocked clients come before the commands that have waited.
-    invocation.finish();
+    invocation.finish_deferred_work();
     if is_awaited {
         node.slots.changed();
     }

@@ -1,6 +1,5 @@
 //! Runs a command on the calling worker.
 
-use annulet_commands::Spec;
 use annulet_resp::{Args, Attachments, OwnedArgs, Reply, Version, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::KeyHash;
@@ -9,25 +8,25 @@ use bytes::BytesMut;
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
+use crate::gated::Executed;
 use crate::memory::spill::Readmission;
 use crate::node::Node;
 use crate::state::lock_time::measured;
-use crate::state::stats::{CallReport, Completion};
 
 /// Size of an argument from which on it is copied before the slot is locked, if it has no buffer of its own.
 const LARGE_ARGUMENT_BYTES_MIN: usize = 64 * 1024;
 /// A request with at most this many arguments is not slow because of them.
 const FEW_ARGUMENTS_MAX: usize = 8;
 
-/// Admits a command to `slots`, runs it and writes its reply, which may be an error. The caller holds the reply until the barrier in the
-/// report has passed.
+/// Admits a command to `slots`, runs it and writes its reply, which may be an error. The result says whether the reply may
+/// be sent now.
 #[inline(always)]
 pub(crate) fn execute(
     node: &Node,
     call: &Call<'_>,
     slots: &[Slot],
     reply: &mut Reply<'_>,
-) -> Result<CallReport, NotRun> {
+) -> Result<Executed, NotRun> {
     let mut invocation = Invocation::new(node);
     let result = match *slots {
         [slot] if call.spec.is_short() && call.args.len() <= FEW_ARGUMENTS_MAX => {
@@ -35,8 +34,8 @@ pub(crate) fn execute(
         }
         _ => run_any(&mut invocation, call, slots, reply),
     };
-    invocation.finish();
-    result.map(|()| invocation.report)
+    let executed = invocation.finish_in_place();
+    result.map(|()| executed)
 }
 
 /// Runs the common case, which is neither slow by its arguments nor reads whole values.
@@ -85,12 +84,11 @@ pub(crate) fn execute_buffered(
     slots: &[Slot],
     out: &mut BytesMut,
     version: Version,
-) -> Result<CallReport, NotRun> {
+) -> Result<Executed, NotRun> {
     if call.dedup.is_some_and(|dedup| dedup.first_attempt.is_some())
-        && let Some(done) = replay(node, call, slots)?
+        && let Some(executed) = replay(node, call, slots, out)?
     {
-        out.extend_from_slice(&done.reply);
-        return Ok(done.report);
+        return Ok(executed);
     }
     let is_write = call.spec.is_write();
     let large = if is_write { large_argument(call.args) } else { None };
@@ -118,7 +116,8 @@ pub(super) fn replay(
     node: &Node,
     call: &Call<'_>,
     slots: &[Slot],
-) -> Result<Option<Completion>, NotRun> {
+    out: &mut BytesMut,
+) -> Result<Option<Executed>, NotRun> {
     // The lookup must not use up the write credit that the command needs to run.
     let mut invocation =
         Invocation { readmission: Some(Readmission::default()), ..Invocation::new(node) };
@@ -126,22 +125,17 @@ pub(super) fn replay(
     let admitted = admit(&mut invocation, &Call { is_blocked: true, ..*call }, slots, |locked| {
         locked.replay(call)
     });
-    invocation.finish();
+    let executed = invocation.finish_in_place();
     match admitted {
-        Ok(reply) => Ok(reply.map(|reply| Completion { reply, report: invocation.report })),
+        Ok(None) => Ok(None),
+        Ok(Some(reply)) => {
+            out.extend_from_slice(&reply);
+            Ok(Some(executed))
+        }
         Err(Refusal::NotRun(reason)) => Err(reason),
         Err(
             Refusal::OutOfMemory | Refusal::BusyScript | Refusal::NoReplicas | Refusal::Disk(_),
         ) => Err(NotRun::Unavailable),
-    }
-}
-
-/// Waits until the reply of a command may be sent, and replaces it with an error if it never may.
-pub(crate) async fn await_sendable(node: &Node, spec: &Spec, mut done: Completion) -> Completion {
-    let barrier = std::mem::take(&mut done.report.barrier);
-    match node.pubsub.until_sendable(barrier, std::mem::take(&mut done.report.published)).await {
-        Ok(()) => done,
-        Err(failure) => Completion::error(&failure.error(spec.is_write()), done.report),
     }
 }
 

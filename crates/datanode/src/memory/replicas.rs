@@ -48,7 +48,7 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
         return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
     }
     let usage = MemoryUsage::of(memory);
-    let replicas = memory.durability.replication.replica_bytes.lock();
+    let replicas = memory.durability.replica.bytes_by_owner.lock();
     let own_bytes = crate::state::stats::get(&memory.stats.used_bytes);
     let all_bytes = replicas.values().sum::<u64>() + own_bytes;
     let held_bytes = owner.map_or(own_bytes, |owner| replicas.get(owner).copied().unwrap_or(0));
@@ -79,10 +79,10 @@ impl SharedEviction {
     /// Acts on the latest reports, for a few milliseconds at most. Returns whether there were any.
     pub(super) fn run(&mut self, memory: &Memory) -> bool {
         let streams = memory.durability.replication.streams();
-        self.evictors.retain(|(id, _), _| streams.iter().any(|stream| stream.id == *id));
+        self.evictors.retain(|(id, _), _| streams.iter().any(|stream| stream.offsets.id == *id));
         let mut is_active = false;
         for kind in DbKind::ALL {
-            if !memory.durability.replication.replica_bytes.lock().is_empty() {
+            if !memory.durability.replica.bytes_by_owner.lock().is_empty() {
                 let own_bytes = pressure_on(memory, None)[kind as usize].excess_bytes;
                 is_active |= own_bytes > 0 && memory.evict_from(kind, own_bytes);
             }
@@ -94,7 +94,7 @@ impl SharedEviction {
                 is_active = true;
                 let evictor = self
                     .evictors
-                    .entry((stream.id, kind as usize))
+                    .entry((stream.offsets.id, kind as usize))
                     .or_insert_with(|| Evictor::new(kind, random::u64()));
                 let slots = stream.slots.lock().clone();
                 let until_ms = clock::boot_millis() + TIME_SLICE_MS;

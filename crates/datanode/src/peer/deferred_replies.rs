@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use annulet_cluster::gate::NotAcknowledged;
 use annulet_net::clock;
 use annulet_resp::write_request;
 use annulet_ring::NodeRef;
@@ -16,7 +17,6 @@ use tokio::sync::{Notify, watch};
 
 use super::forwarded::{FrameHeader, HeldAnswer, PendingRequests};
 use super::fragments::FrameWriter;
-use crate::durability::replication::NotAcknowledged;
 use crate::node::Node;
 use crate::state::stats;
 use crate::util::notify;
@@ -123,8 +123,8 @@ impl DeferredReplies {
         answer: HeldAnswer,
     ) -> bool {
         let interval = Duration::from_millis(TIMEOUT_MS_MIN);
-        let HeldAnswer { bytes, barrier, published } = answer;
-        let mut sendable = pin!(node.pubsub.until_sendable(barrier, published));
+        let HeldAnswer { bytes, hold } = answer;
+        let mut sendable = pin!(hold.released(&node.pubsub));
         let outcome = loop {
             match tokio::time::timeout(interval, &mut sendable).await {
                 Ok(outcome) => break outcome,
@@ -137,8 +137,8 @@ impl DeferredReplies {
             Err(failure) => {
                 let is_deposed =
                     self.deposed.as_ref().is_some_and(|it| it.has_changed().unwrap_or(true));
-                let has_failed_disk =
-                    failure == NotAcknowledged::Disk && node.durability.replication.is_gating();
+                let has_failed_disk = failure == NotAcknowledged::DiskFailed
+                    && node.durability.replication.is_gating();
                 // Otherwise the replica has failed, and this node stays the owner.
                 let may_fail_over = !node.network.has_namenode() || is_deposed || has_failed_disk;
                 let may_fail_over = if may_fail_over { b"1" } else { b"0" };

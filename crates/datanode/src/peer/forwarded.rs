@@ -23,10 +23,10 @@ use super::wire::{
 };
 use super::wire_dedup::decode_id;
 use crate::durability::dedup::DedupRequest;
-use crate::durability::replication::ReplyBarrier;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
 use crate::exec::stall;
+use crate::gated::{Executed, Hold};
 use crate::node::Node;
 use crate::state::stats::Completion;
 
@@ -81,10 +81,8 @@ pub(super) struct PendingRequests {
     indices: Vec<u32>,
     /// The first request that is offloaded: its bytes in `requests`, and its place in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
-    /// Number of the last message that those which have run now have published; 0 if none.
-    published: u64,
-    /// The acknowledgements that the replies of those which have run now wait for.
-    barrier: ReplyBarrier,
+    /// What the replies of the requests that have run now have to wait for.
+    hold: Hold,
     /// The slots on which the requests wait.
     deferred: DeferredSlots,
     /// The ids of all requests of the frame, if any request waits.
@@ -94,9 +92,7 @@ pub(super) struct PendingRequests {
 /// An answer that is sent when replicas have acknowledged its requests, and their messages have arrived at all nodes.
 pub(super) struct HeldAnswer {
     pub(super) bytes: BytesMut,
-    pub(super) barrier: ReplyBarrier,
-    /// The number of the last message; 0 if none.
-    pub(super) published: u64,
+    pub(super) hold: Hold,
 }
 
 impl PendingRequests {
@@ -110,11 +106,10 @@ impl PendingRequests {
 
     /// Takes the answer out of `out` if it cannot be sent yet.
     pub(super) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
-        let Self { barrier, published, .. } = *self;
-        (published > 0 || !barrier.is_empty()).then(|| {
+        (!self.hold.is_empty()).then(|| {
             let bytes = BytesMut::from(&out[start..]);
             out.truncate(start);
-            HeldAnswer { bytes, barrier, published }
+            HeldAnswer { bytes, hold: self.hold.clone() }
         })
     }
 
@@ -307,10 +302,11 @@ impl FrameHeader {
                 Some(reason) => reason,
                 None if is_over => DeferReason::Full,
                 None => match run::execute_buffered(node, &call, &slots, out, self.version) {
-                    Ok(report) => {
-                        results.complete(out, index, start, &report);
-                        pending.published = pending.published.max(report.published);
-                        pending.barrier.merge(report.barrier);
+                    Ok(executed) => {
+                        results.complete(out, index, start, executed.report());
+                        if let Executed::Held(_, hold) = &executed {
+                            pending.hold.merge(hold);
+                        }
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
                             untimed_bytes = 0;

@@ -1,22 +1,21 @@
-//! Keyspace events and messages of scripts that wait at the reply gate, like the reply of their command.
+//! Keyspace events and the messages of scripts wait at the reply gate, like the reply of their command.
 //!
-//! A write may survive although its messages do not, and then their subscribers are closed:
-//! - If its reply fails, the owner discards the messages.
-//! - If the owner fails, its replicas report the loss. Each frame of a stream says whether messages are *pending*: they have subscribers
-//!   on other nodes and have not reached them. They become so before their write is sealed, so no record overtakes the flag.
+//! A write may survive a failure although its messages do not. The subscribers that may have missed a message are then closed:
+//! - If the ticket of the write fails, the owner discards the messages, which closes their subscribers.
+//! - If the owner fails while it has [pending messages](super::pending_messages), its replicas report the loss.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
 use std::task::Poll;
 
+use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use annulet_ring::{NodeRef, Slot, SlotSet};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::PubSub;
-use crate::durability::replication::{NotAcknowledged, ReplyBarrier};
+use super::pending_messages::{PendingMessages, PendingMessagesGuard};
 use crate::pubsub::broker::Publication;
 
 /// Bytes of held messages above which commands that may publish wait.
@@ -24,20 +23,12 @@ const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of held messages above which those that wait for an unresponsive replica are discarded, so that other slots go on.
 const UNRESPONSIVE_BYTES_MAX: usize = 1024 * 1024;
 
-/// Stands for the number of a command's last message while that is held.
-pub(crate) const PUBLISHED_LATER: u64 = u64::MAX;
-
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {
     queue: Mutex<MessageQueue>,
     /// The memory of the queue. Written under its lock.
     bytes: AtomicUsize,
-    /// The highest number that a message of a command got when it was published or discarded.
-    published: AtomicU64,
-    /// A number up to which the messages are known to have reached their subscribers.
-    delivered: AtomicU64,
-    /// The number of [`PendingMessagesGuard`].
-    pending: Arc<AtomicUsize>,
+    pending: PendingMessages,
     /// What this node knows as a replica, by owner.
     owners: Mutex<BTreeMap<NodeRef, LossDetector>>,
 }
@@ -46,23 +37,19 @@ pub(super) struct HeldMessages {
 struct MessageQueue {
     /// In the order of their commands.
     groups: Vec<MessageGroup>,
-    /// By slot: the barrier of its last group.
-    last_barriers: BTreeMap<Slot, ReplyBarrier>,
+    /// By slot: the ticket of its last group.
+    last_tickets: BTreeMap<Slot, Ticket>,
 }
 
 /// The messages of one command.
 #[derive(Debug)]
 struct MessageGroup {
-    barrier: ReplyBarrier,
+    ticket: Ticket,
     slots: SmallVec<[Slot; 4]>,
     messages: Vec<Publication>,
     bytes: usize,
     _pending: Option<PendingMessagesGuard>,
 }
-
-/// Marks messages as pending until it is dropped, by when they must be published or discarded.
-#[derive(Debug)]
-pub(crate) struct PendingMessagesGuard(Arc<AtomicUsize>);
 
 /// Detects that an owner has failed with pending messages.
 #[derive(Debug, Default)]
@@ -75,12 +62,6 @@ pub(super) struct LossDetector {
     reported_at: u64,
 }
 
-impl Drop for PendingMessagesGuard {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, SeqCst);
-    }
-}
-
 impl PubSub {
     /// Returns whether commands that may publish have to wait. The node's `changes` say when that is over.
     #[inline]
@@ -90,8 +71,7 @@ impl PubSub {
 
     /// Returns a guard under which messages count as pending, whether or not they have subscribers.
     pub(crate) fn pending_guard(&self) -> PendingMessagesGuard {
-        self.held.pending.fetch_add(1, SeqCst);
-        PendingMessagesGuard(Arc::clone(&self.held.pending))
+        self.held.pending.guard()
     }
 
     /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
@@ -102,24 +82,12 @@ impl PubSub {
 
     /// Returns whether messages of the records that are sealed by now may be pending.
     pub(crate) fn has_pending_messages(&self) -> bool {
-        let held = &self.held;
-        // Read first: a guard is dropped after its messages have got their numbers.
-        if held.pending.load(SeqCst) > 0 {
-            return true;
-        }
-        let published = held.published.load(SeqCst);
-        if published > held.delivered.load(SeqCst) {
-            if !self.broker.has_delivered(published) {
-                return true;
-            }
-            held.delivered.fetch_max(published, SeqCst);
-        }
-        false
+        self.held.pending.any(|number| self.broker.has_delivered(number))
     }
 
     /// Forgets the owners from which this node no longer has a replication stream.
     pub(crate) fn prune_former_owners(&self) {
-        let inbound = self.durability.replication.inbound.lock();
+        let inbound = self.durability.replica.inbound.lock();
         self.held.owners.lock().retain(|owner, _| inbound.contains_key(owner));
     }
 
@@ -151,67 +119,75 @@ impl PubSub {
     fn awaits_promotion(&self) -> bool {
         let view = self.topology.view();
         let me = self.topology.me();
-        self.durability.replication.is_promoting.load(SeqCst)
+        self.durability.replica.is_promoting.load(SeqCst)
             || Slot::all().any(|it| view.owner(it).is_none() && view.replicas(it).contains(&me))
     }
 
-    /// Publishes the messages of a command on `slots` when a barrier has passed, and discards them if it fails. The messages of a slot
-    /// stay in order if it is locked. Returns the barrier that they wait for, which includes those of earlier messages.
+    /// Publishes the messages of a command on `slots` when a ticket has passed, and discards them if it fails. The messages of a slot
+    /// stay in order if it is locked. Returns the ticket that they wait for, which includes those of earlier messages.
     pub(crate) fn publish_after(
         &self,
-        mut barrier: ReplyBarrier,
+        mut ticket: Ticket,
         slots: impl Iterator<Item = Slot>,
         messages: Vec<Publication>,
         pending: Option<PendingMessagesGuard>,
-    ) -> ReplyBarrier {
+    ) -> Ticket {
         let held = &self.held;
-        if messages.is_empty() || barrier.is_empty() && held.bytes.load(SeqCst) == 0 {
+        if messages.is_empty() || ticket.is_empty() && held.bytes.load(SeqCst) == 0 {
             messages.into_iter().for_each(|message| self.publish_now(message));
-            return barrier;
+            return ticket;
         }
         let slots: SmallVec<_> = slots.collect();
         let bytes = messages.iter().map(|it| size_of_val(it) + it.channel.len() + it.text.len());
         let bytes = size_of::<MessageGroup>() + bytes.sum::<usize>();
         let mut queue = held.queue.lock();
         // An earlier command may wait for other replicas: it had further slots, or ran in another mode.
-        for earlier in slots.iter().filter_map(|slot| queue.last_barriers.get(slot)) {
-            barrier.merge(self.durability.replication.unacknowledged_part(*earlier));
+        for earlier in slots.iter().filter_map(|slot| queue.last_tickets.get(slot)) {
+            ticket.merge(&self.durability.gate.unacknowledged_part(earlier));
         }
-        queue.last_barriers.extend(slots.iter().map(|&slot| (slot, barrier)));
-        queue.groups.push(MessageGroup { barrier, slots, messages, bytes, _pending: pending });
+        queue.last_tickets.extend(slots.iter().map(|&slot| (slot, ticket.clone())));
+        queue.groups.push(MessageGroup {
+            ticket: ticket.clone(),
+            slots,
+            messages,
+            bytes,
+            _pending: pending,
+        });
         held.bytes.fetch_add(bytes, SeqCst);
         drop(queue);
         // No reply may wait for their records, and only the log writer releases them.
         self.durability
             .log()
-            .filter(|log| !log.has_acknowledged(barrier.log_position()))
+            .filter(|log| !log.has_acknowledged(ticket.log_position()))
             .inspect(|log| log.wake.notify_one());
         // An acknowledgement from now on finds the messages.
-        if self.durability.replication.check(barrier).is_ready() {
+        if self.durability.gate.check(&ticket).is_ready() {
             self.release_messages();
         }
-        barrier
+        ticket
     }
 
-    /// Publishes the held messages whose barriers have passed. Returns a number that is not below that of any such message.
+    /// Publishes the held messages whose tickets have passed, and discards those whose tickets have failed. Call this after each event
+    /// of the gate. Returns a number that is at least that of any such message.
     pub(crate) fn release_messages(&self) -> u64 {
-        let replication = &self.durability.replication;
         let held = &self.held;
         if held.bytes.load(SeqCst) > 0 {
-            let MessageQueue { groups, last_barriers } = &mut *held.queue.lock();
+            let MessageQueue { groups, last_tickets } = &mut *held.queue.lock();
             let was_full = self.holds_too_many_messages();
             let can_wait = held.bytes.load(SeqCst) <= UNRESPONSIVE_BYTES_MAX;
-            // A barrier that passes meanwhile must not let a later message of a slot overtake an earlier one.
+            // A ticket that passes meanwhile must not let a later message of a slot overtake an earlier one.
             let mut blocked = SlotSet::new();
             groups.retain_mut(|group| {
-                match replication.check(group.barrier) {
+                match self.durability.gate.check(&group.ticket) {
                     Poll::Ready(Ok(())) if !group.slots.iter().any(|&it| blocked.contains(it)) => {
                         group.messages.drain(..).for_each(|it| self.publish_now(it));
                     }
                     // Unlike a reply, a message can wait for an unresponsive replica. Its write stays if that returns or is removed.
-                    Poll::Ready(Err(_)) if !can_wait || replication.has_failed(group.barrier) => {
+                    Poll::Ready(Err(failure))
+                        if !can_wait || failure == NotAcknowledged::Revoked =>
+                    {
                         for message in &group.messages {
-                            held.published.fetch_max(self.broker.discard(message), SeqCst);
+                            held.pending.note_published(self.broker.discard(message));
                         }
                     }
                     Poll::Ready(_) | Poll::Pending => {
@@ -220,8 +196,8 @@ impl PubSub {
                     }
                 }
                 for slot in &group.slots {
-                    if last_barriers.get(slot) == Some(&group.barrier) {
-                        last_barriers.remove(slot);
+                    if last_tickets.get(slot) == Some(&group.ticket) {
+                        last_tickets.remove(slot);
                     }
                 }
                 held.bytes.fetch_sub(group.bytes, SeqCst);
@@ -231,40 +207,11 @@ impl PubSub {
                 self.slots.changed();
             }
         }
-        held.published.load(SeqCst)
+        held.pending.last_published()
     }
 
     fn publish_now(&self, message: Publication) {
         let number = self.broker.publish(message).number;
-        self.held.published.fetch_max(number, SeqCst);
-    }
-
-    /// Releases the messages and replies whose barriers have passed or failed. To be called after each change that can cause that.
-    pub(crate) fn release_held_replies(&self) {
-        self.release_messages();
-        self.durability.replication.wake_waiters();
-    }
-
-    /// Waits until a reply may be sent: its barrier has passed, and the messages of its command have reached all nodes, through any of
-    /// which the client may publish next. `published` is from the command's report.
-    pub(crate) async fn until_sendable(
-        &self,
-        barrier: ReplyBarrier,
-        published: u64,
-    ) -> Result<(), NotAcknowledged> {
-        self.durability.replication.wait_for_acks(barrier).await?;
-        if published > 0 {
-            self.broker.arrived(self.resolve_published(published)).await;
-        }
-        Ok(())
-    }
-
-    /// Returns the number of the last message of a command whose barrier has passed, from that in its report.
-    pub(crate) fn resolve_published(&self, published: u64) -> u64 {
-        if published == PUBLISHED_LATER {
-            self.release_messages().max(self.broker.last_invalidation())
-        } else {
-            published
-        }
+        self.held.pending.note_published(number);
     }
 }

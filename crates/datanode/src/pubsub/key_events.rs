@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU16};
 
+use annulet_cluster::gate::Ticket;
 use annulet_commands::{EventClass, EventClasses, EventCollector, KeyEvent};
 use annulet_store::{ChangeKind, Db, Entries, KeyChange};
 
@@ -111,14 +112,16 @@ impl PubSub {
         self.invalidate(&events.changes, 0);
         if !events.list.is_empty() {
             let messages = self.key_events.messages(events.list);
-            let (mut barrier, mut pending) = Default::default();
+            let mut ticket = Ticket::default();
+            let mut pending = None;
             if guard.is_replicated() {
                 pending = self.mark_pending(&messages);
             }
             if guard.has_change_records() {
-                barrier = self.durability.replication.reply_barrier(guard, false, false);
+                self.durability.add_to_ticket(guard, false, false, &mut ticket);
             }
-            self.publish_after(barrier, std::iter::once(guard.slot()), messages, pending);
+            // No reply waits for these events.
+            let _ = self.publish_after(ticket, std::iter::once(guard.slot()), messages, pending);
         }
     }
 
@@ -138,10 +141,11 @@ impl PubSub {
             events.add(EventClass::Evicted, db, "evicted", key);
             let slot = db.slot_of(key);
             let messages = self.key_events.messages(std::mem::take(&mut events.list));
-            let barrier = is_gating.then(|| self.durability.replication.slot_barrier(slot));
-            let pending = barrier.and_then(|_| self.mark_pending(&messages));
-            self.publish_after(
-                barrier.unwrap_or_default(),
+            let ticket = is_gating.then(|| self.durability.replication.slot_ticket(slot));
+            let pending = ticket.as_ref().and_then(|_| self.mark_pending(&messages));
+            // No reply waits for these events.
+            let _ = self.publish_after(
+                ticket.unwrap_or_default(),
                 std::iter::once(slot),
                 messages,
                 pending,

@@ -16,7 +16,7 @@ use annulet_store::DetachedEntries;
 use annulet_store::Keyspace;
 
 use super::settings;
-use crate::durability::replication::{NO_SEQUENCE, TailRecipient};
+use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
 use crate::state::slots::SlotLock;
@@ -28,7 +28,7 @@ pub(crate) fn join(node: &Node, cluster_id: ClusterId, hash_seed: u64) {
     annulet_store::value::set_member_seed(hash_seed);
     if node.topology.cluster_id().is_none() {
         let keyspace = Keyspace::new(hash_seed, |_| SlotRole::default())
-            .with_change_sink(node.durability.replication.clone())
+            .with_change_sink(node.durability.clone())
             .with_spill_area(node.memory.spill.as_ref().map(|spill| Arc::clone(&spill.area)));
         // What is loaded must not be logged again.
         if node.durability.persistence.is_some() && !node.lifecycle.is_loading() {
@@ -70,7 +70,7 @@ fn step_slot(
             SlotEffect::StartLog => guard.entries().start_export(),
             SlotEffect::StopLog => guard.stop_export(),
             SlotEffect::Deposed => {
-                node.durability.replication.fail_held_replies(guard.slot(), |_| true)
+                node.durability.replication.revoke_tickets(guard.slot(), |_| true)
             }
             SlotEffect::DropData => dropped = Some(detach(node, guard)),
             SlotEffect::ImportLost => {
@@ -111,8 +111,8 @@ pub(crate) fn assign_slot(
     }
     if effects.contains(&SlotEffect::Fence) {
         // Under the slot's lock: a record of the former owner that is skipped from now on is not acknowledged.
-        node.durability.replication.grants.lock().fence(version);
-        node.durability.replication.is_promoting.store(true, SeqCst);
+        node.durability.replica.grants.lock().fence(version);
+        node.durability.replica.is_promoting.store(true, SeqCst);
     }
     if let Some(log) =
         node.durability.log().filter(|log| decision.role != Role::None && log.term(slot).is_none())
@@ -130,7 +130,7 @@ pub(crate) fn assign_slot(
     }
     let is_replica = decision.role == Role::Replica;
     if !had_copy || dropped.is_some() || was_owner && is_replica {
-        node.durability.replication.dedup.note_new_copy(slot, version, is_replica);
+        node.durability.dedup.note_new_copy(slot, version, is_replica);
     }
     if !guard.companion().may_write() {
         node.durability.replication.detach(guard);
@@ -166,7 +166,7 @@ pub(crate) fn configure(
     let former = before.members().iter().map(|member| &member.node);
     let departed = former.clone().filter(|node| !members.contains(node)).count();
     stats::add(&node.stats.departed_members, departed as u64);
-    node.durability.replication.grants.lock().fence_departed(former, &members);
+    node.durability.replica.grants.lock().fence_departed(former, &members);
     if has_changed_service {
         // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
         node.scripts.cache.flush();
@@ -204,7 +204,7 @@ pub(crate) fn configure(
         node.pubsub.broker.invalidate_caches();
     }
     node.slots.changed();
-    node.pubsub.release_held_replies();
+    node.pubsub.release_messages();
     Ok(dropped)
 }
 
@@ -250,7 +250,7 @@ fn note_owner_failure(
         let others = holders
             .filter(|it| *it != me)
             .map(|it| TailRecipient { owner: owner.clone(), replica: it.clone() });
-        node.durability.replication.tails_to_share.lock().extend(others);
+        node.durability.replica.tails_to_share.lock().extend(others);
     }
 }
 
@@ -259,7 +259,7 @@ fn note_owner_failure(
 pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
     // No further promotion can come between the check and the slots.
     let _one_at_a_time = node.topology.configuring.lock();
-    let until_ms = node.durability.replication.grants.lock().fenced_until_ms();
+    let until_ms = node.durability.replica.grants.lock().fenced_until_ms();
     if clock::boot_millis() < until_ms {
         return Err(until_ms);
     }
@@ -290,7 +290,7 @@ pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
             count += 1;
         }
     }
-    node.durability.replication.is_promoting.store(!is_complete, SeqCst);
+    node.durability.replica.is_promoting.store(!is_complete, SeqCst);
     if count > 0 || is_complete {
         node.slots.changed();
         tracing::info!(
@@ -314,16 +314,16 @@ pub(crate) fn start_over(node: &Node) -> Vec<DetachedEntries> {
     for slot in Slot::all() {
         let mut guard = node.slots.keyspace().lock(slot);
         if guard.is_replicated() {
-            node.durability.replication.fail_held_replies(slot, |_| true);
+            node.durability.replication.revoke_tickets(slot, |_| true);
         }
         let epoch = guard.companion().epoch();
         *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);
         dropped.push(detach(node, &mut guard));
     }
-    node.durability.replication.inbound.lock().clear();
+    node.durability.replica.inbound.lock().clear();
     node.pubsub.broker.invalidate_caches();
     node.slots.changed();
-    node.pubsub.release_held_replies();
+    node.pubsub.release_messages();
     dropped
 }
 

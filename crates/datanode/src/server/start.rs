@@ -327,7 +327,8 @@ impl DataNode {
         self.node.network.heartbeat_requested.notify_one();
         // The replicas take over, and in async mode they may lack acknowledged writes. No write begins any more.
         let replication = &self.node.durability.replication;
-        let caught_up = replication.wait_for_acks(replication.barrier_for_all());
+        let ticket = replication.ticket_for_all();
+        let caught_up = self.node.durability.wait(&ticket);
         let timeout = Duration::from_millis(self.node.settings.initial.replica_timeout_ms);
         if tokio::time::timeout(timeout, caught_up).await != Ok(Ok(()))
             && !replication.is_synchronous()

@@ -16,6 +16,7 @@ use super::routing::chunked;
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
 use crate::exec::run;
+use crate::gated::Hold;
 use crate::node::Node;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::CallReport;
@@ -162,19 +163,19 @@ impl Connection {
             } else {
                 let mut reply = self.socket.reply(version);
                 let start = reply.position();
-                if let Ok(report) = &run::execute(node, &call, slots, &mut reply) {
+                if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
                     record(
                         node,
                         self.session.id,
                         spec,
                         RequestArgs::Parsed(args),
-                        report,
+                        executed.report(),
                         reply.since(start),
                     );
-                    if self.shared.must_hold(report) {
-                        return self.hold_output(spec, report, start);
+                    if let Some(hold) = self.shared.hold_of(executed) {
+                        self.hold_output(spec, hold, start);
                     }
-                    return self.shared.note_published(report.published);
+                    return;
                 }
             }
         }
@@ -184,32 +185,35 @@ impl Connection {
     /// Runs a command whose reply has to wait for earlier ones. Returns false if it has not run.
     #[inline(never)]
     fn run_behind_replies(&self, node: &Node, call: &Call<'_>, slots: &[Slot]) -> bool {
-        let mut held: Option<(CallReport, SmallVec<[u8; 64]>)> = None;
+        let mut held: Option<(Hold, SmallVec<[u8; 64]>)> = None;
         let has_run = self.shared.replies.borrow_mut().push_with(|out| {
             let start = out.len();
-            let Ok(report) = run::execute_buffered(node, call, slots, out, self.session.version)
+            let Ok(executed) = run::execute_buffered(node, call, slots, out, self.session.version)
             else {
                 return false;
             };
-            self.shared.record(call.spec, RequestArgs::Parsed(call.args), &report, &out[start..]);
-            if !self.shared.must_hold(&report) {
-                self.shared.note_published(report.published);
-            } else {
-                held = Some((report, SmallVec::from_slice(&out[start..])));
+            self.shared.record(
+                call.spec,
+                RequestArgs::Parsed(call.args),
+                executed.report(),
+                &out[start..],
+            );
+            if let Some(hold) = self.shared.hold_of(&executed) {
+                held = Some((hold.clone(), SmallVec::from_slice(&out[start..])));
                 out.truncate(start);
             }
             true
         });
-        if let Some((report, reply)) = &held {
+        if let Some((hold, reply)) = &held {
             let reply_index = self.shared.replies.borrow_mut().reserve();
-            self.shared.hold(reply_index, call.spec, report, reply);
+            self.shared.hold(reply_index, call.spec, hold, reply);
         }
         has_run
     }
 
     /// Takes the reply that begins at `start` out of the output, and holds it until replicas have acknowledged its command.
     #[inline(never)]
-    fn hold_output(&mut self, spec: &Spec, report: &CallReport, start: usize) {
+    fn hold_output(&mut self, spec: &Spec, hold: &Hold, start: usize) {
         // A write has checked the size of its reply before it changed anything.
         let bytes_max = if spec.is_write() {
             usize::MAX
@@ -221,7 +225,7 @@ impl Connection {
             self.socket.reply(self.session.version).error(&reply_too_large());
         }
         let reply_index = self.shared.replies.borrow_mut().reserve();
-        self.shared.hold(reply_index, spec, report, &self.socket.output[start..]);
+        self.shared.hold(reply_index, spec, hold, &self.socket.output[start..]);
         self.socket.truncate_output(start);
     }
 

@@ -194,7 +194,7 @@ fn measure(node: &Node) {
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
     let databases = database_sizes::database_loads(&node.memory);
     *node.stats.databases.lock() = databases;
-    *node.durability.replication.replica_bytes.lock() = served.replica_bytes;
+    *node.durability.replica.bytes_by_owner.lock() = served.replica_bytes;
     *node.memory.unevictable.lock() = served.unevictable;
     node.stats.used_bytes_peak.fetch_max(node.memory.used_bytes(), Relaxed);
 }

@@ -29,7 +29,7 @@ use annulet_ring::NodeRef;
 use annulet_store::UnixMillis;
 
 use self::frames::TailFrame;
-use crate::durability::replication::TailRecipient;
+use crate::durability::replica::TailRecipient;
 use crate::node::Node;
 use crate::peer::reachability;
 use crate::peer::wire::LinkPurpose;
@@ -56,7 +56,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             let sending = Arc::clone(&node);
             node.workers.spawn(move |_| sender::run(sending, stream)).await;
         }
-        for recipient in std::mem::take(&mut *node.durability.replication.tails_to_share.lock()) {
+        for recipient in std::mem::take(&mut *node.durability.replica.tails_to_share.lock()) {
             tokio::task::spawn_local(tokio::time::timeout(
                 TAIL_TIMEOUT,
                 send_tail(Arc::clone(&node), recipient),
@@ -67,9 +67,9 @@ pub(crate) async fn run(node: Arc<Node>) {
             prune_expired_state(&node);
         }
         let is_used = node.durability.replication.is_enabled()
-            || !node.durability.replication.inbound.lock().is_empty();
+            || !node.durability.replica.inbound.lock().is_empty();
         let mut wake_ms = expiry_ms;
-        if node.durability.replication.is_promoting.load(SeqCst)
+        if node.durability.replica.is_promoting.load(SeqCst)
             && let Err(until_ms) = assignment::activate_promoted_slots(&node)
         {
             wake_ms = until_ms.min(clock::boot_millis() + PROMOTION_POLL_MS);
@@ -93,7 +93,7 @@ async fn connect(node: &Node, replica: &NodeRef, purpose: LinkPurpose) -> Option
 
 /// Sends the last records of a failed owner to another replica of its slots.
 async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipient) -> Option<()> {
-    let inbound = node.durability.replication.inbound.lock().get(&owner).cloned()?;
+    let inbound = node.durability.replica.inbound.lock().get(&owner).cloned()?;
     let mut socket = connect(&node, &replica, LinkPurpose::Replication).await?;
     {
         let tail = &inbound.lock().await.tail;
@@ -108,7 +108,7 @@ async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipi
 fn prune_expired_state(node: &Node) {
     let view = node.topology.view();
     let is_member = |origin| view.members().iter().any(|it| it.node.inc.0 as u64 == origin);
-    node.durability.replication.dedup.expire(clock::boot_millis(), view.version(), is_member);
-    node.durability.replication.prune_former_owners(&view);
+    node.durability.dedup.expire(clock::boot_millis(), view.version(), is_member);
+    node.durability.replica.prune_former_owners(&view);
     node.pubsub.prune_former_owners();
 }

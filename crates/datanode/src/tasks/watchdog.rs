@@ -9,7 +9,8 @@ use std::time::Duration;
 use annulet_cluster::message::HealthReport;
 use annulet_net::clock;
 
-use crate::durability::log_queue::{DiskFault, LogQueue};
+use crate::durability::log_queue::LogQueue;
+use crate::durability::positions::DiskFault;
 use crate::node::Node;
 
 /// The time between two measurements, in milliseconds.

@@ -40,6 +40,7 @@ const LAYERS: &[CrateLayers] = &[
             &["node"],
             &["memory"],
             &["blocked_clients"],
+            &["gated"],
             &["pubsub"],
             &["durability"],
             &["state"],

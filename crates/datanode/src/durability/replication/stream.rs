@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::memory_pressure::ReplicaMemory;
+use crate::durability::positions::StreamOffsets;
 
 /// Bytes that a replica may leave unacknowledged, above which writes to its slots wait.
 const BACKLOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
@@ -18,17 +19,12 @@ const BACKLOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 #[derive(Debug)]
 pub(crate) struct ReplicationStream {
     pub(crate) replica: NodeRef,
-    /// Counts the streams of this node from 1.
-    pub(crate) id: u64,
-    /// The stream's bit in a [`ReplyBarrier`](super::ReplyBarrier).
-    pub(super) bit: u64,
+    /// The id of the stream, and how far it has come.
+    pub(crate) offsets: StreamOffsets,
+    /// The slots of this node of which the replica node holds a replica.
     pub(crate) slots: Mutex<SlotSet>,
     /// The records that the sender has not taken yet.
     unsent: Mutex<UnsentRecords>,
-    /// The lowest position of a record that is not acknowledged; `u64::MAX` if there is none. Written under the lock of `unsent`.
-    oldest_position: AtomicU64,
-    /// Bytes that are not acknowledged.
-    backlog_bytes: AtomicU64,
     /// When the replica's lease ends, in boot milliseconds.
     lease_until_ms: AtomicU64,
     pub(crate) memory: ReplicaMemory,
@@ -47,8 +43,6 @@ pub(super) struct UnsentRecords {
     /// The sum of their lengths.
     segment_bytes: usize,
     pub(super) bytes: Vec<u8>,
-    /// The lowest position of a record; `u64::MAX` if there is none.
-    oldest_position: u64,
 }
 
 /// Consecutive bytes of a stream.
@@ -63,13 +57,11 @@ enum Segment {
 #[derive(Debug)]
 pub(crate) struct RecordBatch {
     segment: Segment,
-    /// No record with a lower position has bytes in the batch.
-    pub(crate) oldest_position: u64,
 }
 
 impl UnsentRecords {
     fn new(bytes: Vec<u8>) -> Self {
-        Self { segments: Vec::new(), segment_bytes: 0, bytes, oldest_position: u64::MAX }
+        Self { segments: Vec::new(), segment_bytes: 0, bytes }
     }
 
     fn len(&self) -> usize {
@@ -102,15 +94,12 @@ impl RecordBatch {
 }
 
 impl ReplicationStream {
-    pub(super) fn new(replica: NodeRef, id: u64, bit: u64) -> Self {
+    pub(super) fn new(replica: NodeRef, id: u64) -> Self {
         Self {
             replica,
-            id,
-            bit,
+            offsets: StreamOffsets::new(id),
             slots: Mutex::default(),
             unsent: Mutex::new(UnsentRecords::new(Vec::new())),
-            oldest_position: AtomicU64::new(u64::MAX),
-            backlog_bytes: AtomicU64::new(0),
             lease_until_ms: AtomicU64::new(0),
             memory: ReplicaMemory::default(),
             is_unresponsive: AtomicBool::new(false),
@@ -120,21 +109,25 @@ impl ReplicationStream {
         }
     }
 
-    /// Appends the record that `encode` writes.
-    pub(super) fn append(&self, position: u64, encode: impl Fn(&mut UnsentRecords)) {
+    /// Appends the record that `encode` writes, and returns the offset after it.
+    pub(super) fn append(&self, encode: impl Fn(&mut UnsentRecords)) -> u64 {
         let mut unsent = self.unsent.lock();
         let start = unsent.len();
         encode(&mut unsent);
-        self.backlog_bytes.fetch_add((unsent.len() - start) as u64, Relaxed);
-        // Another thread may have taken a higher position and appended first.
-        if position < unsent.oldest_position {
-            unsent.oldest_position = position;
-            self.oldest_position.fetch_min(position, SeqCst);
-        }
+        // The offset rises under the lock, so the order of offsets is the order in which the replica gets the records.
+        let offset = self.offsets.append((unsent.len() - start) as u64);
         drop(unsent);
+        // If there were records before, the sender has been woken for those, and takes this one with them.
         if start == 0 {
             self.wake.notify_one();
         }
+        offset
+    }
+
+    /// Returns the offset after all records whose [`append`](Self::append) has begun.
+    pub(super) fn end_offset(&self) -> u64 {
+        let _unsent = self.unsent.lock();
+        self.offsets.appended()
     }
 
     /// Moves the records that were appended since the last call to `batches`. If there are any, `spare` is emptied and takes the next
@@ -145,30 +138,13 @@ impl ReplicationStream {
             return;
         }
         spare.clear();
-        let UnsentRecords { segments, bytes, oldest_position, .. } =
+        let UnsentRecords { segments, bytes, .. } =
             std::mem::replace(&mut *unsent, UnsentRecords::new(std::mem::take(spare)));
         drop(unsent);
         let last = (!bytes.is_empty()).then_some(Segment::Owned(bytes));
         for segment in segments.into_iter().chain(last) {
-            batches.push_back(RecordBatch { segment, oldest_position });
+            batches.push_back(RecordBatch { segment });
         }
-    }
-
-    /// Notes that `bytes` more are acknowledged. `oldest_position` is the lowest in the batches that were taken and are not.
-    pub(crate) fn acknowledge(&self, bytes: u64, oldest_position: u64) {
-        let unsent = self.unsent.lock();
-        self.oldest_position.store(oldest_position.min(unsent.oldest_position), SeqCst);
-        self.backlog_bytes.fetch_sub(bytes, Relaxed);
-    }
-
-    /// Returns the position of the oldest record that is not acknowledged; `u64::MAX` if there is none.
-    pub(super) fn oldest_unacknowledged(&self) -> u64 {
-        self.oldest_position.load(SeqCst)
-    }
-
-    /// Returns whether all records of this stream up to `position` are acknowledged.
-    pub(super) fn has_acknowledged(&self, position: u64) -> bool {
-        self.oldest_unacknowledged() > position
     }
 
     pub(crate) fn extend_lease(&self, until_ms: u64) {
@@ -181,7 +157,7 @@ impl ReplicationStream {
 
     /// Returns the bytes that are not acknowledged.
     pub(crate) fn backlog_bytes(&self) -> u64 {
-        self.backlog_bytes.load(Relaxed)
+        self.offsets.backlog_bytes()
     }
 
     /// Returns whether writes have to wait.

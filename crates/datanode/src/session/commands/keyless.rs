@@ -6,6 +6,7 @@ use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
 use super::{acl, client_pause, persistence, scripts, settings, transaction};
+use crate::gated::failure_error;
 use crate::info::server_view::{DeferredAction, ServerView};
 use crate::reconfiguration::settings::ChangeOutcome;
 use crate::session::connection::state::{ConnectionState, Request};
@@ -147,7 +148,7 @@ pub(crate) async fn run_on_connection(
             }
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
                 let confirmed = shared.node.durability.confirm_read(&shared.node.slots, slot).await;
-                return confirmed.map(|()| out).map_err(|failure| failure.error(false));
+                return confirmed.map(|()| out).map_err(|failure| failure_error(failure, false));
             }
             (out, Some(DeferredAction::Pause(pause))) => {
                 return client_pause::change(shared, pause).await.map(|()| out);

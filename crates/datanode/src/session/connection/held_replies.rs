@@ -1,43 +1,45 @@
-//! Replies of commands that have run on this node, and wait at the reply gate until replicas have acknowledged them, and other
-//! nodes their invalidations. The connection goes on with its next requests meanwhile.
+//! The replies of a connection whose commands have run on this node, but which may not be sent yet.
+//!
+//! Such a reply waits for its [hold](crate::gated): for replicas, for the log, or for its invalidations to reach the other nodes.
+//! The connection runs its next requests meanwhile. A held reply keeps its place in the connection's queue of replies.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use annulet_cluster::gate::Ticket;
 use annulet_commands::Spec;
 use bytes::{Buf, BytesMut};
 
 use super::replies::ReplyIndex;
 use super::state::{ConnectionState, encode};
-use crate::durability::replication::{GateRegistration, ReplyBarrier};
-use crate::state::stats::CallReport;
+use crate::durability::TicketWait;
+use crate::gated::{Executed, Hold, failure_error};
 
-/// Memory that a connection keeps for its next held replies, in bytes.
+/// A connection without held replies keeps this many bytes of their buffers at most, for the next ones.
 const KEPT_BYTES_MAX: usize = 4096;
 
 /// The held replies of one connection.
 #[derive(Default)]
 pub(crate) struct HeldReplies {
-    /// In the order in which their commands ran.
+    /// The replies, in the order in which their commands ran.
     queue: VecDeque<HeldReply>,
-    /// The concatenated replies.
+    /// The bytes of all replies in `queue`, one after another.
     bytes: BytesMut,
-    /// The barriers of all of them: the connection is woken once for a whole batch.
-    barrier: ReplyBarrier,
-    registration: GateRegistration,
-    /// Set while the first reply waits only for its invalidations to arrive.
+    /// The tickets of all replies in `queue`, merged. With it the connection is woken once for a whole batch.
+    ticket: Ticket,
+    wait: TicketWait,
+    /// This future is set while the first reply waits only for its invalidations to reach the other nodes.
     arrival: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
 struct HeldReply {
     reply_index: ReplyIndex,
+    /// The length of the reply in [`HeldReplies::bytes`].
     length: usize,
     is_write: bool,
-    barrier: ReplyBarrier,
-    /// See [`CallReport::published`].
-    published: u64,
+    hold: Hold,
 }
 
 impl HeldReplies {
@@ -47,58 +49,57 @@ impl HeldReplies {
 }
 
 impl ConnectionState {
-    /// Returns whether the reply of a command cannot be sent yet.
+    /// Returns the hold of a command whose reply cannot be sent yet. The caller has to pass it to [`hold`](Self::hold).
     #[inline(always)]
-    pub(crate) fn must_hold(&self, report: &CallReport) -> bool {
-        !report.barrier.is_empty() || report.published > 0 && self.node.pubsub.broker.has_trackers()
+    #[must_use]
+    pub(crate) fn hold_of<'e>(&self, executed: &'e Executed) -> Option<&'e Hold> {
+        let Executed::Held(_, hold) = executed else { return None };
+        if !hold.ticket.is_empty() || self.node.pubsub.broker.has_trackers() {
+            return Some(hold);
+        }
+        // The command has published messages, but no invalidations. Only the connection's next command has to wait for them.
+        self.note_published(hold.last_message);
+        None
     }
 
-    /// Holds the reply for `reply_index` until the barrier in `report` has passed.
+    /// Keeps the reply for `reply_index` until its hold is released.
     #[inline(never)]
-    pub(crate) fn hold(
-        &self,
-        reply_index: ReplyIndex,
-        spec: &Spec,
-        report: &CallReport,
-        reply: &[u8],
-    ) {
+    pub(crate) fn hold(&self, reply_index: ReplyIndex, spec: &Spec, hold: &Hold, reply: &[u8]) {
         let mut held = self.held.borrow_mut();
         let held = held.get_or_insert_default();
-        let CallReport { barrier, published, .. } = *report;
+        let is_write = spec.is_write();
         held.queue.push_back(HeldReply {
             reply_index,
             length: reply.len(),
-            is_write: spec.is_write(),
-            barrier,
-            published,
+            is_write,
+            hold: hold.clone(),
         });
         held.bytes.extend_from_slice(reply);
-        held.barrier.merge(barrier);
+        held.ticket.merge(&hold.ticket);
         self.held_count.set(held.queue.len());
         self.replies.borrow_mut().set_held_bytes(held.bytes.len());
     }
 
-    /// Moves the held replies whose barriers have passed to the reply queue, and errors for those whose barriers have failed.
+    /// Moves the replies whose holds are released to the queue of replies. A reply whose ticket has failed is replaced by an error.
     #[inline(never)]
     pub(crate) fn release_held(&self) {
         let mut slot = self.held.borrow_mut();
         let mut replies = self.replies.borrow_mut();
         let Some(held) = slot.as_mut() else { return };
-        let has_all_passed =
-            self.node.durability.replication.check(held.barrier) == Poll::Ready(Ok(()));
+        let has_all_passed = self.node.durability.gate.check(&held.ticket) == Poll::Ready(Ok(()));
         held.arrival = None;
         while let Some(first) = held.queue.front_mut() {
             let outcome = if has_all_passed {
                 Poll::Ready(Ok(()))
             } else {
-                self.node.durability.replication.check(first.barrier)
+                self.node.durability.gate.check(&first.hold.ticket)
             };
             match outcome {
                 Poll::Pending => break,
                 Poll::Ready(Ok(())) => {
-                    first.published = self.node.pubsub.resolve_published(first.published);
+                    let number = first.hold.last_message_number(&self.node.pubsub);
+                    first.hold.last_message = number;
                     let channels = &self.node.pubsub.broker;
-                    let number = first.published;
                     if number > 0 && channels.has_trackers() && !channels.has_arrived(number) {
                         let channels = Arc::clone(channels);
                         held.arrival =
@@ -109,7 +110,7 @@ impl ConnectionState {
                     self.note_published(number);
                 }
                 Poll::Ready(Err(failure)) => {
-                    let error = failure.error(first.is_write);
+                    let error = failure_error(failure, first.is_write);
                     self.node.stats.errors.add(&error.code(), 1);
                     replies.fill(first.reply_index, &encode(&error));
                 }
@@ -118,8 +119,8 @@ impl ConnectionState {
             held.queue.pop_front();
         }
         if self.held_count.replace(held.queue.len()) != held.queue.len() {
-            held.barrier = ReplyBarrier::default();
-            held.queue.iter().for_each(|reply| held.barrier.merge(reply.barrier));
+            held.ticket = Ticket::default();
+            held.queue.iter().for_each(|reply| held.ticket.merge(&reply.hold.ticket));
             replies.set_held_bytes(held.bytes.len());
         }
         if held.queue.is_empty()
@@ -138,11 +139,11 @@ impl ConnectionState {
             return arrival.as_mut().poll(context).map(|()| held.arrival = None);
         }
         let Some(first) = held.queue.front() else { return Poll::Pending };
-        let replication = &self.node.durability.replication;
-        match replication.poll_barrier(held.barrier, &mut held.registration, context) {
+        let durability = &self.node.durability;
+        match durability.poll(&held.ticket, &mut held.wait, context) {
             // A later reply has failed, and the first one may still pass.
             Poll::Ready(Err(_)) => {
-                replication.poll_barrier(first.barrier, &mut held.registration, context).map(drop)
+                durability.poll(&first.hold.ticket, &mut held.wait, context).map(drop)
             }
             outcome => outcome.map(drop),
         }

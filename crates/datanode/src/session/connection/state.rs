@@ -20,6 +20,7 @@ use super::replies::{ReplyIndex, ReplyQueue};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
+use crate::gated::Executed;
 use crate::node::Node;
 use crate::peer::PeerLink;
 use crate::session::Connection;
@@ -351,13 +352,26 @@ impl ConnectionState {
         accounting::record(&self.node, self.client_id, spec, args, report, reply);
     }
 
+    /// Records a queued command that has just run on this node, and stores or holds its reply.
+    pub(crate) fn answer_executed(
+        &self,
+        command: &PendingCommand,
+        executed: &Executed,
+        reply: &[u8],
+    ) {
+        let spec = command.head.spec;
+        match self.hold_of(executed).filter(|_| !self.is_abandoned.get()) {
+            None => self.answer(command, executed.report(), reply),
+            Some(hold) => {
+                self.record(spec, RequestArgs::Encoded(&command.request), executed.report(), reply);
+                self.hold(command.reply_index, spec, hold, reply);
+            }
+        }
+    }
+
     /// Records a queued command, and stores its reply unless the connection has ended.
     pub(crate) fn answer(&self, command: &PendingCommand, report: &CallReport, reply: &[u8]) {
         self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
-        if self.must_hold(report) && !self.is_abandoned.get() {
-            return self.hold(command.reply_index, command.head.spec, report, reply);
-        }
-        self.note_published(self.node.pubsub.resolve_published(report.published));
         self.replies
             .borrow_mut()
             .fill(command.reply_index, if self.is_abandoned.get() { &[] } else { reply });

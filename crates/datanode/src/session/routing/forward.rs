@@ -277,9 +277,9 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
         tracker_id: shared.tracker_id.get(),
         ..command.head.call(parser.args(&command.request))
     };
-    let report =
+    let executed =
         run::execute_buffered(&shared.node, &call, &[slot], &mut out, command.head.version)?;
-    shared.answer(command, &report, &out);
+    shared.answer_executed(command, &executed, &out);
     Ok(())
 }
 

@@ -230,8 +230,8 @@ pub(crate) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Opti
     let mut reply = BytesMut::new();
     let slots = slots_of(head.spec, head.db, call.args.as_args());
     match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
-        Ok(report) => {
-            Some(run::await_sendable(node, head.spec, Completion { reply, report }).await)
+        Ok(executed) => {
+            Some(executed.with_reply(reply).pass(&node.pubsub, head.spec.is_write()).await)
         }
         Err(NotRun::NeedsOffload) => fetch_and_offload(node, call, slots, || u64::MAX).await.ok(),
         Err(NotRun::NotOwner | NotRun::Unavailable) => None,

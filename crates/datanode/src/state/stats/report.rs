@@ -10,7 +10,6 @@ use bytes::{Buf, BufMut, BytesMut};
 
 use super::monitored_calls::MonitoredCall;
 use super::slow_log::{SlowCall, SlowLog};
-use crate::durability::replication::ReplyBarrier;
 
 /// Longest error code that is counted by its name, in bytes.
 const CODE_BYTES_MAX: usize = 32;
@@ -42,10 +41,6 @@ pub(crate) struct CallReport {
     pub(crate) is_rejected: bool,
     /// The commands that a script or a transaction has called.
     pub(crate) nested: ColdBox<NestedCalls>,
-    /// Number of the last message that it has published for other nodes; 0 if none. Not sent to other nodes.
-    pub(crate) published: u64,
-    /// The acknowledgements that the reply has to wait for. Not sent to other nodes.
-    pub(crate) barrier: ReplyBarrier,
 }
 
 /// The result of a command that has run.

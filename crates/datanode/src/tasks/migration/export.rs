@@ -1,5 +1,6 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
+use annulet_cluster::gate::Ticket;
 use annulet_cluster::message::{AttemptId, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
@@ -11,7 +12,6 @@ use super::backpressure::note_overrun;
 use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, SlotOffer, encode_mark, encode_watched,
 };
-use crate::durability::replication::ReplyBarrier;
 use crate::node::Node;
 use crate::reconfiguration::assignment;
 use crate::state::lock_time::measured;
@@ -49,7 +49,7 @@ pub(super) struct FrozenBatch {
     /// The FIN of each slot.
     pub(super) fins: BytesMut,
     /// The last records of the slots. All replicas must have them before FIN is sent: then all copies are equal at the commit.
-    pub(super) barrier: ReplyBarrier,
+    pub(super) ticket: Ticket,
 }
 
 /// One slot that is being sent.
@@ -214,7 +214,7 @@ impl<'a> BatchExport<'a> {
     pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<FrozenBatch, String> {
         let mut batch = Digest::default();
         let mut fins = BytesMut::new();
-        let mut barrier = ReplyBarrier::default();
+        let mut ticket = Ticket::default();
         for exported in &mut self.slots {
             let slot = exported.slot;
             let mut guard = self.node.slots.lock(slot).ok_or_else(|| busy(slot))?;
@@ -249,7 +249,7 @@ impl<'a> BatchExport<'a> {
             if self.kind != MigrationKind::FullSync {
                 entries.export_watchers(&mut watched);
             }
-            barrier.merge(self.node.durability.replication.slot_barrier(slot));
+            ticket.merge(&self.node.durability.replication.slot_ticket(slot));
             drop(guard);
             self.data.send(now(), out);
             if !watched.is_empty() {
@@ -260,7 +260,7 @@ impl<'a> BatchExport<'a> {
             fin.encode(&mut fins);
             fin.add_to(&mut batch);
         }
-        Ok(FrozenBatch { digest: batch.0, fins, barrier })
+        Ok(FrozenBatch { digest: batch.0, fins, ticket })
     }
 
     /// Puts every slot in doubt. False: the NameNode has decided about one of them meanwhile.

@@ -66,12 +66,12 @@ pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
 
 async fn run(node: Arc<Node>, order: MigrationOrder) {
     let MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent } = order;
-    if node.durability.replication.is_promoting.load(Relaxed) {
+    if node.durability.replica.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
         let _ = node
             .slots
             .changes()
-            .wait_for(|_| !node.durability.replication.is_promoting.load(Relaxed))
+            .wait_for(|_| !node.durability.replica.is_promoting.load(Relaxed))
             .await;
         tokio::time::sleep(MIGRATION_DELAY_AFTER_PROMOTION).await;
     }
@@ -337,7 +337,7 @@ impl MigrationStream<'_> {
             return Err("there is no connection".to_owned());
         };
         if let Some(frozen) = &self.frozen {
-            let passed = self.node.durability.replication.wait_for_acks(frozen.barrier).await;
+            let passed = self.node.durability.wait(&frozen.ticket).await;
             passed.map_err(|_| "a replica has not acknowledged the last changes")?;
             socket.output.extend_from_slice(&frozen.fins);
             self.frozen = None;

@@ -72,7 +72,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
     // The earlier process had released the directory's lock before `started_ms`. It has synced a topology before it became a replica.
     let view = Arc::clone(&persistence.loaded_view.lock());
     if view.members().len() > 1 || view.replication().replicas > 0 {
-        node.durability.replication.grants.lock().assume_granted_at(started_ms);
+        node.durability.replica.grants.lock().assume_granted_at(started_ms);
     }
     let mut slots = 0;
     let mut keys = 0;

@@ -15,7 +15,8 @@ use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
 use crate::config::fsync_policy::FsyncPolicy;
-use crate::durability::log_queue::{DiskFault, InlineWriter, LogQueue};
+use crate::durability::log_queue::{InlineWriter, LogQueue};
+use crate::durability::positions::DiskFault;
 use crate::node::Node;
 
 /// How often the writer looks at the clock, and tries again after an error.
@@ -256,6 +257,7 @@ impl Writer<'_> {
         ) {
             self.node.slots.changed();
         }
-        self.node.pubsub.release_held_replies();
+        self.node.durability.gate.note_log_progress();
+        self.node.pubsub.release_messages();
     }
 }

@@ -8,7 +8,7 @@ use annulet_ring::{Epoch, Slot};
 use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue, ValuePin};
 use smallvec::SmallVec;
 
-use crate::durability::replication::NO_SEQUENCE;
+use crate::durability::replica::NO_SEQUENCE;
 use crate::durability::replication::record::{Attach, Changes, Record, RecordBody};
 use crate::node::Node;
 use crate::reconfiguration::assignment;
@@ -114,7 +114,7 @@ impl Applier {
             RecordAction::Duplicate if ![NO_SEQUENCE, CHECKED_OUT].contains(&sequence) => {
                 // The tail of another replica has overtaken it, and may have begun after a record that changes nothing.
                 if changes.effects.is_empty() {
-                    node.durability.replication.dedup.insert(slot, changes.annotation, self.now_ms);
+                    node.durability.dedup.insert(slot, changes.annotation, self.now_ms);
                 }
                 return Ok(());
             }
@@ -148,8 +148,7 @@ impl Applier {
             }
             applied
         };
-        let dedup =
-            || node.durability.replication.dedup.insert(slot, changes.annotation, self.now_ms);
+        let dedup = || node.durability.dedup.insert(slot, changes.annotation, self.now_ms);
         let is_valid = applied.is_ok() && (changes.annotation.is_empty() || dedup().is_some());
         if !is_valid {
             tracing::error!(%slot, "the replica has diverged from its owner, and is dropped");
@@ -189,7 +188,7 @@ fn begin_term(
     lazy_free::free_large(dropped.into_iter().collect());
     if was_owner && !effects.is_empty() {
         node.slots.changed();
-        node.pubsub.release_held_replies();
+        node.pubsub.release_messages();
     }
     match action {
         RecordAction::Apply | RecordAction::Skip | RecordAction::Duplicate => Ok(()),

@@ -82,7 +82,7 @@ pub(crate) async fn grant(node: &Node, mut socket: Socket, owner: &NodeRef) {
     while let Some(request) = next_frame(&mut socket).await
         && node.topology.me() == me
         && !*node.lifecycle.stop.borrow()
-        && node.durability.replication.grants.lock().grant(
+        && node.durability.replica.grants.lock().grant(
             clock::boot_millis(),
             owner,
             request.topology,

@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::apply::{Applier, RefusedRecord, is_slow, prefetch, try_pin_inputs};
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
-use crate::durability::replication::InboundStream;
+use crate::durability::replica::InboundStream;
 use crate::durability::replication::record::{DecodeError, Record, RecordBody};
 use crate::memory::replicas::{make_room_for_replica, pressure_on};
 use crate::memory::spill;
@@ -87,7 +87,7 @@ enum BatchEnd {
 impl Receiver<'_> {
     async fn receive(&mut self) -> Result<(), String> {
         let inbound = Arc::clone(
-            self.node.durability.replication.inbound.lock().entry(self.owner.clone()).or_default(),
+            self.node.durability.replica.inbound.lock().entry(self.owner.clone()).or_default(),
         );
         let mut parser = RequestParser::new(LIMITS);
         let mut missing = 0;
@@ -148,7 +148,7 @@ impl Receiver<'_> {
                 log.until_acknowledged().await.map_err(|_| DISK_FAILED)?;
             }
             // After the records: one that was skipped because this node is promoted finds the fence raised.
-            if self.node.durability.replication.grants.lock().grant(
+            if self.node.durability.replica.grants.lock().grant(
                 clock::boot_millis(),
                 &self.owner,
                 frame.topology,
@@ -270,7 +270,7 @@ impl Receiver<'_> {
     /// Returns a stream that is applying records of an owner that has lost all its slots. Such a stream waits for no other one.
     fn busy_stream_of_failed_owner(&self) -> Option<Arc<tokio::sync::Mutex<InboundStream>>> {
         let view = self.node.topology.view();
-        let inbound = self.node.durability.replication.inbound.lock();
+        let inbound = self.node.durability.replica.inbound.lock();
         // A demoted owner is still a member.
         let has_slots = |owner| Slot::all().any(|slot| view.owner(slot) == Some(owner));
         let mut others = inbound.iter().filter(|_| has_slots(&self.owner));

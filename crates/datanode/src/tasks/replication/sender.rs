@@ -87,7 +87,8 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, unanswered: &Ack
             .max(2 * node.settings.initial.replica_timeout_ms);
         if silent_ms >= limit_ms && stream.set_unresponsive(true) {
             tracing::warn!(replica = %stream.replica, "a replica does not answer, and the NameNode has not removed it: commands on its slots fail until the replica or the NameNode is reachable");
-            node.pubsub.release_held_replies();
+            node.durability.gate.note_unresponsive(&stream.offsets);
+            node.pubsub.release_messages();
         }
     }
 }
@@ -184,7 +185,7 @@ impl Sender<'_> {
             let sent_ms = clock::boot_millis();
             let topology = self.node.topology.view().version();
             RecordsFrame {
-                stream: self.stream.id,
+                stream: self.stream.offsets.id,
                 offset: self.sent,
                 topology,
                 now,
@@ -229,8 +230,7 @@ impl Sender<'_> {
                 self.spare = buffer;
             }
         }
-        let oldest = self.unacknowledged.iter().map(|batch| batch.oldest_position).min();
-        self.stream.acknowledge(self.start - before, oldest.unwrap_or(u64::MAX));
+        self.node.durability.gate.acknowledge(&self.stream.offsets, self.start);
         self.stream.extend_lease(ack.sent_ms.saturating_add(LEASE_MS));
         for (kind, pressure) in DbKind::ALL.into_iter().zip(ack.memory) {
             self.stream.memory.report(kind, pressure);
@@ -248,7 +248,7 @@ impl Sender<'_> {
             self.node.slots.changed();
         }
         if self.start > before {
-            self.node.pubsub.release_held_replies();
+            self.node.pubsub.release_messages();
         }
         Ok(true)
     }

@@ -1,9 +1,9 @@
 //! Tests of a replica whose owners are played by the test, and of an owner whose replicas never answer.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::task::{Context, Waker};
 
+use annulet_cluster::gate::Ticket;
 use annulet_cluster::message::{SlotsConfig, ToNameNode};
 use annulet_cluster::replication::SlotVersion;
 use annulet_commands::EventClasses;
@@ -21,6 +21,7 @@ use crate::exec::blocking::{self, WaitOutcome};
 use crate::exec::call::{OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::offload;
 use crate::exec::run::execute_buffered;
+use crate::gated::Executed;
 use crate::state::slots::busy::OffloadedCall;
 use crate::tests::member::{FakePeer, Member, decision, subscribe, until};
 use crate::util::notify::Cancellation;
@@ -86,7 +87,7 @@ impl ReplicaSet {
         let call = Arc::new(OffloadedCall::new(None));
         let stream = Arc::clone(
             node.durability
-                .replication
+                .replica
                 .inbound
                 .lock()
                 .entry(self.owner.node.topology.me())
@@ -234,11 +235,12 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
         let args = OwnedArgs::from_iter(args);
         let call = head.call(args.as_args());
         let slots = slots_of(head.spec, head.db, args.as_args());
-        execute_buffered(node, &call, &slots, &mut BytesMut::new(), head.version)
-            .expect("it runs")
-            .barrier
+        ticket_of(
+            execute_buffered(node, &call, &slots, &mut BytesMut::new(), head.version)
+                .expect("it runs"),
+        )
     };
-    let barriers = [
+    let tickets = [
         execute(&["MSET", KEY, "1", "other", "1"]),
         execute(&["SET", KEY, "2"]),
         execute(&["EVAL", "redis.call('PUBLISH', 'news', 'x')", "1", KEY]),
@@ -250,13 +252,9 @@ async fn a_write_waits_for_the_replicas_of_an_earlier_command_only_if_it_publish
         .iter()
         .filter(|it| it.replica == replica.node.topology.me())
     {
-        stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
-        stream.acknowledge(stream.backlog_bytes(), u64::MAX);
+        node.durability.gate.acknowledge(&stream.offsets, stream.offsets.appended());
     }
-    assert_eq!(
-        barriers.map(|it| node.durability.replication.check(it).is_pending()),
-        [true, false, true]
-    );
+    assert_eq!(tickets.map(|it| node.durability.gate.check(&it).is_pending()), [true, false, true]);
 }
 
 #[tokio::test]
@@ -266,25 +264,25 @@ async fn a_reply_waits_until_a_replica_that_has_restarted_from_disk_is_removed()
     let head = head_of("SET");
     let args = OwnedArgs::from_iter(["SET", KEY, "1"]);
     let call = head.call(args.as_args());
-    let barrier =
+    let ticket = ticket_of(
         execute_buffered(&owner.node, &call, &[slot()], &mut BytesMut::new(), head.version)
-            .expect("it runs")
-            .barrier;
+            .expect("it runs"),
+    );
     let restarted = &Member::serving(3, Config::default());
     assert_eq!(restarted.info.node.id, replica.info.node.id);
     owner.configure(&[owner, restarted], &decision(&slots(), 2, Some(owner), &[restarted]));
     // An acknowledgement of the new process would say nothing about the write.
     assert!(!owner.node.durability.replication.is_attached(slot(), &restarted.info.node));
-    assert!(owner.node.durability.replication.check(barrier).is_pending());
+    assert!(owner.node.durability.gate.check(&ticket).is_pending());
     owner.configure(&[owner, restarted], &decision(&slots(), 3, Some(owner), &[]));
-    assert_eq!(owner.node.durability.replication.check(barrier), std::task::Poll::Ready(Ok(())));
+    assert_eq!(owner.node.durability.gate.check(&ticket), std::task::Poll::Ready(Ok(())));
 }
 
 #[tokio::test]
 async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
     let ReplicaSet { replica, .. } = &ReplicaSet::new();
     // Its promotion waits for a lease, and it will refuse writes afterwards.
-    replica.node.durability.replication.grants.lock().assume_granted_at(u64::MAX / 2);
+    replica.node.durability.replica.grants.lock().assume_granted_at(u64::MAX / 2);
     replica.node.durability.replication.min_replicas_to_write.store(1, SeqCst);
     let promotion = SlotsConfig { failover: Epoch(2), ..decision(&slots(), 2, Some(replica), &[]) };
     replica.configure(&[replica], &promotion);
@@ -304,4 +302,11 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
         cancellation,
     };
     assert_eq!(blocking::wait(&replica.node, slot(), request, 1).await, WaitOutcome::NotRun);
+}
+
+fn ticket_of(executed: Executed) -> Ticket {
+    match executed {
+        Executed::Sendable(_) => Ticket::default(),
+        Executed::Held(_, hold) => hold.ticket,
+    }
 }

@@ -1,11 +1,14 @@
 //! The reply gate of an owner whose two slots have different replicas. The test acknowledges their streams.
 
-use std::collections::VecDeque;
-use std::task::Poll;
+use std::sync::atomic::Ordering::SeqCst;
 
+use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy};
 use annulet_resp::{Reply, Version};
-use annulet_ring::{Incarnation, NodeId};
+use annulet_ring::{Incarnation, NodeId, NodeRef};
+use bytes::BytesMut;
 
+use super::positions::DiskFault;
+use super::replication::ReplicationStream;
 use super::*;
 use crate::config::Config;
 use crate::node::Node;
@@ -26,6 +29,18 @@ fn node_ref(index: usize) -> NodeRef {
     NodeRef { id: NodeId::new(&format!("node-{index}")).expect("an id"), inc: Incarnation(1) }
 }
 
+/// Appends a record to the streams of a slot, and returns a ticket for it.
+fn write_record(durability: &Durability, slot: Slot) -> Ticket {
+    let record =
+        ChangeRecord { slot, sequence: 1, effects: b"x", offloaded: None, annotation: &[] };
+    durability.replication.append(record);
+    durability.replication.slot_ticket(slot)
+}
+
+fn acknowledge_all(durability: &Durability, stream: &ReplicationStream) {
+    durability.gate.acknowledge(&stream.offsets, stream.offsets.appended());
+}
+
 impl Owner {
     fn new() -> Self {
         let config = Config::default();
@@ -34,34 +49,27 @@ impl Owner {
         let control = tokio::sync::mpsc::channel(1).0;
         let node =
             Node::new(config, resolved, Default::default(), workers.expect("a thread"), control);
-        let streams = [0, 1].map(|index| {
-            let stream = node.durability.replication.join_stream(&node_ref(index), SLOTS[index]);
-            node.durability.replication.slot(SLOTS[index]).streams.push(Arc::clone(&stream));
-            stream
-        });
+        let streams = [0, 1]
+            .map(|index| node.durability.replication.add_replica(SLOTS[index], &node_ref(index)));
         Self { subscriber: subscribe(&node.pubsub.broker), node, streams }
     }
 
-    /// Writes to the slots with these indices, publishes `text`, and returns the barrier of the reply.
-    fn write(&self, indices: &[usize], text: &str) -> ReplyBarrier {
+    /// Writes to the slots with these indices, publishes `text`, and returns the ticket of the reply.
+    fn write(&self, indices: &[usize], text: &str) -> Ticket {
         let slots = indices.iter().map(|&it| SLOTS[it]);
-        let mut barrier = ReplyBarrier::default();
+        let mut ticket = Ticket::default();
         for slot in slots.clone() {
-            let record =
-                ChangeRecord { slot, sequence: 1, effects: b"x", offloaded: None, annotation: &[] };
-            self.node.durability.replication.append(record, true);
-            barrier.merge(self.node.durability.replication.slot_barrier(slot));
+            ticket.merge(&write_record(&self.node.durability, slot));
         }
         let audience = DeliveryScope::Channel;
         let channel = b"news".to_vec();
         let message = Publication { audience, channel, text: text.into() };
-        self.node.pubsub.publish_after(barrier, slots, vec![message], None)
+        self.node.pubsub.publish_after(ticket, slots, vec![message], None)
     }
 
     fn acknowledge(&self, index: usize) {
-        self.streams[index].take_unsent(&mut VecDeque::new(), &mut Vec::new());
-        self.streams[index].acknowledge(self.streams[index].backlog_bytes(), u64::MAX);
-        self.node.pubsub.release_held_replies();
+        acknowledge_all(&self.node.durability, &self.streams[index]);
+        self.node.pubsub.release_messages();
     }
 
     /// Returns the texts of the messages since the last call.
@@ -75,15 +83,12 @@ impl Owner {
 #[test]
 fn a_message_does_not_overtake_an_earlier_one_of_its_slot_that_waits_for_another_replica() {
     let owner = Owner::new();
-    owner.write(&[0], "first");
-    owner.write(&[0, 1], "second");
+    let _ = owner.write(&[0], "first");
+    let _ = owner.write(&[0, 1], "second");
     let third = owner.write(&[0], "third");
     owner.acknowledge(0);
     assert_eq!(owner.received(), ["first"]);
-    assert!(
-        owner.node.durability.replication.check(third).is_pending(),
-        "the reply follows its message"
-    );
+    assert!(owner.node.durability.gate.check(&third).is_pending(), "the reply follows its message");
     owner.acknowledge(1);
     assert_eq!(owner.received(), ["second", "third"]);
 }
@@ -91,11 +96,11 @@ fn a_message_does_not_overtake_an_earlier_one_of_its_slot_that_waits_for_another
 #[test]
 fn the_loss_of_a_slot_fails_no_reply_that_waits_only_for_other_replicas() {
     let owner = Owner::new();
-    let barriers = [owner.write(&[0], "lost"), owner.write(&[1], "kept")];
-    owner.node.durability.replication.fail_held_replies(SLOTS[0], |_| true);
+    let tickets = [owner.write(&[0], "lost"), owner.write(&[1], "kept")];
+    owner.node.durability.replication.revoke_tickets(SLOTS[0], |_| true);
     [0, 1].into_iter().for_each(|index| owner.acknowledge(index));
-    let outcomes = barriers.map(|barrier| owner.node.durability.replication.check(barrier));
-    assert_eq!(outcomes, [Poll::Ready(Err(NotAcknowledged::Replica)), Poll::Ready(Ok(()))]);
+    let outcomes = tickets.map(|ticket| owner.node.durability.gate.check(&ticket));
+    assert_eq!(outcomes, [Poll::Ready(Err(NotAcknowledged::Revoked)), Poll::Ready(Ok(()))]);
     assert!(!owner.subscriber.is_open());
 }
 
@@ -105,8 +110,8 @@ fn messages_for_an_unresponsive_replica_are_discarded_before_they_pause_other_sl
     let text = "x".repeat(400 * 1024);
     (0..100).for_each(|_| _ = owner.write(&[0], &text));
     assert!(owner.node.pubsub.is_publishing_paused() && owner.subscriber.is_open());
-    owner.streams[0].set_unresponsive(true);
-    owner.node.pubsub.release_held_replies();
+    owner.node.durability.gate.note_unresponsive(&owner.streams[0].offsets);
+    owner.node.pubsub.release_messages();
     assert!(!owner.node.pubsub.is_publishing_paused() && !owner.subscriber.is_open());
 }
 
@@ -141,7 +146,7 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
         let failed = node_ref(9);
         replica.node.pubsub.note_pending_messages(&failed, Some(7));
         replica.node.pubsub.note_failover_of(&failed, 8);
-        replica.node.durability.replication.is_promoting.store(is_promoting, SeqCst);
+        replica.node.durability.replica.is_promoting.store(is_promoting, SeqCst);
         let subscriber = subscribe(&replica.node.pubsub.broker);
         replica.node.pubsub.note_pending_messages(&failed, Some(7));
         assert_eq!(subscriber.is_open(), !is_promoting);
@@ -149,25 +154,20 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
 }
 
 #[test]
-fn a_message_does_not_overtake_an_earlier_one_whose_barrier_is_pending_again() {
-    let owner = Owner::new();
-    let late_position = owner.node.durability.replication.position.fetch_add(1, SeqCst) + 1;
-    owner.write(&[0, 1], "first");
-    for stream in &owner.streams {
-        stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
-        stream.acknowledge(stream.backlog_bytes(), u64::MAX);
-    }
-    owner.write(&[0], "second");
-    owner.streams[1].append(late_position, |out| out.bytes.push(0));
-    owner.acknowledge(0);
-    assert!(owner.received().is_empty());
-    owner.acknowledge(1);
-    assert_eq!(owner.received(), ["first", "second"]);
+fn the_loss_of_a_slot_fails_no_later_reply_of_the_slots_that_share_its_stream() {
+    let durability = Durability::new(None);
+    let streams = SLOTS.map(|slot| durability.replication.add_replica(slot, &node_ref(0)));
+    let earlier = write_record(&durability, SLOTS[1]);
+    durability.replication.revoke_tickets(SLOTS[0], |_| true);
+    let later_read = durability.replication.slot_ticket(SLOTS[1]);
+    acknowledge_all(&durability, &streams[0]);
+    let verdicts = [earlier, later_read].map(|ticket| durability.gate.check(&ticket));
+    assert_eq!(verdicts, [Poll::Ready(Err(NotAcknowledged::Revoked)), Poll::Ready(Ok(()))]);
 }
 
 #[test]
 fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
-    let replication = Replication::default();
+    let replication = Durability::new(None).replication;
     let may_lose_in = |mode| {
         replication.set_policy(ReplicationPolicy {
             replicas: 1,
@@ -181,40 +181,33 @@ fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
 }
 
 #[test]
-fn a_barrier_fails_without_a_yield_when_the_disk_has_failed() {
+fn a_ticket_fails_without_a_yield_when_the_disk_has_failed() {
     let log = Arc::new(LogQueue::default());
     log.reset(Slot::FIRST);
-    log.report(0, 0, Some((crate::durability::log_queue::DiskFault::Failed, "EIO".to_owned())));
-    let barrier = ReplyBarrier::default().with_log(log.position());
-    let context = std::task::Context::from_waker(std::task::Waker::noop());
-    let outcome = Replication::with_log(log).poll_barrier(
-        barrier,
-        &mut GateRegistration::default(),
-        &context,
-    );
-    assert_eq!(outcome, Poll::Ready(Err(NotAcknowledged::Disk)));
+    log.report(0, 0, Some((DiskFault::Failed, "EIO".to_owned())));
+    let mut ticket = Ticket::default();
+    ticket.wait_for_log(log.position());
+    let context = Context::from_waker(std::task::Waker::noop());
+    let verdict =
+        Durability::with_log(Some(log)).poll(&ticket, &mut TicketWait::default(), &context);
+    assert_eq!(verdict, Poll::Ready(Err(NotAcknowledged::DiskFailed)));
 }
 
 #[test]
 fn the_removal_of_a_replica_releases_no_reply_before_the_log_has_it() {
     let log = Arc::new(LogQueue::default());
-    let replication = Replication::with_log(Arc::clone(&log));
-    let stream = replication.join_stream(&node_ref(0), SLOTS[0]);
-    replication.slot(SLOTS[0]).streams.push(Arc::clone(&stream));
-    let write = || {
-        replication.append_to_streams(&mut replication.slot(SLOTS[0]), |out| out.bytes.push(0));
-        replication.slot_barrier(SLOTS[0])
-    };
-    let acknowledged = write();
-    stream.take_unsent(&mut VecDeque::new(), &mut Vec::new());
-    stream.acknowledge(stream.backlog_bytes(), u64::MAX);
-    let waiting = write();
+    let durability = Durability::with_log(Some(Arc::clone(&log)));
+    let stream = durability.replication.add_replica(SLOTS[0], &node_ref(0));
+    let acknowledged = write_record(&durability, SLOTS[0]);
+    acknowledge_all(&durability, &stream);
+    let waiting = write_record(&durability, SLOTS[0]);
 
     log.append(annulet_disk::Record::Topology(b"without the replica"));
-    replication.leave_stream(&stream, SLOTS[0]);
-    assert_eq!(replication.check(acknowledged), Poll::Ready(Ok(())));
-    assert!(replication.check(waiting).is_pending());
-    assert_eq!(log.reply_position(SLOTS[0], false), log.position(), "a later read waits too");
+    durability.replication.remove_replicas(SLOTS[0]);
+    assert_eq!(durability.gate.check(&acknowledged), Poll::Ready(Ok(())));
+    assert!(durability.gate.check(&waiting).is_pending());
+    let read_position = log.positions.reply_position(SLOTS[0].index(), false);
+    assert_eq!(read_position, log.position(), "a later read waits too");
     log.report(log.position(), 0, None);
-    assert_eq!(replication.check(waiting), Poll::Ready(Ok(())));
+    assert_eq!(durability.gate.check(&waiting), Poll::Ready(Ok(())));
 }
