@@ -226,7 +226,7 @@ impl Durability {
         self.wait(&ticket).await
     }
 
-    /// Returns the latest topology that this process has applied, or else an earlier one.
+    /// Returns the latest topology that this process has applied. Before the first one, returns the topology from the data directory.
     pub(crate) fn latest_known_view(&self, topology: &LocalTopology) -> Arc<View> {
         match (topology.view(), &self.persistence) {
             (view, Some(persistence)) if view.version() == 0 => {
@@ -236,7 +236,7 @@ impl Durability {
         }
     }
 
-    /// Returns the [latest known view](Self::latest_known_view) when it has all configurations that are in the log.
+    /// Returns the [latest known topology](Self::latest_known_view). If a configuration is being applied, this waits for it first.
     pub(crate) fn view_after_pending_config(&self, topology: &LocalTopology) -> Arc<View> {
         let _not_during_one = topology.configuring.lock();
         self.latest_known_view(topology)

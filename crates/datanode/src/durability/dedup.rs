@@ -1,8 +1,10 @@
-//! Deduplication records, with which a forwarded request runs exactly once although its owner fails (R18).
+//! Deduplication makes a forwarded request run exactly once, even if its owner fails before it has answered (R18).
 //!
-//! The owner puts the request's id and reply into the same change record as its effects, so a replica has both or neither. When the
-//! answer is lost and the slot has another owner, the client's node retries at the new owner. That repeats the reply if it has the
-//! record, runs the request if it would have had one, and otherwise says that the outcome is unknown.
+//! The owner puts the request's id and reply into the same change record as the request's effects. So a replica has both or neither.
+//! If the answer is lost in a failover, the client's node sends the request again, to the new owner.
+//!
+//! The new owner looks the id up. If it has a record, it repeats the reply. If it is sure that the request has not run, it runs the
+//! request. Otherwise it answers that the outcome is unknown.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::OnceLock;
@@ -13,57 +15,59 @@ use annulet_ring::Slot;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-/// Longest reply that is recorded, in bytes.
+/// A reply with more bytes than this is not recorded. A retry of its request is told that the outcome is unknown.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Memory of all records, above which those of the connections that have been idle the longest are dropped.
 const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// How long the records of an idle connection are kept, in milliseconds.
 const KEPT_MS: u64 = 60_000;
-/// Longest wait of a forwarded blocking command before it is sent anew, in milliseconds: a retry must not be older than [`KEPT_MS`].
+/// A forwarded blocking command such as BLPOP is sent anew after this many milliseconds. So its retry after a failover is never older
+/// than the records, which are kept for [`KEPT_MS`].
 pub(crate) const LONG_POLL_MS_MAX: u64 = 20_000;
-/// Approximate memory of a connection in the table, without its records.
+/// The approximate bytes that a connection takes in the table, without its records.
 const CONNECTION_BYTES: usize = 160;
 const HEADER_WORDS: usize = 5;
 
-/// Identifies a forwarded request, however often it is sent.
+/// The id of a forwarded request. A retry has the same id as the first attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RequestId {
-    /// The low half of the incarnation of the client's node, which lasts as long as its process.
+    /// Identifies the process of the node to which the client is connected. This is the low half of that node's incarnation.
     pub(crate) origin: u64,
-    /// The client's id there.
+    /// The id of the client on its node, as CLIENT ID shows it.
     pub(crate) client: u64,
-    /// The place of the request's reply on its connection.
+    /// The number of the request on the client's connection.
     pub(crate) index: u64,
 }
 
-/// When a request was sent.
+/// The time at which the client's node forwarded a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SendTime {
-    /// The topology version that the client's node had applied, or an earlier one.
+    /// The topology version that the client's node had applied at that time. It may also be an earlier version.
     pub(crate) topology: u64,
-    /// The boot time of the client's node in milliseconds.
+    /// The time by the boot clock of the client's node, in milliseconds.
     pub(crate) boot_ms: u64,
 }
 
-/// What the owner needs to deduplicate a request.
+/// The data that a forwarded request carries, so that the owner can recognise a retry of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct DedupRequest {
     pub(crate) id: RequestId,
-    /// All requests of the connection before this index have their replies.
+    /// The client's node has the replies to all of the connection's requests with a lower index. Their records can be dropped.
     pub(crate) answered_below: u64,
     pub(crate) sent: SendTime,
-    /// For a retry: when the request was first sent to an owner that did not answer.
+    /// If the request is a retry, this is the time of its first attempt, which the former owner did not answer.
     pub(crate) first_attempt: Option<SendTime>,
-    /// Whether the reply is recorded even if the request changes nothing: it must not run again after a later write of its frame.
+    /// Whether a write follows this request in the same frame. The reply is then recorded even if the request changes nothing, because
+    /// running it again would let it see that later write.
     pub(crate) precedes_write: bool,
 }
 
 /// What is known about the first attempt of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PriorOutcome {
-    /// It has had no effect, and never will.
+    /// The first attempt has had no effect, and never will. The retry may run.
     NotRun,
-    /// It has run, with this reply.
+    /// The first attempt has run and had this reply.
     Replied(Vec<u8>),
     Unknown,
 }
@@ -72,7 +76,7 @@ pub(crate) enum PriorOutcome {
 #[derive(Debug, Default)]
 pub(crate) struct DedupTable {
     records: Mutex<DedupRecords>,
-    /// By slot: the topology version since which this node has held a copy, and so has received all records.
+    /// For each slot, the topology version since which this node has held a copy. The node has all of the slot's records from then on.
     complete_since: OnceLock<Box<[AtomicU64]>>,
 }
 
@@ -80,15 +84,17 @@ pub(crate) struct DedupTable {
 struct DedupRecords {
     origins: BTreeMap<u64, OriginRecords>,
     bytes: usize,
-    /// The latest topology version at which an origin was forgotten. Its node may come back with retries from before.
+    /// The latest topology version at which this table has forgotten a node that had left. That node may come back and retry a request
+    /// from before, whose outcome is then unknown.
     forgotten_at: u64,
 }
 
-/// The records for the clients of one node.
+/// The records of the requests that one node has forwarded, by the id of the client.
 #[derive(Debug, Default)]
 struct OriginRecords {
     connections: HashMap<u64, ConnectionRecords>,
-    /// Records of requests that were sent up to this boot time of that node may have been dropped.
+    /// The records of requests that were sent up to this time may have been dropped. The time is by the boot clock of the sending
+    /// node.
     dropped_until_ms: u64,
 }
 
@@ -96,7 +102,7 @@ struct OriginRecords {
 struct ConnectionRecords {
     replies: Vec<RecordedReply>,
     answered_below: u64,
-    /// The latest time of sending among the records, by the clock of the client's node.
+    /// When the latest of these requests was sent, by the boot clock of the client's node.
     sent_ms: u64,
     /// When the latest record arrived, by this node's clock.
     received_ms: u64,
@@ -107,12 +113,13 @@ struct ConnectionRecords {
 struct RecordedReply {
     index: u64,
     slot: Slot,
-    /// Empty if the reply was too long.
+    /// The bytes of the reply. They are empty if the reply was too long to record.
     reply: SmallVec<[u8; 16]>,
 }
 
 impl DedupRequest {
-    /// Calls `seal` with the parts of the request's record. `reply` is `None` if it is not at hand.
+    /// Encodes the request's deduplication record, and passes its parts to `seal`. `reply` is `None` if the reply is not in one
+    /// buffer.
     pub(crate) fn encode_record(&self, reply: Option<&[u8]>, seal: impl FnOnce(&[&[u8]])) {
         let RequestId { origin, client, index } = self.id;
         let header: [u64; HEADER_WORDS] =
@@ -134,14 +141,16 @@ impl DedupTable {
             [slot.index()]
     }
 
-    /// Notes that this node holds a new copy of a slot from topology `version` on. A full sync brings no records.
+    /// Notes that this node holds a new copy of a slot from topology `version` on. The copy comes without the records of earlier
+    /// requests.
     pub(crate) fn note_new_copy(&self, slot: Slot, version: u64, is_replicated: bool) {
         if is_replicated || self.complete_since.get().is_some() {
             self.complete_since(slot).store(version, Relaxed);
         }
     }
 
-    /// Stores the annotation of a change record, under the lock of its slot. `None` if it is malformed.
+    /// Stores the deduplication record that came with a change record. The caller holds the lock of the slot. Returns `None` if the
+    /// record is malformed.
     pub(crate) fn insert(&self, slot: Slot, annotation: &[u8], now_ms: u64) -> Option<()> {
         let (header, reply) = annotation.split_first_chunk::<{ 8 * HEADER_WORDS }>()?;
         let words = header.as_chunks::<8>().0;
@@ -191,7 +200,7 @@ impl DedupTable {
             Some(found) if !found.reply.is_empty() => PriorOutcome::Replied(found.reply.to_vec()),
             Some(_) => PriorOutcome::Unknown,
             None if first_attempt.boot_ms <= origin.dropped_until_ms => PriorOutcome::Unknown,
-            // It has run before a later request, without a record of its own.
+            // A later request on the same slot has run, so this one has run too, but it has left no record.
             None if replies.iter().any(|it| it.slot == slot && it.index > id.index) => {
                 PriorOutcome::Unknown
             }
@@ -199,8 +208,8 @@ impl DedupTable {
         }
     }
 
-    /// Drops the records of idle connections, and forgets nodes that have no records and for which `is_member` is false in
-    /// topology `version`.
+    /// Drops the records of idle connections. Also forgets each node that has no records left and is no longer a member in topology
+    /// `version`.
     pub(crate) fn expire(&self, now_ms: u64, version: u64, is_member: impl Fn(u64) -> bool) {
         let mut records = self.records.lock();
         records.drop_received_before(now_ms.saturating_sub(KEPT_MS));

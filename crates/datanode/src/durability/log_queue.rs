@@ -1,8 +1,8 @@
-//! The records on their way to the log file, and how far they have come.
+//! The queue of records that wait to be written to the log file.
 //!
-//! A worker whose reply waits for the log first yields, so that its other connections append their records. If the disk is healthy, it
-//! then writes the batch itself with the [`InlineWriter`], since two thread switches cost more than the write. Otherwise it wakes the
-//! log's thread.
+//! The *log writer* is the thread that normally writes and syncs the file. But two thread switches cost more than a small write. So
+//! while the disk is healthy, the log writer lends the file to the workers, as an [`InlineWriter`]. A worker whose reply waits for the
+//! log then writes the queued records itself.
 //!
 //! Invariants
 //! - The records of a slot enter the queue under the slot's lock, and so in order.
@@ -25,17 +25,17 @@ use tokio::sync::Notify;
 use super::positions::{DiskFault, LogPositions};
 use crate::config::fsync_policy::FsyncPolicy;
 
-/// Bytes that are not durable, above which writes wait. The log writer keeps them in memory.
+/// Writes wait while this many bytes of the log are not synced. The log writer keeps those bytes in memory, in case a sync fails.
 const UNSYNCED_BYTES_MAX: u64 = 32 * 1024 * 1024;
 
-/// Pending bytes from which the log writer is woken although no task waits, and no worker writes them itself.
+/// When this many bytes are queued, the log writer is woken even if no reply waits for them. Workers leave so large a batch to it.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
 
 /// How often a task yields while another thread writes the log, before it leaves its records to the log writer.
 const YIELDS_MAX: u8 = 3;
 
 impl DiskFault {
-    /// Returns the reply to a write that has not run.
+    /// Returns the `-MISCONF` error for a write that is refused because of this fault.
     pub(crate) fn error(self) -> Error {
         let reason = match self {
             Self::Full => "No space left on device",
@@ -51,27 +51,27 @@ impl DiskFault {
 #[derive(Debug)]
 pub(crate) struct LogQueue {
     pending: Mutex<PendingRecords>,
-    /// The file, while the log writer waits.
+    /// The log file, while the log writer is idle and lends it to the workers.
     inline: Mutex<Option<InlineWriter>>,
     /// The positions that replies depend on, and the fault of the disk. The reply gate shares them.
     pub(super) positions: Arc<LogPositions>,
     /// The position up to which the log is durable.
     synced: AtomicU64,
-    /// A position up to which some task waits for the log to be durable.
+    /// The highest position up to which a task has asked for a sync.
     sync_requested: AtomicU64,
-    /// By slot: the term of this node's copy plus 1; 0 if it has none. Written under the slot's lock.
+    /// For each slot, the term of this node's copy plus 1, or 0 if the node has no copy. An element is written under its slot's lock.
     terms: Box<[AtomicU64]>,
-    /// A [`FsyncPolicy`].
+    /// The setting `fsync`, as the index of a [`FsyncPolicy`].
     policy: AtomicU8,
     /// The text of the error behind the present [`DiskFault`].
     error: Mutex<Option<String>>,
-    /// The position from which writes wait, so that a snapshot can end.
+    /// Writes wait once the log has reached this position. That lets a snapshot finish when the disk is nearly full.
     pause_position: AtomicU64,
-    /// Whether the node is about to stop, so that writes wait.
+    /// Whether the node is about to stop. No further write begins then.
     is_closing: AtomicBool,
-    /// How often the log writer has marked the end of the log as durable since then.
+    /// How often the log writer has marked the end of the log as synced since the node began to stop.
     pub(crate) final_sync_count: AtomicU64,
-    /// See [`Self::busy_since_ms`]; `u64::MAX` until the log writer runs.
+    /// The time that [`Self::busy_since_ms`] returns. It is `u64::MAX` until the log writer runs.
     busy_since_ms: AtomicU64,
     /// The number of syncs so far.
     pub(crate) syncs: AtomicU64,
@@ -81,18 +81,18 @@ pub(crate) struct LogQueue {
     progress: Notify,
 }
 
-/// The log file, and how far other threads may write and acknowledge records without the log writer.
+/// The log file while it is lent to the workers, with the limits within which they may write to it.
 #[derive(Debug)]
 pub(crate) struct InlineWriter {
     pub(crate) log: LogWriter,
-    /// In boot milliseconds.
+    /// Workers may write until this boot time, in milliseconds. They also stop at `until_position`.
     pub(crate) until_ms: u64,
     pub(crate) until_position: u64,
-    /// The second half of the double buffer for pending records.
+    /// An empty buffer, which is swapped with the queue's buffer when a worker takes the records.
     pub(crate) buffer: Vec<u8>,
 }
 
-/// Whole records: the bytes of `shared`, and then `bytes`.
+/// The records that are not written yet. Their bytes are those of the buffers in `shared`, followed by `bytes`.
 #[derive(Debug, Default)]
 struct PendingRecords {
     shared: Vec<Arc<Vec<u8>>>,
@@ -123,7 +123,7 @@ impl Default for LogQueue {
     }
 }
 
-/// What those who append and wait call.
+/// These methods are for the threads that append records and wait for them.
 impl LogQueue {
     /// Appends a record. Its slot must be locked.
     pub(crate) fn append(&self, record: Record<'_>) {
@@ -138,7 +138,7 @@ impl LogQueue {
         }
     }
 
-    /// `shared` is the buffer of the record's effects, if they are too long to copy.
+    /// Appends a record to the queue. If its effects are too long to copy, `shared` is the buffer that holds them.
     fn push(&self, record: Record<'_>, shared: Option<&Arc<Vec<u8>>>) {
         let mut pending = self.pending.lock();
         let start = pending.bytes.len();
@@ -186,8 +186,9 @@ impl LogQueue {
         Poll::Ready(())
     }
 
-    /// Gets the records before `position` on their way to the file: writes them now if that is quick, or else wakes the log writer.
-    /// Returns false if another thread is writing and `may_wait`; then nothing was done.
+    /// Writes the records before `position` on this thread if that is quick, and otherwise wakes the log writer.
+    ///
+    /// If another thread is writing and `may_wait` is true, this does nothing and returns false.
     fn flush_to(&self, position: u64, may_wait: bool) -> bool {
         let is_written = match self.inline.try_lock() {
             Some(mut inline) => inline.as_mut().is_some_and(|inline| self.write_pending(inline)),
@@ -200,8 +201,11 @@ impl LogQueue {
         true
     }
 
-    /// Writes and acknowledges all pending records, within the limits of the inline writer. Wakes no task: each that waits has woken the
-    /// log writer, which does.
+    /// Writes all queued records on the calling worker. Returns false if the limits of the inline writer do not allow that, or the
+    /// write fails.
+    ///
+    /// This does not wake the tasks that wait for these records. Each of them has woken the log writer, which wakes them at its next
+    /// step.
     fn write_pending(&self, inline: &mut InlineWriter) -> bool {
         if clock::boot_millis() >= inline.until_ms
             || self.policy() == FsyncPolicy::Always
@@ -231,7 +235,8 @@ impl LogQueue {
         is_written
     }
 
-    /// Returns the term of this node's copy of a slot; `None` if it has no complete one.
+    /// Returns the term of this node's copy of a slot, or `None` if the node has no complete copy. The term is the epoch at which the
+    /// slot's owner began to replicate it.
     pub(crate) fn term(&self, slot: Slot) -> Option<Epoch> {
         self.terms[slot.index()].load(Relaxed).checked_sub(1).map(Epoch)
     }
@@ -241,7 +246,7 @@ impl LogQueue {
         self.terms[slot.index()].store(term.map_or(0, |term| term.0.saturating_add(1)), Relaxed);
     }
 
-    /// Logs that the copy of a locked slot, which has this sequence number, belongs to a term from now on.
+    /// Logs that a locked slot begins a new term. `sequence` is the number of the slot's latest change.
     pub(crate) fn begin_term(&self, slot: Slot, term: Epoch, sequence: u64) {
         self.set_term(slot, Some(term));
         self.append(Record::Term { slot, term, sequence });
@@ -268,8 +273,10 @@ impl LogQueue {
         self.synced.load(SeqCst)
     }
 
-    /// Returns the boot time in milliseconds at which the present sync began, or else at which the log writer ended its last step. The
-    /// log writer makes a step at each of its ticks, so this time stands still only while the disk does.
+    /// Returns since when the log writer has made no progress, in boot milliseconds. The watchdog uses this to find a disk that hangs.
+    ///
+    /// This is the start of the sync that is running, or else the end of the log writer's last step. The log writer takes a step at
+    /// each of its ticks, so the time stands still only while the disk does.
     pub(crate) fn busy_since_ms(&self) -> Option<u64> {
         Some(self.busy_since_ms.load(Relaxed)).filter(|&ms| ms != u64::MAX)
     }
@@ -279,7 +286,7 @@ impl LogQueue {
         self.position().saturating_sub(self.synced.load(SeqCst))
     }
 
-    /// Makes the later replies of a locked slot wait for all records so far, also those of no slot.
+    /// Makes all later replies of a locked slot wait until the log has every record that is queued now, such as a new topology.
     pub(crate) fn hold_slot_replies(&self, slot: Slot) {
         self.positions.hold_slot(slot.index(), self.position());
     }
@@ -301,7 +308,7 @@ impl LogQueue {
         self.error.lock().clone()
     }
 
-    /// Returns whether writes have to wait. The end of that is a change of the node.
+    /// Returns whether writes have to wait for the log. When that ends, the log writer wakes the commands that wait.
     #[inline]
     pub(crate) fn has_backpressure(&self) -> bool {
         self.unsynced_bytes() >= UNSYNCED_BYTES_MAX
@@ -309,7 +316,8 @@ impl LogQueue {
             || self.is_closing()
     }
 
-    /// Makes writes wait from `position` on: 0 is now, and `u64::MAX` never. Returns whether some may have waited and can go on.
+    /// Makes writes wait once the log has reached `position`. With 0 they wait at once, and with `u64::MAX` never. Returns whether
+    /// this ends a pause, so that the caller has to wake the commands that wait.
     pub(crate) fn pause_at(&self, position: u64) -> bool {
         let before = self.pause_position.swap(position, SeqCst);
         let has_ended = (before..position).contains(&self.position());
@@ -375,7 +383,8 @@ impl LogQueue {
         }
     }
 
-    /// Lets no further write begin, and waits until those so far are durable. A reply to one that was under way waits for a sync too.
+    /// Lets no further write begin, and waits until all records are synced. The reply to a write that is still running waits for a
+    /// sync too.
     pub(crate) async fn close(&self) -> Result<(), DiskFault> {
         self.is_closing.store(true, SeqCst);
         self.sync().await?;
@@ -389,7 +398,7 @@ impl LogQueue {
     }
 }
 
-/// What the loader and the log writer call.
+/// These methods are for the thread that loads the log, and for the log writer.
 impl LogQueue {
     /// Sets the position at which the loaded log ends, before any record is appended.
     pub(crate) fn start_at(&self, position: u64) {
@@ -404,17 +413,18 @@ impl LogQueue {
         self.busy_since_ms.store(boot_ms, Relaxed);
     }
 
-    /// Lets other threads write inline.
+    /// Lends the log file to the workers, so that they can write small batches themselves.
     pub(crate) fn allow_inline_writes(&self, inline: InlineWriter) {
         *self.inline.lock() = Some(inline);
     }
 
-    /// Ends inline writes, after one that is under way, and returns the file.
+    /// Takes the log file back from the workers. If a worker is writing, this waits for it.
     pub(crate) fn end_inline_writes(&self) -> Option<InlineWriter> {
         self.inline.lock().take()
     }
 
-    /// Takes the pending records: they are the result, and then `bytes`, whose buffer takes the next ones.
+    /// Takes all queued records. Their bytes are those of the returned buffers, followed by the new content of `bytes`. The queue gets
+    /// the former buffer of `bytes` in exchange.
     pub(crate) fn take(&self, bytes: &mut Vec<u8>) -> Vec<Arc<Vec<u8>>> {
         bytes.clear();
         let mut pending = self.pending.lock();
@@ -427,7 +437,8 @@ impl LogQueue {
         self.sync_requested.load(SeqCst) > position
     }
 
-    /// Publishes the writer's progress and its fault with the error's text. Returns whether writes may have waited for that.
+    /// Publishes how far the log writer has come, and the disk's fault with the text of its error. Returns whether the caller has to
+    /// wake the commands that wait, because the fault has changed or backpressure has ended.
     pub(crate) fn report(
         &self,
         acknowledged: u64,

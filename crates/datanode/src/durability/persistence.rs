@@ -21,16 +21,16 @@ use tokio::sync::Notify;
 
 use super::log_queue::LogQueue;
 
-/// The data directory of a node, and what its tasks share.
+/// The data directory of a node, with the state that the log writer and the snapshot writer share.
 pub(crate) struct Persistence {
     pub(crate) directory: Arc<DataDirectory>,
     pub(crate) log: Arc<LogQueue>,
     pub(crate) load_progress: LoadProgress,
     /// The content of the identity file.
     pub(crate) identity: Mutex<Option<Identity>>,
-    /// Where the log continues, from loading until the log writer starts.
+    /// The end of the log that was loaded. It is kept here until the log writer starts and takes it.
     pub(crate) log_end: Mutex<Option<LogEnd>>,
-    /// The topology that an earlier process has applied last.
+    /// The last topology that an earlier process of this node had applied, as it was loaded from the directory.
     pub(crate) loaded_view: Mutex<Arc<View>>,
     /// The log position after the latest topology.
     pub(crate) topology_position: AtomicU64,
@@ -42,22 +42,23 @@ pub(crate) struct Persistence {
 /// The snapshots of this process. They are numbered from 1.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SnapshotStatus {
-    /// The numbers of the latest snapshots that were requested, have started, have ended, and have succeeded.
+    /// The number of the latest snapshot that was requested. The next three fields name the latest one that has started, ended and
+    /// succeeded.
     pub(crate) requested: u64,
     pub(crate) started: u64,
     pub(crate) ended: u64,
     pub(crate) succeeded: u64,
     /// The number of snapshots that have succeeded.
     pub(crate) success_count: u64,
-    /// When the latest one started, in boot milliseconds.
+    /// When the latest snapshot started, in boot milliseconds.
     pub(crate) started_ms: u64,
-    /// How long the latest one that has ended took, in milliseconds.
+    /// How long the latest finished snapshot took, in milliseconds.
     pub(crate) duration_ms: Option<u64>,
-    /// When the latest one succeeded, or else the process started, in Unix seconds.
+    /// When the latest snapshot succeeded, in Unix seconds. Before the first snapshot, this is when the process started.
     pub(crate) saved_at_s: u64,
-    /// The number of change records before the latest one that has succeeded.
+    /// The number of change records that this process had logged when its latest successful snapshot began.
     pub(crate) saved_changes: u64,
-    /// The last measurement of the directory.
+    /// The size of the directory's files when it was last measured.
     pub(crate) usage: DiskUsage,
 }
 
@@ -136,7 +137,7 @@ impl Persistence {
         }
     }
 
-    /// Appends a topology to the log. `view` is its result.
+    /// Appends a change of the topology to the log. `view` is the topology after that change.
     pub(crate) fn log_topology(&self, topology: &Topology, view: &View) {
         self.log.append(Record::Topology(topology.encode().as_bytes()));
         self.topology_position.store(self.log.position(), SeqCst);

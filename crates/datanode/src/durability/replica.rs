@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 pub(crate) use self::tail::{RecordTail, TailRecipient};
 
-/// The sequence number of a replica that cannot be used: no record continues it, and no owner attaches to it.
+/// The sequence number that marks a replica as unusable. No record follows this number, so the replica accepts none until it is copied
+/// anew.
 pub(crate) const NO_SEQUENCE: u64 = u64::MAX / 2;
 
 /// The state of this node as a replica, for all owners that send it their changes.
@@ -35,23 +36,23 @@ pub(crate) struct ReplicaState {
 /// What a replica has received of one owner's stream.
 #[derive(Debug, Default)]
 pub(crate) struct InboundStream {
-    /// The number of the stream at its owner. A higher one replaces it.
+    /// The id that the owner has given the stream. A stream with a higher id replaces this one.
     pub(crate) id: u64,
-    /// Bytes that have been received.
+    /// The number of bytes of the stream that this node has received.
     pub(crate) offset: u64,
-    /// The last of them, which have not been applied.
+    /// The received bytes that are not applied yet, such as the beginning of a long record.
     pub(crate) unapplied: BytesMut,
-    /// The latest records that were applied, while slots have several replicas.
+    /// The latest records that were applied. They are kept only while slots have several replicas.
     pub(crate) tail: RecordTail,
     /// The topology version of the owner's latest frame.
     pub(crate) topology: u64,
 }
 
 impl ReplicaState {
-    /// Drops what is kept for owners that have left the cluster.
+    /// Drops the inbound streams of owners that have left the cluster.
     pub(crate) fn prune_former_owners(&self, view: &View) {
         let mut inbound = self.inbound.lock();
-        // An owner with a newer topology may have joined since this node's.
+        // A stream is also kept while a connection uses it, or if its owner has a newer topology. That owner may just have joined.
         inbound.retain(|owner, stream| {
             view.knows(owner)
                 || Arc::strong_count(stream) > 1

@@ -7,7 +7,7 @@
 //! - The streams of a slot are those of its in-sync replicas. They change only with a configuration of the NameNode (R6).
 //! - A slot is marked as replicated exactly when it has streams. The commands of other slots test only that mark.
 //!
-//! Locks are taken in this order: the slot, its [`SlotReplication`], `streams_opened`, and then either a stream's lock or the gate.
+//! Locks are taken in this order: the slot, its [`SlotReplication`], `streams_opened`, the locks of a stream, and last the gate.
 
 pub(crate) mod memory_pressure;
 pub(crate) mod record;
@@ -73,9 +73,9 @@ struct SlotCell(Mutex<SlotReplication>);
 #[derive(Debug, Default)]
 struct SlotReplication {
     streams: SmallVec<[AttachedStream; 1]>,
-    /// The epoch at which the replicas were attached.
+    /// The slot's *term*: the epoch at which this node began to replicate the slot to its present replicas.
     term: Epoch,
-    /// The topology version at which they were.
+    /// The topology version in which the term began.
     topology: u64,
     /// The slot's sequence number after its latest record.
     sequence: u64,
@@ -92,7 +92,7 @@ struct AttachedStream {
 /// Why the commands of a slot have to wait for its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReplicaStall {
-    /// A replica is behind. That ends by itself.
+    /// A replica is too far behind, or has no free memory. This ends by itself.
     Backpressure,
     /// A replica does not answer, and the NameNode has not removed it.
     Unresponsive,
@@ -129,7 +129,7 @@ impl Replication {
             .lock()
     }
 
-    /// Prefetches what commands on these slots read of their replication.
+    /// Prefetches the replication state of these slots into the CPU's cache, before their commands run.
     #[inline]
     pub(crate) fn prefetch(&self, slots: impl Iterator<Item = Slot>) {
         if let Some(states) = self.slots.get() {
@@ -142,7 +142,7 @@ impl Replication {
         self.streams.load_full()
     }
 
-    /// Returns the streams whose ids are above `latest_id`, and raises that to the highest of them.
+    /// Returns the streams that were opened after the stream `latest_id`, and sets `latest_id` to the newest of them.
     pub(crate) fn streams_after(&self, latest_id: &mut u64) -> Vec<Arc<ReplicationStream>> {
         let new: Vec<_> =
             self.streams.load().iter().filter(|it| it.offsets.id > *latest_id).cloned().collect();
@@ -172,7 +172,8 @@ impl Replication {
         self.replicas.load(Relaxed) > 1
     }
 
-    /// Returns whether a failover may lose acknowledged writes. A replica may still lack those from before a switch to sync mode.
+    /// Returns whether a failover may lose acknowledged writes. This stays true after a switch from async to sync mode, because a
+    /// replica may still lack writes from before the switch.
     pub(crate) fn may_lose_writes_in_failover(&self) -> bool {
         self.has_been_async.load(SeqCst)
     }
@@ -221,7 +222,7 @@ impl Replication {
             && slots.iter().any(|&slot| self.count_streams(slot, is_out) > 0)
     }
 
-    /// Sets whether replies wait for replicas.
+    /// Sets the number of replicas that slots should have, and whether replies wait for them.
     pub(crate) fn set_policy(&self, policy: ReplicationPolicy) {
         self.replicas.store(policy.replicas, Relaxed);
         let is_sync = policy.mode == ReplicationMode::Sync;
@@ -234,18 +235,19 @@ impl Replication {
         }
     }
 
-    /// Returns whether the mode is sync, and the replicas have all writes that were acknowledged before it was.
+    /// Returns whether the mode is sync, and the replicas also have all writes that were acknowledged before the switch to sync mode.
     pub(crate) fn is_synchronous(&self) -> bool {
         let switch = self.sync_switch.lock();
         self.is_sync.load(SeqCst) && !self.gate.unacknowledged_part(&switch).waits_for_replicas()
     }
 
-    /// Makes the in-sync replicas of `view` those of a locked slot that this node owns. `base_term` is the term of the slot's content if
-    /// this node has received it as a replica.
+    /// Starts to replicate a locked slot of this node to the replicas that `view` names, and stops replicating it to any other node.
+    ///
+    /// If this node has just been promoted, `base_term` is the term in which it received its copy.
     pub(crate) fn attach(&self, guard: &mut SlotLock<'_>, view: &View, base_term: Option<Epoch>) {
         let slot = guard.slot();
         let replicas = view.replicas(guard.slot());
-        // Too few replicas will have the writes that wait, so the removal of a replica must not release their replies.
+        // If a removal leaves fewer replicas than `min-replicas-to-write`, the replies that wait for the removed replica must fail.
         if replicas.len() < self.min_replicas_to_write.load(Relaxed)
             && self.count_streams(slot, |_| true) > replicas.len()
             && !self.slot_ticket(slot).is_empty()
@@ -257,8 +259,8 @@ impl Replication {
         }
         let mut state = self.slot(slot);
         let term = if state.streams.is_empty() { base_term } else { Some(state.term) };
-        // A replica that has restarted from its disk may lack writes whose replies wait. So they go on waiting for its former process,
-        // until the NameNode hears from this node and removes the new one (R19).
+        // Replicas are compared by their ids, without their incarnations. A replica that has restarted from its disk may lack writes
+        // whose replies wait. Those replies go on waiting for its former process, until the NameNode removes the replica (R19).
         state.streams.retain(|AttachedStream { stream, .. }| {
             replicas.iter().any(|it| it.id == stream.replica.id) || {
                 self.leave_stream(stream, slot);
@@ -317,7 +319,7 @@ impl Replication {
         stream
     }
 
-    /// Takes a locked slot out of a stream. With its last one the stream is closed, and replies wait for the log instead.
+    /// Takes a locked slot out of a stream. If it was the last slot, the stream is closed, and its replies wait for the log instead.
     fn leave_stream(&self, stream: &Arc<ReplicationStream>, slot: Slot) {
         // Later replies, also of reads, may show writes that the removed replica lacks (R20).
         self.log.as_ref().inspect(|log| log.hold_slot_replies(slot));
@@ -404,7 +406,8 @@ impl Replication {
         !state.streams.is_empty() && state.streams().all(|stream| stream.has_lease(now_ms))
     }
 
-    /// Returns why a command on a replicated slot cannot run now. The end of a stall is a change of the node.
+    /// Returns why a command on a replicated slot has to wait for a replica, if it has to. The stream's sender wakes the commands when
+    /// the reason ends.
     pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<ReplicaStall> {
         // The usual case needs no look at the slot.
         if !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive()) {
@@ -447,7 +450,7 @@ impl SlotReplication {
 
     /// Appends the record that `encode` writes to the stream of each replica.
     fn append(&mut self, encode: impl Fn(&mut UnsentRecords)) {
-        assert!(!self.streams.is_empty(), "a slot is marked as replicated, but has no stream");
+        debug_assert!(!self.streams.is_empty(), "a slot is marked as replicated, but has no stream");
         self.streams.iter_mut().for_each(|it| it.offset = it.stream.append(&encode));
     }
 

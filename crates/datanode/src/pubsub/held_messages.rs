@@ -26,18 +26,18 @@ const UNRESPONSIVE_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Debug, Default)]
 pub(super) struct HeldMessages {
     queue: Mutex<MessageQueue>,
-    /// The memory of the queue. Written under its lock.
+    /// The bytes that the queue takes. The number is written under the queue's lock, and read without it.
     bytes: AtomicUsize,
     pending: PendingMessages,
-    /// What this node knows as a replica, by owner.
+    /// For each owner of which this node is a replica, whether that owner may have lost messages.
     owners: Mutex<BTreeMap<NodeRef, LossDetector>>,
 }
 
 #[derive(Debug, Default)]
 struct MessageQueue {
-    /// In the order of their commands.
+    /// The held messages, in the order of their commands.
     groups: Vec<MessageGroup>,
-    /// By slot: the ticket of its last group.
+    /// For each slot with held messages, the ticket of its last group.
     last_tickets: BTreeMap<Slot, Ticket>,
 }
 
@@ -74,7 +74,8 @@ impl PubSub {
         self.held.pending.guard()
     }
 
-    /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. To be called before it is sealed.
+    /// Marks the messages of a replicated write as pending if other nodes have subscribers for them. Call this before the write is
+    /// sealed.
     pub(crate) fn mark_pending(&self, messages: &[Publication]) -> Option<PendingMessagesGuard> {
         (!messages.is_empty() && self.broker.has_remote_subscribers(messages))
             .then(|| self.pending_guard())
@@ -101,7 +102,8 @@ impl PubSub {
         self.check_for_lost_messages(owner, |it| it.failed_at = version);
     }
 
-    /// Updates what is known of an owner, and reports a loss if it failed with pending messages. Its last frame may arrive before its failover or after it.
+    /// Updates what is known of an owner, and reports a loss if the owner has failed with pending messages. The owner's last frame may
+    /// arrive before or after the news of its failover.
     fn check_for_lost_messages(&self, owner: &NodeRef, update: impl FnOnce(&mut LossDetector)) {
         let mut owners = self.held.owners.lock();
         let state = owners.entry(owner.clone()).or_default();

@@ -1,12 +1,13 @@
-//! The last records that a replica has applied, for the other replicas of the same slots.
+//! A replica keeps the last records that it has applied, called the *tail*, for the other replicas of the same slots.
 //!
-//! An owner that fails may have sent a record to only some of its replicas. They then pass their tails to each other, while the promoted
-//! one waits for the lease to end, so that their versions match and none needs a full sync. Nothing relies on that: a replica that still
-//! differs leaves the in-sync set.
+//! An owner that fails may have sent a record to only some of its replicas. The replicas then send each other their tails, while the
+//! promoted replica waits for the lease to end. Afterwards their copies are equal, and none needs to be copied anew.
+//!
+//! This is only an optimisation. A replica whose copy still differs is removed, and rebuilt by a full sync.
 
 use annulet_ring::NodeRef;
 
-/// A tail has between one and two times this many bytes, once so many have arrived.
+/// A tail consists of two buffers of at most this many bytes each. When the newer one is full, the older one is dropped.
 const HALF_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The last whole records of one owner's stream.
@@ -26,7 +27,7 @@ pub(crate) struct TailRecipient {
 }
 
 impl RecordTail {
-    /// Appends whole records. Too many at once are not kept.
+    /// Appends whole records to the tail. Records that do not fit into one buffer together are left out.
     pub(crate) fn extend(&mut self, records: &[u8]) {
         if records.len() > HALF_BYTES_MAX {
             return;

@@ -1,18 +1,20 @@
 //! Tells owners to evict for a replica that is short of memory.
 //!
-//! Replicas count towards `maxmemory`, but only owners evict (R12). A node that only evicted its own keys would lose them all to the
-//! replicas that it holds. So, a little below its limit, it divides its excess by the bytes that it holds for each owner and for itself,
-//! and reports each owner's share with its acknowledgements.
+//! Replicas count towards `maxmemory`, but only the owner of a key may evict it (R12). If a full node evicted only its own keys, the
+//! replicas that it holds would displace them all.
+//!
+//! So a node that is near its limit divides its excess among itself and the owners, in proportion to the bytes that it holds for each.
+//! It reports each owner's share with its acknowledgements, and the owners evict that much.
 
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_store::DbKind;
 
-/// What a replica reports about one keyspace.
+/// What a replica node tells an owner about its memory, for the sharded or for the unsharded keyspace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct MemoryPressure {
-    /// Bytes that the owner should evict.
+    /// The bytes that the owner should evict from the slots that it shares with this replica.
     pub(crate) excess_bytes: u64,
     /// Whether the replica is above its limit, so that writes must not add to it.
     pub(crate) is_full: bool,
@@ -21,7 +23,7 @@ pub(crate) struct MemoryPressure {
 }
 
 impl MemoryPressure {
-    /// Returns the report as one number.
+    /// Encodes the report as one number, for the frame of an acknowledgement.
     pub(crate) fn encode(self) -> u64 {
         self.excess_bytes << 2 | u64::from(self.is_spill_unwritable) << 1 | u64::from(self.is_full)
     }
@@ -31,7 +33,7 @@ impl MemoryPressure {
     }
 }
 
-/// The latest report of one replica at an owner, by [`DbKind`].
+/// The latest memory report that this owner has received from one replica node, for each [`DbKind`].
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaMemory([KeyspacePressure; 2]);
 
@@ -45,7 +47,7 @@ struct KeyspacePressure {
 }
 
 impl ReplicaMemory {
-    /// Stores a report.
+    /// Stores the latest report of the replica for one keyspace.
     pub(crate) fn report(&self, kind: DbKind, pressure: MemoryPressure) {
         let state = &self.0[kind as usize];
         state.is_spill_unwritable.store(pressure.is_spill_unwritable, Relaxed);
@@ -54,7 +56,7 @@ impl ReplicaMemory {
         state.is_full.store(pressure.is_full, Relaxed);
     }
 
-    /// Takes the bytes to evict, so that one report is acted on once.
+    /// Returns the bytes that the replica has asked this node to evict, and resets them to 0. So each report is acted on only once.
     pub(crate) fn take_excess_bytes(&self, kind: DbKind) -> u64 {
         self.0[kind as usize].excess_bytes.swap(0, Acquire)
     }
@@ -73,12 +75,12 @@ impl ReplicaMemory {
         !self.0[kind as usize].is_exhausted.load(Relaxed)
     }
 
-    /// Sets [`can_evict`](Self::can_evict). Returns whether that has changed it.
+    /// Records whether the owner has keys to evict for the replica. Returns whether that has changed.
     pub(crate) fn set_can_evict(&self, kind: DbKind, can_evict: bool) -> bool {
         self.0[kind as usize].is_exhausted.swap(!can_evict, Relaxed) == can_evict
     }
 
-    /// Returns whether writes wait until the owner has evicted enough.
+    /// Returns whether the replica is full and the owner can still evict for it. Writes to its slots wait during that time.
     pub(super) fn awaits_eviction(&self) -> bool {
         DbKind::ALL.into_iter().any(|kind| self.is_full(kind) && self.can_evict(kind))
     }

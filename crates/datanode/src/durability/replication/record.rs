@@ -16,49 +16,51 @@ const ATTACH: u64 = 1;
 const CHANGES: u64 = 2;
 const SLOW_CHANGES: u64 = 3;
 
-/// One record.
+/// One record of a replication stream. It concerns one slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) slot: Slot,
-    /// The epoch at which the owner attached the slot's replicas.
+    /// The slot's *term*: the epoch at which the owner began to replicate the slot to its present replicas.
     pub(crate) term: Epoch,
     pub(crate) body: RecordBody<'a>,
 }
 
-/// What a record says.
+/// The content of a record: the beginning of a term, or changes to the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordBody<'a> {
     Attach(Attach),
     Changes(Changes<'a>),
 }
 
-/// The beginning of a term. It also tells a replica of the decision that makes it one.
+/// The first record of a term. With it the replica checks that its copy equals the owner's. The record also tells the node that the
+/// NameNode has made it a replica, in case it has not heard that yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attach {
-    /// The version of the owner's content.
+    /// The version of the owner's copy of the slot when the term begins.
     pub(crate) base: SlotVersion,
     /// The epoch at which the slot last became empty.
     pub(crate) began: Epoch,
-    /// A topology version that contains the decision.
+    /// A topology version in which the receiver is a replica of the slot.
     pub(crate) topology: u64,
 }
 
 /// Everything that one command, script or transaction has changed in the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Changes<'a> {
-    /// The slot's sequence numbers before and after.
+    /// The slot's sequence number before these changes. `sequence` is the number after them.
     pub(crate) base: u64,
     pub(crate) sequence: u64,
     pub(crate) effects: &'a [u8],
     pub(crate) annotation: &'a [u8],
-    /// Whether the owner has offloaded the command. A few bytes may remove millions of members.
+    /// Whether the owner ran the command on a background thread. The replica then does the same, because a short record may remove
+    /// millions of members.
     pub(crate) is_slow: bool,
 }
 
 /// Why no record could be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DecodeError {
-    /// `missing_bytes` is a lower bound.
+    /// The input ends within a record. At least `missing_bytes` more are needed.
     Incomplete {
         missing_bytes: u64,
     },
@@ -75,7 +77,7 @@ impl<'a> Record<'a> {
         );
     }
 
-    /// Encodes what precedes the effects and the annotation.
+    /// Encodes the header of a record of changes. The caller appends the effects and the annotation.
     pub(super) fn encode_changes_header(
         record: &ChangeRecord<'_>,
         term: Epoch,
@@ -99,7 +101,7 @@ impl<'a> Record<'a> {
         );
     }
 
-    /// Takes the first record from `input`, which is undefined after an error.
+    /// Decodes the first record of `input`, and advances `input` past it. After an error, `input` must not be used any more.
     pub(crate) fn decode(input: &mut &'a [u8]) -> Result<Self, DecodeError> {
         let mut numbers = [0; 7];
         for number in &mut numbers {

@@ -12,10 +12,11 @@ use tokio::sync::Notify;
 use super::memory_pressure::ReplicaMemory;
 use crate::durability::positions::StreamOffsets;
 
-/// Bytes that a replica may leave unacknowledged, above which writes to its slots wait.
+/// Writes to the slots of a stream wait while its replica has not acknowledged this many bytes.
 const BACKLOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// One replication stream. Any thread appends; one task sends, and takes the acknowledgements.
+/// The replication stream to one node. Any thread appends records. One task, the *sender*, sends them and receives the
+/// acknowledgements.
 #[derive(Debug)]
 pub(crate) struct ReplicationStream {
     pub(crate) replica: NodeRef,
@@ -32,15 +33,15 @@ pub(crate) struct ReplicationStream {
     is_closed: AtomicBool,
     /// Whether the sender has a connection on which the replica has answered.
     pub(crate) is_online: AtomicBool,
-    /// Wakes the sender: there are records, or the stream is closed.
+    /// Wakes the sender when there are new records, or when the stream is closed.
     pub(crate) wake: Notify,
 }
 
-/// Whole records that the sender has not taken yet: `segments`, and then `bytes`.
+/// The records that the sender has not taken yet. Their bytes are those of `segments`, followed by `bytes`.
 #[derive(Debug)]
 pub(super) struct UnsentRecords {
     segments: Vec<Segment>,
-    /// The sum of their lengths.
+    /// The sum of the lengths of `segments`.
     segment_bytes: usize,
     pub(super) bytes: Vec<u8>,
 }
@@ -49,7 +50,7 @@ pub(super) struct UnsentRecords {
 #[derive(Debug)]
 enum Segment {
     Owned(Vec<u8>),
-    /// The effects of one record, which the streams to all its replicas share.
+    /// The effects of one large record. The streams to all replicas of the slot share this buffer.
     Shared(Arc<Vec<u8>>),
 }
 
@@ -68,7 +69,7 @@ impl UnsentRecords {
         self.segment_bytes + self.bytes.len()
     }
 
-    /// Appends bytes without copying them.
+    /// Appends a shared buffer without copying its bytes.
     pub(super) fn extend_shared(&mut self, shared: &Arc<Vec<u8>>) {
         self.segment_bytes += self.bytes.len() + shared.len();
         let before = Segment::Owned(std::mem::take(&mut self.bytes));
@@ -130,8 +131,7 @@ impl ReplicationStream {
         self.offsets.appended()
     }
 
-    /// Moves the records that were appended since the last call to `batches`. If there are any, `spare` is emptied and takes the next
-    /// ones.
+    /// Moves all unsent records to `batches`. If there are any, the stream takes the buffer `spare` for its next records.
     pub(crate) fn take_unsent(&self, batches: &mut VecDeque<RecordBatch>, spare: &mut Vec<u8>) {
         let mut unsent = self.unsent.lock();
         if unsent.len() == 0 {
@@ -160,17 +160,17 @@ impl ReplicationStream {
         self.offsets.backlog_bytes()
     }
 
-    /// Returns whether writes have to wait.
+    /// Returns whether writes to the stream's slots have to wait, because the replica is too far behind or has no free memory.
     pub(crate) fn is_full(&self) -> bool {
         self.backlog_bytes() >= BACKLOG_BYTES_MAX || self.memory.awaits_eviction()
     }
 
-    /// Returns whether the replica has been silent for so long that replies wait for it no longer, and fail.
+    /// Returns whether the replica has been silent for so long that replies fail instead of waiting for it.
     pub(crate) fn is_unresponsive(&self) -> bool {
         self.is_unresponsive.load(SeqCst)
     }
 
-    /// Sets [`is_unresponsive`](Self::is_unresponsive). Returns whether that has changed it.
+    /// Records whether the replica is unresponsive. Returns whether that has changed.
     pub(crate) fn set_unresponsive(&self, is_unresponsive: bool) -> bool {
         self.is_unresponsive() != is_unresponsive
             && self.is_unresponsive.swap(is_unresponsive, SeqCst) != is_unresponsive
