@@ -1,7 +1,7 @@
 //! The settings of a DataNode, and the addresses that follow from them.
 //!
 //! `table` declares every setting once; `config/datanode.toml` describes them for users. This layer has no state and no
-//! threads: a [`Config`] is parsed before the node starts, and `state::settings` applies later changes to the node.
+//! threads: a [`Config`] is parsed before the node starts, and `reconfiguration::settings` applies later changes to the node.
 
 pub(crate) mod eviction_policy;
 pub(crate) mod fsync_policy;

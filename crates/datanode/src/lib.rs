@@ -11,7 +11,14 @@
 //! | `tasks` | background work: the link to the NameNode, migrations, drain, housekeeping |
 //! | `peer` | requests between DataNodes |
 //! | `exec` | admits, runs and records a command |
-//! | `state` | the data that all threads of a node share |
+//! | `reconfiguration` | applies topologies and changed settings to the parts of a node |
+//! | `node` | assembles the parts below; no part takes a `Node` |
+//! | `memory` | the memory limit, eviction and spilling |
+//! | `blocked_clients` | the queues of BLPOP and similar commands |
+//! | `gated` | the types that keep a reply from being sent too early |
+//! | `pubsub` | messages, keyspace events, client tracking and MONITOR |
+//! | `durability` | replication, the log and the reply gate |
+//! | `state` | plain shared data: slots, topology, clients, settings, statistics |
 //! | `config` | the table of settings |
 //! | `util` | sockets, signals and counters that know nothing of a node |
 

@@ -1,4 +1,8 @@
-//! Messages for subscribers.
+//! Everything that a node pushes to its clients.
+//!
+//! The [`broker`] delivers messages to the subscribers on this node and on other nodes. PUBLISH, [keyspace events](key_events), the
+//! invalidations of client tracking and the lines of [MONITOR](monitor) all go through it. The messages that a write causes are
+//! [held](held_messages) until the write is as safe as its reply requires.
 
 pub(crate) mod broker;
 pub(crate) mod held_messages;

@@ -1,7 +1,7 @@
-//! The data that all threads of one node share, rooted in [`node::Node`]. Nothing here reads from a socket or runs a command.
+//! The plain data that all threads of one node share. Nothing here reads from a socket or runs a command.
 //!
-//! Several nodes may live in one process, so none of their state is `static`. Whatever waits for a slot, the topology or backpressure
-//! subscribes to `Node::changes` *before* it tries, and tries again after each change.
+//! Several nodes may live in one process, so none of their state is `static`. A task that waits for a slot, for the topology or for
+//! the end of backpressure subscribes to [`slots::LocalSlots::changes`] *before* it tries. It tries again after each change.
 //!
 //! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
 //! replication, log, pub/sub, clients). No such lock is held across an `await`.

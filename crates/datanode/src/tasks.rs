@@ -10,7 +10,7 @@
 //! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
 //! | [`housekeeping`] | its own | active expiry, defragmentation, measurements |
 //!
-//! Tasks use the entries of a slot through `Node::lock`, for a short step at a time. They skip a busy slot and return later.
+//! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 
 pub(crate) mod control;
 pub(crate) mod drain;

@@ -36,7 +36,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
 const REDACTED: &str = "(redacted)";
 
 /// Returns the function that puts a setting into effect on a node that has joined a cluster; `None`: the setting cannot
-/// change at run time. These functions run while `Node::current_config` is locked, and wait for no slot.
+/// change at run time. These functions run while `NodeSettings::current` is locked, and wait for no slot.
 fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
     Some(match setting.name() {
         "acllog-max-len" => |node, new| node.acl.log.set_len_max(new.acllog_max_len),

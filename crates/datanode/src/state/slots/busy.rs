@@ -243,7 +243,7 @@ impl BusySlots {
             || clock::boot_millis() < self.freeing_until_ms.load(Relaxed)
     }
 
-    /// Returns whether the slot is busy. If so, its check-in will be a [change](crate::node::Node::changes) of the node.
+    /// Returns whether the slot is busy. If so, its check-in will be a [change](super::LocalSlots::changes) of the node.
     pub(crate) fn await_slot(&self, slot: Slot) -> bool {
         self.find(slot, |it| it.call.is_awaited.store(true, Relaxed)).is_some()
     }

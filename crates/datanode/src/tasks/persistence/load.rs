@@ -20,7 +20,7 @@ use crate::reconfiguration::assignment;
 /// How often the progress is logged.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Loads the data directory, if there is one. A node that [is loading](Node::is_loading) must have joined the directory's cluster.
+/// Loads the data directory, if there is one. A node that [is loading](crate::state::lifecycle::Lifecycle::is_loading) must have joined the directory's cluster.
 ///
 /// # Errors
 /// When a file cannot be read or is damaged, or the disk of the spill file does not take the values.
