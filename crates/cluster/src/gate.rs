@@ -115,16 +115,16 @@ pub struct LogState {
 /// The state of the reply gate of one node. A `W` stands for whatever waits with a ticket, such as the waker of a task.
 #[derive(Debug, Clone, Hash)]
 pub struct Gate<W> {
-    progress: Progress,
+    progress: GateProgress,
     /// The ids of the closed streams that are still remembered, oldest first.
     closed: VecDeque<StreamId>,
     /// Every ticket in this list is pending.
     waiting: Vec<(Ticket, W)>,
 }
 
-/// All that a verdict depends on, besides the ticket.
+/// How far the streams and the log have come. A verdict depends only on this and on the ticket.
 #[derive(Debug, Clone, Default, Hash)]
-struct Progress {
+pub struct GateProgress {
     streams: BTreeMap<StreamId, StreamState>,
     log: LogState,
 }
@@ -210,7 +210,7 @@ impl Ticket {
 
 impl<W> Default for Gate<W> {
     fn default() -> Self {
-        Self { progress: Progress::default(), closed: VecDeque::new(), waiting: Vec::new() }
+        Self { progress: GateProgress::default(), closed: VecDeque::new(), waiting: Vec::new() }
     }
 }
 
@@ -239,7 +239,7 @@ impl<W> Gate<W> {
     }
 
     fn apply(&mut self, event: GateEvent) {
-        let Progress { streams, log } = &mut self.progress;
+        let GateProgress { streams, log } = &mut self.progress;
         // The task of a closed stream may report an event long after the gate has forgotten the stream. Such an event is ignored.
         match event {
             GateEvent::StreamOpened(stream) => {
@@ -305,14 +305,20 @@ impl<W> Gate<W> {
         self.progress.log
     }
 
+    /// Returns all that verdicts depend on. With a copy of it, many tickets can be checked while the gate goes on.
+    pub fn progress(&self) -> &GateProgress {
+        &self.progress
+    }
+
     /// Returns the number of waiters.
     pub fn waiter_count(&self) -> usize {
         self.waiting.len()
     }
 }
 
-impl Progress {
-    fn check(&self, ticket: &Ticket) -> Verdict {
+impl GateProgress {
+    /// Returns whether the reply with this ticket may be sent. The ticket must not be newer than this state.
+    pub fn check(&self, ticket: &Ticket) -> Verdict {
         let mut log_position = ticket.log_position;
         let mut replicas = Poll::Ready(Ok(()));
         for record in &ticket.streams {
@@ -327,7 +333,7 @@ impl Progress {
                 _ if state.acknowledged >= record.offset => {}
                 Some(_) if mutant::is(Mutant::M22) => {}
                 Some(removal) => log_position = log_position.max(removal),
-                None if state.is_unresponsive => {
+                None if state.is_unresponsive && !mutant::is(Mutant::M25) => {
                     replicas = Poll::Ready(Err(NotAcknowledged::ReplicaUnresponsive));
                 }
                 None if replicas == Poll::Ready(Ok(())) => replicas = Poll::Pending,
@@ -336,7 +342,7 @@ impl Progress {
         }
         if self.log.position >= log_position || mutant::is(Mutant::M24) {
             replicas
-        } else if self.log.has_failed {
+        } else if self.log.has_failed && !mutant::is(Mutant::M26) {
             Poll::Ready(Err(NotAcknowledged::DiskFailed))
         } else {
             Poll::Pending

@@ -52,6 +52,10 @@ pub enum Mutant {
     M23,
     /// The reply gate does not wait for the log. In the model only.
     M24,
+    /// The reply gate waits for ever for an unresponsive replica. In the model only.
+    M25,
+    /// The reply gate waits for ever for a disk that has failed. In the model only.
+    M26,
     /// A receiver runs forwarded requests that arrive late: it has no fence, lets no frame expire, and keeps its links when it is deposed.
     M30,
     /// The NameNode demotes no node.

@@ -63,6 +63,8 @@ enum Action {
     /// The task of a reply checks its ticket, and waits.
     Poll(usize),
     Acknowledge(usize),
+    /// An unresponsive replica answers again, but has applied no further record.
+    Resume(usize),
     WriteLog,
     FallSilent(usize),
     Revoke(usize),
@@ -98,7 +100,7 @@ impl Owner {
         let reply = self.replies[index].take().expect("a reply is answered once");
         if outcome.is_ok() && !self.is_durable(&reply) {
             self.violation = Some("R7: a reply is sent although its write can be undone");
-        } else if outcome.is_err() && !self.has_cause_to_fail(&reply) {
+        } else if outcome.is_err() && !self.must_fail(&reply) {
             self.violation = Some("a reply fails without a cause");
         }
     }
@@ -123,10 +125,11 @@ impl Owner {
             && reply.logged.iter().all(|position| *position <= self.log.position)
     }
 
-    fn has_cause_to_fail(&self, reply: &HeldReply) -> bool {
-        reply.is_revoked
-            || self.lacking_streams(reply).any(|it| it.is_unresponsive && !it.is_closed)
-            || self.log.has_failed && !self.is_durable(reply)
+    fn must_fail(&self, reply: &HeldReply) -> bool {
+        let lacks_log = reply.logged.iter().any(|position| *position > self.log.position)
+            || self.lacking_streams(reply).any(|it| it.is_closed);
+        let lacks_silent_replica = self.lacking_streams(reply).any(|it| it.is_unresponsive);
+        reply.is_revoked || if lacks_log { self.log.has_failed } else { lacks_silent_replica }
     }
 
     fn held_on(&mut self, stream: usize) -> impl Iterator<Item = &mut HeldReply> {
@@ -172,8 +175,9 @@ impl Owner {
                     Poll::Pending => reply.is_waiting = true,
                 }
             }
-            Action::Acknowledge(index) => {
-                self.streams[index].acknowledged += 1;
+            Action::Acknowledge(index) | Action::Resume(index) => {
+                self.streams[index].acknowledged +=
+                    u64::from(matches!(action, Action::Acknowledge(_)));
                 self.streams[index].is_unresponsive = false;
                 let offset = self.streams[index].acknowledged;
                 self.step(GateEvent::Acknowledged { stream: index as u64 + 1, offset });
@@ -227,6 +231,7 @@ impl TransitionSystem for Owner {
             // An acknowledgement may arrive after the stream was closed.
             actions
                 .extend((stream.acknowledged < stream.end).then_some(Action::Acknowledge(index)));
+            actions.extend(stream.is_unresponsive.then_some(Action::Resume(index)));
             if self.faults_left > 0 && !stream.is_closed {
                 actions.extend(
                     [Action::FallSilent, Action::Revoke, Action::Close].map(|it| it(index)),
@@ -244,7 +249,8 @@ impl TransitionSystem for Owner {
     }
 
     fn fault(&self) -> Option<String> {
-        let is_overdue = |it: &HeldReply| it.is_waiting && (it.is_revoked || self.is_durable(it));
+        let is_overdue =
+            |it: &HeldReply| it.is_waiting && (self.must_fail(it) || self.is_durable(it));
         let overdue = self.replies.iter().flatten().any(is_overdue);
         self.violation
             .or(overdue.then_some("a reply waits although its fate is known"))
@@ -284,6 +290,8 @@ fn every_mutant_of_the_gate_is_found() {
         (Mutant::M22, "R7"),
         (Mutant::M23, "a reply waits"),
         (Mutant::M24, "R7"),
+        (Mutant::M25, "a reply waits"),
+        (Mutant::M26, "a reply waits"),
     ];
     for (mutant, violation) in mutants {
         mutant::choose(Some(mutant));

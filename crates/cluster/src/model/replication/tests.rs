@@ -130,6 +130,7 @@ fn longer_sequences_of_faults_break_no_invariant() {
         (3, 1, Start::Settled, "write read fail fail reconnect"),
         (3, 1, SWITCHOVER, "write fail fail forget"),
         (3, 1, MOVE, "write fail fail forget"),
+        (3, 2, Start::Settled, "write write read fail"),
         (3, 2, Start::Settled, "write write read fail fail"),
         (4, 3, Start::Settled, "write write fail fail"),
     ];
