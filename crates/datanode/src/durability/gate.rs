@@ -1,13 +1,13 @@
 //! The reply gate of a node, shared between its threads. The rules are in [`annulet_cluster::gate`]; this file adds a mutex and wakers.
 //!
 //! A task checks its ticket and registers its waker under the mutex, and every event takes the same mutex. So a task either sees an
-//! event or is woken by it. The mutex is taken about once for each batch of requests and once for each acknowledgement, and never for
-//! a reply that waits for nothing. No other lock is taken under it. `tests/interleavings.rs` checks this file with loom.
+//! event or is woken by it. The mutex is taken a few times for each batch of requests, for each command whose messages are held, and
+//! for each acknowledgement. It is not taken for a reply that waits for nothing. `tests/interleavings.rs` checks this file with loom.
 
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use annulet_cluster::gate::{Gate, GateEvent, Ticket, Verdict};
+use annulet_cluster::gate::{Gate, GateEvent, GateProgress, Ticket, Verdict};
 
 use super::positions::{LogPositions, StreamOffsets};
 use super::sync::{Mutex, MutexGuard};
@@ -44,7 +44,7 @@ impl GateRegistration {
 
 impl LockedGate {
     fn step(&mut self, event: GateEvent) {
-        // Waking only schedules the task, so it is safe under the mutex.
+        // Waking only puts the task into its runtime's queue, and the runtime never calls the gate with that queue locked.
         self.gate.step(event, |waker, _| {
             self.wake_count += 1;
             waker.wake();
@@ -124,6 +124,11 @@ impl ReplyGate {
                 GateRegistration { ticket: ticket.clone(), wake_count: state.wake_count };
         }
         verdict
+    }
+
+    /// Returns a copy of the gate's state, with which the tickets that exist now can be checked without the mutex.
+    pub(crate) fn progress(&self) -> GateProgress {
+        self.lock().gate.progress().clone()
     }
 
     /// Returns a ticket without the streams that have acknowledged it or are closed.

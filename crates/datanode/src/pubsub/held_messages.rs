@@ -177,10 +177,13 @@ impl PubSub {
             let MessageQueue { groups, last_tickets } = &mut *held.queue.lock();
             let was_full = self.holds_too_many_messages();
             let can_wait = held.bytes.load(SeqCst) <= UNRESPONSIVE_BYTES_MAX;
-            // A ticket that passes meanwhile must not let a later message of a slot overtake an earlier one.
+            // The copy is made under the queue's lock, so it is newer than every ticket in the queue. The thread of a later event
+            // calls this function again.
+            let progress = self.durability.gate.progress();
+            // A message that has to wait holds back the later messages of its slots.
             let mut blocked = SlotSet::new();
             groups.retain_mut(|group| {
-                match self.durability.gate.check(&group.ticket) {
+                match progress.check(&group.ticket) {
                     Poll::Ready(Ok(())) if !group.slots.iter().any(|&it| blocked.contains(it)) => {
                         group.messages.drain(..).for_each(|it| self.publish_now(it));
                     }
