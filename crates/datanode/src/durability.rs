@@ -42,7 +42,8 @@
 //! | event | what happens to the held reply |
 //! |---|---|
 //! | A replica is slow. | The reply waits. When the stream's backlog is full, further writes wait before they run. |
-//! | A replica is silent. | The owner asks the NameNode to remove it. The reply is sent when that removal has arrived and is in the log. |
+//! | A replica is silent. | The owner asks the NameNode to remove it. The reply is sent when the replica is removed from all slots of this node, and the log has that removal. |
+//! | That removal leaves fewer replicas than `min-replicas-to-write`. | The ticket is revoked, and the client gets an error. |
 //! | A replica is silent, and the NameNode does not remove it. | After some seconds the client gets an error. |
 //! | This node loses the slot. | The ticket is revoked, and the client gets an error. |
 //! | The disk fails. | The client gets an error, and further writes are refused. Reads go on. |
@@ -103,7 +104,7 @@ pub(crate) struct Durability {
     log: Option<Arc<LogQueue>>,
 }
 
-/// What a task remembers between two calls of [`Durability::poll`].
+/// What a task remembers between two calls of [`Durability::poll_queue`].
 #[derive(Debug, Default)]
 pub(crate) struct TicketWait {
     registration: GateRegistration,
@@ -173,12 +174,7 @@ impl Durability {
     }
 
     /// Checks a ticket, and has the log written if the ticket waits for it. If the ticket is pending, the task is woken later.
-    pub(crate) fn poll(
-        &self,
-        ticket: &Ticket,
-        wait: &mut TicketWait,
-        context: &Context<'_>,
-    ) -> Verdict {
+    fn poll(&self, ticket: &Ticket, wait: &mut TicketWait, context: &Context<'_>) -> Verdict {
         // A task registers only after its flush. So the records that it has waited for before are on their way already.
         if let Some(log) =
             self.log().filter(|_| ticket.log_position() > wait.registration.log_position())
@@ -186,6 +182,23 @@ impl Durability {
             ready!(log.poll_flush(ticket.log_position(), &mut wait.yields, context));
         }
         self.gate.poll(ticket, &mut wait.registration, context)
+    }
+
+    /// Polls the tickets of a queue of replies. `all` is their merged ticket. Returns ready when the `first` reply can be answered.
+    ///
+    /// Usually that is when all tickets have passed, so that the task is woken once for the whole queue.
+    pub(crate) fn poll_queue(
+        &self,
+        all: &Ticket,
+        first: &Ticket,
+        wait: &mut TicketWait,
+        context: &Context<'_>,
+    ) -> Poll<()> {
+        if ready!(self.poll(all, wait, context)).is_ok() {
+            return Poll::Ready(());
+        }
+        // Some reply has failed, but the first one may still pass. The flush for all tickets has covered its records.
+        self.gate.poll(first, &mut wait.registration, context).map(drop)
     }
 
     /// Waits until a ticket has passed or failed. Cancel safe.

@@ -1,8 +1,10 @@
 //! The types that keep a reply from being sent too early.
 //!
 //! A command's reply may have to wait for two things: for the [reply gate](crate::durability), and for the command's messages to reach
-//! the other nodes. A [`Hold`] names both. The layer `exec` never returns a reply without its hold. It returns a [`Gated`] value, which
-//! can be opened only by waiting, or an [`Executed`], whose held case every caller has to match.
+//! the other nodes. A [`Hold`] names both.
+//!
+//! The layer `exec` never returns a reply without its hold. It returns a [`Gated`] value, which can be opened only by waiting. On the
+//! fast path it returns an [`Executed`], and the caller gets the command's report only by matching the held case too.
 
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use annulet_resp::Error;
@@ -76,14 +78,6 @@ impl Hold {
 }
 
 impl Executed {
-    /// Returns the report of the command.
-    #[inline]
-    pub(crate) fn report(&self) -> &CallReport {
-        match self {
-            Self::Sendable(report) | Self::Held(report, _) => report,
-        }
-    }
-
     /// Joins the result with its reply, which the caller has collected in a buffer of its own.
     pub(crate) fn with_reply(self, reply: bytes::BytesMut) -> Gated<Completion> {
         match self {

@@ -175,7 +175,7 @@ impl LogQueue {
         yields: &mut u8,
         context: &Context<'_>,
     ) -> Poll<()> {
-        // On a failed disk there is no write to wait for, and a task that polls two tickets in turn would yield for ever.
+        // On a failed disk there is no write to wait for.
         let is_needed = !self.has_acknowledged(position) && self.fault() != Some(DiskFault::Failed);
         if is_needed && (*yields == 0 || !self.flush_to(position, *yields < YIELDS_MAX)) {
             *yields += 1;

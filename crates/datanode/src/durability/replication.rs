@@ -450,7 +450,10 @@ impl SlotReplication {
 
     /// Appends the record that `encode` writes to the stream of each replica.
     fn append(&mut self, encode: impl Fn(&mut UnsentRecords)) {
-        debug_assert!(!self.streams.is_empty(), "a slot is marked as replicated, but has no stream");
+        debug_assert!(
+            !self.streams.is_empty(),
+            "a slot is marked as replicated, but has no stream"
+        );
         self.streams.iter_mut().for_each(|it| it.offset = it.stream.append(&encode));
     }
 

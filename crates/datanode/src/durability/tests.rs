@@ -211,3 +211,16 @@ fn the_removal_of_a_replica_releases_no_reply_before_the_log_has_it() {
     log.report(log.position(), 0, None);
     assert_eq!(durability.gate.check(&waiting), Poll::Ready(Ok(())));
 }
+
+#[test]
+fn a_reply_that_is_revoked_before_its_first_poll_fails_although_the_disk_hangs() {
+    let log = Arc::new(LogQueue::default());
+    let durability = Durability::with_log(Some(Arc::clone(&log)));
+    log.reset(Slot::FIRST);
+    let mut ticket = Ticket::revoked();
+    ticket.wait_for_log(log.position());
+    let context = Context::from_waker(std::task::Waker::noop());
+    let mut wait = TicketWait::default();
+    let mut poll = || durability.poll_queue(&ticket, &ticket, &mut wait, &context);
+    assert_eq!([poll(), poll()], [Poll::Pending, Poll::Ready(())], "the task yields once");
+}

@@ -303,10 +303,14 @@ impl FrameHeader {
                 None if is_over => DeferReason::Full,
                 None => match run::execute_buffered(node, &call, &slots, out, self.version) {
                     Ok(executed) => {
-                        results.complete(out, index, start, executed.report());
-                        if let Executed::Held(_, hold) = &executed {
-                            pending.hold.merge(hold);
-                        }
+                        let report = match &executed {
+                            Executed::Sendable(report) => report,
+                            Executed::Held(report, hold) => {
+                                pending.hold.merge(hold);
+                                report
+                            }
+                        };
+                        results.complete(out, index, start, report);
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
                             untimed_bytes = 0;

@@ -164,15 +164,16 @@ impl Connection {
                 let mut reply = self.socket.reply(version);
                 let start = reply.position();
                 if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
+                    let (report, hold) = self.shared.report_and_hold(executed);
                     record(
                         node,
                         self.session.id,
                         spec,
                         RequestArgs::Parsed(args),
-                        executed.report(),
+                        report,
                         reply.since(start),
                     );
-                    if let Some(hold) = self.shared.hold_of(executed) {
+                    if let Some(hold) = hold {
                         self.hold_output(spec, hold, start);
                     }
                     return;
@@ -192,13 +193,9 @@ impl Connection {
             else {
                 return false;
             };
-            self.shared.record(
-                call.spec,
-                RequestArgs::Parsed(call.args),
-                executed.report(),
-                &out[start..],
-            );
-            if let Some(hold) = self.shared.hold_of(&executed) {
+            let (report, hold) = self.shared.report_and_hold(&executed);
+            self.shared.record(call.spec, RequestArgs::Parsed(call.args), report, &out[start..]);
+            if let Some(hold) = hold {
                 held = Some((hold.clone(), SmallVec::from_slice(&out[start..])));
                 out.truncate(start);
             }

@@ -16,6 +16,7 @@ use super::replies::ReplyIndex;
 use super::state::{ConnectionState, encode};
 use crate::durability::TicketWait;
 use crate::gated::{Executed, Hold, failure_error};
+use crate::state::stats::CallReport;
 
 /// A connection without held replies keeps this many bytes of their buffers at most, for the next ones.
 const KEPT_BYTES_MAX: usize = 4096;
@@ -49,17 +50,25 @@ impl HeldReplies {
 }
 
 impl ConnectionState {
-    /// Returns the hold of a command whose reply cannot be sent yet. The caller has to pass it to [`hold`](Self::hold).
+    /// Returns the report of a command, and its hold if the reply cannot be sent yet. The caller passes that to [`hold`](Self::hold).
     #[inline(always)]
-    #[must_use]
-    pub(crate) fn hold_of<'e>(&self, executed: &'e Executed) -> Option<&'e Hold> {
-        let Executed::Held(_, hold) = executed else { return None };
-        if !hold.ticket.is_empty() || self.node.pubsub.broker.has_trackers() {
-            return Some(hold);
+    pub(crate) fn report_and_hold<'e>(
+        &self,
+        executed: &'e Executed,
+    ) -> (&'e CallReport, Option<&'e Hold>) {
+        match executed {
+            Executed::Sendable(report) => (report, None),
+            Executed::Held(report, hold)
+                if !hold.ticket.is_empty() || self.node.pubsub.broker.has_trackers() =>
+            {
+                (report, Some(hold))
+            }
+            Executed::Held(report, hold) => {
+                // The command has published messages, but no invalidations. Only the connection's next command waits for them.
+                self.note_published(hold.last_message);
+                (report, None)
+            }
         }
-        // The command has published messages, but no invalidations. Only the connection's next command has to wait for them.
-        self.note_published(hold.last_message);
-        None
     }
 
     /// Keeps the reply for `reply_index` until its hold is released.
@@ -139,13 +148,6 @@ impl ConnectionState {
             return arrival.as_mut().poll(context).map(|()| held.arrival = None);
         }
         let Some(first) = held.queue.front() else { return Poll::Pending };
-        let durability = &self.node.durability;
-        match durability.poll(&held.ticket, &mut held.wait, context) {
-            // A later reply has failed, and the first one may still pass.
-            Poll::Ready(Err(_)) => {
-                durability.poll(&first.hold.ticket, &mut held.wait, context).map(drop)
-            }
-            outcome => outcome.map(drop),
-        }
+        self.node.durability.poll_queue(&held.ticket, &first.hold.ticket, &mut held.wait, context)
     }
 }

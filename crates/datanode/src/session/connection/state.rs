@@ -360,10 +360,11 @@ impl ConnectionState {
         reply: &[u8],
     ) {
         let spec = command.head.spec;
-        match self.hold_of(executed).filter(|_| !self.is_abandoned.get()) {
-            None => self.answer(command, executed.report(), reply),
+        let (report, hold) = self.report_and_hold(executed);
+        match hold.filter(|_| !self.is_abandoned.get()) {
+            None => self.answer(command, report, reply),
             Some(hold) => {
-                self.record(spec, RequestArgs::Encoded(&command.request), executed.report(), reply);
+                self.record(spec, RequestArgs::Encoded(&command.request), report, reply);
                 self.hold(command.reply_index, spec, hold, reply);
             }
         }
