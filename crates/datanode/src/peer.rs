@@ -16,28 +16,18 @@
 //! - A request that arrives long after it was sent, or for an earlier ownership of its slot, does not run.
 //! - The sender gets one final outcome: a reply, "did not run", or "may have run".
 
-pub(crate) mod activity;
-mod client;
-mod deferred_replies;
-mod exchange;
 mod forwarded;
-mod fragments;
-mod in_flight;
-mod link_clock;
-pub(crate) mod probe;
+mod link;
 pub(crate) mod pubsub_sender;
-pub(crate) mod reachability;
-pub(crate) mod scripts;
+pub(crate) mod requests;
 pub(crate) mod server;
-pub(crate) mod wire;
-pub(crate) mod wire_blocking;
-pub(crate) mod wire_dedup;
 
-pub(crate) use self::client::{LinkResponse, PeerLink, PeerLinks, ResponseHandler, open};
-pub(crate) use self::exchange::{PeerResponse, PendingResponse, exchange};
 #[cfg(test)]
-pub(crate) use self::forwarded::DeferReason;
-#[cfg(test)]
-pub(crate) use self::forwarded::DeferredSlots;
-pub(crate) use self::probe::has_staying_peer;
-pub(crate) use self::reachability::retry as retry_unreachable;
+pub(crate) use self::forwarded::{DeferReason, DeferredSlots};
+pub(crate) use self::link::client::{LinkResponse, PeerLink, PeerLinks, ResponseHandler};
+pub(crate) use self::link::connect::open;
+pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange};
+pub(crate) use self::link::reachability::retry as retry_unreachable;
+pub(crate) use self::link::{reachability, wire};
+pub(crate) use self::requests::probe::has_staying_peer;
+pub(crate) use self::requests::{activity, probe, scripts};

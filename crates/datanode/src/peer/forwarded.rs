@@ -3,6 +3,8 @@
 //! The requests run in order. One that cannot run blocks only later ones on the same slots. What has run is answered at
 //! once; a request that waits for a slot is answered later.
 
+pub(super) mod deferred_replies;
+
 use std::cell::Cell;
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,13 +17,13 @@ use annulet_store::{Db, KeyHash, UnixMillis};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use super::deferred_replies::fills_link;
-use super::fragments::FrameWriter;
-use super::scripts::fetch_and_offload;
-use super::wire::{
+use self::deferred_replies::fills_link;
+use super::link::fragments::FrameWriter;
+use super::link::wire::dedup::decode_id;
+use super::link::wire::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardStatus, LIMITS, ResultWriter, parse_request,
 };
-use super::wire_dedup::decode_id;
+use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
@@ -76,7 +78,7 @@ impl DeferredSlots {
 
 /// Requests of a frame that wait for their slots, with their positions in the frame.
 #[derive(Debug, Default)]
-pub(super) struct PendingRequests {
+pub(crate) struct PendingRequests {
     requests: Vec<u8>,
     indices: Vec<u32>,
     /// The first request that is offloaded: its bytes in `requests`, and its place in `indices`.
@@ -90,22 +92,22 @@ pub(super) struct PendingRequests {
 }
 
 /// An answer that is sent when replicas have acknowledged its requests, and their messages have arrived at all nodes.
-pub(super) struct HeldAnswer {
-    pub(super) bytes: BytesMut,
-    pub(super) hold: Hold,
+pub(crate) struct HeldAnswer {
+    pub(crate) bytes: BytesMut,
+    pub(crate) hold: Hold,
 }
 
 impl PendingRequests {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.indices.is_empty()
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.requests.len()
     }
 
     /// Takes the answer out of `out` if it cannot be sent yet.
-    pub(super) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
+    pub(crate) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
         (!self.hold.is_empty()).then(|| {
             let bytes = BytesMut::from(&out[start..]);
             out.truncate(start);
@@ -114,12 +116,12 @@ impl PendingRequests {
     }
 
     /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
-    pub(super) fn may_extend_deadline(&self, node: &Node) -> bool {
+    pub(crate) fn may_extend_deadline(&self, node: &Node) -> bool {
         self.deferred.0.iter().any(|(slot, _)| stall::will_reopen(node, *slot))
     }
 
     /// Returns whether a request takes long, for [`FrameHeader::run_offloaded`].
-    pub(super) fn needs_offload(&self) -> bool {
+    pub(crate) fn needs_offload(&self) -> bool {
         self.offloaded.is_some()
     }
 }
@@ -149,8 +151,8 @@ thread_local! {
 
 /// Properties that all requests of a frame share.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct FrameHeader {
-    pub(super) id: u64,
+pub(crate) struct FrameHeader {
+    pub(crate) id: u64,
     count: u32,
     db: Db,
     version: Version,
@@ -162,14 +164,14 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    pub(super) fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
+    pub(crate) fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
         let ForwardRequest { id, db, version, topology, count, tracker_id, .. } = *forward;
         Self { id, count, db, version, topology, origin, tracker_id }
     }
 
     /// Runs the requests of a new frame and appends the answer, which may [have to wait](PendingRequests::hold_answer). Returns the
     /// requests that have to wait.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         node: &Node,
         forward: &ForwardRequest<'_>,
@@ -180,7 +182,7 @@ impl FrameHeader {
     }
 
     /// Tries waiting requests again. Appends nothing when none of them has finished.
-    pub(super) fn run_pending(
+    pub(crate) fn run_pending(
         &self,
         node: &Node,
         pending: PendingRequests,
@@ -204,7 +206,7 @@ impl FrameHeader {
 
     /// Runs the first request that is offloaded on another thread, if there is one. Returns its reply and its position in the
     /// frame; `None` if it has not run, and is still in `pending`.
-    pub(super) async fn run_offloaded(
+    pub(crate) async fn run_offloaded(
         &self,
         node: &Arc<Node>,
         pending: &mut PendingRequests,
@@ -233,7 +235,7 @@ impl FrameHeader {
     }
 
     /// Answers one request without copying its reply.
-    pub(super) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
+    pub(crate) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
         let mut header = BytesMut::new();
         let mut report = BytesMut::new();
         done.report.append_to(&mut report);
@@ -243,12 +245,12 @@ impl FrameHeader {
     }
 
     /// Answers that no further request has ended, after which the sender waits on.
-    pub(super) fn answer_none(&self, out: &mut BytesMut) {
+    pub(crate) fn answer_none(&self, out: &mut BytesMut) {
         ResultWriter::begin(out, self.id, self.count);
     }
 
     /// Answers for requests that still wait that their time is over.
-    pub(super) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
+    pub(crate) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
         let results = ResultWriter::begin(out, self.id, self.count);
         pending.indices.iter().for_each(|&index| results.set(out, index, ForwardStatus::NotOwner));
     }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use annulet_net::{Backoff, clock};
 use annulet_ring::NodeRef;
 
-use super::{PeerLinks, PeerResponse, exchange};
+use super::link::client::PeerLinks;
+use super::link::exchange::{PeerResponse, exchange};
 use crate::node::Node;
 use crate::pubsub::broker::batch::{Acknowledgement, MessageBatch};
 use crate::pubsub::broker::peer::{HEARTBEAT_MS, IDLE_MS, PubSubPeer};

@@ -13,18 +13,18 @@ use annulet_ring::{NodeRef, SlotSet};
 use bytes::Buf;
 use tracing::Instrument;
 
-use super::deferred_replies::{DeferredReplies, fills_link, run_pending, spawn};
 use super::forwarded::FrameHeader;
-use super::fragments::FrameAssembler;
-use super::link_clock::ReceiverClock;
-use super::probe::answer_probe;
-use super::scripts;
-use super::wire::{
+use super::forwarded::deferred_replies::{DeferredReplies, fills_link, run_pending, spawn};
+use super::link::expiry::ReceiverClock;
+use super::link::fragments::FrameAssembler;
+use super::link::wire::blocking::{BlockRequest, encode_outcome};
+use super::link::wire::dedup::decode_id;
+use super::link::wire::{
     ForwardRequest, ForwardStatus, GatherRequest, GatherResponse, LIMITS, ResultWriter,
     ScanRequest, parse_request, text,
 };
-use super::wire_blocking::{BlockRequest, encode_outcome};
-use super::wire_dedup::decode_id;
+use super::requests::probe::answer_probe;
+use super::requests::scripts;
 use crate::blocked_clients::BlockedRequest;
 use crate::durability::persistence::{DiskReply, DiskRequest};
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
@@ -190,7 +190,7 @@ fn take_whole(
     }
 }
 
-/// Runs a request, or declines it if it [has expired](super::link_clock) on its way.
+/// Runs a request, or declines it if it [has expired](super::link::expiry) on its way.
 fn take_request(
     node: &Arc<Node>,
     args: Args<'_>,

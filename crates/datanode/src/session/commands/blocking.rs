@@ -16,7 +16,7 @@ use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{RequestHead, slots_of};
-use crate::peer::wire_blocking::{BlockRequest, decode_outcome};
+use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
 use crate::peer::{PeerLink, PeerResponse, exchange};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;

@@ -13,7 +13,7 @@ use annulet_ring::{NodeRef, Slot};
 use super::replies::ReplyIndex;
 use super::state::ConnectionState;
 use crate::durability::dedup::{DedupRequest, RequestId, SendTime};
-use crate::peer::wire_dedup::{EncodedIds, IdsHeader};
+use crate::peer::wire::dedup::{EncodedIds, IdsHeader};
 
 /// An attempt whose answer was lost.
 #[derive(Clone)]

@@ -25,7 +25,7 @@ const LONG_FRAME_BYTES_MAX: usize = 2 * LIMITS.request_bytes_max;
 
 /// The unsent frames of one side of a link.
 #[derive(Debug, Default)]
-pub(super) struct FrameWriter {
+pub(crate) struct FrameWriter {
     short: BytesMut,
     long: VecDeque<LargeFrame>,
     long_bytes: usize,
@@ -44,17 +44,17 @@ struct LargeFrame {
 
 impl FrameWriter {
     /// The number of unsent bytes.
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.short.len() + self.long_bytes
     }
 
     /// Whether all short frames have been moved to the output of the socket.
-    pub(super) fn has_given_short(&self) -> bool {
+    pub(crate) fn has_given_short(&self) -> bool {
         self.short.is_empty()
     }
 
     /// Adds the frames that `write` appends for request `id`. They are sent after earlier ones of that request.
-    pub(super) fn add<T>(&mut self, id: u64, write: impl FnOnce(&mut BytesMut) -> T) -> T {
+    pub(crate) fn add<T>(&mut self, id: u64, write: impl FnOnce(&mut BytesMut) -> T) -> T {
         let start = self.short.len();
         let written = write(&mut self.short);
         let length = self.short.len() - start;
@@ -71,17 +71,17 @@ impl FrameWriter {
     }
 
     /// Adds a short frame that belongs to no request.
-    pub(super) fn add_control(&mut self, write: impl FnOnce(&mut BytesMut)) {
+    pub(crate) fn add_control(&mut self, write: impl FnOnce(&mut BytesMut)) {
         write(&mut self.short);
     }
 
     /// Returns whether a long frame has not been sent completely.
-    pub(super) fn has_long(&self) -> bool {
+    pub(crate) fn has_long(&self) -> bool {
         !self.long.is_empty()
     }
 
     /// Adds one frame that consists of these buffers. A long one is not copied.
-    pub(super) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
+    pub(crate) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
         if buffers.iter().any(|buffer| buffer.len() > FRAGMENT_BYTES) {
             buffers.into_iter().for_each(|buffer| self.add_long(id, buffer));
         } else {
@@ -105,7 +105,7 @@ impl FrameWriter {
     }
 
     /// Removes a long frame that has not been sent completely. False: there is none for this request.
-    pub(super) fn cancel(&mut self, id: u64) -> bool {
+    pub(crate) fn cancel(&mut self, id: u64) -> bool {
         let Some(at) = self.long.iter().position(|long| long.id == id) else { return false };
         let Some(long) = self.long.remove(at) else { return false };
         self.long_bytes -= long.len;
@@ -116,7 +116,7 @@ impl FrameWriter {
     }
 
     /// Tells the other side that the answer to a request is not needed any more.
-    pub(super) fn drop_request(&mut self, id: u64) {
+    pub(crate) fn drop_request(&mut self, id: u64) {
         let mut digits = [0; DIGITS_MAX];
         write_request(&mut self.short, [b"DROP", decimal(&mut digits, id)]);
     }
@@ -125,7 +125,7 @@ impl FrameWriter {
     ///
     /// # Errors
     /// When the connection is broken.
-    pub(super) fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
+    pub(crate) fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
         for _ in 0..FRAGMENTS_PER_TURN {
             if socket.output.is_empty() {
                 socket.trim();
@@ -163,11 +163,11 @@ impl FrameWriter {
 
 /// Long frames that have arrived in part.
 #[derive(Debug, Default)]
-pub(super) struct FrameAssembler(Vec<(u64, BytesMut)>);
+pub(crate) struct FrameAssembler(Vec<(u64, BytesMut)>);
 
 impl FrameAssembler {
     /// Adds a fragment, and returns the frame if it was the last one. `None`: the fragment breaks the protocol.
-    pub(super) fn take(&mut self, args: Args<'_>) -> Option<Option<BytesMut>> {
+    pub(crate) fn take(&mut self, args: Args<'_>) -> Option<Option<BytesMut>> {
         let id = number(args.get(1)?)?;
         let at = self.0.iter().position(|(known, _)| *known == id);
         if args.name() == b"DROP" {

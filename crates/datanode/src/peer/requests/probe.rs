@@ -9,8 +9,8 @@ use annulet_resp::write_request;
 use bytes::BytesMut;
 use tokio::task::JoinSet;
 
-use super::client::{OPEN_TIMEOUT, next_frame};
 use crate::node::Node;
+use crate::peer::link::connect::{OPEN_TIMEOUT, next_frame};
 use crate::util::socket::Socket;
 
 /// The fourth word of the answer of a process that was told to stop.

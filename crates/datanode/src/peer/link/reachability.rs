@@ -7,7 +7,7 @@ use std::time::Duration;
 use annulet_cluster::message::MemberInfo;
 use tokio::task::JoinSet;
 
-use super::client;
+use super::connect;
 use super::wire::LinkPurpose;
 use crate::node::Node;
 
@@ -16,7 +16,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Time between two attempts to connect to a suspect that can be reached.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Connects to another node as [`client::open`] does, and notes whether that was possible.
+/// Connects to another node as [`connect::open`] does, and notes whether that was possible.
 ///
 /// # Errors
 /// Names both nodes and what went wrong.
@@ -25,8 +25,8 @@ pub(crate) async fn open(
     member: &MemberInfo,
     purpose: LinkPurpose,
 ) -> Result<crate::util::socket::Socket, String> {
-    let timeout = client::OPEN_TIMEOUT;
-    let opened = tokio::time::timeout(timeout, client::open(node, member, purpose)).await;
+    let timeout = connect::OPEN_TIMEOUT;
+    let opened = tokio::time::timeout(timeout, connect::open(node, member, purpose)).await;
     match opened.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}"))) {
         Ok(socket) => {
             node.network.unreachable.remove(&member.node);

@@ -9,7 +9,7 @@
 //! | `FWD id db resp budget-ms version count requests [ids]` | caller | run those of these requests whose slots the callee owns |
 //! | `RES id table`, then replies | callee | the outcome of each request |
 //! | `UNACKED id may-fail-over` | callee | the requests may have run, and a replica has not acknowledged them |
-//! | `TIME ms` | both | when the next requests were sent; a correction of the caller's [clock](super::link_clock) |
+//! | `TIME ms` | both | when the next requests were sent; a correction of the caller's [clock](super::expiry) |
 //! | `PART id left bytes`, `DROP id` | both | a fragment of a long frame; the answer is not needed any more |
 //! | `GATHER id db version slots request` | caller | run this on those of the slots that the callee owns |
 //! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
@@ -17,6 +17,9 @@
 //! | `MESSAGES id header records` | caller | messages and subscription counts; the answer is GATHERED |
 //! | `WAIT id budget-ms slots` | caller | count the replicas that have all changes of these slots; the answer is GATHERED |
 //! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
+
+pub(crate) mod blocking;
+pub(crate) mod dedup;
 
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};
 use annulet_net::secret::{self, ServerHandshake};
@@ -152,7 +155,7 @@ pub(crate) struct ForwardRequest<'a> {
     pub(crate) count: u32,
     /// The concatenated requests.
     pub(crate) requests: &'a [u8],
-    /// The [ids](super::wire_dedup) of the requests; empty unless they may be retried after a failover.
+    /// The [ids](self::dedup) of the requests; empty unless they may be retried after a failover.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
     pub(crate) tracker_id: u64,

@@ -18,11 +18,12 @@ use annulet_resp::{Args, write_request};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::wire::OVERLOADED;
-use super::{PeerLinks, PeerResponse, PendingResponse, exchange};
 use crate::exec::call::{NotRun, OwnedCall, Slots};
 use crate::exec::offload;
 use crate::node::Node;
+use crate::peer::link::client::PeerLinks;
+use crate::peer::link::exchange::{PeerResponse, PendingResponse, exchange};
+use crate::peer::link::wire::OVERLOADED;
 use crate::state::slots::busy::KillScope;
 use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
@@ -53,7 +54,7 @@ pub(crate) fn store(node: &Node, encoded: &[u8]) -> Option<CachedScript> {
 }
 
 /// Returns whether the frame `SCRIPTS id verb argument...` changes the cache or ends a script.
-pub(super) fn is_change(frame: Args<'_>) -> bool {
+pub(crate) fn is_change(frame: Args<'_>) -> bool {
     matches!(frame.get(2), Some(b"STORE" | b"FLUSH" | b"KILL"))
 }
 

@@ -47,7 +47,7 @@ impl IdsHeader {
 }
 
 /// Returns the id of the request at `position` among the `count` of a frame from the node `origin`; `None` if the frame has no ids.
-pub(super) fn decode_id(
+pub(crate) fn decode_id(
     ids: &[u8],
     origin: u64,
     position: u32,

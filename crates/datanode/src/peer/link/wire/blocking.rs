@@ -4,7 +4,7 @@ use annulet_resp::{Args, Version};
 use annulet_store::Db;
 use bytes::{BufMut, BytesMut};
 
-use super::wire::{DIGITS_MAX, decimal, optional_args, parse_request};
+use super::{DIGITS_MAX, decimal, optional_args, parse_request};
 use crate::blocked_clients::ArrivalOrder;
 use crate::exec::blocking::WaitOutcome;
 use crate::state::stats::{CallReport, Completion};
@@ -24,7 +24,7 @@ pub(crate) struct BlockRequest<'a> {
     /// The topology version by which the sender has chosen the receiver.
     pub(crate) topology: u64,
     pub(crate) request: &'a [u8],
-    /// The [id](super::wire_dedup) of the request; empty unless it may be retried after a failover.
+    /// The [id](super::dedup) of the request; empty unless it may be retried after a failover.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has CLIENT TRACKING on, and else 0.
     pub(crate) tracker_id: u64,

@@ -26,7 +26,7 @@ const SILENCE_MS: u64 = 500;
 
 /// The sender's estimate of the link time.
 #[derive(Debug, Default)]
-pub(super) struct SenderClock {
+pub(crate) struct SenderClock {
     /// A link time, and the boot time in milliseconds at which it held.
     link_ms: u64,
     boot_ms: u64,
@@ -36,13 +36,13 @@ pub(super) struct SenderClock {
 
 impl SenderClock {
     /// Creates an estimate from the knowledge that the link time is `link_ms` at boot time `now_ms`.
-    pub(super) fn new(link_ms: u64, now_ms: u64) -> Self {
+    pub(crate) fn new(link_ms: u64, now_ms: u64) -> Self {
         Self { link_ms, boot_ms: now_ms, due_ms: 0 }
     }
 
     /// Adds a `TIME` frame to the output, unless the last one is recent.
     #[inline]
-    pub(super) fn stamp(&mut self, now_ms: u64, output: &mut FrameWriter) {
+    pub(crate) fn stamp(&mut self, now_ms: u64, output: &mut FrameWriter) {
         if now_ms >= self.due_ms {
             self.due_ms = now_ms + TIMESTAMP_INTERVAL_MS;
             write_time(self.link_ms.saturating_add(now_ms.saturating_sub(self.boot_ms)), output);
@@ -52,7 +52,7 @@ impl SenderClock {
 
 /// The link time at the receiver, and the time at which the present requests were sent.
 #[derive(Debug)]
-pub(super) struct ReceiverClock {
+pub(crate) struct ReceiverClock {
     /// The boot time at which the link was accepted, in milliseconds.
     accepted_ms: u64,
     /// The link time in the last `TIME` frame.
@@ -67,7 +67,7 @@ pub(super) struct ReceiverClock {
 
 impl ReceiverClock {
     /// Creates the clock of a link whose sender gives it up after `peer_timeout_ms` of silence.
-    pub(super) fn new(accepted_ms: u64, peer_timeout_ms: u64) -> Self {
+    pub(crate) fn new(accepted_ms: u64, peer_timeout_ms: u64) -> Self {
         Self {
             accepted_ms,
             sent_ms: None,
@@ -78,7 +78,7 @@ impl ReceiverClock {
     }
 
     /// Takes a `TIME` frame of the sender, and adds a correction to the output if one is needed.
-    pub(super) fn take_time(&mut self, sent_ms: u64, now_ms: u64, output: &mut FrameWriter) {
+    pub(crate) fn take_time(&mut self, sent_ms: u64, now_ms: u64, output: &mut FrameWriter) {
         self.sent_ms = Some(sent_ms);
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
         if link_ms.abs_diff(sent_ms) > ERROR_MS_MAX {
@@ -87,7 +87,7 @@ impl ReceiverClock {
     }
 
     /// Notes that a frame has arrived.
-    pub(super) fn note_frame(&mut self, now_ms: u64) {
+    pub(crate) fn note_frame(&mut self, now_ms: u64) {
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
         if link_ms >= self.heard_ms + SILENCE_MS {
             self.resumed_ms = link_ms;
@@ -96,7 +96,7 @@ impl ReceiverClock {
     }
 
     /// Returns whether the request that has just arrived is too old to run.
-    pub(super) fn has_expired(&self) -> bool {
+    pub(crate) fn has_expired(&self) -> bool {
         self.sent_ms
             .is_some_and(|sent_ms| self.resumed_ms.saturating_sub(sent_ms) > self.age_ms_max)
             && !mutant::is(Mutant::M30)

@@ -15,9 +15,9 @@ use annulet_ring::NodeRef;
 use bytes::BytesMut;
 use tokio::sync::{Notify, watch};
 
-use super::forwarded::{FrameHeader, HeldAnswer, PendingRequests};
-use super::fragments::FrameWriter;
+use super::{FrameHeader, HeldAnswer, PendingRequests};
 use crate::node::Node;
+use crate::peer::link::fragments::FrameWriter;
 use crate::state::stats;
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
@@ -29,7 +29,7 @@ const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
 
 /// Returns whether `bytes` of answers fill the share of one link. The links from all workers of all other nodes together
 /// may hold as much as the buffers of all clients.
-pub(super) fn fills_link(node: &Node, bytes: usize) -> bool {
+pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
     bytes >= OUTPUT_BYTES_MIN && {
         let links = node.topology.view().members().len().saturating_sub(1) * node.workers.count();
         bytes >= (node.clients.buffer_bytes_max() / links.max(1)).min(OUTPUT_BYTES_MAX)
@@ -41,13 +41,13 @@ const TIMEOUT_MS_MIN: u64 = 100;
 
 /// Late answers that have not been moved to the socket.
 #[derive(Default)]
-pub(super) struct DeferredReplies {
-    pub(super) ready: RefCell<FrameWriter>,
+pub(crate) struct DeferredReplies {
+    pub(crate) ready: RefCell<FrameWriter>,
     /// Number of frames that are not answered completely.
-    pub(super) frames: Cell<usize>,
-    pub(super) wake: Signal,
+    pub(crate) frames: Cell<usize>,
+    pub(crate) wake: Signal,
     /// Bytes of answers that wait for replicas or for the delivery of messages.
-    pub(super) held_bytes: Cell<usize>,
+    pub(crate) held_bytes: Cell<usize>,
     /// Bytes of answers in the connection's output.
     unsent_bytes: Cell<usize>,
     /// Whether a frame waits for room in the output.
@@ -66,7 +66,7 @@ pub(super) struct DeferredReplies {
 
 impl DeferredReplies {
     /// Returns the state of a new link from `caller` to `node`.
-    pub(super) fn new(caller: NodeRef, node: &Node) -> Self {
+    pub(crate) fn new(caller: NodeRef, node: &Node) -> Self {
         Self {
             caller: Some(caller),
             deposed: Some(node.lifecycle.deposed.subscribe()),
@@ -75,7 +75,7 @@ impl DeferredReplies {
     }
 
     /// Returns the node that has opened the link.
-    pub(super) fn caller(&self) -> Option<&NodeRef> {
+    pub(crate) fn caller(&self) -> Option<&NodeRef> {
         self.caller.as_ref()
     }
 
@@ -84,14 +84,14 @@ impl DeferredReplies {
     }
 
     /// Notes that the connection has ended.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         self.closed.set(true);
         self.cancel_guards.borrow_mut().clear();
         self.room_freed.notify_waiters();
     }
 
     /// Notes the number of bytes in the connection's output.
-    pub(super) fn follow(&self, unsent_bytes: usize) {
+    pub(crate) fn follow(&self, unsent_bytes: usize) {
         self.unsent_bytes.set(unsent_bytes);
         if self.wants_room.get() && self.has_room() {
             self.wants_room.set(false);
@@ -116,7 +116,7 @@ impl DeferredReplies {
 
     /// Adds an answer when it may be sent. Returns false if it never may: the sender is told that the outcome of the frame is unknown,
     /// and no further request of it must run.
-    pub(super) async fn add_held(
+    pub(crate) async fn add_held(
         &self,
         node: &Node,
         frame: FrameHeader,
@@ -150,7 +150,7 @@ impl DeferredReplies {
     }
 
     /// Adds the answer that `run` writes for requests of a frame, or returns it if it has to be [held](Self::add_held).
-    pub(super) fn add_answer(
+    pub(crate) fn add_answer(
         &self,
         frame: FrameHeader,
         run: impl FnOnce(&mut BytesMut) -> PendingRequests,
@@ -166,24 +166,24 @@ impl DeferredReplies {
     }
 
     /// Returns the node that has opened the link, as request ids name it.
-    pub(super) fn origin(&self) -> u64 {
+    pub(crate) fn origin(&self) -> u64 {
         self.caller.as_ref().map_or(0, |caller| caller.inc.0 as u64)
     }
 
     /// Ends the cluster-wide command with this id, if it is running: its answer is not needed any more.
-    pub(super) fn drop_request(&self, id: u64) {
+    pub(crate) fn drop_request(&self, id: u64) {
         self.cancel_guards.borrow_mut().remove(&id);
     }
 
     /// Returns the cancellation of request `id`: by a DROP, or by the end of the connection.
-    pub(super) fn dropped(&self, id: u64) -> Cancellation {
+    pub(crate) fn dropped(&self, id: u64) -> Cancellation {
         let (wanted, dropped) = Cancellation::new();
         self.cancel_guards.borrow_mut().insert(id, wanted);
         dropped
     }
 
     /// Runs `work` until the answer to request `id` is not needed any more; `None`: it was ended.
-    pub(super) async fn while_wanted<T>(
+    pub(crate) async fn while_wanted<T>(
         &self,
         id: u64,
         work: impl Future<Output = T>,
@@ -200,7 +200,7 @@ impl DeferredReplies {
     }
 
     /// Runs `work` for request `id` until the connection has ended; `None`: it has.
-    pub(super) async fn while_open<T>(&self, id: u64, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn while_open<T>(&self, id: u64, work: impl Future<Output = T>) -> Option<T> {
         let done = tokio::select! {
             biased;
             () = self.closed() => None,
@@ -219,7 +219,7 @@ impl DeferredReplies {
 }
 
 /// Works on a frame concurrently with others of its link.
-pub(super) fn spawn<F>(deferred: &Rc<DeferredReplies>, task: F)
+pub(crate) fn spawn<F>(deferred: &Rc<DeferredReplies>, task: F)
 where
     F: AsyncFnOnce(&DeferredReplies) + 'static,
 {
@@ -233,7 +233,7 @@ where
 }
 
 /// Runs requests that wait for a slot as soon as possible, and answers whenever some have finished.
-pub(super) async fn run_pending(
+pub(crate) async fn run_pending(
     node: &Arc<Node>,
     frame: FrameHeader,
     mut pending: PendingRequests,

@@ -1,0 +1,93 @@
+//! Opens a connection to the peer port of another node.
+
+use std::time::Duration;
+
+use annulet_cluster::message::{MemberInfo, PROTOCOL_VERSION};
+use annulet_net::secret::ClientHandshake;
+use annulet_net::tcp;
+use annulet_resp::{Args, OwnedArgs, Progress, RequestParser, write_request};
+use annulet_ring::NodeRef;
+use bytes::Buf;
+
+use super::wire::{self, LIMITS, LinkPurpose, PeerGreeting};
+use crate::node::Node;
+use crate::util::socket::{IoOutcome, Socket};
+
+/// How long connecting to another node may take, with its greeting.
+pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_millis(1000);
+
+/// Connects to another node's peer port and exchanges greetings.
+///
+/// # Errors
+/// What went wrong, as text for people.
+pub(crate) async fn open(
+    node: &Node,
+    member: &MemberInfo,
+    purpose: LinkPurpose,
+) -> Result<Socket, String> {
+    let cluster_id =
+        node.topology.cluster_id().ok_or("this node has not joined a cluster yet")?.clone();
+    let stream = tcp::connect(&member.addresses.peer, OPEN_TIMEOUT)
+        .await
+        .map_err(|error| error.to_string())?;
+    tcp::limit_unsent(&stream).map_err(|error| error.to_string())?;
+    let stream = node.network.tls.handshake(&member.addresses.peer, stream).await;
+    let mut socket = Socket::new(stream.map_err(|error| error.to_string())?);
+    let greeting =
+        PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.topology.me(), purpose };
+    if let Some(secret) = &node.network.secret {
+        let mut caller = ClientHandshake::new(secret.clone(), greeting.identity());
+        write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
+        let answer = next_frame(&mut socket).await?;
+        let proof = caller.prove(&words(&answer))?;
+        write_request(&mut socket.output, proof.each_ref().map(String::as_bytes));
+        let answer = next_frame(&mut socket).await?;
+        caller.check(&words(&answer))?;
+    }
+    greeting.encode(&mut socket.output);
+    let answer = next_frame(&mut socket).await?;
+    check_answer(answer.as_args(), &member.node)?;
+    Ok(socket)
+}
+
+/// Sends the output and waits for one frame.
+pub(crate) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String> {
+    let mut parser = RequestParser::new(LIMITS);
+    loop {
+        if socket.input.starts_with(annulet_net::tls::RESP_REFUSAL.as_bytes()) {
+            return Err(
+                "it requires TLS, which this node lacks; see tls-allow-plaintext".to_owned()
+            );
+        }
+        if let Progress::Request { length, .. } =
+            parser.parse(&socket.input).map_err(|error| error.to_string())?
+        {
+            let frame = parser.args(&socket.input).to_owned();
+            socket.input.advance(length);
+            return Ok(frame);
+        }
+        if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
+            return Err("it closed the connection during the handshake".to_owned());
+        }
+    }
+}
+
+fn words(frame: &OwnedArgs) -> Vec<&[u8]> {
+    frame.as_args().iter().collect()
+}
+
+fn check_answer(args: Args<'_>, expected: &NodeRef) -> Result<(), String> {
+    match (args.get(0), args.get(1)) {
+        (Some(b"PEER"), Some(b"ok")) if args.len() == 4 => {
+            match wire::node_ref(args.at(2), args.at(3)) {
+                Some(found) if found == *expected => Ok(()),
+                Some(found) => Err(format!("{found} answered instead of {expected}")),
+                None => Err("malformed handshake".to_owned()),
+            }
+        }
+        (Some(b"PEER"), Some(b"refused")) => {
+            Err(format!("it refused: {}", String::from_utf8_lossy(args.get(2).unwrap_or_default())))
+        }
+        _ => Err("malformed handshake".to_owned()),
+    }
+}
