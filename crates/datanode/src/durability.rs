@@ -81,7 +81,7 @@ use annulet_store::{ChangeRecord, ChangeSink};
 use self::dedup::DedupTable;
 use self::gate::{GateRegistration, ReplyGate};
 use self::log_queue::LogQueue;
-use self::persistence::{DiskReply, DiskRequest, Persistence, SnapshotStatus};
+use self::persistence::Persistence;
 use self::replica::ReplicaState;
 use self::replication::Replication;
 use crate::config::Config;
@@ -208,19 +208,6 @@ impl Durability {
             Poll::Ready(outcome) => outcome,
             Poll::Pending => poll_fn(|context| self.poll(ticket, &mut wait, context)).await,
         }
-    }
-
-    /// Carries out a request to the data directory. Returns `None` if there is none, or its log cannot be synced.
-    pub(crate) async fn answer_disk_request(&self, request: DiskRequest) -> Option<DiskReply> {
-        let persistence = self.persistence.as_ref()?;
-        match request {
-            DiskRequest::Status => {}
-            DiskRequest::Save => persistence.request_snapshot(),
-            DiskRequest::Sync => persistence.log.sync().await.ok()?,
-        }
-        let SnapshotStatus { requested, ended, succeeded, saved_at_s, .. } =
-            *persistence.snapshots.lock();
-        Some(DiskReply { requested, ended, succeeded, saved_at_s })
     }
 
     /// Waits until what has just been read of a slot may be shown to a client. Locks the slot.

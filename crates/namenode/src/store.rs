@@ -13,9 +13,9 @@ pub use self::redb::RedbStore;
 use crate::etcd::EtcdError;
 
 /// Version of the stored state, in the file and in etcd.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
-const _: () = assert!(FORMAT == 2 && annulet_cluster::message::PROTOCOL_VERSION == 19);
+const _: () = assert!(FORMAT == 3 && annulet_cluster::message::PROTOCOL_VERSION == 20);
 
 /// Why the store cannot be read or written.
 #[derive(Debug, thiserror::Error)]

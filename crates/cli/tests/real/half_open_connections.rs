@@ -47,7 +47,7 @@ fn a_link_that_died_in_silence_is_replaced_before_a_command_has_waited_for_long(
 #[test]
 fn a_flush_that_may_still_run_is_not_sent_again() {
     let Fixture { far, key, mut client, cluster: _cluster } = Fixture::begin();
-    far.peer.set_trap(("GATHER", Direction::In, 0), FrameAction::Cut, |_| {});
+    far.peer.set_trap(("Gather", Direction::In, 0), FrameAction::Cut, |_| {});
     let answer = client.call(&["FLUSHALL"]).text();
     far.peer.wait_until_fired();
     assert!(answer.starts_with("INDETERMINATE"), "{answer}");

@@ -125,29 +125,30 @@ fn frames_that_lie_end_the_link_between_nodes_and_nothing_else() {
     let inc = "0".repeat(32);
     let greeting = request(&["PEER", &version, &cluster_id, "stranger", &inc, "link"]);
     let huge = u64::MAX.to_string();
+    let call = |name: &str, body: &[u8]| {
+        let head = format!("*4\r\n$4\r\nCALL\r\n$1\r\n1\r\n${}\r\n{name}\r\n", name.len());
+        [head.as_bytes(), format!("${}\r\n", body.len()).as_bytes(), body, b"\r\n"].concat()
+    };
     let frames: Vec<Vec<u8>> = vec![
         request(&["FWD", "1", "0", "2", "1000", "1", "4294967295", "x"]),
         request(&["FWD", "1", "0", "2", &huge, &huge, "1", "*1\r\n$9999\r\nx"]),
         request(&["FWD", "1", "99", "2", "1", "1", "1", "*1\r\n$4\r\nPING\r\n"]),
         request(&["FWD", "1", "0", "2", "1", "1", "3", "*1\r\n$4\r\nPING\r\n"]),
         request(&["FWD", "-1", "0", "2", "1", "1", "1", "*1\r\n$4\r\nPING\r\n"]),
-        request(&["GATHER", "1", "0", "1", "0-99999", "*1\r\n$4\r\nPING\r\n"]),
-        request(&["GATHER", "1", "0", "1", "5-1", "*1\r\n$6\r\nDBSIZE\r\n"]),
-        request(&["GATHER", "1", "0", "1", "0-16383", "*1\r\n$4\r\nPING\r\n"]),
-        request(&["GATHER", "1", "0", "1", "0-16383", "*2\r\n$6\r\nDBSIZE\r\n"]),
-        request(&["SCAN", "1", "0", "16383", "*2\r\n$4\r\nSCAN\r\n$1\r\nx\r\n"]),
-        request(&["SCAN", "1", "0", "16383", "*1\r\n$4\r\nPING\r\n"]),
-        request(&["SCAN", "1", "0", "16384", "*2\r\n$4\r\nSCAN\r\n$1\r\n0\r\n"]),
-        request(&[
-            "SCAN",
-            "1",
-            "0",
-            "16383",
-            "*2\r\n$4\r\nSCAN\r\n$20\r\n18446744073709551615\r\n",
-        ]),
+        call("Gather", b"\0\x01\x070-99999\x06PING\r\n"),
+        call("Gather", b"\0\x01\x035-1\x08DBSIZE\r\n"),
+        call("Gather", b"\0\x01\x070-16383\x06PING\r\n"),
+        call("Gather", b"\0\x01\x070-16383\x10*2\r\n$6\r\nDBSIZE\r\n"),
+        call("Scan", b"\0\xff\x7f\x08SCAN x\r\n"),
+        call("Scan", b"\0\xff\x7f\x06PING\r\n"),
+        call("Scan", b"\0\x80\x80\x01\x08SCAN 0\r\n"),
+        call("Scan", b"\0\xff\x7f\x1bSCAN 18446744073709551615\r\n"),
+        call("GetScripts", b"\xff\xff\xff\xff\xff\xff\xff\x7f"),
+        call("StoreScript", b"\x01\xff\xff\xff\xff\x0f"),
+        call("Unknown", b""),
         request(&["RES", "1", "\u{1}\u{1}\u{1}\u{1}"]),
         b"*1\r\n$3\r\nFWD\r\n".to_vec(),
-        b"*5\r\n$4\r\nSCAN\r\n$1\r\n1\r\n$1\r\n0\r\n$1\r\n9\r\n$1073741825\r\n".to_vec(),
+        b"*4\r\n$4\r\nCALL\r\n$1\r\n1\r\n$4\r\nScan\r\n$1073741825\r\n".to_vec(),
     ];
     for frame in frames {
         let mut anonymous = Client::connect(port + PEER);

@@ -1,12 +1,11 @@
-//! The partial result of a command that runs on every slot of the cluster, and its encoding between nodes.
-//!
-//! Encoded: the count as 8 bytes, then each item as 4 bytes of length and the item. Integers are little endian.
+//! The partial result of a command that runs on every slot of the cluster.
 
 use annulet_store::DetachedEntries;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde_bytes::{ByteBuf, Bytes};
 
 use crate::util::glob::{Glob, MatchState};
 
-const COUNT_BYTES: usize = 8;
 const LENGTH_BYTES: usize = 4;
 /// Capacity of the candidates' buffer that is kept while it is empty, in bytes.
 const CANDIDATES_KEPT_BYTES_MAX: usize = 64 * 1024;
@@ -18,6 +17,7 @@ pub struct PartialResult {
     pub count: i64,
     /// Entries taken out of the store. The caller drops them outside every lock; they are not sent to peers.
     pub garbage: Vec<DetachedEntries>,
+    /// Each item after its length, which has 4 bytes and is little endian.
     items: Vec<u8>,
     items_len: usize,
     /// Keys that are still to be compared with a pattern, in the form of items.
@@ -136,26 +136,32 @@ impl PartialResult {
             false => self.merge(&other),
         }
     }
+}
 
-    /// Appends the encoded form, without the garbage.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.reserve(COUNT_BYTES + self.items.len());
-        out.extend_from_slice(&self.count.to_le_bytes());
-        out.extend_from_slice(&self.items);
+/// Writes the count and the items for another node. The items stay one byte string, so that a million keys need one copy.
+impl Serialize for PartialResult {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.count, Bytes::new(&self.items)).serialize(serializer)
     }
+}
 
-    /// Reads the encoded form; `None` when the bytes are not one.
-    pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let (count, items) = encoded.split_first_chunk::<COUNT_BYTES>()?;
-        let mut rest = items;
-        let mut items_len = 0;
-        while !rest.is_empty() {
-            (_, rest) = split_item(rest)?;
-            items_len += 1;
-        }
-        let count = i64::from_le_bytes(*count);
-        Some(Self { count, items: items.to_vec(), items_len, ..Self::default() })
+impl<'de> Deserialize<'de> for PartialResult {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let (count, items) = <(i64, ByteBuf)>::deserialize(deserializer)?;
+        let items_len =
+            count_items(&items).ok_or_else(|| de::Error::custom("an item is cut off"))?;
+        Ok(Self { count, items: items.into_vec(), items_len, ..Self::default() })
     }
+}
+
+/// Returns the number of items in these bytes, or `None` if the last item is cut off.
+fn count_items(mut encoded: &[u8]) -> Option<usize> {
+    let mut count = 0;
+    while !encoded.is_empty() {
+        (_, encoded) = split_item(encoded)?;
+        count += 1;
+    }
+    Some(count)
 }
 
 fn write_item(out: &mut Vec<u8>, item: &[u8]) {
@@ -184,25 +190,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
-        let mut bytes = Vec::new();
-        sample().encode(&mut bytes);
-        let decoded = PartialResult::decode(&bytes).unwrap();
-        assert_eq!((decoded.count, decoded.items_len()), (-7, 3));
-        assert_eq!(decoded.items().collect::<Vec<_>>(), [&b"one"[..], b"", b"\x00\xff\r\n"]);
-    }
-
-    #[test]
-    fn an_encoded_form_cut_inside_an_item_is_refused() {
-        let mut bytes = Vec::new();
-        sample().encode(&mut bytes);
-        let ends_of_items = [8, 15, 19, 27];
-        for end in 0..bytes.len() {
-            assert_eq!(
-                PartialResult::decode(&bytes[..end]).is_some(),
-                ends_of_items.contains(&end),
-                "cut at {end}"
-            );
+    fn bytes_that_are_cut_inside_an_item_are_refused() {
+        let bytes = sample().items;
+        let ends_of_items = [0, 7, 11, 19];
+        for end in 0..=bytes.len() {
+            let expected = ends_of_items.iter().position(|it| *it == end);
+            assert_eq!(count_items(&bytes[..end]), expected, "cut at {end}");
         }
     }
 

@@ -62,53 +62,6 @@ pub(crate) struct SnapshotStatus {
     pub(crate) usage: DiskUsage,
 }
 
-/// What another node, or a client of this one, asks of the data directory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum DiskRequest {
-    /// Only the reply.
-    Status,
-    /// Start a snapshot.
-    Save,
-    /// Reply when all records so far are durable.
-    Sync,
-}
-
-/// The reply to a [`DiskRequest`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct DiskReply {
-    /// See [`SnapshotStatus`].
-    pub(crate) requested: u64,
-    pub(crate) ended: u64,
-    pub(crate) succeeded: u64,
-    pub(crate) saved_at_s: u64,
-}
-
-impl DiskRequest {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Status => "STATUS",
-            Self::Save => "SAVE",
-            Self::Sync => "SYNC",
-        }
-    }
-
-    pub(crate) fn parse(name: &[u8]) -> Option<Self> {
-        [Self::Status, Self::Save, Self::Sync].into_iter().find(|it| it.name().as_bytes() == name)
-    }
-}
-
-impl DiskReply {
-    pub(crate) fn encode(self) -> Vec<u8> {
-        let Self { requested, ended, succeeded, saved_at_s } = self;
-        [requested, ended, succeeded, saved_at_s].map(u64::to_le_bytes).concat()
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let [requested, ended, succeeded, saved_at_s] = crate::util::parse::words(bytes)?;
-        Some(Self { requested, ended, succeeded, saved_at_s })
-    }
-}
-
 impl SnapshotStatus {
     /// Returns whether a snapshot is under way, or about to start.
     pub(crate) fn is_in_progress(&self) -> bool {

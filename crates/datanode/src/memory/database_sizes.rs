@@ -4,6 +4,7 @@ use annulet_cluster::message::DatabaseLoad;
 use annulet_commands::Mode;
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db};
+use serde::{Deserialize, Serialize};
 
 use super::Memory;
 use super::spill;
@@ -15,7 +16,7 @@ use crate::state::stats;
 const FULL_PERCENT: u64 = 90;
 
 /// The key counts of the unsharded databases by number; `None` for a database that has not been counted.
-#[derive(Debug, Default, Clone)]
+#[derive(Debug, Default, Clone, Serialize, Deserialize)]
 pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as usize]);
 
 impl UnshardedDbSizes {
@@ -37,19 +38,10 @@ impl UnshardedDbSizes {
         databases().zip(self.0).filter(|(_, it)| it.is_none()).filter_map(|(db, _)| db.slot())
     }
 
-    /// Encodes the counted databases for another node: number, keys and expiring keys of each, as 64 bits little endian.
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let rows = (0..).zip(self.0).filter_map(|(db, it)| Some([db, it?.keys, it?.expires]));
-        rows.flatten().flat_map(u64::to_le_bytes).collect()
-    }
-
-    /// Adds the counts that another node has encoded. Invalid rows are ignored.
-    pub(crate) fn merge_encoded(&mut self, bytes: &[u8]) {
-        for row in bytes.as_chunks().0.as_chunks::<3>().0 {
-            let [db, keys, expires] = row.map(u64::from_le_bytes);
-            if let Some(counts) = self.0.get_mut(db as usize) {
-                *counts = Some(KeyCounts { keys, expires });
-            }
+    /// Takes over the counts of the databases that another node has counted.
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (counts, theirs) in self.0.iter_mut().zip(other.0) {
+            *counts = theirs.or(*counts);
         }
     }
 }

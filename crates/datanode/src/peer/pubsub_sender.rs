@@ -133,9 +133,10 @@ impl BatchSender {
         let link = self.worker.local::<PeerLinks>().to(&self.node, &self.worker, member);
         let deadline = clock::boot_millis() + ATTEMPT_MS;
         match exchange(&link, deadline, |id, out| batch.encode(id, out)).response().await {
-            PeerResponse::Gathered(parts) => Acknowledgement::decode(&parts.first()?.1),
+            PeerResponse::Answer(parts) => Acknowledgement::decode(parts.first()?),
             PeerResponse::Reply(_)
             | PeerResponse::NotOwner
+            | PeerResponse::Overloaded
             | PeerResponse::Unsent(_)
             | PeerResponse::Unknown { .. } => None,
         }

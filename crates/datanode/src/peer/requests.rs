@@ -1,5 +1,27 @@
-//! Requests between nodes that are not forwarded commands.
+//! Typed requests between nodes: everything that a node asks of another node, except forwarded commands and pub/sub messages.
+//!
+//! A request is a serde type that implements [`PeerRequest`]. A node sends it with [`Peers`] to one member, to several members, or to the
+//! owners of some slots. The request travels in a `CALL` frame, and its response comes back in an `ANSWER` frame.
+//!
+//! To add a request, implement the trait, list the type in `peer/server/calls.rs`, and describe it in docs/protocol.md.
+//!
+//! [`probe`] and [`activity`] are different. Other programs send these two queries without a handshake, so they are plain RESP.
 
 pub(crate) mod activity;
+pub(crate) mod codec;
+mod disk;
+mod keyspace;
+mod peers;
 pub(crate) mod probe;
+mod request;
 pub(crate) mod scripts;
+mod status;
+
+pub(crate) use self::disk::DiskRequest;
+pub(crate) use self::keyspace::{CountDatabases, Gather, GatherPart, Scan};
+pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
+pub(crate) use self::request::PeerRequest;
+pub(crate) use self::status::{AppliedVersion, CountReplicas};
+
+#[cfg(test)]
+mod tests;

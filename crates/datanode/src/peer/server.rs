@@ -1,15 +1,16 @@
 //! The answering side of the peer link: runs forwarded commands and parts of cluster-wide commands.
 
+mod calls;
+
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage};
 use annulet_net::clock;
-use annulet_resp::{Args, Error, Progress, Reply, RequestParser, Version};
-use annulet_ring::{NodeRef, SlotSet};
+use annulet_resp::{Args, Progress, RequestParser};
+use annulet_ring::NodeRef;
 use bytes::Buf;
 use tracing::Instrument;
 
@@ -19,26 +20,14 @@ use super::link::expiry::ReceiverClock;
 use super::link::fragments::FrameAssembler;
 use super::link::wire::blocking::{BlockRequest, encode_outcome};
 use super::link::wire::dedup::decode_id;
-use super::link::wire::{
-    ForwardRequest, ForwardStatus, GatherRequest, GatherResponse, LIMITS, ResultWriter,
-    ScanRequest, parse_request, text,
-};
+use super::link::wire::{CallFrame, ForwardRequest, LIMITS, parse_request};
 use super::requests::probe::answer_probe;
-use super::requests::scripts;
 use crate::blocked_clients::BlockedRequest;
-use crate::durability::persistence::{DiskReply, DiskRequest};
-use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS};
-use crate::exec::call::{OwnedCall, RequestHead, slots_of};
-use crate::exec::gather::gather_local;
-use crate::exec::scan::scan_local;
-use crate::exec::wait::count_acknowledgements;
-use crate::exec::{blocking, gather};
-use crate::memory::database_sizes::UnshardedDbSizes;
+use crate::exec::blocking::{self, CHECK_INTERVAL, TURN_MS};
+use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::pubsub::broker::MessageBatch;
-use crate::reconfiguration::assignment;
 use crate::state::stats;
-use crate::state::stats::CallReport;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
@@ -197,8 +186,11 @@ fn take_request(
     has_expired: bool,
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
+    if args.name() == b"CALL" {
+        return calls::serve(node, CallFrame::decode(args)?, has_expired, deferred);
+    }
     match has_expired.then(|| perishable_requests(args)).flatten() {
-        Some(count) => decline_expired(args, count, deferred),
+        Some(count) => number(args.get(1)?).map(|id| deferred.decline_expired(id, count)),
         None => run_request(node, args, deferred),
     }
 }
@@ -234,70 +226,7 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
                 });
             }
         }
-        b"GATHER" => {
-            let GatherRequest { id, db, topology, slots, request } = GatherRequest::decode(args)?;
-            let request = parse_request(request)?;
-            let spec = annulet_commands::resolve(request.as_args()).ok()?;
-            if spec.name == "info" {
-                return count_databases(node, id, deferred);
-            }
-            let Run::Slots { check, .. } = spec.run else { return None };
-            check(request.as_args()).ok()?;
-            let head = RequestHead { spec, db, version: Version::Resp2 };
-            let call = OwnedCall { routed_by: topology, ..OwnedCall::new(head, request) };
-            gather(Arc::clone(node), id, call, slots, deferred);
-        }
-        b"SCAN" => {
-            let ScanRequest { id, db, last, request } = ScanRequest::decode(args)?;
-            let request = parse_request(request)?;
-            let spec = annulet_commands::resolve(request.as_args()).ok()?;
-            let Run::Scan = spec.run else { return None };
-            ScanArgs::parse(request.as_args()).ok()?;
-            let node = Arc::clone(node);
-            spawn(deferred, async move |deferred| {
-                let Ok(scan) = ScanArgs::parse(request.as_args()) else { return };
-                let mut scanned = ScanPage::at(scan.cursor);
-                // The cursor in the result shows where it had to stop.
-                let call =
-                    RequestHead { spec, db, version: Version::Resp2 }.call(request.as_args());
-                if let Err(error) = scan_local(&node, &call, &scan, last, &mut scanned).await {
-                    return answer_error(id, &error, deferred);
-                }
-                let mut result = Vec::new();
-                scanned.encode(&mut result);
-                respond(id, &result, deferred);
-            });
-        }
         b"BLOCK" => block(node, args, deferred)?,
-        b"SCRIPTS" => {
-            answer_gather(number(args.get(1)?)?, &scripts::answer(node, args)?, deferred)?
-        }
-        b"WAIT" => {
-            let id = number(args.get(1)?)?;
-            let budget_ms = number(args.get(2)?)?;
-            let node = Arc::clone(node);
-            let slots = text(args.get(3)?)?.parse().ok()?;
-            spawn(deferred, async move |deferred| {
-                respond(
-                    id,
-                    &count_acknowledgements(&node, &slots, budget_ms).await.to_le_bytes(),
-                    deferred,
-                );
-            });
-        }
-        b"DISK" => {
-            let id = number(args.get(1)?)?;
-            let request = DiskRequest::parse(args.get(2)?)?;
-            let node = Arc::clone(node);
-            spawn(deferred, async move |deferred| {
-                let reply = node.durability.answer_disk_request(request).await;
-                respond(id, &reply.map(DiskReply::encode).unwrap_or_default(), deferred);
-            });
-        }
-        b"VERSION" => {
-            let version = assignment::applied_version(node, args.get(2)? == b"1");
-            respond(number(args.get(1)?)?, &version.to_le_bytes(), deferred)
-        }
         b"MESSAGES" => messages(node, args, deferred)?,
         b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
         _ => return None,
@@ -310,23 +239,8 @@ fn perishable_requests(frame: Args<'_>) -> Option<u32> {
     match frame.name() {
         b"FWD" => Some(ForwardRequest::decode(frame)?.count),
         b"BLOCK" | b"MESSAGES" => Some(1),
-        b"SCRIPTS" => scripts::is_change(frame).then_some(1),
-        b"GATHER" => {
-            let request = parse_request(GatherRequest::decode(frame)?.request)?;
-            annulet_commands::resolve(request.as_args()).ok()?.is_write().then_some(1)
-        }
         _ => None,
     }
-}
-
-/// Answers that the `count` requests of a frame did not run. A sender that still waits repeats them, as after backpressure.
-fn decline_expired(frame: Args<'_>, count: u32, deferred: &DeferredReplies) -> Option<()> {
-    let id = number(frame.get(1)?)?;
-    deferred.ready.borrow_mut().add(id, |out| {
-        let results = ResultWriter::begin(out, id, count);
-        (0..count).for_each(|index| results.set(out, index, ForwardStatus::Overloaded));
-    });
-    Some(())
 }
 
 /// Runs a blocking command, which waits here until there is an element in its keys.
@@ -373,20 +287,18 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             let mut wait = pin!(blocking::wait(&node, slot, blocked, budget_ms));
             loop {
                 tokio::select! {
-                    biased;
-                    waited = &mut wait => return waited,
-                    () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => {
-                        // An empty part of the answer, after which the sender waits on.
-                        let part = GatherResponse { id, last: false, slots: SlotSet::new(), result: b"" };
-                        deferred.ready.borrow_mut().add(id, |out| part.encode(out));
-                        deferred.wake.raise();
-                    }
-                }
+                                    biased;
+                                    waited = &mut wait => return waited,
+                                    () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => {
+                                        // An empty part of the answer, after which the sender waits on.
+                deferred.add_part(id, b"");
+                                    }
+                                }
             }
         };
         let Some(waited) = deferred.while_open(id, wait).await else { return };
         let result = encode_outcome(&waited);
-        respond(id, &result, deferred);
+        deferred.respond(id, &result);
     });
     Some(())
 }
@@ -398,65 +310,6 @@ fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<(
     let acknowledgement =
         node.pubsub.broker.receive(&node.topology.me(), deferred.caller()?, &batch);
     let result = acknowledgement.map(|it| it.encode()).unwrap_or_default();
-    respond(id, &result, deferred);
+    deferred.respond(id, &result);
     Some(())
-}
-
-fn answer_gather(id: u64, gather: &PartialResult, deferred: &DeferredReplies) -> Option<()> {
-    let mut result = Vec::new();
-    gather.encode(&mut result);
-    respond(id, &result, deferred);
-    Some(())
-}
-
-/// Runs a cluster-wide command on these slots as they open, and answers in parts.
-fn gather(
-    node: Arc<Node>,
-    id: u64,
-    call: OwnedCall,
-    slots: SlotSet,
-    deferred: &Rc<DeferredReplies>,
-) {
-    spawn(deferred, async move |deferred| {
-        let answer = |part: gather::PartialGather, last| {
-            let mut result = Vec::new();
-            part.gather.encode(&mut result);
-            let answer = GatherResponse { id, last, slots: part.done, result: &result };
-            deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
-            deferred.wake.raise();
-        };
-        let call = call.call();
-        let progress = |part| answer(part, false);
-        // A flush whose answer is not needed any more stops.
-        let work = gather_local(&node, &call, &slots, progress);
-        match deferred.while_wanted(id, work).await {
-            Some(Ok(pending)) => answer(pending, true),
-            Some(Err(error)) => answer_error(id, &error, deferred),
-            None => {}
-        }
-    });
-}
-
-/// Answers with the key counts of this node's unsharded databases, for INFO on another node.
-fn count_databases(node: &Node, id: u64, deferred: &DeferredReplies) -> Option<()> {
-    let mut counts = UnshardedDbSizes::default();
-    counts.count_local(&node.memory);
-    respond(id, &counts.encode(), deferred);
-    Some(())
-}
-
-/// Answers a GATHER or a SCAN that has failed: with the error, as if it were a forwarded request.
-fn answer_error(id: u64, error: &Error, deferred: &DeferredReplies) {
-    deferred.ready.borrow_mut().add(id, |out| {
-        let results = ResultWriter::begin(out, id, 1);
-        let start = out.len();
-        Reply::new(out, Version::Resp2).error(error);
-        results.complete(out, 0, start, &CallReport::default());
-    });
-}
-
-/// Sends the whole result of a request.
-fn respond(id: u64, result: &[u8], deferred: &DeferredReplies) {
-    let answer = GatherResponse { id, last: true, slots: SlotSet::new(), result };
-    deferred.ready.borrow_mut().add(id, |out| answer.encode(out));
 }

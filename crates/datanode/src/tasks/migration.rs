@@ -7,7 +7,7 @@
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
-//! | `SCRIPT text` | source | a script that clients may name by its SHA1 |
+//! | `SCRIPT script` | source | a script that clients may name by its SHA1 |
 //! | `LEARN attempt now-ms overcommit kind urgent (epoch:slots sizes)...` | source | an export of these slots begins |
 //! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the import, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |

@@ -1,14 +1,20 @@
 //! Tests of forwarded requests that arrive long after they were sent (R23, R24).
 
 use annulet_net::clock;
+use annulet_resp::OwnedArgs;
+use annulet_ring::SlotSet;
+use annulet_store::Db;
+use bytes::BytesMut;
 
 use super::*;
+use crate::peer::requests::{Gather, PeerRequest, codec};
+use crate::peer::scripts::FlushScripts;
 use crate::peer::server::serve_link;
+use crate::peer::wire::CallFrame;
 use crate::util::socket::Socket;
 
 const INCR: &str = "*2\r\n$4\r\nINCR\r\n$1\r\nb\r\n";
 const BLPOP: &str = "*3\r\n$5\r\nBLPOP\r\n$4\r\njobs\r\n$1\r\n0\r\n";
-const FLUSHALL: &str = "*1\r\n$8\r\nFLUSHALL\r\n";
 /// The codes in the table of an answer.
 const NOT_OWNER: i32 = -1;
 const TRY_AGAIN: i32 = -4;
@@ -21,8 +27,15 @@ fn blpop(topology: &str) -> Vec<u8> {
     request(&["BLOCK", "1", "0", "2", "1", "1", "0", "20000", topology, BLPOP])
 }
 
-fn flushall(topology: &str) -> Vec<u8> {
-    request(&["GATHER", "1", "0", topology, "0-16383", FLUSHALL])
+fn call<R: PeerRequest>(request: &R) -> Vec<u8> {
+    let mut out = BytesMut::new();
+    CallFrame { id: 1, name: R::NAME, body: &codec::encode(request) }.encode(&mut out);
+    out.to_vec()
+}
+
+fn flushall(topology: u64) -> Vec<u8> {
+    let command = OwnedArgs::from_iter(["FLUSHALL"]);
+    call(&Gather { db: Db::default(), topology, slots: SlotSet::all(), command })
 }
 
 /// Returns a client that has pushed one job.
@@ -50,9 +63,10 @@ async fn a_request_for_an_earlier_ownership_does_not_run_although_the_incarnatio
     link.send(&incr("1")).await;
     link.receives(&answer(1, &[NOT_OWNER], b"")).await;
     link.send(&blpop("1")).await;
-    link.receives(&request(&["GATHERED", "1", "last", "", "-"])).await;
-    link.send(&flushall("1")).await;
-    link.receives(&request(&["GATHERED", "1", "last", "", "\0\0\0\0\0\0\0\0"])).await;
+    link.receives(&request(&["ANSWER", "1", "last", "-"])).await;
+    link.send(&flushall(1)).await;
+    // The response has no slots, the count 0 and no items.
+    link.receives(&request(&["ANSWER", "1", "last", "\0\0\0"])).await;
     assert_nothing_ran(&mut client).await;
 
     link.send(&incr("3")).await;
@@ -96,7 +110,7 @@ async fn a_request_that_has_expired_on_its_way_does_not_run_until_it_is_sent_aga
     link.send(&request(&["TIME", "0"])).await;
     link.receives(b"*2\r\n$4\r\nTIME\r\n$5\r\n").await;
     let link_time = link.line().await;
-    for late in [incr("1"), blpop("1"), flushall("1"), request(&["SCRIPTS", "1", "FLUSH"])] {
+    for late in [incr("1"), blpop("1"), flushall(1), call(&FlushScripts)] {
         link.send(&late).await;
         link.receives(&answer(1, &[TRY_AGAIN], b"")).await;
     }

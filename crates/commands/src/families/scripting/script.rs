@@ -8,6 +8,7 @@
 //! (error) NOTBUSY No scripts in execution right now.
 
 use annulet_scripting::Sha1;
+use serde::{Deserialize, Serialize};
 
 use super::eval;
 use crate::api::container;
@@ -103,7 +104,7 @@ pub fn is_kill_forced(args: Args<'_>) -> Result<bool, Error> {
 }
 
 /// The outcome of SCRIPT KILL on one node. That on a cluster is the greatest one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KillOutcome {
     /// No script runs.
     NotBusy,
@@ -116,12 +117,6 @@ pub enum KillOutcome {
 }
 
 impl KillOutcome {
-    /// Returns the outcome with this number, which is what `as` makes of it.
-    pub fn of_number(number: i64) -> Self {
-        let all = [Self::BelowThreshold, Self::Unkillable, Self::Killed];
-        all.into_iter().find(|outcome| *outcome as i64 == number).unwrap_or(Self::NotBusy)
-    }
-
     /// Returns the error that the client gets if no script was killed.
     pub fn check(self) -> Outcome {
         let reason = match self {

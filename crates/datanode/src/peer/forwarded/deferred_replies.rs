@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use annulet_cluster::gate::NotAcknowledged;
 use annulet_net::clock;
-use annulet_resp::write_request;
+use annulet_resp::{Error, Reply, Version, write_request};
 use annulet_ring::NodeRef;
 use bytes::BytesMut;
 use tokio::sync::{Notify, watch};
@@ -18,7 +18,8 @@ use tokio::sync::{Notify, watch};
 use super::{FrameHeader, HeldAnswer, PendingRequests};
 use crate::node::Node;
 use crate::peer::link::fragments::FrameWriter;
-use crate::state::stats;
+use crate::peer::link::wire::{AnswerFrame, ForwardStatus, ResultWriter};
+use crate::state::stats::{self, CallReport};
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
 
@@ -163,6 +164,35 @@ impl DeferredReplies {
                 .set(self.held_bytes.get() + held.as_ref().map_or(0, |it| it.bytes.len()));
             (pending, held)
         })
+    }
+
+    /// Queues the last part of the answer to a `CALL`, `BLOCK` or `MESSAGES` frame.
+    pub(crate) fn respond(&self, id: u64, body: &[u8]) {
+        self.ready.borrow_mut().add(id, |out| AnswerFrame { id, is_last: true, body }.encode(out));
+    }
+
+    /// Queues a part of an answer that is not the last part. The sender then extends the deadline of the request.
+    pub(crate) fn add_part(&self, id: u64, body: &[u8]) {
+        self.ready.borrow_mut().add(id, |out| AnswerFrame { id, is_last: false, body }.encode(out));
+        self.wake.raise();
+    }
+
+    /// Queues an error reply as the answer to a typed request. The frame is the same as for a forwarded command that has failed.
+    pub(crate) fn respond_with_error(&self, id: u64, error: &Error) {
+        self.ready.borrow_mut().add(id, |out| {
+            let results = ResultWriter::begin(out, id, 1);
+            let start = out.len();
+            Reply::new(out, Version::Resp2).error(error);
+            results.complete(out, 0, start, &CallReport::default());
+        });
+    }
+
+    /// Queues the answer that none of the `count` requests of an expired frame has run. A sender that still waits sends them again.
+    pub(crate) fn decline_expired(&self, id: u64, count: u32) {
+        self.ready.borrow_mut().add(id, |out| {
+            let results = ResultWriter::begin(out, id, count);
+            (0..count).for_each(|index| results.set(out, index, ForwardStatus::Overloaded));
+        });
     }
 
     /// Returns the node that has opened the link, as request ids name it.

@@ -16,7 +16,7 @@ use super::expiry::SenderClock;
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
 use super::reachability;
-use super::wire::{ForwardResponse, GatherResponse, LIMITS, LinkPurpose};
+use super::wire::{AnswerFrame, ForwardResponse, LIMITS, LinkPurpose};
 use crate::node::Node;
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
@@ -40,7 +40,7 @@ pub(crate) enum LinkResponse<'a> {
     /// The outcome of each forwarded request, and the replies of those that ran.
     Results(ForwardResponse<'a>, &'a [u8]),
     /// The slots on which a cluster-wide command ran, and its result.
-    Gathered(GatherResponse<'a>),
+    Answer(AnswerFrame<'a>),
     /// The request did not run: the link broke before it was sent.
     Unsent(&'a str),
     /// The request may have run: the link broke after it was sent, no answer came in time, or a replica has not acknowledged it.
@@ -369,9 +369,9 @@ impl PeerLink {
                 Some(ParseProgress::Whole { behind: 0 })
             }
             b"ALIVE" => Some(ParseProgress::Whole { behind: 0 }),
-            b"GATHERED" => {
-                let gathered = GatherResponse::decode(args)?;
-                self.answer(gathered.id, LinkResponse::Gathered(gathered));
+            b"ANSWER" => {
+                let part = AnswerFrame::decode(args)?;
+                self.answer(part.id, LinkResponse::Answer(part));
                 Some(ParseProgress::Whole { behind: 0 })
             }
             _ => None,

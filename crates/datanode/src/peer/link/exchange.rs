@@ -3,12 +3,11 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use annulet_ring::SlotSet;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
 use super::client::{LinkResponse, PeerLink, ResponseHandler};
-use super::wire::{ForwardResult, OVERLOADED};
+use super::wire::ForwardResult;
 use crate::state::stats::Completion;
 
 /// The answer of another node to a request.
@@ -19,15 +18,17 @@ pub(crate) enum PeerResponse {
     /// The request did not run where it was sent.
     NotOwner,
     /// The slots on which a cluster-wide command ran, and its results there.
-    Gathered(Vec<(SlotSet, Vec<u8>)>),
+    Answer(Vec<Vec<u8>>),
     /// The request did not run.
     Unsent(String),
+    /// The request did not run: the receiver has no room for it, or it has expired on its way.
+    Overloaded,
     /// The request may have run. It certainly ran where it has results. See [`LinkResponse::Unknown`].
-    Unknown { reason: String, may_fail_over: bool, parts: Vec<(SlotSet, Vec<u8>)> },
+    Unknown { reason: String, may_fail_over: bool, parts: Vec<Vec<u8>> },
 }
 
 struct ResponseCollector {
-    parts: RefCell<Vec<(SlotSet, Vec<u8>)>>,
+    parts: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
 }
 
@@ -77,19 +78,19 @@ impl ResponseHandler for ResponseCollector {
                     PeerResponse::Reply(Completion::decode(reply, report))
                 }
                 Some(ForwardResult::Deferred) => return false,
-                Some(ForwardResult::Overloaded) => PeerResponse::Unsent(OVERLOADED.to_owned()),
+                Some(ForwardResult::Overloaded) => PeerResponse::Overloaded,
                 Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
                 | None => PeerResponse::NotOwner,
             },
-            LinkResponse::Gathered(part) => {
+            LinkResponse::Answer(part) => {
                 // An empty part only says that the other node still works on the request.
-                if part.last || !part.result.is_empty() {
-                    self.parts.borrow_mut().push((part.slots, part.result.to_vec()));
+                if part.is_last || !part.body.is_empty() {
+                    self.parts.borrow_mut().push(part.body.to_vec());
                 }
-                if !part.last {
+                if !part.is_last {
                     return false;
                 }
-                PeerResponse::Gathered(parts())
+                PeerResponse::Answer(parts())
             }
             LinkResponse::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
             LinkResponse::Unknown { reason, may_fail_over } => {

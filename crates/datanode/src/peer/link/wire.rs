@@ -1,22 +1,25 @@
-//! The frames of the peer link. docs/protocol.md shows each with an example.
+//! The frames that two nodes exchange on a peer link. docs/protocol.md shows each frame with an example.
+//!
+//! A frame is a RESP array of bulk strings. The *sender* is the node that has opened the connection, and the *receiver* is the other node.
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
-//! | `CHALLENGE nonce`, `PROVE identity proof` | caller | proves the cluster secret, if there is one |
-//! | `CHALLENGE nonce`, `PROVED proof` or `REFUSED reason` | callee | proves it too, or refuses the caller |
-//! | `PEER version cluster id incarnation purpose` | caller | the caller's identity and purpose: `link`, `handoff` or `replication` |
-//! | `PEER ok id incarnation` or `PEER refused reason` | callee | accepts or refuses the connection |
-//! | `FWD id db resp budget-ms version count requests [ids]` | caller | run those of these requests whose slots the callee owns |
-//! | `RES id table`, then replies | callee | the outcome of each request |
-//! | `UNACKED id may-fail-over` | callee | the requests may have run, and a replica has not acknowledged them |
-//! | `TIME ms` | both | when the next requests were sent; a correction of the caller's [clock](super::expiry) |
-//! | `PART id left bytes`, `DROP id` | both | a fragment of a long frame; the answer is not needed any more |
-//! | `GATHER id db version slots request` | caller | run this on those of the slots that the callee owns |
-//! | `GATHERED id more\|last slots result` | callee | the slots on which it ran, and the result |
-//! | `BLOCK id db resp since random waited budget-ms version request [ids]` | caller | run this blocking command, and wait; the answer is GATHERED |
-//! | `MESSAGES id header records` | caller | messages and subscription counts; the answer is GATHERED |
-//! | `WAIT id budget-ms slots` | caller | count the replicas that have all changes of these slots; the answer is GATHERED |
-//! | `SCAN id db request` | caller | continue this scan on the callee's slots; the answer is GATHERED |
+//! | `CHALLENGE nonce`, `PROVE identity proof` | sender | proves that it knows the cluster secret, if there is one |
+//! | `CHALLENGE nonce`, `PROVED proof` or `REFUSED reason` | receiver | proves that it knows the secret too, or refuses the sender |
+//! | `PEER version cluster id incarnation purpose` | sender | names the sender and the [purpose](LinkPurpose) of the connection |
+//! | `PEER ok id incarnation` or `PEER refused reason` | receiver | accepts or refuses the connection |
+//! | `FWD id db resp budget-ms version count requests [ids [tracker]]` | sender | forwards commands to the owner of their slots |
+//! | `RES id table`, then replies | receiver | states the outcome of each command; also declines or fails any other request |
+//! | `UNACKED id may-fail-over` | receiver | says that the commands may have run, but a replica or the disk has not acknowledged them |
+//! | `BLOCK id db resp since random waited budget-ms version request [ids [tracker]]` | sender | forwards a blocking command |
+//! | `MESSAGES id header records` | sender | carries pub/sub messages and subscription counts |
+//! | `CALL id name body` | sender | carries any other request, as a [serialized type](crate::peer::requests) |
+//! | `ANSWER id more\|last body` | receiver | answers `BLOCK`, `MESSAGES` or `CALL` |
+//! | `PROBE` | sender | asks whether the receiver is alive |
+//! | `ALIVE id incarnation [stopping]` | receiver | answers `PROBE` |
+//! | `TIME ms` | both | says when the next requests were sent, or corrects the sender's [clock](super::expiry) |
+//! | `PART id left bytes` | both | carries a [fragment](super::fragments) of a long frame |
+//! | `DROP id` | sender | says that the answer to a request is no longer needed |
 
 pub(crate) mod blocking;
 pub(crate) mod dedup;
@@ -24,7 +27,7 @@ pub(crate) mod dedup;
 use annulet_cluster::message::{ClusterId, PROTOCOL_VERSION};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_resp::{Args, Limits, OwnedArgs, Progress, RequestParser, Version};
-use annulet_ring::{Incarnation, NodeId, NodeRef, Slot, SlotSet};
+use annulet_ring::{Incarnation, NodeId, NodeRef};
 use annulet_store::Db;
 use bytes::BytesMut;
 
@@ -348,105 +351,59 @@ impl<'a> ForwardResponse<'a> {
     }
 }
 
-/// A cluster-wide command for those of `slots` that the receiver serves.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GatherRequest<'a> {
+/// A `CALL` frame, which carries one [typed request](crate::peer::requests).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct CallFrame<'a> {
+    /// The sender chooses this id, and the answer repeats it.
     pub(crate) id: u64,
-    pub(crate) db: Db,
-    /// The topology version by which the sender has chosen the receiver.
-    pub(crate) topology: u64,
-    pub(crate) slots: SlotSet,
-    pub(crate) request: &'a [u8],
+    /// The name of the request's type, such as `Gather`.
+    pub(crate) name: &'a str,
+    /// The serialized request.
+    pub(crate) body: &'a [u8],
 }
 
-impl<'a> GatherRequest<'a> {
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 3];
-        let [id, db, topology] = &mut numbers;
-        let slots = self.slots.to_string();
-        let args: [&[u8]; 6] = [
-            b"GATHER",
-            decimal(id, self.id),
-            decimal(db, u64::from(self.db.code())),
-            decimal(topology, self.topology),
-            slots.as_bytes(),
-            self.request,
-        ];
-        annulet_resp::write_request(out, args);
-    }
-
-    pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 6).then_some(())?;
-        Some(Self {
-            id: number(args.at(1))?,
-            db: Db::of_code(number(args.at(2))?)?,
-            topology: number(args.at(3))?,
-            slots: text(args.at(4))?.parse().ok()?,
-            request: args.at(5),
-        })
-    }
-}
-
-/// A scan that continues at the receiver.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ScanRequest<'a> {
-    pub(crate) id: u64,
-    pub(crate) db: Db,
-    /// The last slot that the receiver scans.
-    pub(crate) last: Slot,
-    /// A call of SCAN.
-    pub(crate) request: &'a [u8],
-}
-
-impl<'a> ScanRequest<'a> {
-    pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 3];
-        let [id, db, last] = &mut numbers;
-        let id = decimal(id, self.id);
-        let db = decimal(db, u64::from(self.db.code()));
-        let last = decimal(last, u64::from(self.last.get()));
-        annulet_resp::write_request(out, [b"SCAN", id, db, last, self.request]);
-    }
-
-    pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 5).then_some(())?;
-        let db = Db::of_code(number(args.at(2))?)?;
-        let last = Slot::new(number(args.at(3))?)?;
-        Some(Self { id: number(args.at(1))?, db, last, request: args.at(4) })
-    }
-}
-
-/// The answer to a cluster-wide command or a scan, or a part of it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct GatherResponse<'a> {
-    pub(crate) id: u64,
-    /// Whether this frame is the last part of the answer.
-    pub(crate) last: bool,
-    /// The slots on which the command ran since the previous part.
-    pub(crate) slots: SlotSet,
-    /// The result from those slots.
-    pub(crate) result: &'a [u8],
-}
-
-impl<'a> GatherResponse<'a> {
+impl<'a> CallFrame<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let mut digits = [0; DIGITS_MAX];
-        let slots = self.slots.to_string();
-        let part: &[u8] = if self.last { b"last" } else { b"more" };
-        let args: [&[u8]; 5] =
-            [b"GATHERED", decimal(&mut digits, self.id), part, slots.as_bytes(), self.result];
-        annulet_resp::write_request(out, args);
+        let id = decimal(&mut digits, self.id);
+        annulet_resp::write_request(out, [b"CALL", id, self.name.as_bytes(), self.body]);
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 5).then_some(())?;
-        let last = match args.at(2) {
+        (args.len() == 4).then_some(())?;
+        Some(Self { id: number(args.at(1))?, name: text(args.at(2))?, body: args.at(3) })
+    }
+}
+
+/// An `ANSWER` frame, which answers a `CALL`, `BLOCK` or `MESSAGES` frame. A long request may be answered in several parts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct AnswerFrame<'a> {
+    /// The id of the request that this frame answers.
+    pub(crate) id: u64,
+    /// Whether this frame is the last part of the answer.
+    pub(crate) is_last: bool,
+    /// The encoded response. An empty body in a part that is not the last one only tells the sender to keep waiting.
+    pub(crate) body: &'a [u8],
+}
+
+impl<'a> AnswerFrame<'a> {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        let mut digits = [0; DIGITS_MAX];
+        let part = if self.is_last { b"last" } else { b"more" };
+        annulet_resp::write_request(
+            out,
+            [b"ANSWER", decimal(&mut digits, self.id), part, self.body],
+        );
+    }
+
+    pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
+        (args.len() == 4).then_some(())?;
+        let is_last = match args.at(2) {
             b"last" => true,
             b"more" => false,
             _ => return None,
         };
-        let slots = text(args.at(3))?.parse().ok()?;
-        Some(Self { id: number(args.at(1))?, last, slots, result: args.at(4) })
+        Some(Self { id: number(args.at(1))?, is_last, body: args.at(3) })
     }
 }
 

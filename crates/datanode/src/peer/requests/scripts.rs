@@ -12,22 +12,21 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{CachedScript, Group, KillOutcome, PartialResult, Sha1, no_script};
-use annulet_net::clock;
-use annulet_resp::{Args, write_request};
+use annulet_commands::{CachedScript, Group, KillOutcome, RunningFunction, Sha1, no_script};
+use annulet_resp::{Error, OwnedArgs};
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use super::codec;
+use super::peers::Peers;
+use super::request::PeerRequest;
 use crate::exec::call::{NotRun, OwnedCall, Slots};
 use crate::exec::offload;
 use crate::node::Node;
-use crate::peer::link::client::PeerLinks;
-use crate::peer::link::exchange::{PeerResponse, PendingResponse, exchange};
-use crate::peer::link::wire::OVERLOADED;
 use crate::state::slots::busy::KillScope;
 use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
-use crate::util::parse::number;
 
 /// Most scripts that are fetched with one request.
 const FETCHED_MAX: usize = 16;
@@ -36,93 +35,182 @@ const PAGE_BYTES: usize = 1024 * 1024;
 /// Pause before a node that has not answered is asked for its scripts again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// Encodes a script for another node: `L` if it is loaded or else `E`, then its text.
-pub(crate) fn encode(cached: &CachedScript) -> Vec<u8> {
-    [if cached.is_loaded { b"L" } else { b"E" }, cached.script.text()].concat()
+/// A script in the form in which it travels between nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScriptText {
+    /// Whether the script was added by SCRIPT LOAD. The cache evicts only the other scripts, which EVAL has added.
+    is_loaded: bool,
+    #[serde(with = "serde_bytes")]
+    text: Vec<u8>,
 }
 
-/// Stores a script that another node has [encoded](encode), and returns it.
-pub(crate) fn store(node: &Node, encoded: &[u8]) -> Option<CachedScript> {
-    let (kind, text) = encoded.split_first()?;
-    // Where loaded scripts are at their limit it is evictable, and is fetched again when it is needed.
-    let script = node
-        .scripts
-        .cache
-        .insert(text, *kind == b'L')
-        .or_else(|_| node.scripts.cache.insert(text, false));
-    node.scripts.cache.find(script.ok()?.sha1())
-}
-
-/// Returns whether the frame `SCRIPTS id verb argument...` changes the cache or ends a script.
-pub(crate) fn is_change(frame: Args<'_>) -> bool {
-    matches!(frame.get(2), Some(b"STORE" | b"FLUSH" | b"KILL"))
-}
-
-/// Answers the frame `SCRIPTS id verb argument...` of another node; `None` if it is malformed.
-pub(crate) fn answer(node: &Node, frame: Args<'_>) -> Option<PartialResult> {
-    let mut answer = PartialResult::new();
-    match frame.get(2)? {
-        b"STORE" => drop(store(node, frame.get(3)?)),
-        b"FLUSH" => node.scripts.cache.flush(),
-        b"KILL" => {
-            answer.count =
-                kill(node, KillScope::of_number(number(frame.get(3)?)?)?, number(frame.get(4)?)?)
-                    as i64
-        }
-        b"RUNNING" => {
-            if let Some(running) = node.slots.busy.running_function() {
-                running.request.as_args().iter().for_each(|word| answer.push(word));
-                answer.count = running.duration_ms;
-            }
-        }
-        b"GET" => {
-            let find = |word| node.scripts.cache.find(Sha1::from_hex(word)?);
-            frame.iter().skip(3).filter_map(find).for_each(|cached| answer.push(&encode(&cached)));
-        }
-        b"LIST" => {
-            let later = node.scripts.cache.inserted_after(number(frame.get(3)?)?);
-            for cached in later.iter().filter(|cached| cached.is_loaded) {
-                answer.push(&encode(cached));
-                if answer.items_bytes() >= PAGE_BYTES {
-                    answer.count = cached.sequence as i64;
-                    break;
-                }
-            }
-        }
-        _ => return None,
+impl ScriptText {
+    pub(crate) fn of(cached: &CachedScript) -> Self {
+        Self { is_loaded: cached.is_loaded, text: cached.script.text().to_vec() }
     }
-    Some(answer)
+
+    /// Adds the script to the cache of this node, and returns the cached script. Returns `None` if the cache refuses it.
+    pub(crate) fn store(&self, node: &Node) -> Option<CachedScript> {
+        let cache = &node.scripts.cache;
+        // If the loaded scripts are at their limit, this one is stored as evictable. It is fetched again when it is needed.
+        let script =
+            cache.insert(&self.text, self.is_loaded).or_else(|_| cache.insert(&self.text, false));
+        cache.find(script.ok()?.sha1())
+    }
 }
 
-/// Sends a verb of [`answer`] and its arguments to all other nodes. Returns the answers of those that could be reached.
-pub(crate) async fn broadcast(
-    node: &Arc<Node>,
-    worker: &Rc<Worker>,
-    words: &[&[u8]],
-) -> Vec<PartialResult> {
-    let mut remaining = peers(node);
-    let mut answers = Vec::new();
-    while !remaining.is_empty() {
-        let ask = |peer| (send(node, worker, &peer, words), peer);
-        let requests: Vec<_> = remaining.drain(..).map(ask).collect();
-        for (request, peer) in requests {
-            match request.response().await {
-                // The request has expired on its way.
-                PeerResponse::Unsent(reason) if reason == OVERLOADED => remaining.push(peer),
-                response => answers.extend(decode(response)),
+/// Asks a node to add a script to its cache. SCRIPT LOAD sends this request to all nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct StoreScript(pub(crate) ScriptText);
+
+impl PeerRequest for StoreScript {
+    const NAME: &'static str = "StoreScript";
+    type Response = ();
+
+    fn expires(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
+        self.0.store(node);
+        Ok(())
+    }
+}
+
+/// Asks a node to empty its script cache. SCRIPT FLUSH sends this request to all nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct FlushScripts;
+
+impl PeerRequest for FlushScripts {
+    const NAME: &'static str = "FlushScripts";
+    type Response = ();
+
+    fn expires(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
+        node.scripts.cache.flush();
+        Ok(())
+    }
+}
+
+/// Asks a node to stop its busy scripts or functions. SCRIPT KILL and FUNCTION KILL send this request to all nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct KillScripts {
+    pub(crate) scope: KillScope,
+    /// The client has sent its command this many milliseconds ago.
+    pub(crate) waited_ms: u64,
+}
+
+impl KillScripts {
+    /// Stops the busy scripts or functions of this node.
+    pub(crate) fn run(&self, node: &Node) -> KillOutcome {
+        let threshold_ms = node.settings.busy_reply_threshold_ms.load(Relaxed);
+        node.slots.busy.kill_scripts(self.scope, self.waited_ms, threshold_ms)
+    }
+}
+
+impl PeerRequest for KillScripts {
+    const NAME: &'static str = "KillScripts";
+    type Response = KillOutcome;
+
+    fn expires(&self) -> bool {
+        true
+    }
+
+    async fn handle(self, node: &Node, _: impl FnMut(KillOutcome)) -> Result<KillOutcome, Error> {
+        Ok(self.run(node))
+    }
+}
+
+/// Asks a node for the function that has been running there for the longest time. FUNCTION STATS sends this request to all nodes.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct LongestFunction;
+
+/// A function that is running on another node.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RemoteFunction {
+    #[serde(with = "codec::command")]
+    request: OwnedArgs,
+    duration_ms: i64,
+}
+
+impl From<RemoteFunction> for RunningFunction {
+    fn from(RemoteFunction { request, duration_ms }: RemoteFunction) -> Self {
+        Self { request, duration_ms }
+    }
+}
+
+impl PeerRequest for LongestFunction {
+    const NAME: &'static str = "LongestFunction";
+    type Response = Option<RemoteFunction>;
+
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Option<RemoteFunction>),
+    ) -> Result<Option<RemoteFunction>, Error> {
+        let running = node.slots.busy.running_function();
+        Ok(running.map(|it| RemoteFunction { request: it.request, duration_ms: it.duration_ms }))
+    }
+}
+
+/// Asks a node for the scripts with these SHA1s. The response has those that the node knows.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GetScripts(Vec<ScriptId>);
+
+/// The SHA1 of a script, in a form that serde can serialize.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct ScriptId(#[serde(with = "codec::sha1")] Sha1);
+
+impl PeerRequest for GetScripts {
+    const NAME: &'static str = "GetScripts";
+    type Response = Vec<ScriptText>;
+
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(Vec<ScriptText>),
+    ) -> Result<Vec<ScriptText>, Error> {
+        let known = self.0.iter().filter_map(|id| node.scripts.cache.find(id.0));
+        Ok(known.map(|cached| ScriptText::of(&cached)).collect())
+    }
+}
+
+/// Asks a node for one page of the scripts that SCRIPT LOAD has added to its cache.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ListScripts {
+    /// The cursor is 0 for the first page. For a later page it is [`ScriptPage::next`] of the page before.
+    cursor: u64,
+}
+
+/// The response to a [`ListScripts`] request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScriptPage {
+    scripts: Vec<ScriptText>,
+    /// The cursor of the next page, or `None` if this page is the last one.
+    next: Option<u64>,
+}
+
+impl PeerRequest for ListScripts {
+    const NAME: &'static str = "ListScripts";
+    type Response = ScriptPage;
+
+    async fn handle(self, node: &Node, _: impl FnMut(ScriptPage)) -> Result<ScriptPage, Error> {
+        let mut page = ScriptPage { scripts: Vec::new(), next: None };
+        let mut bytes = 0;
+        let later = node.scripts.cache.inserted_after(self.cursor);
+        for cached in later.iter().filter(|cached| cached.is_loaded) {
+            page.scripts.push(ScriptText::of(cached));
+            bytes += cached.script.text().len();
+            if bytes >= PAGE_BYTES {
+                page.next = Some(cached.sequence);
+                break;
             }
         }
+        Ok(page)
     }
-    answers
-}
-
-/// Runs SCRIPT KILL or FUNCTION KILL on this node, which the client has sent `waited_ms` ago.
-pub(crate) fn kill(node: &Node, scope: KillScope, waited_ms: u64) -> KillOutcome {
-    node.slots.busy.kill_scripts(
-        scope,
-        waited_ms,
-        node.settings.busy_reply_threshold_ms.load(Relaxed),
-    )
 }
 
 /// Fetches the scripts that a command names and this node lacks, then [offloads](offload::run) the command.
@@ -151,7 +239,7 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
     for sha1 in wanted {
         match node.scripts.cache.find(sha1) {
             Some(cached) => found.push(cached),
-            None => missing.push(sha1.to_string()),
+            None => missing.push(ScriptId(sha1)),
         }
     }
     if missing.is_empty() {
@@ -162,20 +250,21 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
     let node = Arc::clone(node);
     // A task of a worker, because links belong to workers.
     let ask = async move |worker| {
+        let peers = Peers::new(&node, &worker);
         for sha1s in missing.chunks(FETCHED_MAX).take_while(|_| !sender.is_closed()) {
-            let mut words: Vec<&[u8]> = vec![b"GET"];
-            words.extend(sha1s.iter().map(String::as_bytes));
+            let request = GetScripts(sha1s.to_vec());
             let mut answers = JoinSet::new();
-            for peer in peers(&node) {
-                answers.spawn_local(receive(send(&node, &worker, &peer, &words)));
+            for member in peers.others() {
+                answers
+                    .spawn_local(peers.send(&member, &request, peers.usual_deadline()).response());
             }
             // A node that is silent delays only scripts that no other node has.
             let mut fetched = BTreeMap::new();
             while fetched.len() < sha1s.len()
                 && let Some(answer) = answers.join_next().await
             {
-                let Ok(Some(answer)) = answer else { continue };
-                let stored = answer.items().filter_map(|encoded| store(&node, encoded));
+                let Ok(Ok(scripts)) = answer else { continue };
+                let stored = scripts.iter().filter_map(|script| script.store(&node));
                 fetched.extend(stored.map(|cached| (cached.script.sha1(), cached)));
             }
             found.extend(fetched.into_values());
@@ -189,57 +278,30 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
 
 /// Copies the loaded scripts of the nodes that are members now, so that the scripts outlive those nodes.
 pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
-    let mut peers = peers(&node);
-    while !peers.is_empty() && !*node.lifecycle.stop.borrow() {
-        for peer in std::mem::take(&mut peers) {
-            if node.topology.view().is_in_service(&peer.node)
-                && copy_from(&node, &worker, &peer).await.is_none()
+    let peers = Peers::new(&node, &worker);
+    let mut remaining = peers.others();
+    while !remaining.is_empty() && !*node.lifecycle.stop.borrow() {
+        for member in std::mem::take(&mut remaining) {
+            if node.topology.view().is_in_service(&member.node)
+                && copy_from(&node, peers, &member).await.is_none()
             {
-                peers.push(peer);
+                remaining.push(member);
             }
         }
-        if !peers.is_empty() {
+        if !remaining.is_empty() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }
 
-/// Copies the loaded scripts of one node; `None` if it has not answered.
-async fn copy_from(node: &Arc<Node>, worker: &Rc<Worker>, peer: &MemberInfo) -> Option<()> {
-    let mut cursor = 0;
-    loop {
-        let request = send(node, worker, peer, &[b"LIST", cursor.to_string().as_bytes()]);
-        let page = receive(request).await?;
-        page.items().for_each(|encoded| drop(store(node, encoded)));
-        cursor = page.count;
-        if cursor == 0 {
-            return Some(());
-        }
+/// Copies the loaded scripts of one member into the cache of this node. Returns `None` if the member does not answer.
+async fn copy_from(node: &Node, peers: Peers<'_>, member: &MemberInfo) -> Option<()> {
+    let mut next = Some(0);
+    while let Some(cursor) = next {
+        let call = peers.send(member, &ListScripts { cursor }, peers.usual_deadline());
+        let page = call.response().await.ok()?;
+        page.scripts.iter().for_each(|script| drop(script.store(node)));
+        next = page.next;
     }
-}
-
-fn peers(node: &Node) -> Vec<MemberInfo> {
-    let me = node.topology.me();
-    node.topology.view().members_in_service().filter(|member| member.node != me).cloned().collect()
-}
-
-fn send(
-    node: &Arc<Node>,
-    worker: &Rc<Worker>,
-    peer: &MemberInfo,
-    words: &[&[u8]],
-) -> PendingResponse {
-    let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
-    exchange(&worker.local::<PeerLinks>().to(node, worker, peer), deadline, |id, out| {
-        write_request(out, [&[b"SCRIPTS", id.to_string().as_bytes()], words].concat());
-    })
-}
-
-async fn receive(request: PendingResponse) -> Option<PartialResult> {
-    decode(request.response().await)
-}
-
-fn decode(response: PeerResponse) -> Option<PartialResult> {
-    let PeerResponse::Gathered(parts) = response else { return None };
-    PartialResult::decode(&parts.first()?.1)
+    Some(())
 }

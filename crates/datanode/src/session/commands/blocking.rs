@@ -249,8 +249,8 @@ async fn ask(
         wait.link.end_wait(wait.id);
     }
     match response {
-        PeerResponse::Gathered(parts) => {
-            let result = parts.first().and_then(|(_, result)| decode_outcome(result));
+        PeerResponse::Answer(parts) => {
+            let result = parts.first().and_then(|result| decode_outcome(result));
             Ok(result.unwrap_or(WaitOutcome::NotRun))
         }
         PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
@@ -264,6 +264,7 @@ async fn ask(
         PeerResponse::Unsent(_)
         | PeerResponse::Unknown { .. }
         | PeerResponse::NotOwner
+        | PeerResponse::Overloaded
         | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
     }
 }

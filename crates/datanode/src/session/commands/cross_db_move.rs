@@ -9,18 +9,18 @@ use std::rc::Rc;
 
 use annulet_cluster::message::MemberInfo;
 use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
-use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
+use super::watch;
 use super::watch::WatchRegistration;
-use super::{persistence, watch};
-use crate::durability::persistence::DiskRequest;
 use crate::exec::call::outcome_unknown;
 use crate::exec::call::{OwnedCall, RequestHead, slots_of};
 use crate::exec::stall;
 use crate::peer::PeerResponse;
+use crate::peer::requests::DiskRequest;
+use crate::peer::wire::OVERLOADED;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::state::{ConnectionState, Request};
@@ -62,9 +62,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                         .await
                     {
                         PeerResponse::Reply(done) => break done,
-                        PeerResponse::NotOwner | PeerResponse::Gathered(_) => {
-                            WaitReason::Unavailable
-                        }
+                        PeerResponse::NotOwner | PeerResponse::Answer(_) => WaitReason::Unavailable,
+                        PeerResponse::Overloaded => WaitReason::Unreachable(OVERLOADED.to_owned()),
                         PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
                         PeerResponse::Unknown { reason, .. } => {
                             return Err(outcome_unknown(head.spec, &reason));
@@ -181,8 +180,9 @@ async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
     };
     let members: Vec<_> =
         view.members().iter().filter(|it| it.is_persistent).filter(holds).collect();
-    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-    match persistence::ask(shared, &members, DiskRequest::Sync, deadline).await.contains(&None) {
+    let peers = shared.peers();
+    let replies = peers.ask_members(&members, DiskRequest::Sync, peers.usual_deadline()).await;
+    match replies.iter().any(|reply| !matches!(reply, Ok(Some(_)))) {
         true => Err(Error::TryAgain {
             reason: format!(
                 "A node of database {db} has not synced its disk; the key is where it was"

@@ -10,7 +10,7 @@ use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
 use super::settings;
-use crate::peer::scripts;
+use crate::peer::scripts::LongestFunction;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange};
 use crate::session::connection::state::ConnectionState;
 
@@ -48,14 +48,12 @@ pub(crate) async fn change(
 pub(crate) async fn stats(shared: &ConnectionState) -> BytesMut {
     let answers = match shared.mode {
         Mode::Cluster => Vec::new(),
-        Mode::Standalone | Mode::Unsharded => {
-            scripts::broadcast(&shared.node, &shared.worker, &[b"RUNNING"]).await
-        }
+        Mode::Standalone | Mode::Unsharded => shared.peers().broadcast(&LongestFunction).await,
     };
     let running = answers
-        .iter()
-        .filter(|it| it.items().next().is_some())
-        .map(|it| RunningFunction { request: it.items().collect(), duration_ms: it.count })
+        .into_iter()
+        .flatten()
+        .map(RunningFunction::from)
         .chain(shared.node.slots.busy.running_function())
         .max_by_key(|it| it.duration_ms);
     let version = shared.on_connection(|it| it.session.version).await.unwrap_or_default();

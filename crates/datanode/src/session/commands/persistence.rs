@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
 use annulet_commands::{Mode, SaveAction, Spec};
-use annulet_net::clock;
-use annulet_resp::{Error, Reply, Version, write_request};
+use annulet_resp::{Error, Reply, Version};
 use bytes::BytesMut;
 
-use crate::durability::persistence::{DiskReply, DiskRequest};
-use crate::peer::{PeerLinks, PeerResponse, exchange};
+use crate::peer::requests::DiskRequest;
 use crate::session::connection::state::ConnectionState;
 
 /// How often nodes are asked whether their snapshots have ended.
@@ -43,13 +41,8 @@ pub(crate) async fn run(
         )));
     }
     let ask_all = async |request| {
-        let replies = ask(
-            shared,
-            &members,
-            request,
-            clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms,
-        )
-        .await;
+        let peers = shared.peers();
+        let replies = peers.ask_members(&members, request, peers.usual_deadline()).await;
         let unreachable = |member: &MemberInfo| {
             Error::Other(format!(
                 "ERR the node {} does not answer; check it with \"annulet status\", and try again",
@@ -59,7 +52,7 @@ pub(crate) async fn run(
         members
             .iter()
             .zip(replies)
-            .map(|(member, reply)| reply.ok_or_else(|| unreachable(member)))
+            .map(|(member, reply)| reply.ok().flatten().ok_or_else(|| unreachable(member)))
             .collect::<Result<Vec<_>, _>>()
     };
     let started = ask_all(if action == SaveAction::LastSave {
@@ -95,38 +88,4 @@ pub(crate) async fn run(
         },
     }
     Ok(out)
-}
-
-/// Sends a request to the data directories of `members` at once, and returns their replies. `None` stands for a member without one,
-/// with a failed one, or without an answer by `deadline`, in boot milliseconds.
-pub(crate) async fn ask(
-    shared: &ConnectionState,
-    members: &[&MemberInfo],
-    request: DiskRequest,
-    deadline: u64,
-) -> Vec<Option<DiskReply>> {
-    let node = &shared.node;
-    let me = shared.node.topology.me();
-    let send = |member: &MemberInfo| {
-        let link = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
-        exchange(&link, deadline, |id, out| {
-            write_request(out, ["DISK", &id.to_string(), request.name()].map(str::as_bytes))
-        })
-    };
-    let answers: Vec<_> =
-        members.iter().map(|member| (member.node != me).then(|| send(member))).collect();
-    let mut replies = Vec::new();
-    for answer in answers {
-        let reply = async {
-            let Some(answer) = answer else {
-                return node.durability.answer_disk_request(request).await;
-            };
-            let PeerResponse::Gathered(parts) = answer.response().await else { return None };
-            DiskReply::decode(&parts.first()?.1)
-        };
-        replies.push(
-            tokio::time::timeout(crate::util::notify::until(deadline), reply).await.ok().flatten(),
-        );
-    }
-    replies
 }

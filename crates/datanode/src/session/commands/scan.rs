@@ -8,20 +8,17 @@ use std::rc::Rc;
 
 use annulet_commands::{Mode, ScanArgs, ScanCursor, ScanPage};
 use annulet_net::clock;
-use annulet_resp::{Error, Reply, write_request};
+use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
-use bytes::BytesMut;
 
 use crate::exec::call::NotRun;
 use crate::exec::scan::scan_local;
 use crate::node::Node;
-use crate::peer::wire::ScanRequest;
-use crate::peer::{PeerResponse, exchange};
+use crate::peer::requests::{AskError, Scan};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::state::{ConnectionState, Request};
 use crate::session::retry::{Retry, WaitReason};
-use crate::session::routing::forward;
 
 /// Runs one call of SCAN.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
@@ -82,28 +79,20 @@ async fn scan_at_owner(
             .await?;
         return Ok(WaitReason::Unavailable);
     }
-    let Some(route) = forward::route(shared, &view, cursor.slot()) else {
-        return Ok(WaitReason::NoOwner);
-    };
-    let mut request = BytesMut::new();
-    write_request(&mut request, scanned.rest(scan, command.args.as_args()).as_args().iter());
-    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-    let answer = exchange(&route.owner, deadline, |id, out| {
-        ScanRequest { id, db: command.head.db, last, request: &request }.encode(out);
-    });
-    match answer.response().await {
-        PeerResponse::Gathered(parts) => {
-            let part = parts.first().and_then(|(_, result)| ScanPage::decode(result));
-            match part.is_some_and(|part| scanned.advance(&part)) {
-                true => Ok(WaitReason::Unavailable),
-                false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
-            }
-        }
-        PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
+    let Some(owner) = view.owner_member(cursor.slot()) else { return Ok(WaitReason::NoOwner) };
+    let rest = scanned.rest(scan, command.args.as_args());
+    let request = Scan { db: command.head.db, last, command: rest };
+    let peers = shared.peers();
+    match peers.send(owner, &request, peers.usual_deadline()).response().await {
+        Ok(page) => match scanned.advance(&page) {
+            true => Ok(WaitReason::Unavailable),
+            false => Err(Error::Other("ERR unexpected reply from another node".to_owned())),
+        },
+        Err(AskError::Unsent(reason) | AskError::Unknown(reason)) => {
             Ok(WaitReason::Unreachable(reason))
         }
-        PeerResponse::Reply(failed) => Err(failed.to_error()),
-        PeerResponse::NotOwner => Ok(WaitReason::Unavailable),
+        Err(AskError::Expired) => Ok(WaitReason::Unavailable),
+        Err(AskError::Failed(error)) => Err(error),
     }
 }
 

@@ -3,22 +3,19 @@
 use std::rc::Rc;
 
 use annulet_commands::{Mode, PartialResult, Run};
-use annulet_net::clock;
-use annulet_resp::{Error, Reply, write_request};
-use annulet_ring::{Slot, SlotSet};
+use annulet_resp::{Error, Reply};
+use annulet_ring::SlotSet;
 use annulet_store::Db;
 use bytes::BytesMut;
 
 use crate::exec::call::RequestHead;
 use crate::exec::call::outcome_unknown;
 use crate::exec::gather::gather_local;
-use crate::peer::wire::GatherRequest;
-use crate::peer::{PeerResponse, exchange};
+use crate::peer::requests::{AskError, Gather, GatherPart, OwnerRequests};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::state::{ConnectionState, Request};
 use crate::session::retry::{Retry, WaitReason};
-use crate::session::routing::owners::{OwnerGroups, by_owner};
 use crate::util::time_slice::TimeSlice;
 
 /// Items that are written between two reads of the clock.
@@ -106,45 +103,32 @@ async fn round(
     command: &BarrierCommand,
     rounds: &mut GatherProgress,
 ) -> Result<bool, Error> {
-    let OwnerGroups { local, remote, unreachable } =
-        by_owner::<SlotSet, Slot>(shared, rounds.todo.iter().map(|slot| (slot, slot)));
-    let mut request = BytesMut::new();
-    write_request(&mut request, command.args.as_args().iter());
-    // Each part of an answer extends the time by as much again.
-    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-    let mut asked = Vec::new();
-    for (route, slots) in remote {
-        let answer = exchange(&route.owner, deadline, |id, out| {
-            GatherRequest {
-                id,
-                db: command.head.db,
-                topology: route.topology,
-                slots: slots.clone(),
-                request: &request,
-            }
-            .encode(out);
-        });
-        asked.push((answer, slots));
-    }
-    let mut all_in_reach = unreachable.is_empty();
+    let request_for = |slots, topology| Gather {
+        db: command.head.db,
+        topology,
+        slots,
+        command: command.args.clone(),
+    };
+    let peers = shared.peers();
+    let OwnerRequests { local, remote, are_all_owned } =
+        peers.send_to_owners(&rounds.todo, peers.usual_deadline(), request_for);
+    let mut all_in_reach = are_all_owned;
     let mut failure = gather(shared, command, &local, rounds).await.err();
-    for (answer, slots) in asked {
-        match answer.response().await {
-            PeerResponse::Gathered(parts) => take(parts, &slots, rounds)?,
+    for (slots, call) in remote {
+        let (parts, outcome) = call.parts().await;
+        match outcome {
+            Ok(()) => take(parts, &slots, rounds)?,
             // A node that did not answer may still run the command; a retry would hide that from the client.
-            PeerResponse::Unknown { reason, .. } if command.head.spec.is_write() => {
+            Err(AskError::Unknown(reason)) if command.head.spec.is_write() => {
                 failure = Some(outcome_unknown(command.head.spec, &reason));
             }
             // Reads may run twice on a slot.
-            PeerResponse::Unknown { parts, .. } => {
+            Err(AskError::Unknown(_)) => {
                 take(parts, &slots, rounds)?;
                 all_in_reach = false;
             }
-            PeerResponse::Unsent(_) => all_in_reach = false,
-            PeerResponse::Reply(failed) => {
-                failure = Some(partial_failure(&command.head, failed.to_error()))
-            }
-            PeerResponse::NotOwner => {}
+            Err(AskError::Unsent(_) | AskError::Expired) => all_in_reach = false,
+            Err(AskError::Failed(error)) => failure = Some(partial_failure(&command.head, error)),
         }
     }
     // All other parts have ended: later requests of the client run after them.
@@ -152,16 +136,12 @@ async fn round(
 }
 
 /// Adds the results of another node.
-fn take(
-    parts: Vec<(SlotSet, Vec<u8>)>,
-    asked: &SlotSet,
-    rounds: &mut GatherProgress,
-) -> Result<(), Error> {
-    let garbled = || Error::Other("ERR unexpected reply from another node".to_owned());
-    for (done, result) in parts {
-        let gather = PartialResult::decode(&result)
-            .filter(|_| done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)));
-        rounds.total.absorb(gather.ok_or_else(garbled)?);
+fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) -> Result<(), Error> {
+    for GatherPart { done, result } in parts {
+        if !done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)) {
+            return Err(Error::Other("ERR unexpected reply from another node".to_owned()));
+        }
+        rounds.total.absorb(result);
         rounds.todo.difference_with(&done);
     }
     Ok(())

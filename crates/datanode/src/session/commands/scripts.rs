@@ -10,7 +10,7 @@ use bytes::BytesMut;
 
 use super::{functions, keyless};
 use crate::node::Node;
-use crate::peer::scripts;
+use crate::peer::scripts::{self, FlushScripts, KillScripts, ScriptText, StoreScript};
 use crate::session::connection::state::{ConnectionState, Request};
 use crate::state::slots::busy::KillScope;
 use crate::util::notify::Cancellation;
@@ -37,7 +37,6 @@ pub(crate) async fn run(
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {
     let node = &shared.node;
-    let worker = &shared.worker;
     match spec.name {
         _ if FunctionChange::is_made_by(spec) => functions::change(shared, spec, args).await,
         "function|stats" => Ok(functions::stats(shared).await),
@@ -51,15 +50,10 @@ pub(crate) async fn run(
             loop {
                 // The clocks count whole milliseconds, and may differ by some.
                 let waited_ms = (clock::boot_millis() - sent_ms).saturating_sub(KILL_POLL_MS);
-                let words = ["KILL".to_owned(), (scope as u8).to_string(), waited_ms.to_string()];
-                let local = scripts::kill(node, scope, waited_ms);
-                let others =
-                    scripts::broadcast(node, worker, &words.each_ref().map(String::as_bytes)).await;
-                match others
-                    .iter()
-                    .map(|answer| KillOutcome::of_number(answer.count))
-                    .fold(local, KillOutcome::max)
-                {
+                let request = KillScripts { scope, waited_ms };
+                let local = request.run(node);
+                let others = shared.peers().broadcast(&request).await;
+                match others.into_iter().fold(local, KillOutcome::max) {
                     KillOutcome::BelowThreshold => {
                         tokio::time::sleep(Duration::from_millis(KILL_POLL_MS)).await
                     }
@@ -79,7 +73,7 @@ pub(crate) async fn run(
             compile(node, args.at(2)).await?;
             let sha1 = node.scripts.cache.insert(args.at(2), true)?.sha1();
             if let Some(cached) = node.scripts.cache.find(sha1) {
-                scripts::broadcast(node, worker, &[b"STORE", &scripts::encode(&cached)]).await;
+                shared.peers().broadcast(&StoreScript(ScriptText::of(&cached))).await;
             }
             let mut out = BytesMut::new();
             Reply::new(&mut out, Version::default()).bulk(sha1.to_string().as_bytes());
@@ -88,7 +82,7 @@ pub(crate) async fn run(
         name => {
             let reply = keyless::run_on_connection(shared, spec, args).await?;
             if name == "script|flush" {
-                scripts::broadcast(node, worker, &[b"FLUSH"]).await;
+                shared.peers().broadcast(&FlushScripts).await;
             }
             Ok(reply)
         }

@@ -5,14 +5,11 @@ use std::time::Duration;
 use annulet_cluster::message::MemberInfo;
 use annulet_cluster::settings::{ACL, CLIENT_PAUSE, FUNCTIONS};
 use annulet_net::clock;
-use annulet_resp::{Error, write_request};
+use annulet_resp::Error;
 
-use crate::peer::{PeerLinks, PeerResponse, exchange};
-use crate::reconfiguration::assignment;
+use crate::peer::requests::AppliedVersion;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 use crate::session::connection::state::ConnectionState;
-use crate::util::notify::until;
-use crate::util::parse::words;
 
 /// How often nodes are asked whether they have applied a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -63,21 +60,7 @@ async fn applied_version(
     member: &MemberInfo,
     is_pause: bool,
 ) -> Option<u64> {
-    if member.node == shared.node.topology.me() {
-        return Some(assignment::applied_version(&shared.node, is_pause));
-    }
+    let request = AppliedVersion { includes_pause: is_pause };
     let deadline = clock::boot_millis() + ROUND_MS;
-    let link = shared.worker.local::<PeerLinks>().to(&shared.node, &shared.worker, member);
-    let answer = exchange(&link, deadline, |id, out| {
-        write_request(
-            out,
-            ["VERSION", &id.to_string(), if is_pause { "1" } else { "0" }].map(str::as_bytes),
-        )
-    });
-    let PeerResponse::Gathered(parts) =
-        tokio::time::timeout(until(deadline), answer.response()).await.ok()?
-    else {
-        return None;
-    };
-    words(&parts.first()?.1).map(|[version]| version)
+    shared.peers().ask_members(&[member], request, deadline).await.pop()?.ok()
 }

@@ -5,24 +5,23 @@ use std::rc::Rc;
 
 use annulet_commands::{Group, Run};
 use annulet_net::clock;
-use annulet_resp::{Reply, write_request};
+use annulet_resp::Reply;
 use annulet_ring::{NodeRef, Slot, SlotSet};
 use smallvec::SmallVec;
 
-use super::{keyless, persistence};
-use crate::durability::persistence::DiskRequest;
-use crate::exec::wait::count_acknowledgements;
-use crate::peer::{PeerResponse, exchange};
+use super::keyless;
+use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::barrier;
 use crate::session::connection::state::{ConnectionState, Request};
-use crate::session::routing::owners::{OwnerGroups, by_owner};
 use crate::util::notify;
-use crate::util::parse::{number, words};
+use crate::util::parse::number;
 
 /// The number of slots that a connection remembers one by one. Beyond it, all slots count as written.
 const WRITTEN_SLOTS_MAX: usize = 8;
 /// How long an owner waits for all of its replicas before it answers with those that it has, in milliseconds.
 const ROUND_MS_MAX: u64 = 100;
+/// After an owner has stopped waiting for its replicas, its answer may take this many milliseconds to arrive.
+const ANSWER_MS_MAX: u64 = 350;
 /// Pause before the owners are asked again, in milliseconds.
 const PAUSE_MS: u64 = 10;
 
@@ -208,9 +207,12 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
     };
     let members: Vec<_> = view.members().iter().filter(|member| holds(&member.node)).collect();
     let deadline = deadline.min(now_ms + node.settings.initial.forward_timeout_ms);
-    let replies = persistence::ask(shared, &members, DiskRequest::Sync, deadline).await;
+    let replies = shared.peers().ask_members(&members, DiskRequest::Sync, deadline).await;
     let has_synced = |node: &NodeRef| {
-        members.iter().zip(&replies).any(|(member, reply)| member.node == *node && reply.is_some())
+        members
+            .iter()
+            .zip(&replies)
+            .any(|(member, reply)| member.node == *node && matches!(reply, Ok(Some(_))))
     };
     let unsynced_replicas =
         |slot| view.replicas(slot).iter().filter(|it| !has_synced(it)).count() as u64;
@@ -222,27 +224,8 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
 
 /// Returns the lowest number of replicas that have all present records of one of the slots. An owner that does not answer counts 0.
 async fn count_replicas(shared: &ConnectionState, slots: &SlotSet, budget_ms: u64) -> u64 {
-    let OwnerGroups::<SlotSet> { local, remote, unreachable } =
-        by_owner(shared, slots.iter().map(|slot| (slot, slot)));
-    let deadline = clock::boot_millis() + budget_ms + ROUND_MS_MAX;
-    let answers: Vec<_> = remote
-        .iter()
-        .map(|(route, slots)| {
-            exchange(&route.owner, deadline, |id, out| {
-                let words =
-                    ["WAIT".to_owned(), id.to_string(), budget_ms.to_string(), slots.to_string()];
-                write_request(out, words.iter().map(String::as_bytes));
-            })
-        })
-        .collect();
-    let mut count = if unreachable.is_empty() { u64::MAX } else { 0 };
-    if !local.is_empty() {
-        count = count.min(count_acknowledgements(&shared.node, &local, budget_ms).await);
-    }
-    for answer in answers {
-        let PeerResponse::Gathered(parts) = answer.response().await else { return 0 };
-        count = count
-            .min(parts.first().and_then(|(_, result)| words(result)).map_or(0, |[count]| count));
-    }
-    count
+    let deadline = clock::boot_millis() + budget_ms + ANSWER_MS_MAX;
+    let request_for = |slots| CountReplicas { slots, budget_ms };
+    let counts = shared.peers().ask_owners(slots, deadline, request_for).await;
+    counts.into_iter().map(|count| count.unwrap_or(0)).min().unwrap_or(0)
 }

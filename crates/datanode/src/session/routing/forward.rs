@@ -332,7 +332,7 @@ impl ResponseHandler for ConnectionState {
             LinkResponse::Unknown { reason, may_fail_over } => {
                 self.give_up(id, reason, may_fail_over)
             }
-            LinkResponse::Gathered(_) => self.give_up(id, "unexpected response", true),
+            LinkResponse::Answer(_) => self.give_up(id, "unexpected response", true),
         }
         self.wake.raise();
         self.count();

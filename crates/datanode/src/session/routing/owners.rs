@@ -6,8 +6,16 @@ use annulet_ring::{NodeRef, Slot};
 
 use super::forward;
 use crate::peer::PeerLink;
+use crate::peer::requests::Peers;
 use crate::session::connection::frame::Route;
 use crate::session::connection::state::ConnectionState;
+
+impl ConnectionState {
+    /// Returns the handle with which this connection sends typed requests to the members of the cluster.
+    pub(crate) fn peers(&self) -> Peers<'_> {
+        Peers::new(&self.node, &self.worker)
+    }
+}
 
 /// Items of this node, of other nodes, and those whose owner is unknown or out of reach.
 pub(crate) struct OwnerGroups<C> {

@@ -20,7 +20,7 @@ use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
 use crate::exec::stall;
 use crate::peer::scripts::fetch_and_offload;
-use crate::peer::wire::{ForwardRequest, LIMITS};
+use crate::peer::wire::{ForwardRequest, LIMITS, OVERLOADED};
 use crate::peer::{PeerLink, PeerResponse, PendingResponse, exchange};
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::failover::InDoubtRequest;
@@ -199,7 +199,7 @@ async fn round(
     for (answer, owner, keys) in sent {
         match answer.response().await {
             PeerResponse::Reply(reply) => replies.push((keys, reply)),
-            PeerResponse::NotOwner | PeerResponse::Gathered(..) => {
+            PeerResponse::NotOwner | PeerResponse::Answer(..) => {
                 left.extend(keys);
                 wait_reason = WaitReason::Unavailable;
             }
@@ -212,6 +212,10 @@ async fn round(
                 wait_reason = WaitReason::Unreachable(reason.clone());
                 shared.note_in_doubt(index, InDoubtRequest { spec, slot, owner, sent, reason });
                 left.extend(keys);
+            }
+            PeerResponse::Overloaded => {
+                left.extend(keys);
+                wait_reason = WaitReason::Unreachable(OVERLOADED.to_owned());
             }
             PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
                 left.extend(keys);

@@ -15,6 +15,7 @@ use annulet_resp::{Args, Error, OwnedArgs};
 use annulet_ring::Slot;
 use annulet_store::{DATABASES, Db, OwnedEntries};
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
 use super::SlotLock;
@@ -83,7 +84,7 @@ pub(crate) struct OffloadedCall {
 }
 
 /// Which busy commands are killed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum KillScope {
     /// SCRIPT KILL: scripts and functions that have not written.
     Scripts,
@@ -91,13 +92,6 @@ pub(crate) enum KillScope {
     Forced,
     /// FUNCTION KILL: functions that have not written.
     Functions,
-}
-
-impl KillScope {
-    /// Returns the scope with this number, which is what `as` makes of it.
-    pub(crate) fn of_number(number: u64) -> Option<Self> {
-        [Self::Scripts, Self::Forced, Self::Functions].into_iter().find(|it| *it as u64 == number)
-    }
 }
 
 /// Why a script or a transaction has to be rolled back.

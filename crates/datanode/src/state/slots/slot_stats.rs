@@ -2,6 +2,7 @@
 
 use annulet_cluster::slot::Slot as SlotRole;
 use annulet_store::{DATABASES, Db, Entries, SlotGuard};
+use serde::{Deserialize, Serialize};
 
 /// Counts of a slot at one moment.
 #[derive(Debug, Clone, Copy)]
@@ -20,7 +21,7 @@ pub(crate) struct SlotStats {
 }
 
 /// The contents of one database.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Default, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct KeyCounts {
     pub(crate) keys: u64,
     /// Keys that have a deadline.

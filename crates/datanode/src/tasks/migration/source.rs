@@ -19,8 +19,10 @@ use super::export::{BatchExport, FrozenBatch};
 use super::frames::{ImportRefusal, TargetResponse};
 use super::freeze_permit::FreezeTicket;
 use crate::node::Node;
+use crate::peer::open;
+use crate::peer::requests::codec;
+use crate::peer::scripts::ScriptText;
 use crate::peer::wire::{LIMITS, LinkPurpose};
-use crate::peer::{open, scripts};
 use crate::state::network::ControlLinkState;
 use crate::state::stats;
 use crate::util::socket::{IoOutcome, Socket};
@@ -422,7 +424,8 @@ impl MigrationStream<'_> {
         let sent = &self.node.migration.scripts_sent;
         let mut sequence = sent.lock().get(&self.target).copied().unwrap_or_default();
         for cached in self.node.scripts.cache.inserted_after(sequence) {
-            write_request(&mut socket.output, [b"SCRIPT", &scripts::encode(&cached)[..]]);
+            let script = codec::encode(&ScriptText::of(&cached));
+            write_request(&mut socket.output, [b"SCRIPT", &script[..]]);
             sequence = cached.sequence;
         }
         self.export.learn(self.overcommit_bytes, self.is_urgent).encode(&mut socket.output);

@@ -27,6 +27,8 @@ use crate::memory;
 use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
+use crate::peer::requests::codec;
+use crate::peer::scripts::ScriptText;
 use crate::peer::wire::LIMITS;
 use crate::reconfiguration::assignment;
 use crate::state::lock_time::measured;
@@ -171,7 +173,7 @@ impl Importer<'_> {
             // Frames that were under way when the batch was refused.
             b"DATA" | b"MARK" | b"WATCHED" | b"FIN" if self.batch.is_none() => {}
             b"SCRIPT" if args.len() == 2 => {
-                drop(crate::peer::scripts::store(self.node, args.at(1)))
+                codec::decode::<ScriptText>(args.at(1)).ok_or_else(garbled)?.store(self.node);
             }
             b"LEARN" => {
                 self.learn(&ImportOfferFrame::decode(args).ok_or_else(garbled)?)?;

@@ -2,6 +2,7 @@
 
 use annulet_ring::Slot;
 use annulet_store::ScanStep;
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 /// The position of a scan: a slot, and a position in it that the store defines.
 ///
@@ -46,6 +47,19 @@ impl ScanCursor {
     pub fn decode(number: u64) -> Option<Self> {
         let slot = u16::try_from(number >> ScanStep::POSITION_BITS).ok().and_then(Slot::new)?;
         Some(Self { slot, position: number & ((1 << ScanStep::POSITION_BITS) - 1) })
+    }
+}
+
+impl Serialize for ScanCursor {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.encode().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for ScanCursor {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let cursor = Self::decode(u64::deserialize(deserializer)?);
+        cursor.ok_or_else(|| de::Error::custom("the cursor names no slot"))
     }
 }
 

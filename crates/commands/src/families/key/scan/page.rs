@@ -1,23 +1,20 @@
-//! The progress of a call of SCAN, and its encoding between nodes.
-//!
-//! Encoded: the next cursor as 8 bytes, little endian, all ones at the end; then the gather. The end is not 0 as for clients,
-//! since a node that cannot do anything returns the cursor that it was given, which may be 0.
+//! The progress of a call of SCAN, which one node can pass to another.
 
 use annulet_resp::{Args, OwnedArgs, Reply};
+use serde::{Deserialize, Serialize};
 
 use super::{ScanArgs, ScanCursor};
 use crate::api::partial_result::PartialResult;
 
-const CURSOR_BYTES: usize = 8;
-const END: u64 = u64::MAX;
-
 /// The progress of a call.
+#[derive(Serialize, Deserialize)]
 pub struct ScanPage {
     /// Where to continue; `None` after the last slot.
     pub next: Option<ScanCursor>,
     /// The keys; its count is the number of entries looked at.
     pub gather: PartialResult,
     /// Entries of other databases that were passed since the count last rose for them.
+    #[serde(skip)]
     pub(super) skipped: usize,
 }
 
@@ -56,22 +53,6 @@ impl ScanPage {
         reply.bulk(itoa::Buffer::new().format(self.number()).as_bytes());
         reply.array(self.gather.items_len());
         self.gather.items().for_each(|key| reply.bulk(key));
-    }
-
-    /// Appends the encoded form.
-    pub fn encode(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.next.map_or(END, ScanCursor::encode).to_le_bytes());
-        self.gather.encode(out);
-    }
-
-    /// Reads the encoded form; `None` when the bytes are not one.
-    pub fn decode(encoded: &[u8]) -> Option<Self> {
-        let (number, gather) = encoded.split_first_chunk::<CURSOR_BYTES>()?;
-        let next = match u64::from_le_bytes(*number) {
-            END => None,
-            number => Some(ScanCursor::decode(number)?),
-        };
-        Some(Self { next, gather: PartialResult::decode(gather)?, skipped: 0 })
     }
 
     fn number(&self) -> u64 {
@@ -114,19 +95,6 @@ mod tests {
             self.next = None;
             self
         }
-    }
-
-    #[test]
-    fn what_is_encoded_is_decoded() {
-        for part in [page(7, "k"), page(7, "").ended(), page(0, "the beginning")] {
-            let mut bytes = Vec::new();
-            part.encode(&mut bytes);
-            let decoded = ScanPage::decode(&bytes).unwrap();
-            assert_eq!(decoded.next, part.next);
-            assert_eq!((written(&decoded), decoded.gather.count), (written(&part), 3));
-        }
-        assert!(ScanPage::decode(b"short").is_none());
-        assert!(ScanPage::decode(&[0xfe; 16]).is_none());
     }
 
     #[test]

@@ -31,21 +31,14 @@ fn every_frame_reads_as_it_was_written() {
     assert_eq!(ForwardRequest::decode(reparsed(&out).as_args()), Some(forward));
 
     let mut out = BytesMut::new();
-    let slots = "0-99,16383".parse().expect("slots");
-    let gather = GatherRequest { id: 1, db: Db::default(), topology: 7, slots, request: b"x" };
-    gather.encode(&mut out);
-    assert_eq!(GatherRequest::decode(reparsed(&out).as_args()), Some(gather));
+    let call = CallFrame { id: 3, name: "Scan", body: b"\xff\r\n" };
+    call.encode(&mut out);
+    assert_eq!(CallFrame::decode(reparsed(&out).as_args()), Some(call));
 
     let mut out = BytesMut::new();
-    let scan = ScanRequest { id: 3, db: Db::default(), last: Slot::LAST, request: b"x" };
-    scan.encode(&mut out);
-    assert_eq!(ScanRequest::decode(reparsed(&out).as_args()), Some(scan));
-
-    let mut out = BytesMut::new();
-    let slots = "7".parse().expect("slots");
-    let gathered = GatherResponse { id: 1, last: false, slots, result: b"x" };
-    gathered.encode(&mut out);
-    assert_eq!(GatherResponse::decode(reparsed(&out).as_args()), Some(gathered));
+    let answer = AnswerFrame { id: 1, is_last: false, body: b"x" };
+    answer.encode(&mut out);
+    assert_eq!(AnswerFrame::decode(reparsed(&out).as_args()), Some(answer));
 
     let mut out = BytesMut::new();
     let node = NodeRef { id: NodeId::new("a:1").expect("an id"), inc: Incarnation(7) };

@@ -1,0 +1,68 @@
+//! Serializes typed requests and their responses with postcard, a compact binary format for serde.
+//!
+//! The inner modules serialize types of crates that do not use serde. A field selects such a module with `#[serde(with = "...")]`.
+
+use serde::de::{self, DeserializeOwned};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+/// Serializes a request or a response.
+pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(value).expect("every sequence in a request or response knows its length")
+}
+
+/// Deserializes a request or a response. Returns `None` unless the bytes are exactly one value of the type.
+///
+/// The memory that this takes is proportional to the number of bytes, whatever lengths the bytes claim.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
+    rest.is_empty().then_some(value)
+}
+
+/// Serializes a database as its code, which is a number from 0 to 31.
+pub(super) mod db {
+    use annulet_store::Db;
+
+    use super::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+    pub(crate) fn serialize<S: Serializer>(db: &Db, to: S) -> Result<S::Ok, S::Error> {
+        db.code().serialize(to)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Db, D::Error> {
+        Db::of_code(u8::deserialize(from)?).ok_or_else(|| de::Error::custom("no such database"))
+    }
+}
+
+/// Serializes a command with its arguments as one byte string, in the RESP form that clients send.
+pub(super) mod command {
+    use annulet_resp::{OwnedArgs, write_request};
+    use bytes::BytesMut;
+
+    use super::{Deserialize, Deserializer, Serializer, de};
+    use crate::peer::link::wire::parse_request;
+
+    pub(crate) fn serialize<S: Serializer>(args: &OwnedArgs, to: S) -> Result<S::Ok, S::Error> {
+        let mut encoded = BytesMut::new();
+        write_request(&mut encoded, args.as_args().iter());
+        to.serialize_bytes(&encoded)
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<OwnedArgs, D::Error> {
+        parse_request(<&[u8]>::deserialize(from)?).ok_or_else(|| de::Error::custom("not a command"))
+    }
+}
+
+/// Serializes the SHA1 of a script as 40 hexadecimal digits.
+pub(super) mod sha1 {
+    use annulet_commands::Sha1;
+
+    use super::{Deserialize, Deserializer, Serializer, de};
+
+    pub(crate) fn serialize<S: Serializer>(sha1: &Sha1, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_bytes(sha1.to_string().as_bytes())
+    }
+
+    pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Sha1, D::Error> {
+        Sha1::from_hex(<&[u8]>::deserialize(from)?).ok_or_else(|| de::Error::custom("not a SHA1"))
+    }
+}

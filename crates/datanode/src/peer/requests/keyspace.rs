@@ -1,0 +1,120 @@
+//! Requests for commands that concern the keys of all nodes, such as KEYS, FLUSHALL, SCAN and INFO.
+
+use annulet_commands::{PartialResult, Run, ScanArgs, ScanPage, resolve};
+use annulet_resp::{Error, OwnedArgs, Version};
+use annulet_ring::{Slot, SlotSet};
+use annulet_store::Db;
+use serde::{Deserialize, Serialize};
+
+use super::codec;
+use super::request::PeerRequest;
+use crate::exec::call::{OwnedCall, RequestHead};
+use crate::exec::gather::{PartialGather, gather_local};
+use crate::exec::scan::scan_local;
+use crate::memory::database_sizes::UnshardedDbSizes;
+use crate::node::Node;
+
+/// Asks a node to run a command such as KEYS or FLUSHALL on those of the given slots that it serves.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Gather {
+    #[serde(with = "codec::db")]
+    pub(crate) db: Db,
+    /// The topology version in which the sender has looked up the owner. The receiver skips slots that it has acquired since then.
+    pub(crate) topology: u64,
+    pub(crate) slots: SlotSet,
+    #[serde(with = "codec::command")]
+    pub(crate) command: OwnedArgs,
+}
+
+/// One part of the response to a [`Gather`] request. A node that takes long sends a part about every 500 ms.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct GatherPart {
+    /// The slots on which the command has run since the previous part.
+    pub(crate) done: SlotSet,
+    /// The combined result of the command on the slots in `done`.
+    pub(crate) result: PartialResult,
+}
+
+impl From<PartialGather> for GatherPart {
+    fn from(part: PartialGather) -> Self {
+        Self { done: part.done, result: part.gather }
+    }
+}
+
+impl PeerRequest for Gather {
+    const NAME: &'static str = "Gather";
+    const MAY_WAIT: bool = true;
+    type Response = GatherPart;
+
+    fn expires(&self) -> bool {
+        resolve(self.command.as_args()).is_ok_and(|spec| spec.is_write())
+    }
+
+    async fn handle(
+        self,
+        node: &Node,
+        mut send_part: impl FnMut(GatherPart),
+    ) -> Result<GatherPart, Error> {
+        let spec = resolve(self.command.as_args())?;
+        let Run::Slots { .. } = spec.run else { return Err(wrong_command()) };
+        let head = RequestHead { spec, db: self.db, version: Version::Resp2 };
+        let call = OwnedCall { routed_by: self.topology, ..OwnedCall::new(head, self.command) };
+        let rest =
+            gather_local(node, &call.call(), &self.slots, |part| send_part(part.into())).await?;
+        Ok(rest.into())
+    }
+}
+
+/// Asks a node to continue a SCAN, from the slot of the cursor through the following slots that it serves.
+///
+/// The cursor in the response shows where the node has stopped. An unchanged cursor means that the node does not serve that slot now.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Scan {
+    #[serde(with = "codec::db")]
+    pub(crate) db: Db,
+    /// The receiver scans no slot after this one.
+    pub(crate) last: Slot,
+    /// A SCAN command that has the current cursor and the remaining COUNT.
+    #[serde(with = "codec::command")]
+    pub(crate) command: OwnedArgs,
+}
+
+impl PeerRequest for Scan {
+    const NAME: &'static str = "Scan";
+    const MAY_WAIT: bool = true;
+    type Response = ScanPage;
+
+    async fn handle(self, node: &Node, _: impl FnMut(ScanPage)) -> Result<ScanPage, Error> {
+        let args = self.command.as_args();
+        let spec = resolve(args)?;
+        let Run::Scan = spec.run else { return Err(wrong_command()) };
+        let scan = ScanArgs::parse(args)?;
+        let mut page = ScanPage::at(scan.cursor);
+        let call = RequestHead { spec, db: self.db, version: Version::Resp2 }.call(args);
+        scan_local(node, &call, &scan, self.last, &mut page).await?;
+        Ok(page)
+    }
+}
+
+/// Asks a node how many keys the unsharded databases that it serves have. INFO sends this request.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct CountDatabases;
+
+impl PeerRequest for CountDatabases {
+    const NAME: &'static str = "CountDatabases";
+    type Response = UnshardedDbSizes;
+
+    async fn handle(
+        self,
+        node: &Node,
+        _: impl FnMut(UnshardedDbSizes),
+    ) -> Result<UnshardedDbSizes, Error> {
+        let mut counts = UnshardedDbSizes::default();
+        counts.count_local(&node.memory);
+        Ok(counts)
+    }
+}
+
+fn wrong_command() -> Error {
+    Error::Other("ERR unexpected request from another node".to_owned())
+}
