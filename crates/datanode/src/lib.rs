@@ -44,5 +44,5 @@ mod tests;
 mod util;
 
 pub use config::{Config, ConfigError, ListenAddresses, Password, ResolvedAddresses};
-pub use server::start::{DataNode, DrainError, StartError};
+pub use server::start::{CloseError, DataNode, DrainError, StartError};
 pub use state::workers::Workers;

@@ -26,6 +26,7 @@ pub(crate) mod server;
 pub(crate) use self::forwarded::{DeferReason, DeferredSlots};
 pub(crate) use self::link::client::{LinkResponse, PeerLink, PeerLinks, ResponseHandler};
 pub(crate) use self::link::connect::open;
+pub(crate) use self::link::error::ConnectError;
 pub(crate) use self::link::exchange::{PeerResponse, PendingResponse, exchange};
 pub(crate) use self::link::reachability::retry as retry_unreachable;
 pub(crate) use self::link::{reachability, wire};

@@ -112,10 +112,8 @@ async fn stop_request(signals: &mut StopSignals, node: &DataNode) -> String {
 }
 
 /// Returns the error of a node that stops although its log cannot be synced.
-pub(super) fn unsynced_error(reason: String) -> CliError {
-    CliError::Failed(format!(
-        "stopped, but the last writes may be lost: the log cannot be synced: {reason}"
-    ))
+pub(super) fn unsynced_error(error: annulet_datanode::CloseError) -> CliError {
+    CliError::Failed(format!("stopped, but the last writes may be lost: {error}"))
 }
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.

@@ -2,6 +2,7 @@
 
 pub(super) mod client;
 pub(super) mod connect;
+pub(super) mod error;
 pub(super) mod exchange;
 pub(super) mod expiry;
 pub(super) mod fragments;

@@ -16,6 +16,7 @@ use tracing::Instrument;
 
 use super::forwarded::FrameHeader;
 use super::forwarded::deferred_replies::{DeferredReplies, fills_link, run_pending, spawn};
+use super::link::error::LinkError;
 use super::link::expiry::ReceiverClock;
 use super::link::fragments::FrameAssembler;
 use super::link::wire::blocking::{BlockRequest, encode_outcome};
@@ -63,7 +64,7 @@ async fn answer_link(
     mut socket: Socket,
     mut link_clock: ReceiverClock,
     deferred: &Rc<DeferredReplies>,
-) -> Result<(), String> {
+) -> Result<(), LinkError> {
     let mut parser = RequestParser::new(LIMITS);
     let mut stop = node.lifecycle.stop.subscribe();
     let mut deposed = node.lifecycle.deposed.subscribe();
@@ -89,15 +90,14 @@ async fn answer_link(
             )?;
         }
         time_slice::turn().await;
-        let has_more =
-            deferred.ready.borrow_mut().write(&mut socket).map_err(|error| error.to_string())?;
+        let has_more = deferred.ready.borrow_mut().write(&mut socket)?;
         deferred.follow(socket.output.len());
         let more =
             has_more || if full { !is_full(node, &socket, deferred) } else { missing.is_none() };
         tokio::select! {
             biased;
             turn = socket.turn(!full, missing.unwrap_or(0)) => {
-                if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
+                if turn? == IoOutcome::Closed {
                     return Ok(());
                 }
             }
@@ -105,7 +105,7 @@ async fn answer_link(
             () = &mut stopped => return Ok(()),
             () = tokio::task::yield_now(), if more => {}
             () = tokio::time::sleep(UNREAD_TIMEOUT), if !socket.output.is_empty() => {
-                return Err(format!("it has taken no answers for {UNREAD_TIMEOUT:?}"));
+                return Err(LinkError::NotReading(UNREAD_TIMEOUT));
             }
         }
         deferred.follow(socket.output.len());
@@ -126,13 +126,13 @@ fn take_requests(
     (parser, fragments): (&mut RequestParser, &mut FrameAssembler),
     link_clock: &mut ReceiverClock,
     deferred: &Rc<DeferredReplies>,
-) -> Result<Option<usize>, String> {
+) -> Result<Option<usize>, LinkError> {
     let began_micros = clock::unix_micros();
     while !is_full(node, socket, deferred)
         && clock::unix_micros().abs_diff(began_micros) < TURN_MICROS_MAX
     {
         let input = &mut socket.input;
-        match parser.parse(input).map_err(|error| error.to_string())? {
+        match parser.parse(input)? {
             Progress::Incomplete { missing_bytes_min } => return Ok(Some(missing_bytes_min)),
             Progress::Request { length, .. } => {
                 let args = parser.args(input);
@@ -155,7 +155,7 @@ fn take_requests(
                     }),
                     _ => take_request(node, args, has_expired, deferred),
                 };
-                taken.ok_or("it sent an unexpected frame")?;
+                taken.ok_or(LinkError::UnexpectedFrame)?;
                 input.advance(length);
             }
         }

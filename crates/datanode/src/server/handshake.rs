@@ -3,6 +3,7 @@
 //! This runs on the control runtime, so that probes are answered and nodes are accepted while every worker is busy.
 //! Then the connection moves to a worker or to a thread for migrations.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,7 +13,7 @@ use annulet_net::secret::ServerHandshake;
 use annulet_net::tcp::{self, TcpListener, TcpStream};
 use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit, clock};
-use annulet_resp::{Args, Limits, Progress, RequestParser, write_request};
+use annulet_resp::{Args, Limits, Progress, ProtocolError, RequestParser, write_request};
 use annulet_store::UnixMillis;
 use bytes::{Buf, BytesMut};
 
@@ -63,18 +64,22 @@ pub(crate) fn listen(node: &Arc<Node>, listener: TcpListener) {
     });
 }
 
-/// Why a connection ended.
-enum HandshakeError {
-    /// The caller was refused, with the reason.
+/// Why a connection on the peer port has ended.
+#[derive(Debug, thiserror::Error)]
+enum PeerPortError {
+    /// This node has refused the caller, and has sent it this reason.
+    #[error("{0}")]
     Refused(String),
-    /// The connection broke or sent something invalid.
-    Broken(String),
-}
-
-impl From<String> for HandshakeError {
-    fn from(reason: String) -> Self {
-        Self::Broken(reason)
-    }
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Protocol(#[from] ProtocolError),
+    #[error(transparent)]
+    Import(#[from] migration::ImportError),
+    #[error("no handshake within {GREETING_TIMEOUT:?}")]
+    Timeout,
+    #[error("it did not identify itself within the allowed frames")]
+    TooManyFrames,
 }
 
 async fn serve(
@@ -86,18 +91,16 @@ async fn serve(
 ) {
     let handshake_at = UnixMillis(clock::unix_millis());
     let ended = match greet(&node, &acceptor, stream, caller, permit).await {
-        Ok(Some((socket, greeting))) => {
-            pass_on(&node, socket, greeting, handshake_at).await.map_err(HandshakeError::from)
-        }
+        Ok(Some((socket, greeting))) => pass_on(&node, socket, greeting, handshake_at).await,
         Ok(None) => Ok(()),
         Err(ended) => Err(ended),
     };
     match ended {
         Ok(()) => {}
-        Err(HandshakeError::Refused(reason)) => {
+        Err(PeerPortError::Refused(reason)) => {
             REFUSED.log(|suppressed| tracing::warn!(%caller, %reason, suppressed, "refused a connection on the peer port"));
         }
-        Err(HandshakeError::Broken(reason)) => {
+        Err(reason) => {
             tracing::debug!(%caller, %reason, "a connection on the peer port ended");
         }
     }
@@ -109,7 +112,7 @@ async fn pass_on(
     socket: Socket,
     greeting: PeerGreeting,
     handshake_at: UnixMillis,
-) -> Result<(), String> {
+) -> Result<(), PeerPortError> {
     let inbound = InboundGuard::new(node);
     let accepted_ms = clock::boot_millis();
     match greeting.purpose {
@@ -119,7 +122,7 @@ async fn pass_on(
             let opened =
                 changes.wait_for(|_| node.lifecycle.has_opened_ports.load(Ordering::Relaxed));
             drop(tokio::time::timeout(OPEN_TIMEOUT, opened).await);
-            migration::target::start(node, socket).await
+            Ok(migration::target::start(node, socket).await?)
         }
         LinkPurpose::Lease => {
             // A node that leaves does not wait for this connection.
@@ -128,7 +131,7 @@ async fn pass_on(
             Ok(())
         }
         LinkPurpose::Link | LinkPurpose::Replication => {
-            let socket = socket.detach().map_err(|error| error.to_string())?;
+            let socket = socket.detach()?;
             let serve = move |_| async move {
                 // Fails only if the connection has broken on its way to the worker.
                 if let Ok(socket) = socket.attach() {
@@ -175,11 +178,11 @@ async fn greet(
     stream: TcpStream,
     caller: IpAddr,
     permit: Permit,
-) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
+) -> Result<Option<(Socket, PeerGreeting)>, PeerPortError> {
     let mut stop = node.lifecycle.stop.subscribe();
     tokio::select! {
         greeting = tokio::time::timeout(GREETING_TIMEOUT, greeting(node, acceptor, stream)) => {
-            greeting.map_err(|_| format!("no handshake within {GREETING_TIMEOUT:?}"))?
+            greeting.map_err(|_| PeerPortError::Timeout)?
         }
         () = permit.revoked() => {
             REVOKED.log(|suppressed| tracing::warn!(%caller, suppressed, "more than {UNAUTHENTICATED_MAX} unauthenticated connections to the peer port; closed the oldest"));
@@ -193,19 +196,17 @@ async fn greeting(
     node: &Node,
     acceptor: &TlsAcceptor,
     stream: TcpStream,
-) -> Result<Option<(Socket, PeerGreeting)>, HandshakeError> {
+) -> Result<Option<(Socket, PeerGreeting)>, PeerPortError> {
     let Some(mut socket) = acceptor.accept(stream).await.map(Socket::new) else { return Ok(None) };
     let mut parser = RequestParser::new(GREETING_LIMITS);
     let mut handshake = ServerHandshake::new(node.network.secret.clone());
     let mut frames = 0;
     loop {
-        match parser.parse(&socket.input).map_err(|error| error.to_string())? {
+        match parser.parse(&socket.input)? {
             Progress::Request { length, .. } => {
                 frames += 1;
                 if frames > GREETING_FRAMES_MAX {
-                    return Err("it did not identify itself within the allowed frames"
-                        .to_owned()
-                        .into());
+                    return Err(PeerPortError::TooManyFrames);
                 }
                 if parser.args(&socket.input).name() == b"PEER" {
                     joined(node).await;
@@ -213,15 +214,13 @@ async fn greeting(
                 let args = parser.args(&socket.input);
                 let answered = answer(node, &mut handshake, args, &mut socket.output);
                 socket.input.advance(length);
-                socket.write_ready().map_err(|error| error.to_string())?;
-                if let Some(greeting) = answered.map_err(HandshakeError::Refused)? {
+                socket.write_ready()?;
+                if let Some(greeting) = answered? {
                     return Ok(Some((socket, greeting)));
                 }
             }
             Progress::Incomplete { .. } => {
-                if socket.turn(true, 0).await.map_err(|error| error.to_string())?
-                    == IoOutcome::Closed
-                {
+                if socket.turn(true, 0).await? == IoOutcome::Closed {
                     return Ok(None);
                 }
             }
@@ -245,9 +244,9 @@ fn answer(
     handshake: &mut ServerHandshake,
     args: Args<'_>,
     out: &mut BytesMut,
-) -> Result<Option<PeerGreeting>, String> {
+) -> Result<Option<PeerGreeting>, PeerPortError> {
     if let Some(heard) = handshake.handle_frame(args, out) {
-        return heard.map(|()| None);
+        return heard.map(|()| None).map_err(PeerPortError::Refused);
     }
     if args.name() == b"PROBE" {
         answer_probe(node, out);
@@ -278,7 +277,7 @@ fn answer(
         (_, objection) => {
             let reason = objection.unwrap_or_default();
             write_request(out, [b"PEER", b"refused".as_slice(), reason.as_bytes()]);
-            Err(reason)
+            Err(PeerPortError::Refused(reason))
         }
     }
 }

@@ -23,6 +23,7 @@ use crate::peer::scripts;
 use crate::reconfiguration::assignment;
 use crate::session::ClientAcceptor;
 use crate::state::acl::Acl;
+use crate::state::lifecycle::OpenError;
 use crate::state::lifecycle::{ClientPortState, DrainState};
 use crate::state::network::CONTROL_QUEUE_MESSAGES_MAX;
 use crate::state::network::ControlLinkState;
@@ -86,10 +87,17 @@ pub enum DrainError {
     },
 }
 
+/// The log of a stopping node cannot be synced, so the last writes may be lost.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("the log cannot be synced: {reason}")]
+pub struct CloseError {
+    reason: String,
+}
+
 /// A running DataNode.
 pub struct DataNode {
     node: Arc<Node>,
-    opened: watch::Receiver<Option<Result<(), String>>>,
+    opened: watch::Receiver<Option<Result<(), OpenError>>>,
     /// True when the node has stopped and nothing needs it any more.
     ended: watch::Receiver<bool>,
 }
@@ -201,20 +209,20 @@ impl DataNode {
         let outcome = opened.wait_for(Option::is_some).await.map(|outcome| outcome.clone());
         match outcome {
             Ok(Some(Ok(()))) => Ok(()),
-            Ok(Some(Err(reason))) => Err(match *self.node.network.control_link.borrow() {
-                ControlLinkState::Refused(_) => {
-                    let reason = match &self.node.settings.initial.data_dir {
-                        Some(path) => format!("{reason} (its --data-dir is {})", path.display()),
-                        None => reason,
-                    };
-                    StartError::Refused {
-                        namenode: self.node.settings.initial.namenode.clone(),
-                        reason,
-                    }
-                }
-                ControlLinkState::DiskFailed(_) => StartError::Disk(reason),
-                _ => StartError::Listen(io::Error::other(reason)),
-            }),
+            Ok(Some(Err(OpenError::Refused(reason)))) => {
+                let reason = match &self.node.settings.initial.data_dir {
+                    Some(path) => format!("{reason} (its --data-dir is {})", path.display()),
+                    None => reason,
+                };
+                Err(StartError::Refused {
+                    namenode: self.node.settings.initial.namenode.clone(),
+                    reason,
+                })
+            }
+            Ok(Some(Err(OpenError::Disk(reason)))) => Err(StartError::Disk(reason)),
+            Ok(Some(Err(OpenError::Listen(error)))) => {
+                Err(StartError::Listen(io::Error::other(error)))
+            }
             Ok(None) | Err(_) => Err(StartError::Listen(io::Error::other(
                 "the node stopped before its ports were open",
             ))),
@@ -308,7 +316,7 @@ impl DataNode {
     ///
     /// # Errors
     /// When the log cannot be synced, with the reason.
-    pub async fn close(&self) -> Result<(), String> {
+    pub async fn close(&self) -> Result<(), CloseError> {
         self.close_clients().await;
         let has_started = matches!(
             *self.node.network.control_link.borrow(),
@@ -335,7 +343,7 @@ impl DataNode {
         {
             tracing::warn!("a replica lacks the last writes; they are lost if it takes over");
         }
-        synced.map_err(|_| log.error().unwrap_or_default())?;
+        synced.map_err(|_| CloseError { reason: log.error().unwrap_or_default() })?;
         // Other nodes get the answers that have waited for the sync.
         tokio::time::sleep(LAST_ANSWERS_DELAY).await;
         Ok(())
@@ -363,21 +371,25 @@ async fn open(
     mut clients: Vec<ClientPort>,
     drain: Option<TcpListener>,
     mut control_link: watch::Receiver<ControlLinkState>,
-    opened: watch::Sender<Option<Result<(), String>>>,
+    opened: watch::Sender<Option<Result<(), OpenError>>>,
 ) {
     if node.lifecycle.is_loading()
         && let Err(error) = accept_clients(&node, std::mem::take(&mut clients))
     {
-        opened.send_replace(Some(Err(error.to_string())));
+        opened.send_replace(Some(Err(OpenError::Listen(Arc::new(error)))));
         return;
     }
     let registered = control_link
         .wait_for(|control_link| *control_link != ControlLinkState::New)
         .await
         .map(|control_link| control_link.clone());
-    if let Ok(ControlLinkState::Refused(reason) | ControlLinkState::DiskFailed(reason)) = registered
-    {
-        opened.send_replace(Some(Err(reason)));
+    let failure = match registered {
+        Ok(ControlLinkState::Refused(reason)) => Some(OpenError::Refused(reason)),
+        Ok(ControlLinkState::DiskFailed(reason)) => Some(OpenError::Disk(reason)),
+        Ok(_) | Err(_) => None,
+    };
+    if let Some(failure) = failure {
+        opened.send_replace(Some(Err(failure)));
         return;
     }
     tokio::spawn(replication::leases::renew_all(Arc::clone(&node)));
@@ -402,7 +414,7 @@ async fn open(
         node.lifecycle.is_loading.store(false, Ordering::Relaxed);
         accept_clients(&node, clients).inspect(|()| node.network.heartbeat_requested.notify_one())
     };
-    let outcome = early.await.map_err(|error| error.to_string());
+    let outcome = early.await.map_err(|error| OpenError::Listen(Arc::new(error)));
     if outcome.is_ok() {
         tracing::info!(address = %node.settings.resolved.announce.client, "open for clients");
     }

@@ -13,6 +13,20 @@ use tokio::sync::{Notify, watch};
 use self::health::Health;
 use super::clients::Clients;
 
+/// Why a node that has started will never open its client ports.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum OpenError {
+    /// The NameNode has refused the node, and has sent this reason.
+    #[error("{0}")]
+    Refused(String),
+    /// The data directory cannot be used. The text names the file and says what to do.
+    #[error("{0}")]
+    Disk(String),
+    /// A client port cannot be opened.
+    #[error(transparent)]
+    Listen(std::sync::Arc<std::io::Error>),
+}
+
 /// Where a node is between its start and its stop.
 #[derive(Default)]
 pub(crate) struct Lifecycle {

@@ -83,8 +83,8 @@ pub(crate) async fn run(
     let mut stop = node.lifecycle.stop.subscribe();
     let mut told = String::new();
     let mut linked_address = None;
-    if let Err(reason) = persistence::load(&node).await {
-        control_link.send_replace(ControlLinkState::DiskFailed(reason));
+    if let Err(error) = persistence::load(&node).await {
+        control_link.send_replace(ControlLinkState::DiskFailed(error.to_string()));
         return;
     }
     loop {
@@ -287,20 +287,21 @@ impl ControlLink<'_> {
     /// Runs work on the data directory, if there is one, on the thread for work that locks slots.
     async fn on_disk<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Arc<Node>) -> Result<T, String> + Send + 'static,
+        work: impl FnOnce(&Arc<Node>) -> Result<T, persistence::PersistenceError> + Send + 'static,
     ) -> Result<Option<T>, DisconnectReason> {
         if self.node.durability.persistence.is_none() {
             return Ok(None);
         }
         let node = Arc::clone(self.node);
         let outcome = self.job_thread.run(move || work(&node)).await;
-        outcome.map_err(|it| it.to_string()).flatten().map(Some).map_err(DisconnectReason::Disk)
+        let outcome = outcome.map_err(|error| DisconnectReason::Disk(error.to_string()))?;
+        outcome.map(Some).map_err(|error| DisconnectReason::Disk(error.to_string()))
     }
 
     /// Records the node's incarnation in its data directory, and returns what that holds.
     async fn disk_report(&self) -> Result<Option<DiskReport>, DisconnectReason> {
         let report = self.on_disk(|node| {
-            persistence::record_incarnation(node).map_err(|error| error.to_string())?;
+            persistence::record_incarnation(node)?;
             Ok(node.durability.disk_report(&node.slots, &node.settings.initial))
         });
         Ok(report.await?.flatten())

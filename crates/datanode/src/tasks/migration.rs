@@ -18,12 +18,15 @@
 //! | `CANCEL` | source | forget the batch |
 
 mod backpressure;
+mod error;
 mod export;
 mod frames;
 mod freeze_permit;
 mod reservation;
 pub(crate) mod source;
 pub(crate) mod target;
+
+pub(crate) use self::error::ImportError;
 
 #[cfg(test)]
 mod tests;

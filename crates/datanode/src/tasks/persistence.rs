@@ -5,6 +5,7 @@
 //! 2. [`record_incarnation`], before each registration, so that the next process can prove that it has this one's disk.
 //! 3. [`start_writing`], before the first configuration.
 
+mod error;
 mod load;
 mod log_writer;
 mod snapshot;
@@ -15,6 +16,7 @@ use annulet_disk::{ClusterIdentity, DiskError, Identity, LogWriter};
 use annulet_net::task;
 use tokio::sync::mpsc;
 
+pub(crate) use self::error::PersistenceError;
 pub(crate) use self::load::load;
 use crate::durability::persistence::Persistence;
 use crate::node::Node;
@@ -56,7 +58,10 @@ pub(crate) fn restore_identity(node: &Node) {
 }
 
 /// Opens the log and starts the tasks that write, unless they run already or there is no data directory. Blocks.
-pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Result<(), String> {
+pub(crate) fn start_writing(
+    node: &Arc<Node>,
+    cluster: ClusterIdentity,
+) -> Result<(), PersistenceError> {
     let Some(persistence) = &node.durability.persistence else { return Ok(()) };
     let Some(end) = persistence.log_end.lock().take() else { return Ok(()) };
     if let Some(torn) = &end.torn_tail {
@@ -67,12 +72,10 @@ pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Resul
             "{path}: torn tail: cutting {bytes} bytes from byte {offset} on, whose writes were interrupted"
         );
     }
-    let writer =
-        LogWriter::open(Arc::clone(&persistence.directory), &end).map_err(|it| it.to_string())?;
+    let writer = LogWriter::open(Arc::clone(&persistence.directory), &end)?;
     let without_cluster = persistence.identity.lock().clone().filter(|it| it.cluster.is_none());
     if let Some(identity) = without_cluster {
-        save_identity(persistence, Identity { cluster: Some(cluster), ..identity })
-            .map_err(|it| it.to_string())?;
+        save_identity(persistence, Identity { cluster: Some(cluster), ..identity })?;
     }
     let (rotations, requests) = mpsc::channel(1);
     let logging = Arc::clone(node);
@@ -81,7 +84,7 @@ pub(crate) fn start_writing(node: &Arc<Node>, cluster: ClusterIdentity) -> Resul
         .and_then(|()| {
             task::background_thread("annulet-snapshot", move || snapshot::run(saving, rotations))
         })
-        .map_err(|error| format!("cannot start a thread: {error}"))
+        .map_err(PersistenceError::Thread)
 }
 
 fn save_identity(persistence: &Persistence, identity: Identity) -> Result<(), DiskError> {

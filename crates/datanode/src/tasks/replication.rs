@@ -13,6 +13,7 @@
 //! The owner keeps what is not acknowledged, and repeats it on a new connection. The replica drops the bytes that it has already.
 
 mod apply;
+mod error;
 mod frames;
 pub(crate) mod leases;
 pub(crate) mod receiver;

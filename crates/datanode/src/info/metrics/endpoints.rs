@@ -11,13 +11,13 @@ use tokio::sync::watch;
 
 use super::{MetricsSnapshot, exposition};
 use crate::node::Node;
-use crate::state::lifecycle::DrainState;
+use crate::state::lifecycle::{DrainState, OpenError};
 
 /// Metrics are computed at most this often, in milliseconds, since that locks every slot once.
 const INTERVAL_MS: u64 = 100;
 
 /// Whether the client ports are open, once that is known.
-type PortsOpenFlag = watch::Receiver<Option<Result<(), String>>>;
+type PortsOpenFlag = watch::Receiver<Option<Result<(), OpenError>>>;
 
 /// Returns the function that answers the requests of the metrics port by path.
 pub(crate) fn pages(
@@ -60,7 +60,7 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
             return Some("loading the data directory, or waiting for the NameNode".to_owned());
         }
         None => return Some("waiting for the NameNode, or for slots without an owner".to_owned()),
-        Some(Err(reason)) => return Some(reason.clone()),
+        Some(Err(error)) => return Some(error.to_string()),
         Some(Ok(())) => {}
     }
     let view = node.topology.view();

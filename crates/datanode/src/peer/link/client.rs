@@ -12,6 +12,7 @@ use annulet_resp::{Args, Progress, RequestParser, write_request};
 use annulet_ring::NodeRef;
 use bytes::{Buf, BytesMut};
 
+use super::error::{LinkError, SendError};
 use super::expiry::SenderClock;
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
@@ -149,7 +150,7 @@ impl PeerLinks {
         let running = Rc::clone(&link);
         tokio::task::spawn_local(async move {
             let reason = match reachability::open(&node, &member, LinkPurpose::Link).await {
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
                 Ok(socket) => match running.run(&node, socket).await {
                     Ok(()) => {
                         format!("{} has left the cluster or is out of service", member.node.id)
@@ -200,13 +201,13 @@ impl PeerLink {
         (handler, token): (Rc<dyn ResponseHandler>, usize),
         deadline: u64,
         encode: impl FnOnce(u64, &mut BytesMut),
-    ) -> Result<(), String> {
+    ) -> Result<(), SendError> {
         let mut state = self.state.borrow_mut();
         if let Some(reason) = &state.broken {
-            return Err(reason.clone());
+            return Err(SendError::Broken(reason.clone()));
         }
         if state.output.len() >= OUTPUT_BYTES_MAX || state.pending.is_full() {
-            return Err(format!("{} takes no more requests at the moment", self.to.id));
+            return Err(SendError::Full(self.to.id.clone()));
         }
         let now_ms = clock::boot_millis();
         if state.pending.is_empty() {
@@ -236,7 +237,7 @@ impl PeerLink {
         }
     }
 
-    async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), String> {
+    async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), LinkError> {
         let mut parser = RequestParser::new(LIMITS);
         let mut fragments = FrameAssembler::default();
         let mut missing = 0;
@@ -253,10 +254,10 @@ impl PeerLink {
                 biased;
                 () = self.wake.raised(), if !more => {}
                 turn = socket.turn(true, missing) => {
-                    let turn = turn.map_err(|error| error.to_string())?;
+                    let turn = turn?;
                     missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut fragments))?;
                     if turn == IoOutcome::Closed {
-                        return Err("it closed the connection".to_owned());
+                        return Err(LinkError::Closed);
                     }
                     time_slice::turn().await;
                 }
@@ -273,7 +274,7 @@ impl PeerLink {
     }
 
     /// Writes queued requests, many at a time. True: more can be written at once.
-    fn give(&self, socket: &mut Socket) -> Result<bool, String> {
+    fn give(&self, socket: &mut Socket) -> Result<bool, LinkError> {
         let mut state = self.state.borrow_mut();
         if state.output.has_long() {
             // A long frame may take any time: its age is that of its last fragment.
@@ -283,7 +284,7 @@ impl PeerLink {
         if state.output.has_given_short() {
             state.given = state.pending.issued();
         }
-        written.map_err(|error| error.to_string())
+        Ok(written?)
     }
 
     /// Waits until the other node has left the cluster or is out of service, or this node stops or starts over, and then for the
@@ -314,27 +315,25 @@ impl PeerLink {
         input: &mut BytesMut,
         parser: &mut RequestParser,
         mut fragments: Option<&mut FrameAssembler>,
-    ) -> Result<usize, String> {
+    ) -> Result<usize, LinkError> {
         loop {
-            match parser.parse(input).map_err(|error| error.to_string())? {
+            match parser.parse(input)? {
                 Progress::Incomplete { missing_bytes_min } => return Ok(missing_bytes_min),
                 Progress::Request { length, .. } => {
                     let (frame, behind) = input.split_at(length);
                     let args = parser.args(frame);
                     if let (b"PART" | b"DROP", Some(fragments)) = (args.name(), &mut fragments) {
-                        let whole = fragments.take(args).ok_or("unexpected frame fragment")?;
+                        let whole = fragments.take(args).ok_or(LinkError::UnexpectedFragment)?;
                         input.advance(length);
                         self.state.borrow_mut().receiving_until_ms =
                             clock::boot_millis() + self.timeout_ms;
                         if let Some(mut whole) = whole {
                             self.take_answers(&mut whole, &mut RequestParser::new(LIMITS), None)?;
-                            (whole.is_empty())
-                                .then_some(())
-                                .ok_or("it sent an incomplete answer")?;
+                            (whole.is_empty()).then_some(()).ok_or(LinkError::IncompleteAnswer)?;
                         }
                         continue;
                     }
-                    match self.take_answer(args, behind).ok_or("it sent an unexpected frame")? {
+                    match self.take_answer(args, behind).ok_or(LinkError::UnexpectedFrame)? {
                         ParseProgress::Missing(bytes) => return Ok(bytes),
                         ParseProgress::Whole { behind } => input.advance(length + behind),
                     }
@@ -428,7 +427,7 @@ impl PeerLink {
     }
 
     /// Sends a PROBE to a node that has been silent: answers may wait for a slot, but a PROBE is answered at once.
-    fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), String> {
+    fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), LinkError> {
         let mut state = self.state.borrow_mut();
         let now_ms = clock::boot_millis();
         if heard {
@@ -436,7 +435,7 @@ impl PeerLink {
         }
         let silent_ms = now_ms.saturating_sub(state.heard_ms);
         if silent_ms >= self.timeout_ms {
-            return Err(format!("it has been silent for {silent_ms} ms"));
+            return Err(LinkError::Silent { ms: silent_ms });
         }
         if silent_ms >= self.timeout_ms / PROBE_AFTER_SHARE && !state.probed {
             state.probed = true;

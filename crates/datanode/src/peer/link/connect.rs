@@ -9,6 +9,7 @@ use annulet_resp::{Args, OwnedArgs, Progress, RequestParser, write_request};
 use annulet_ring::NodeRef;
 use bytes::Buf;
 
+use super::error::ConnectError;
 use super::wire::{self, LIMITS, LinkPurpose, PeerGreeting};
 use crate::node::Node;
 use crate::util::socket::{IoOutcome, Socket};
@@ -24,25 +25,22 @@ pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
     purpose: LinkPurpose,
-) -> Result<Socket, String> {
-    let cluster_id =
-        node.topology.cluster_id().ok_or("this node has not joined a cluster yet")?.clone();
-    let stream = tcp::connect(&member.addresses.peer, OPEN_TIMEOUT)
-        .await
-        .map_err(|error| error.to_string())?;
-    tcp::limit_unsent(&stream).map_err(|error| error.to_string())?;
+) -> Result<Socket, ConnectError> {
+    let cluster_id = node.topology.cluster_id().ok_or(ConnectError::NotJoined)?.clone();
+    let stream = tcp::connect(&member.addresses.peer, OPEN_TIMEOUT).await?;
+    tcp::limit_unsent(&stream)?;
     let stream = node.network.tls.handshake(&member.addresses.peer, stream).await;
-    let mut socket = Socket::new(stream.map_err(|error| error.to_string())?);
+    let mut socket = Socket::new(stream?);
     let greeting =
         PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.topology.me(), purpose };
     if let Some(secret) = &node.network.secret {
         let mut caller = ClientHandshake::new(secret.clone(), greeting.identity());
         write_request(&mut socket.output, caller.challenge().map(str::as_bytes));
         let answer = next_frame(&mut socket).await?;
-        let proof = caller.prove(&words(&answer))?;
+        let proof = caller.prove(&words(&answer)).map_err(ConnectError::Secret)?;
         write_request(&mut socket.output, proof.each_ref().map(String::as_bytes));
         let answer = next_frame(&mut socket).await?;
-        caller.check(&words(&answer))?;
+        caller.check(&words(&answer)).map_err(ConnectError::Secret)?;
     }
     greeting.encode(&mut socket.output);
     let answer = next_frame(&mut socket).await?;
@@ -51,23 +49,19 @@ pub(crate) async fn open(
 }
 
 /// Sends the output and waits for one frame.
-pub(crate) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, String> {
+pub(crate) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, ConnectError> {
     let mut parser = RequestParser::new(LIMITS);
     loop {
         if socket.input.starts_with(annulet_net::tls::RESP_REFUSAL.as_bytes()) {
-            return Err(
-                "it requires TLS, which this node lacks; see tls-allow-plaintext".to_owned()
-            );
+            return Err(ConnectError::TlsRequired);
         }
-        if let Progress::Request { length, .. } =
-            parser.parse(&socket.input).map_err(|error| error.to_string())?
-        {
+        if let Progress::Request { length, .. } = parser.parse(&socket.input)? {
             let frame = parser.args(&socket.input).to_owned();
             socket.input.advance(length);
             return Ok(frame);
         }
-        if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
-            return Err("it closed the connection during the handshake".to_owned());
+        if socket.turn(true, 0).await? == IoOutcome::Closed {
+            return Err(ConnectError::Closed);
         }
     }
 }
@@ -76,18 +70,18 @@ fn words(frame: &OwnedArgs) -> Vec<&[u8]> {
     frame.as_args().iter().collect()
 }
 
-fn check_answer(args: Args<'_>, expected: &NodeRef) -> Result<(), String> {
+fn check_answer(args: Args<'_>, expected: &NodeRef) -> Result<(), ConnectError> {
     match (args.get(0), args.get(1)) {
         (Some(b"PEER"), Some(b"ok")) if args.len() == 4 => {
             match wire::node_ref(args.at(2), args.at(3)) {
                 Some(found) if found == *expected => Ok(()),
-                Some(found) => Err(format!("{found} answered instead of {expected}")),
-                None => Err("malformed handshake".to_owned()),
+                Some(found) => Err(ConnectError::WrongNode { found, expected: expected.clone() }),
+                None => Err(ConnectError::Malformed),
             }
         }
-        (Some(b"PEER"), Some(b"refused")) => {
-            Err(format!("it refused: {}", String::from_utf8_lossy(args.get(2).unwrap_or_default())))
-        }
-        _ => Err("malformed handshake".to_owned()),
+        (Some(b"PEER"), Some(b"refused")) => Err(ConnectError::Refused(
+            String::from_utf8_lossy(args.get(2).unwrap_or_default()).into(),
+        )),
+        _ => Err(ConnectError::Malformed),
     }
 }

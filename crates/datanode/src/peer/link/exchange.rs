@@ -59,8 +59,8 @@ pub(crate) fn exchange(
     let exchange =
         Rc::new(ResponseCollector { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
     let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
-    if let Err(reason) = link.ask((handler, 0), deadline, encode) {
-        exchange.answered(0, LinkResponse::Unsent(&reason));
+    if let Err(error) = link.ask((handler, 0), deadline, encode) {
+        exchange.answered(0, LinkResponse::Unsent(&error.to_string()));
     }
     PendingResponse(receiver)
 }

@@ -8,8 +8,10 @@ use annulet_cluster::message::MemberInfo;
 use tokio::task::JoinSet;
 
 use super::connect;
+use super::error::{ConnectError, UnreachableError};
 use super::wire::LinkPurpose;
 use crate::node::Node;
+use crate::util::socket::Socket;
 
 /// Time between two attempts to connect to an unreachable node.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -24,20 +26,19 @@ pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
     purpose: LinkPurpose,
-) -> Result<crate::util::socket::Socket, String> {
+) -> Result<Socket, UnreachableError> {
     let timeout = connect::OPEN_TIMEOUT;
     let opened = tokio::time::timeout(timeout, connect::open(node, member, purpose)).await;
-    match opened.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}"))) {
+    match opened.unwrap_or(Err(ConnectError::Timeout(timeout))) {
         Ok(socket) => {
             node.network.unreachable.remove(&member.node);
             Ok(socket)
         }
-        Err(reason) => {
-            let from = node.topology.me().id;
-            let to = &member.node.id;
-            let reason = format!("no connection from {from} to {to}: {reason}");
-            note_unreachable(node, member, &reason);
-            Err(reason)
+        Err(cause) => {
+            let error =
+                UnreachableError { from: node.topology.me().id, to: member.node.id.clone(), cause };
+            note_unreachable(node, member, &error.to_string());
+            Err(error)
         }
     }
 }

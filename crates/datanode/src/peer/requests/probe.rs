@@ -46,7 +46,7 @@ pub(crate) async fn has_staying_peer(node: &Node) -> bool {
 async fn is_staying(address: String, tls: TlsContext) -> bool {
     let Ok(stream) = tcp::connect(&address, OPEN_TIMEOUT).await else { return false };
     let probe = async {
-        let stream = tls.handshake(&address, stream).await.map_err(|error| error.to_string())?;
+        let stream = tls.handshake(&address, stream).await?;
         let mut socket = Socket::new(stream);
         write_request(&mut socket.output, [b"PROBE".as_slice()]);
         next_frame(&mut socket).await

@@ -310,8 +310,8 @@ pub(crate) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
             .encode(out);
         })
     };
-    if let Err(reason) = sent {
-        shared.send_back(id, &reason);
+    if let Err(error) = sent {
+        shared.send_back(id, &error.to_string());
         advance(shared);
     }
 }

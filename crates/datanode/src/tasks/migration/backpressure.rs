@@ -5,6 +5,7 @@
 
 use annulet_ring::{Slot, SlotSet};
 
+use super::error::ExportError;
 use crate::node::Node;
 use crate::state::lifecycle::DrainState;
 use crate::state::slots::paused::WritePause;
@@ -81,7 +82,7 @@ impl<'a> Backpressure<'a> {
 
 /// Notes that writes have made the migration of a slot fail before they could be paused, which a single large one can.
 /// Returns the reason for giving the batch up.
-pub(super) fn note_overrun(node: &Node, slot: Slot) -> String {
+pub(super) fn note_overrun(node: &Node, slot: Slot) -> ExportError {
     node.migration.overrun_slots.lock().insert(slot);
-    format!("slot {slot} changes faster than it can be migrated")
+    ExportError::Overrun(slot)
 }

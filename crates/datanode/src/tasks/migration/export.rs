@@ -9,6 +9,7 @@ use annulet_store::{Digest, ExportProgress, LogOverflow, SpilledEntries, UnixMil
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
+use super::error::ExportError;
 use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, SlotOffer, encode_mark, encode_watched,
 };
@@ -104,14 +105,14 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Begins the export of every slot.
-    pub(super) fn start(&self, target: &NodeRef) -> Result<(), String> {
+    pub(super) fn start(&self, target: &NodeRef) -> Result<(), ExportError> {
         for exported in &self.slots {
             let slot = exported.slot;
             let epoch = exported.epoch;
             let event =
                 SlotEvent::StartExport { attempt: self.attempt, target: target.clone(), epoch };
             if !assignment::slot_event(self.node, slot, event) {
-                return Err(format!("this node does not own slot {slot} any more"));
+                return Err(ExportError::NotOwner(slot));
             }
         }
         Ok(())
@@ -123,20 +124,20 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Returns whether the next slot of the round is busy, or an error if the batch should not wait for it any longer.
-    pub(super) fn is_next_busy(&self) -> Result<bool, String> {
+    pub(super) fn is_next_busy(&self) -> Result<bool, ExportError> {
         let next = self.slots.get(self.next).map(|it| it.slot);
         let Some(slot) = next.filter(|slot| self.node.slots.lock(*slot).is_none()) else {
             return Ok(false);
         };
         let ms_max = if self.slots.len() > 1 { BUSY_MS_MAX } else { SINGLE_BUSY_MS_MAX };
         if self.node.slots.busy.await_for_migration(slot) > ms_max {
-            return Err(busy(slot));
+            return Err(ExportError::Busy(slot));
         }
         Ok(true)
     }
 
     /// Writes the next DATA frame of the round. True: it was the last one.
-    pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, String> {
+    pub(super) fn write_data(&mut self, out: &mut BytesMut) -> Result<bool, ExportError> {
         if self.kind == MigrationKind::Switchover {
             // The target has the entries. The round only waits for each slot that is busy.
             while self
@@ -175,7 +176,7 @@ impl<'a> BatchExport<'a> {
             };
             let progress = self.data.part(slot, &mut exported.digest, |out| {
                 let progress = measured(&self.node.stats, || read_locked(out, &mut spilled))?;
-                spilled.append_to(out).map(|()| progress).map_err(|error| error.to_string())
+                spilled.append_to(out).map(|()| progress).map_err(ExportError::Spill)
             })?;
             task::preemption_point();
             let bytes = (self.data.len() - before) as u64;
@@ -211,13 +212,13 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Freezes every slot, and writes its last changes.
-    pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<FrozenBatch, String> {
+    pub(super) fn freeze(&mut self, out: &mut BytesMut) -> Result<FrozenBatch, ExportError> {
         let mut batch = Digest::default();
         let mut fins = BytesMut::new();
         let mut ticket = Ticket::default();
         for exported in &mut self.slots {
             let slot = exported.slot;
-            let mut guard = self.node.slots.lock(slot).ok_or_else(|| busy(slot))?;
+            let mut guard = self.node.slots.lock(slot).ok_or(ExportError::Busy(slot))?;
             check(guard.companion().state(), self.attempt, slot)?;
             if self.kind == MigrationKind::Switchover {
                 guard.stop_export();
@@ -238,9 +239,9 @@ impl<'a> BatchExport<'a> {
                     let progress = entries.export_chunk(usize::MAX, out, &mut spilled);
                     has_more = progress.map_err(|LogOverflow| note_overrun(self.node, slot))?
                         == ExportProgress::More;
-                    spilled.append_to(out).map_err(|error| error.to_string())?;
+                    spilled.append_to(out)?;
                 }
-                Ok::<(), String>(())
+                Ok::<(), ExportError>(())
             })?;
             entries.complete_export();
             exported.keys = entries.total_len() as u64;
@@ -341,17 +342,13 @@ fn grouped(slots: &[(Slot, Epoch)]) -> Vec<SlotsAtEpoch> {
         .collect()
 }
 
-fn busy(slot: Slot) -> String {
-    format!("slot {slot} is busy with a slow command")
-}
-
 fn now() -> UnixMillis {
     UnixMillis(clock::unix_millis())
 }
 
-fn check(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
+fn check(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), ExportError> {
     match state {
         SlotState::Exporting { attempt, .. } if *attempt == expected => Ok(()),
-        _ => Err(format!("slot {slot} has changed its state meanwhile")),
+        _ => Err(ExportError::NotMigrating(slot)),
     }
 }

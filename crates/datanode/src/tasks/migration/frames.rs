@@ -7,6 +7,7 @@ use annulet_ring::{Epoch, Generation, Slot, SlotSet};
 use annulet_store::{Digest, UnixMillis};
 use bytes::BytesMut;
 
+use super::error::ImportError;
 use crate::peer::wire;
 use crate::util::parse::number;
 
@@ -243,9 +244,9 @@ impl ImportRefusal {
     }
 }
 
-impl From<String> for ImportRefusal {
-    fn from(reason: String) -> Self {
-        Self { cause: AbortCause::Other, reason }
+impl From<ImportError> for ImportRefusal {
+    fn from(error: ImportError) -> Self {
+        Self { cause: AbortCause::Other, reason: error.to_string() }
     }
 }
 

@@ -15,6 +15,7 @@ use bytes::Buf;
 use tracing::Instrument;
 
 use super::backpressure::Backpressure;
+use super::error::ExportError;
 use super::export::{BatchExport, FrozenBatch};
 use super::frames::{ImportRefusal, TargetResponse};
 use super::freeze_permit::FreezeTicket;
@@ -156,7 +157,7 @@ impl SourceTask<'_> {
                     _ = changes.changed(), if is_in_doubt => continue,
                     // Also if the link is back already: the NameNode cancels moves whose slots are not in doubt.
                     _ = control_link.changed(), if !is_in_doubt => {
-                        failed("the link to the NameNode was lost".to_owned())
+                        failed(ExportError::NameNodeLost)
                     }
                     _ = stop.wait_for(|stop| *stop) => return,
                 }
@@ -174,8 +175,8 @@ impl SourceTask<'_> {
             MigrationEffect::Connect => stream.task = MigrationStreamStep::Connect,
             MigrationEffect::Export => {
                 stream.backpressure.adjust(0);
-                if let Err(reason) = stream.export.start(&stream.target) {
-                    return Some(failed(reason));
+                if let Err(error) = stream.export.start(&stream.target) {
+                    return Some(failed(error));
                 }
                 stream.begin(None);
             }
@@ -303,11 +304,11 @@ impl MigrationStream<'_> {
     fn freeze(&mut self) -> MigrationEvent {
         self.task = MigrationStreamStep::Nothing;
         let Some(socket) = &mut self.socket else {
-            return failed("there is no connection".to_owned());
+            return failed(ExportError::NotConnected);
         };
         match self.export.freeze(&mut socket.output) {
             Ok(frozen) => MigrationEvent::Finished { digest: self.frozen.insert(frozen).digest },
-            Err(reason) => failed(reason),
+            Err(error) => failed(error),
         }
     }
 
@@ -325,22 +326,22 @@ impl MigrationStream<'_> {
         }
         match self.send_and_receive().await {
             Ok(event) => event,
-            Err(reason) => {
+            Err(error) => {
                 self.socket = None;
-                failed(reason)
+                failed(error)
             }
         }
     }
 
     /// # Errors
     /// When the connection is broken or the target has refused.
-    async fn send_and_receive(&mut self) -> Result<MigrationEvent, String> {
+    async fn send_and_receive(&mut self) -> Result<MigrationEvent, ExportError> {
         let Some(socket) = &mut self.socket else {
-            return Err("there is no connection".to_owned());
+            return Err(ExportError::NotConnected);
         };
         if let Some(frozen) = &self.frozen {
             let passed = self.node.durability.wait(&frozen.ticket).await;
-            passed.map_err(|_| "a replica has not acknowledged the last changes")?;
+            passed.map_err(|_| ExportError::NotAcknowledged)?;
             socket.output.extend_from_slice(&frozen.fins);
             self.frozen = None;
         }
@@ -378,24 +379,24 @@ impl MigrationStream<'_> {
                         let Some(mark) = mark else { return Ok(MigrationEvent::Exported) };
                         self.export.write_mark(mark, &mut socket.output);
                     }
-                    Err(reason) => return Ok(failed(reason)),
+                    Err(error) => return Ok(failed(error)),
                 }
             }
             let unsent = socket.unsent_bytes();
-            socket.write_ready().map_err(|error| error.to_string())?;
+            socket.write_ready()?;
             let has_more = matches!(self.task, MigrationStreamStep::Send(_))
                 && socket.unsent_bytes() < OUTPUT_BYTES_MAX
                 && wait_ms == 0;
             let turn = tokio::select! {
                 biased;
-                turn = socket.turn(true, 0) => turn.map_err(|error| error.to_string())?,
+                turn = socket.turn(true, 0) => turn?,
                 () = tokio::time::sleep(Duration::from_millis(wait_ms)), if wait_ms > 0 => IoOutcome::Progress,
                 // Lets other tasks run, without waiting for the target.
                 () = tokio::task::yield_now(), if has_more => IoOutcome::Progress,
                 () = tokio::time::sleep(BACKPRESSURE_INTERVAL), if !has_more => IoOutcome::Progress,
             };
             if turn == IoOutcome::Closed {
-                return Err("the target closed the connection".to_owned());
+                return Err(ExportError::TargetClosed);
             }
             if socket.unsent_bytes() < unsent {
                 return Ok(MigrationEvent::Progress);
@@ -404,7 +405,7 @@ impl MigrationStream<'_> {
     }
 
     /// Connects to the target: reuses the connection of an earlier batch if it still works, or opens a new one.
-    async fn connect(&mut self) -> Result<MigrationEvent, String> {
+    async fn connect(&mut self) -> Result<MigrationEvent, ExportError> {
         if let Some(socket) = self.node.migration.sockets.take(&self.target) {
             let answer = tokio::time::timeout(IDLE_ANSWER_TIMEOUT, self.learn(socket)).await;
             if let Ok(Ok(event)) = answer {
@@ -413,12 +414,12 @@ impl MigrationStream<'_> {
         }
         let view = self.node.topology.view();
         let member = view.members().iter().find(|member| member.node == self.target);
-        let member = member.ok_or("the target is not a member (any more)")?;
+        let member = member.ok_or(ExportError::TargetNotMember)?;
         let socket = open(self.node, member, LinkPurpose::Migration).await?;
         self.learn(socket).await
     }
 
-    async fn learn(&mut self, socket: Socket) -> Result<MigrationEvent, String> {
+    async fn learn(&mut self, socket: Socket) -> Result<MigrationEvent, ExportError> {
         let socket = self.socket.insert(socket);
         // Scripts go ahead of the slots, so that EVALSHA works at the target at once.
         let sent = &self.node.migration.scripts_sent;
@@ -434,8 +435,8 @@ impl MigrationStream<'_> {
                 sent.lock().insert(self.target.clone(), sequence);
                 return Ok(event(answer, &self.export));
             }
-            if socket.turn(true, 0).await.map_err(|error| error.to_string())? == IoOutcome::Closed {
-                return Err("the target closed the connection".to_owned());
+            if socket.turn(true, 0).await? == IoOutcome::Closed {
+                return Err(ExportError::TargetClosed);
             }
         }
     }
@@ -451,13 +452,13 @@ fn export_wait_ms(node: &Node) -> u64 {
 }
 
 /// Returns the next frame from the target, if all of it has arrived.
-fn take_answer(socket: &mut Socket) -> Result<Option<TargetResponse>, String> {
+fn take_answer(socket: &mut Socket) -> Result<Option<TargetResponse>, ExportError> {
     let mut parser = RequestParser::new(LIMITS);
-    match parser.parse(&socket.input).map_err(|error| error.to_string())? {
+    match parser.parse(&socket.input)? {
         Progress::Request { length, .. } => {
             let args = parser.args(&socket.input);
             let answer = TargetResponse::decode(args).ok_or_else(|| {
-                format!("the target answered {:?}", String::from_utf8_lossy(args.name()))
+                ExportError::UnexpectedFrame { name: String::from_utf8_lossy(args.name()).into() }
             })?;
             socket.input.advance(length);
             Ok(Some(answer))
@@ -481,8 +482,8 @@ fn event(answer: TargetResponse, export: &BatchExport<'_>) -> MigrationEvent {
     }
 }
 
-fn failed(reason: String) -> MigrationEvent {
-    MigrationEvent::Failed { reason, cause: AbortCause::Other }
+fn failed(error: ExportError) -> MigrationEvent {
+    MigrationEvent::Failed { reason: error.to_string(), cause: AbortCause::Other }
 }
 
 async fn until(wake_ms: Option<u64>) {

@@ -18,6 +18,7 @@ use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
+use super::error::ImportError;
 use super::frames::{
     DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
 };
@@ -49,14 +50,14 @@ const ENTRY_BYTES_MIN: u64 = 16;
 const EXPECTED_KEYS_MAX: u64 = 1 << 20;
 
 /// Serves a connection that brings copies of slots, on a thread for migrations, until it ends.
-pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String> {
-    let socket = socket.detach().map_err(|error| error.to_string())?;
+pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), ImportError> {
+    let socket = socket.detach()?;
     let (ended, end) = oneshot::channel();
     let learner = Arc::clone(node);
     let work = async move || {
         let served = match socket.attach() {
             Ok(socket) => serve(&learner, socket).await,
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(error.into()),
         };
         // Fails only if the caller has stopped waiting.
         let _ = ended.send(served);
@@ -65,7 +66,7 @@ pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), String
     end.await.unwrap_or(Ok(()))
 }
 
-async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), String> {
+async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), ImportError> {
     let mut learner =
         Importer { node, batch: None, clock: ClockOffset::default(), needs_sync: false };
     let ended = learner.serve(&mut socket).await;
@@ -110,12 +111,12 @@ struct SwitchoverSlot {
 }
 
 impl Importer<'_> {
-    async fn serve(&mut self, socket: &mut Socket) -> Result<(), String> {
+    async fn serve(&mut self, socket: &mut Socket) -> Result<(), ImportError> {
         let mut parser = RequestParser::new(LIMITS);
         let mut stop = self.node.lifecycle.stop.subscribe();
         let mut taken_bytes = 0;
         loop {
-            let missing = match parser.parse(&socket.input).map_err(|error| error.to_string())? {
+            let missing = match parser.parse(&socket.input)? {
                 Progress::Request { length, .. } => {
                     let is_data = parser.args(&socket.input).name() == b"DATA";
                     let taken = self.take(parser.args(&socket.input), &mut socket.output);
@@ -131,7 +132,7 @@ impl Importer<'_> {
                             .is_err()
                         {
                             self.forget_all();
-                            return Err("this node cannot write to its disk".to_owned());
+                            return Err(ImportError::SyncFailed);
                         }
                     }
                     if is_data {
@@ -140,22 +141,22 @@ impl Importer<'_> {
                     taken_bytes += length;
                     if taken_bytes >= TURN_BYTES_MAX {
                         taken_bytes = 0;
-                        socket.write_ready().map_err(|error| error.to_string())?;
+                        socket.write_ready()?;
                         tokio::task::yield_now().await;
                     }
                     continue;
                 }
                 Progress::Incomplete { missing_bytes_min } => missing_bytes_min,
             };
-            socket.write_ready().map_err(|error| error.to_string())?;
+            socket.write_ready()?;
             tokio::select! {
                 turn = socket.turn(true, missing) => {
-                    if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
+                    if turn? == IoOutcome::Closed {
                         return Ok(());
                     }
                 }
                 () = tokio::time::sleep(SILENCE_MAX), if self.is_learning() => {
-                    return Err("the source has gone silent in the middle of a batch".to_owned());
+                    return Err(ImportError::SourceSilent);
                 }
                 _ = stop.wait_for(|stop| *stop) => return Ok(()),
             }
@@ -168,7 +169,7 @@ impl Importer<'_> {
 
     fn take(&mut self, args: Args<'_>, out: &mut BytesMut) -> Result<(), ImportRefusal> {
         let garbled =
-            || format!("the frame {:?} is not understood", String::from_utf8_lossy(args.name()));
+            || ImportError::UnexpectedFrame { name: String::from_utf8_lossy(args.name()).into() };
         match args.name() {
             // Frames that were under way when the batch was refused.
             b"DATA" | b"MARK" | b"WATCHED" | b"FIN" if self.batch.is_none() => {}
@@ -219,7 +220,7 @@ impl Importer<'_> {
         self.clock = ClockOffset::default();
         self.clock.heard(learn.now, now());
         if let Some(error) = self.node.durability.log().and_then(LogQueue::error) {
-            return Err(format!("it cannot write to its disk: {error}").into());
+            return Err(ImportError::DiskFailed { reason: error }.into());
         }
         if learn.kind != MigrationKind::Switchover && !learn.is_urgent {
             check_spill_file(self.node)?;
@@ -266,7 +267,7 @@ impl Importer<'_> {
         }
         self.node.migration.slots_arriving.fetch_add(batch.open.len() as u64, Relaxed);
         if let Some(slot) = refused {
-            return Err(format!("slot {slot} cannot be imported now").into());
+            return Err(ImportError::SlotUnavailable(slot).into());
         }
         for offer in &learn.offers {
             // Limited by the reserved memory, since the source's number is not verified.
@@ -285,19 +286,21 @@ impl Importer<'_> {
     }
 
     fn data(&mut self, slot: Slot, effects: &[u8], shift: ClockShift) -> Result<(), ImportRefusal> {
-        let batch = self.batch.as_mut().ok_or_else(|| "DATA without LEARN".to_owned())?;
+        let batch = self.batch.as_mut().ok_or(ImportError::NoBatch { frame: "DATA" })?;
         batch.bytes += effects.len() as u64;
         let Some(digest) = batch.open.get_mut(&slot) else {
-            return Err("DATA for a slot that is not being imported".to_owned().into());
+            return Err(ImportError::NotInBatch { frame: "DATA" }.into());
         };
         digest.update(effects);
         spill::apply_in_parts(&self.node.memory, slot, effects, |effects| {
-            let (before, after) = measured(&self.node.stats, || -> Result<_, String> {
+            let (before, after) = measured(&self.node.stats, || -> Result<_, ImportError> {
                 let mut guard = self.node.slots.keyspace().lock(slot);
                 check_importing(guard.companion().state(), batch.attempt, slot)?;
                 let mut entries = guard.entries();
                 let before = entries.used_bytes() + entries.spilled_bytes();
-                entries.apply(effects, shift).map_err(|error| format!("slot {slot}: {error}"))?;
+                entries
+                    .apply(effects, shift)
+                    .map_err(|error| ImportError::CorruptData(slot, error))?;
                 Ok((before, entries.used_bytes() + entries.spilled_bytes()))
             })?;
             batch.grow(self.node, slot, before, after);
@@ -328,38 +331,36 @@ impl Importer<'_> {
     }
 
     /// Takes over the watched keys of a slot.
-    fn watched(&mut self, slot: Slot, changes: &[u8]) -> Result<(), String> {
-        let batch = self.batch.as_mut().ok_or("WATCHED without LEARN")?;
+    fn watched(&mut self, slot: Slot, changes: &[u8]) -> Result<(), ImportError> {
+        let batch = self.batch.as_mut().ok_or(ImportError::NoBatch { frame: "WATCHED" })?;
         let digest = batch.open.get_mut(&slot);
-        digest.ok_or("WATCHED for a slot that is not being imported")?.update(changes);
+        digest.ok_or(ImportError::NotInBatch { frame: "WATCHED" })?.update(changes);
         if let Some(replica) = batch.replicas.get_mut(&slot) {
             replica.watchers = changes.to_vec();
             return Ok(());
         }
         let mut guard = self.node.slots.keyspace().lock(slot);
         check_importing(guard.companion().state(), batch.attempt, slot)?;
-        guard
-            .entries()
-            .import_watchers(changes)
-            .ok_or_else(|| format!("slot {slot}: its WATCHED is damaged"))
+        guard.entries().import_watchers(changes).ok_or(ImportError::CorruptWatchers(slot))
     }
 
     /// Compares a slot with its FIN. Returns the promise for READY when it was the last slot of the batch.
-    fn fin(&mut self, fin: FinFrame) -> Result<Option<ImportReceipt>, String> {
-        let batch = self.batch.as_mut().ok_or("FIN without LEARN")?;
+    fn fin(&mut self, fin: FinFrame) -> Result<Option<ImportReceipt>, ImportError> {
+        let batch = self.batch.as_mut().ok_or(ImportError::NoBatch { frame: "FIN" })?;
         let slot = fin.slot;
-        let learned = *batch.open.get(&slot).ok_or("FIN for a slot that is not being imported")?;
+        let learned = *batch.open.get(&slot).ok_or(ImportError::NotInBatch { frame: "FIN" })?;
         if learned != fin.digest {
-            return Err(format!("slot {slot}: checksum mismatch"));
+            return Err(ImportError::ChecksumMismatch(slot));
         }
         {
-            let mut guard = self.node.slots.lock(slot).ok_or_else(|| changed_state(slot))?;
+            let mut guard = self.node.slots.lock(slot).ok_or(ImportError::NotMigrating(slot))?;
             let found = guard.entries().total_len() as u64;
             if found != fin.keys {
-                return Err(format!(
-                    "slot {slot} has {found} keys here and {} at its source",
-                    fin.keys
-                ));
+                return Err(ImportError::KeyCountMismatch {
+                    slot,
+                    here: found,
+                    at_source: fin.keys,
+                });
             }
             match batch.replicas.remove(&slot) {
                 Some(replica) => replica.prepare(&mut guard, fin.sequence)?,
@@ -369,7 +370,7 @@ impl Importer<'_> {
                         .companion_mut()
                         .step(SlotEvent::Seal { attempt: batch.attempt }, &mut effects);
                     if effects.contains(&SlotEffect::Refuse) {
-                        return Err(changed_state(slot));
+                        return Err(ImportError::NotMigrating(slot));
                     }
                     guard.entries().set_sequence(fin.sequence);
                     if let Some(log) = self.node.durability.log() {
@@ -427,20 +428,17 @@ impl Importer<'_> {
 
 impl SwitchoverSlot {
     /// Checks that the replica has the source's last write, which has this sequence number, and takes over the watched keys.
-    fn prepare(&self, guard: &mut SlotLock<'_>, sequence: u64) -> Result<(), String> {
+    fn prepare(&self, guard: &mut SlotLock<'_>, sequence: u64) -> Result<(), ImportError> {
         let slot = guard.slot();
         let role = guard.companion();
         // An abort raises the epoch, so the frames of an earlier attempt change nothing.
         let is_replica = matches!(role.state(), SlotState::Replica { is_attached: true, .. })
             && role.epoch() == self.epoch;
         if !is_replica || guard.sequence() != sequence {
-            return Err(format!("this node is no up-to-date replica of slot {slot}"));
+            return Err(ImportError::StaleReplica(slot));
         }
         guard.entries().clear_watchers();
-        guard
-            .entries()
-            .import_watchers(&self.watchers)
-            .ok_or_else(|| format!("slot {slot}: its WATCHED is damaged"))
+        guard.entries().import_watchers(&self.watchers).ok_or(ImportError::CorruptWatchers(slot))
     }
 }
 
@@ -455,23 +453,19 @@ impl BatchImport<'_> {
 
 /// Returns an error if the spill file is unwritable. Keys that arrive would be evicted, while their source can keep them
 /// unless the batch is urgent.
-fn check_spill_file(node: &Node) -> Result<(), String> {
+fn check_spill_file(node: &Node) -> Result<(), ImportError> {
     match spill::is_unwritable(&node.memory) {
-        true => Err("it cannot write to its spill file".to_owned()),
+        true => Err(ImportError::SpillFailed),
         false => Ok(()),
     }
 }
 
 /// Returns an error unless the slot is being received by this attempt.
-fn check_importing(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), String> {
+fn check_importing(state: &SlotState, expected: AttemptId, slot: Slot) -> Result<(), ImportError> {
     match state {
         SlotState::Importing { attempt, sealed: false } if *attempt == expected => Ok(()),
-        _ => Err(changed_state(slot)),
+        _ => Err(ImportError::NotMigrating(slot)),
     }
-}
-
-fn changed_state(slot: Slot) -> String {
-    format!("slot {slot} has changed its state meanwhile")
 }
 
 fn now() -> UnixMillis {

@@ -12,6 +12,7 @@ use annulet_net::{clock, task};
 use annulet_ring::Slot;
 use annulet_store::{ClockShift, UnixMillis, ValueStore};
 
+use super::error::{PersistenceError, RecordError, SpillOverflow};
 use crate::durability::persistence::Persistence;
 use crate::memory::spill;
 use crate::node::Node;
@@ -24,7 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// When a file cannot be read or is damaged, or the disk of the spill file does not take the values.
-pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
+pub(crate) async fn load(node: &Arc<Node>) -> Result<(), PersistenceError> {
     let Some(persistence) = &node.durability.persistence else { return Ok(()) };
     let loading_node = Arc::clone(node);
     let mut loading = task::spawn_on_disk(move || {
@@ -33,7 +34,7 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
     let end = loop {
         tokio::select! {
             biased;
-            end = &mut loading => break end.map_err(|it| it.to_string())?.transpose()?,
+            end = &mut loading => break end?.transpose()?,
             () = tokio::time::sleep(PROGRESS_INTERVAL) => {
                 let progress = &persistence.load_progress;
                 let loaded = progress.loaded_bytes.load(Relaxed);
@@ -46,7 +47,7 @@ pub(crate) async fn load(node: &Arc<Node>) -> Result<(), String> {
     Ok(())
 }
 
-fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
+fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceError> {
     let log = &persistence.log;
     let started_ms = clock::boot_millis();
     let now = UnixMillis(clock::unix_millis());
@@ -56,15 +57,20 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
         node.memory.set_limit(&node.settings.current.lock());
     }
     let spill_error = OnceLock::new();
-    let end = persistence.directory.load(&persistence.load_progress, |record| {
+    let load_record = |record: Record<'_>| {
         if !node.lifecycle.is_loading() {
-            return Err("a record in a directory that belongs to no cluster".to_owned());
+            return Err(RecordError::NoCluster);
         }
         apply(node, persistence, record, shift)?;
-        check_spill_disk(node).inspect_err(|error| _ = spill_error.set(error.clone()))
+        Ok(check_spill_disk(node).inspect_err(|error| _ = spill_error.set(error.clone()))?)
+    };
+    let end = persistence.directory.load(&persistence.load_progress, |record| {
+        load_record(record).map_err(|error| error.to_string())
     });
     // The directory would report the error of the spill file as damage of its own.
-    let end = end.map_err(|error| spill_error.into_inner().unwrap_or_else(|| error.to_string()))?;
+    let end = end.map_err(|error| {
+        spill_error.into_inner().map_or(PersistenceError::Disk(error), PersistenceError::Spill)
+    })?;
     log.start_at(end.position);
     if !node.lifecycle.is_loading() {
         return Ok(end);
@@ -99,7 +105,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, String> {
 
 /// Returns an error if values pile up in memory because the spill file has failed before it has reached `spill_max`. Going on would
 /// exhaust the memory, and then evict keys that the node is configured to hold.
-fn check_spill_disk(node: &Node) -> Result<(), String> {
+fn check_spill_disk(node: &Node) -> Result<(), SpillOverflow> {
     let Some(spill) = node.memory.spill.as_ref().filter(|_| spill::is_overdrawn(&node.memory))
     else {
         return Ok(());
@@ -110,10 +116,7 @@ fn check_spill_disk(node: &Node) -> Result<(), String> {
     if has_reached_max && !spill.area.is_unwritable() {
         return Ok(());
     }
-    Err(format!(
-        "the data directory does not fit into maxmemory, and its values cannot be spilled: {}; nothing was changed. Check the disk of spill-dir and its free space, or raise maxmemory",
-        spill.write_error().unwrap_or_default()
-    ))
+    Err(SpillOverflow { write_error: spill.write_error().unwrap_or_default() })
 }
 
 fn apply(
@@ -121,7 +124,7 @@ fn apply(
     persistence: &Persistence,
     record: Record<'_>,
     shift: ClockShift,
-) -> Result<(), String> {
+) -> Result<(), RecordError> {
     match record {
         Record::Changes { slot, sequence, effects } => {
             spill::apply_in_parts(&node.memory, slot, effects, |effects| {
@@ -129,7 +132,7 @@ fn apply(
                 let mut entries = guard.entries();
                 entries.apply(effects, shift).map(|_| entries.set_sequence(sequence))
             })
-            .map_err(|error| format!("slot {slot}: {error} of a record in the block"))?;
+            .map_err(|error| RecordError::CorruptChanges(slot, error))?;
             spill::make_room_blocking(&node.memory);
         }
         Record::Reset { slot, keys } => {
@@ -147,14 +150,14 @@ fn apply(
             node.slots.keyspace().lock(slot).entries().set_sequence(sequence);
         }
         Record::Topology(json) => {
-            let topology = Topology::decode(json).map_err(|error| error.to_string())?;
+            let topology = Topology::decode(json)?;
             let mut view = persistence.loaded_view.lock();
             // The log may begin before the snapshot, with a configuration of an earlier NameNode.
             if let Ok(next) = view.apply(&topology) {
                 *view = Arc::new(next);
             }
         }
-        Record::Checkpoint { .. } => return Err("a checkpoint outside a snapshot".to_owned()),
+        Record::Checkpoint { .. } => return Err(RecordError::StrayCheckpoint),
     }
     Ok(())
 }

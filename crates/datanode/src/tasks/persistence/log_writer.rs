@@ -35,7 +35,7 @@ const INLINE_BYTES_MAX: u64 = 1024 * 1024;
 const KEPT_BYTES_MAX: usize = 1024 * 1024;
 
 /// A request to continue the log in a new file. The answer is the position at which that begins.
-pub(super) type Rotation = oneshot::Sender<Result<u64, String>>;
+pub(super) type Rotation = oneshot::Sender<Result<u64, DiskError>>;
 
 /// A sync on another thread.
 struct BackgroundSync {
@@ -154,7 +154,7 @@ impl Writer<'_> {
             Wakeup::Rotation(answer) => {
                 self.flush().await?;
                 // A file that cannot be created fails only the snapshot that asks for it.
-                let _ = answer.send(self.log.rotate().map_err(|error| error.to_string()));
+                let _ = answer.send(self.log.rotate());
             }
             Wakeup::Records => {}
         }

@@ -13,6 +13,7 @@ use annulet_ring::Slot;
 use annulet_store::{ExportProgress, SpilledEntries};
 use tokio::sync::{mpsc, oneshot};
 
+use super::error::PersistenceError;
 use super::log_writer::Rotation;
 use crate::durability::persistence::Persistence;
 use crate::node::Node;
@@ -172,8 +173,6 @@ enum SlotStep {
     Wait,
 }
 
-const LOG_FAILED: &str = "the log cannot be written";
-
 /// Has the log writer start a new file for each snapshot.
 struct LogRotator {
     requests: mpsc::Sender<Rotation>,
@@ -183,27 +182,27 @@ struct LogRotator {
 
 impl LogRotator {
     /// Returns the position at which the file begins.
-    async fn rotate_once(&mut self) -> Result<u64, String> {
+    async fn rotate_once(&mut self) -> Result<u64, PersistenceError> {
         if let Some(start) = self.start {
             return Ok(start);
         }
         let (request, answer) = oneshot::channel();
-        self.requests.send(request).await.map_err(|_| LOG_FAILED)?;
-        Ok(*self.start.insert(answer.await.map_err(|_| LOG_FAILED)??))
+        self.requests.send(request).await.map_err(|_| PersistenceError::LogFailed)?;
+        Ok(*self.start.insert(answer.await.map_err(|_| PersistenceError::LogFailed)??))
     }
 }
 
 impl Snapshot<'_> {
-    async fn write_all(&mut self, rotator: &mut LogRotator) -> Result<(), String> {
+    async fn write_all(&mut self, rotator: &mut LogRotator) -> Result<(), PersistenceError> {
         let Persistence { directory, log, .. } = self.persistence;
         let start = tokio::select! {
             biased;
-            () = log.until_failed() => return Err(LOG_FAILED.to_owned()),
+            () = log.until_failed() => return Err(PersistenceError::LogFailed),
             start = rotator.rotate_once() => start?,
         };
         self.pause_at = space_limit(log.position(), measure(self.persistence));
         for index in 0..SNAPSHOT_FILES {
-            let mut file = SnapshotWriter::create(directory, index).map_err(|it| it.to_string())?;
+            let mut file = SnapshotWriter::create(directory, index)?;
             for slot in slots_of_snapshot(index) {
                 let mut export_id = None;
                 let outcome = self.write_slot(slot, &mut export_id, &mut file).await;
@@ -223,11 +222,11 @@ impl Snapshot<'_> {
                 .encode(&mut self.records);
             }
             self.write_records(&mut file).await?;
-            log.sync().await.map_err(|_| LOG_FAILED)?;
-            task::on_disk(|| file.commit()).await.map_err(|it| it.to_string())?;
+            log.sync().await.map_err(|_| PersistenceError::LogFailed)?;
+            task::on_disk(|| file.commit()).await?;
         }
         rotator.start = None;
-        directory.remove_logs_before(start).map_err(|it| it.to_string())
+        directory.remove_logs_before(start).map_err(PersistenceError::Disk)
     }
 
     async fn write_slot(
@@ -235,7 +234,7 @@ impl Snapshot<'_> {
         slot: Slot,
         export_id: &mut Option<u64>,
         file: &mut SnapshotWriter<'_>,
-    ) -> Result<(), String> {
+    ) -> Result<(), PersistenceError> {
         let mut has_overflowed = false;
         let mut polls = 0_u64;
         loop {
@@ -333,8 +332,8 @@ impl Snapshot<'_> {
     }
 
     /// Reads the spilled values of the part that [`read_slot`](Self::read_slot) has begun, and encodes its records.
-    fn finish_part(&mut self, slot: Slot) -> Result<(), String> {
-        self.spilled.append_to(&mut self.effects).map_err(|error| error.to_string())?;
+    fn finish_part(&mut self, slot: Slot) -> Result<(), PersistenceError> {
+        self.spilled.append_to(&mut self.effects)?;
         if !self.effects.is_empty() {
             Record::Changes { slot, sequence: self.sequence, effects: &self.effects }
                 .encode(&mut self.records);
@@ -357,8 +356,11 @@ impl Snapshot<'_> {
         }
     }
 
-    async fn write_records(&mut self, file: &mut SnapshotWriter<'_>) -> Result<(), String> {
-        task::on_disk(|| file.write(&self.records)).await.map_err(|it| it.to_string())?;
+    async fn write_records(
+        &mut self,
+        file: &mut SnapshotWriter<'_>,
+    ) -> Result<(), PersistenceError> {
+        task::on_disk(|| file.write(&self.records)).await?;
         self.records.clear();
         Ok(())
     }

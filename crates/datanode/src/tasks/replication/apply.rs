@@ -8,6 +8,7 @@ use annulet_ring::{Epoch, Slot};
 use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue, ValuePin};
 use smallvec::SmallVec;
 
+use super::error::ApplyError;
 use crate::durability::replica::NO_SEQUENCE;
 use crate::durability::replication::record::{Attach, Changes, Record, RecordBody};
 use crate::node::Node;
@@ -27,7 +28,7 @@ const PREFETCHED_RECORDS: usize = 32;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RefusedRecord {
     pub(super) slot: Slot,
-    pub(super) reason: &'static str,
+    pub(super) reason: ApplyError,
 }
 
 /// Applies the records that have arrived together.
@@ -106,7 +107,7 @@ impl Applier {
         slot: Slot,
         term: Epoch,
         changes: Changes<'_>,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), ApplyError> {
         let mut guard = node.slots.keyspace().lock(slot);
         let sequence = sequence_unless_checked_out(&mut guard);
         match guard.companion().check_record(term, changes.base, sequence) {
@@ -119,10 +120,10 @@ impl Applier {
                 return Ok(());
             }
             RecordAction::Duplicate | RecordAction::Diverged => {
-                return Err("its copy has a sequence gap");
+                return Err(ApplyError::SequenceGap);
             }
             RecordAction::Apply if self.is_full && !changes.effects.is_empty() => {
-                return Err("it has no memory left");
+                return Err(ApplyError::OutOfMemory);
             }
             RecordAction::Apply => {}
         }
@@ -161,7 +162,7 @@ impl Applier {
             drop(guard);
             lazy_free::free_large(garbage);
         }
-        is_valid.then_some(()).ok_or("it has diverged from the owner")
+        is_valid.then_some(()).ok_or(ApplyError::Diverged)
     }
 }
 
@@ -171,7 +172,7 @@ fn begin_term(
     slot: Slot,
     term: Epoch,
     Attach { base, began, topology }: Attach,
-) -> Result<(), &'static str> {
+) -> Result<(), ApplyError> {
     // The owner has received the decision, so the stream does not wait for the NameNode to tell this node.
     let decision =
         Assignment { epoch: term, role: Role::Replica, attempt: None, began, failover: Epoch(0) };
@@ -192,7 +193,7 @@ fn begin_term(
     }
     match action {
         RecordAction::Apply | RecordAction::Skip | RecordAction::Duplicate => Ok(()),
-        RecordAction::Diverged => Err("version mismatch with the owner"),
+        RecordAction::Diverged => Err(ApplyError::VersionMismatch),
     }
 }
 

@@ -13,6 +13,7 @@ use annulet_store::{ClockShift, SpilledValue, UnixMillis};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::apply::{Applier, RefusedRecord, is_slow, prefetch, try_pin_inputs};
+use super::error::StreamError;
 use super::frames::{AckFrame, RecordsFrame, TailFrame};
 use crate::durability::replica::InboundStream;
 use crate::durability::replication::record::{DecodeError, Record, RecordBody};
@@ -36,8 +37,6 @@ const RESERVED_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of records that are applied before other connections of the worker get their turn.
 const YIELD_AFTER_BYTES: usize = 256 * 1024;
-
-const DISK_FAILED: &str = "this node cannot write to its disk";
 
 /// Serves the stream of `owner` until its connection ends. `handshake_at` is a time before this node answered the handshake.
 pub(crate) async fn serve(
@@ -85,7 +84,7 @@ enum BatchEnd {
 }
 
 impl Receiver<'_> {
-    async fn receive(&mut self) -> Result<(), String> {
+    async fn receive(&mut self) -> Result<(), StreamError> {
         let inbound = Arc::clone(
             self.node.durability.replica.inbound.lock().entry(self.owner.clone()).or_default(),
         );
@@ -96,13 +95,13 @@ impl Receiver<'_> {
             tokio::select! {
                 biased;
                 turn = self.socket.turn(true, missing) => {
-                    if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
+                    if turn? == IoOutcome::Closed {
                         return Ok(());
                     }
                 }
                 () = &mut silence => {
                     if std::mem::take(&mut self.socket.traffic.reads) == 0 {
-                        return Err("the owner is silent".to_owned());
+                        return Err(StreamError::OwnerSilent);
                     }
                     silence.set(tokio::time::sleep(SILENCE_MAX));
                 }
@@ -115,12 +114,12 @@ impl Receiver<'_> {
                 // The owner keeps reconnecting while that one is stalled.
                 Err(_) => tokio::time::timeout(SILENCE_MAX, self.with_keepalives(inbound.lock()))
                     .await
-                    .map_err(|_| "an earlier connection is stalled")?,
+                    .map_err(|_| StreamError::EarlierConnectionStalled)?,
             };
             let mut latest = None;
             missing = loop {
                 let input = &mut self.socket.input;
-                let length = match parser.parse(input).map_err(|error| error.to_string())? {
+                let length = match parser.parse(input)? {
                     Progress::Incomplete { missing_bytes_min } => break missing_bytes_min,
                     Progress::Request { length, .. } => length,
                 };
@@ -131,8 +130,8 @@ impl Receiver<'_> {
                         .await;
                     return Ok(());
                 }
-                let frame = RecordsFrame::decode(parser.args(input))
-                    .ok_or("the owner sent an unexpected frame")?;
+                let frame =
+                    RecordsFrame::decode(parser.args(input)).ok_or(StreamError::UnexpectedFrame)?;
                 take_frame(&mut inbound, &frame)?;
                 latest = Some(RecordsFrame { bytes: &[], ..frame });
                 input.advance(length);
@@ -145,7 +144,7 @@ impl Receiver<'_> {
             self.apply_all(&mut inbound, shift).await?;
             // So every in-sync copy survives what the owner's does. A replica whose disk fails falls silent, and is removed.
             if let Some(log) = self.node.durability.log() {
-                log.until_acknowledged().await.map_err(|_| DISK_FAILED)?;
+                log.until_acknowledged().await.map_err(|_| StreamError::DiskFailed)?;
             }
             // After the records: one that was skipped because this node is promoted finds the fence raised.
             if self.node.durability.replica.grants.lock().grant(
@@ -160,10 +159,10 @@ impl Receiver<'_> {
         }
     }
 
-    fn acknowledge(&mut self, offset: u64, sent_ms: u64) -> Result<(), String> {
+    fn acknowledge(&mut self, offset: u64, sent_ms: u64) -> Result<(), StreamError> {
         AckFrame { offset, sent_ms, memory: pressure_on(&self.node.memory, Some(&self.owner)) }
             .encode(&mut self.socket.output);
-        self.socket.write_ready().map(drop).map_err(|error| error.to_string())
+        self.socket.write_ready().map(drop).map_err(StreamError::Io)
     }
 
     /// Applies or skips all whole records that have arrived, and removes them.
@@ -171,14 +170,14 @@ impl Receiver<'_> {
         &mut self,
         inbound: &mut InboundStream,
         shift: ClockShift,
-    ) -> Result<(), String> {
+    ) -> Result<(), StreamError> {
         let mut _pins = Vec::new();
         while !inbound.unapplied.is_empty() {
             if self.node.topology.me() != self.me {
-                return Err("this node has rejoined with a new incarnation".to_owned());
+                return Err(StreamError::Rejoined);
             }
             if let Some(log) = self.node.durability.log() {
-                log.until_writable().await.map_err(|_| DISK_FAILED)?;
+                log.until_writable().await.map_err(|_| StreamError::DiskFailed)?;
             }
             spill::until_room(&self.node.memory).await;
             let applier = Applier::new(shift, !make_room_for_replica(&self.node.memory));
@@ -292,7 +291,7 @@ impl Receiver<'_> {
             let _ = self.node.network.control.try_send(ToNameNode::RemoveReplica {
                 replica,
                 slots,
-                reason: reason.to_owned(),
+                reason: reason.to_string(),
             });
         }
         while epoch() == before && notify::for_change(&mut changes, deadline).await {}
@@ -304,7 +303,7 @@ fn apply_short_records(
     node: &Node,
     applier: Applier,
     input: &[u8],
-) -> Result<(usize, BatchEnd), String> {
+) -> Result<(usize, BatchEnd), StreamError> {
     let mut rest = input;
     let mut prefetched_bytes = 0;
     loop {
@@ -313,7 +312,7 @@ fn apply_short_records(
             prefetched_bytes = applied_bytes + prefetch(node, rest);
         }
         let end = match Record::decode(&mut rest) {
-            Err(DecodeError::Malformed) => return Err("malformed record".to_owned()),
+            Err(DecodeError::Malformed) => return Err(StreamError::MalformedRecord),
             Err(DecodeError::Incomplete { missing_bytes }) => BatchEnd::Incomplete(missing_bytes),
             Ok(_) if applied_bytes >= YIELD_AFTER_BYTES => BatchEnd::Yield,
             Ok(record) if is_slow(&record) => {
@@ -347,12 +346,12 @@ async fn apply_tail(node: &Node, mut records: &[u8], shift: ClockShift) {
 }
 
 /// Appends those bytes of a frame to the stream that it does not have yet.
-fn take_frame(inbound: &mut InboundStream, frame: &RecordsFrame<'_>) -> Result<(), String> {
+fn take_frame(inbound: &mut InboundStream, frame: &RecordsFrame<'_>) -> Result<(), StreamError> {
     if frame.stream > inbound.id {
         *inbound = InboundStream { id: frame.stream, ..InboundStream::default() };
     }
     let known = inbound.offset.checked_sub(frame.offset).filter(|_| frame.stream == inbound.id);
-    let known = known.ok_or("the frame does not continue the stream")?;
+    let known = known.ok_or(StreamError::Gap)?;
     let new =
         usize::try_from(known).ok().and_then(|known| frame.bytes.get(known..)).unwrap_or_default();
     inbound.unapplied.extend_from_slice(new);

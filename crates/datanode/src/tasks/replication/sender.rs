@@ -16,6 +16,7 @@ use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
 use super::connect;
+use super::error::StreamError;
 use super::frames::{AckFrame, RecordsFrame};
 use crate::durability::replication::{RecordBatch, ReplicationStream};
 use crate::node::Node;
@@ -126,7 +127,7 @@ impl Sender<'_> {
     }
 
     /// Sends the stream on one connection, from the first byte that is not acknowledged.
-    async fn send(&mut self, mut socket: Socket) -> Result<(), String> {
+    async fn send(&mut self, mut socket: Socket) -> Result<(), StreamError> {
         let mut parser = RequestParser::new(LIMITS);
         let mut needs_frame = true;
         // A connection can break without notice, and a new one may work before the replica is given up.
@@ -135,13 +136,13 @@ impl Sender<'_> {
         self.sent = self.start;
         while !self.stream.is_closed() {
             let has_more = self.write_frame(&mut socket, std::mem::take(&mut needs_frame));
-            socket.write_ready().map_err(|error| error.to_string())?;
+            socket.write_ready()?;
             let can_write = has_more && socket.unsent_bytes() == 0;
             tokio::select! {
                 biased;
                 turn = socket.turn(true, 0) => {
-                    if turn.map_err(|error| error.to_string())? == IoOutcome::Closed {
-                        return Err("the replica closed the connection".to_owned());
+                    if turn? == IoOutcome::Closed {
+                        return Err(StreamError::ReplicaClosed);
                     }
                     if self.take_acknowledgements(&mut socket, &mut parser)? {
                         reconnect_after_ms = self.node.settings.initial.replica_timeout_ms / 2;
@@ -149,7 +150,7 @@ impl Sender<'_> {
                 }
                 () = self.unanswered.tick.notified() => {
                     if self.unanswered.ms.get() > reconnect_after_ms {
-                        return Err("the replica does not answer".to_owned());
+                        return Err(StreamError::ReplicaSilent);
                     }
                     // Its acknowledgement shows that the replica still applies records, and how much memory it has.
                     needs_frame = true;
@@ -205,13 +206,11 @@ impl Sender<'_> {
         &mut self,
         socket: &mut Socket,
         parser: &mut RequestParser,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, StreamError> {
         let mut latest: Option<AckFrame> = None;
-        while let Progress::Request { length, .. } =
-            parser.parse(&socket.input).map_err(|error| error.to_string())?
-        {
-            let ack = AckFrame::decode(parser.args(&socket.input))
-                .ok_or("the replica sent an unexpected frame")?;
+        while let Progress::Request { length, .. } = parser.parse(&socket.input)? {
+            let ack =
+                AckFrame::decode(parser.args(&socket.input)).ok_or(StreamError::UnexpectedFrame)?;
             // A keepalive has the offset 0, and must not hide an acknowledgement.
             latest = latest.filter(|it| it.offset > ack.offset).or(Some(ack));
             socket.input.advance(length);

@@ -1,0 +1,51 @@
+//! Why a node cannot load or write its data directory.
+
+use std::io;
+
+use annulet_cluster::message::MalformedMessage;
+use annulet_disk::DiskError;
+use annulet_ring::Slot;
+use annulet_store::{CorruptEffects, UnreadableValue};
+use tokio::task::JoinError;
+
+/// Why the data directory cannot be loaded, or why its log or a snapshot cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum PersistenceError {
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    #[error(transparent)]
+    UnreadableValue(#[from] UnreadableValue),
+    /// The thread that loads the directory has panicked or was cancelled.
+    #[error(transparent)]
+    Loader(#[from] JoinError),
+    #[error("cannot start a thread: {0}")]
+    Thread(io::Error),
+    #[error("the log cannot be written")]
+    LogFailed,
+    #[error(transparent)]
+    Spill(#[from] SpillOverflow),
+}
+
+/// The values of the data directory fit neither into memory nor into the spill file.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error(
+    "the data directory does not fit into maxmemory, and its values cannot be spilled: {write_error}; nothing was changed. Check the disk of spill-dir and its free space, or raise maxmemory"
+)]
+pub(crate) struct SpillOverflow {
+    pub(super) write_error: String,
+}
+
+/// Why one record of the data directory cannot be loaded. The loader adds the name of the file to the text.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("a record in a directory that belongs to no cluster")]
+    NoCluster,
+    #[error("a checkpoint outside a snapshot")]
+    StrayCheckpoint,
+    #[error("slot {0}: {1} of a record in the block")]
+    CorruptChanges(Slot, CorruptEffects),
+    #[error(transparent)]
+    MalformedTopology(#[from] MalformedMessage),
+    #[error(transparent)]
+    Spill(#[from] SpillOverflow),
+}
