@@ -1,20 +1,31 @@
-//! Requests between DataNodes. Each worker has one *peer link*, a TCP connection, to each other node.
+//! Requests between DataNodes.
+//!
+//! Each worker thread has one *peer link* to each other node. A peer link is a TCP connection that carries many requests at the
+//! same time. Each end of a link lives on one thread, so its state needs no lock.
 //!
 //! ```text
-//! session -> client ==== frames (wire, fragments) ===> server -> forwarded -> exec
-//!            in_flight <=== responses, in any order === deferred_replies
+//! session -> link::client ==== FWD, BLOCK, MESSAGES, CALL ===> server -> forwarded or requests -> exec
+//!                         <=== RES, ANSWER, in any order ===== forwarded::deferred_replies
 //! ```
 //!
-//! A request has an id and a deadline. The owner answers at once for the commands that have run. Those that wait for a slot or are
-//! offloaded are answered later, and keepalives extend their deadline on both sides. Each end of a link lives on one worker, so its
-//! state needs no lock.
+//! Every request has an id and a deadline. The receiver answers at once for the commands that have run. It answers later for
+//! commands that wait for a slot or run on another thread. Until then it may send keepalives, which extend the deadline on both
+//! sides.
 //!
-//! Invariants
-//! - The requests of a frame run in order on each slot.
-//! - The receiver never forwards a request again: it answers `NotOwner`, and the sender routes anew.
-//! - A request that waits does not begin after its deadline.
-//! - A request that arrives long after it was sent, or for an earlier ownership of its slot, does not run.
-//! - The sender gets one final outcome: a reply, "did not run", or "may have run".
+//! Each module imports only from the modules below it in this list:
+//!
+//! - `server` receives the frames of a link, and `pubsub_sender` sends pub/sub messages.
+//! - `forwarded` runs the commands that another node has forwarded.
+//! - `requests` has all other requests as serde types, and the code that sends them to members or to owners.
+//! - `link` has the frames, the handshake and the sending side of a link.
+//!
+//! # Invariants
+//!
+//! - The commands of a frame run in order on each slot.
+//! - The receiver never forwards a command again. It answers that it is not the owner, and the sender routes the command again.
+//! - A waiting command does not begin after its deadline.
+//! - A command does not run if it arrives long after it was sent, or if its slot has had another owner since it was routed.
+//! - The sender gets exactly one final outcome for each request: a reply, "did not run", or "may have run".
 
 mod forwarded;
 mod link;

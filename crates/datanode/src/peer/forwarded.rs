@@ -1,7 +1,8 @@
-//! Runs the requests of a forwarded frame at the owner of their slots.
+//! Runs the commands of a `FWD` frame, which another node has forwarded to this node as the owner of their slots.
 //!
-//! The requests run in order. One that cannot run blocks only later ones on the same slots. What has run is answered at
-//! once; a request that waits for a slot is answered later.
+//! The commands run in order. A command that cannot run now holds up only the later commands on the same slots. The commands that
+//! have run are answered at once, and those that wait are answered in later frames. A slow command is *offloaded*, which means that
+//! it runs on another thread.
 
 pub(super) mod deferred_replies;
 
@@ -32,37 +33,41 @@ use crate::gated::{Executed, Hold};
 use crate::node::Node;
 use crate::state::stats::Completion;
 
-/// The most bytes of replies in one answer; requests that have not run by then have to be sent again.
+/// When the replies in one answer reach this many bytes, the remaining commands do not run. The sender has to send them again.
 const REPLIES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The time after which no further request of a frame runs, in microseconds; the rest has to be sent again.
+/// When a frame has run for this many microseconds, its remaining commands do not run. The sender has to send them again.
 const FRAME_MICROS_MAX: u64 = 2000;
-/// The clock is read again after this many bytes of requests and replies, and after each command that may take long.
+/// The running time of a frame is checked after this many bytes of commands and replies, and after each command that may be slow.
 const LONG_BYTES_MIN: usize = 64 * 1024;
 
-/// Why a request does not run now.
+/// Why a forwarded command does not run now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeferReason {
-    /// A slot is frozen or in doubt, or the sender has a newer topology than this node: the request waits.
+    /// The command waits here. Its slot is temporarily unavailable, or this node has not yet received the sender's topology.
     Unavailable,
-    /// The request takes long: it waits until it runs on another thread.
+    /// The command is slow, so it waits here until it can run on another thread.
     NeedsOffload,
-    /// This node is not the owner.
+    /// The command is sent back, because this node does not own its slot.
     NotOwner,
-    /// The request would have to wait, and there is no room for it.
+    /// The command is sent back, because it would have to wait and too many commands are waiting already.
     Overloaded,
-    /// The replies or the time for one answer are used up.
+    /// The command is sent back, because earlier commands have used up the size or time limit of the answer.
     Full,
 }
 
-/// Slots on which a request of the frame could not run: no later one may run there before it, even if the slot is open
-/// by then.
+/// The slots on which some command of a frame could not run.
+///
+/// Later commands of the frame must not run on these slots, even if the slots become available. Otherwise they would overtake the
+/// earlier command.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredSlots(SmallVec<[(Slot, DeferReason); 4]>);
 
 impl DeferredSlots {
-    /// Returns why no further request may run on one of the slots. A request that was sent back has precedence over one
-    /// that waits: a later one must not wait here, or it would run first.
+    /// Returns why a command on these slots must not run now, or `None` if it may run.
+    ///
+    /// If one earlier command waits and another was sent back, the new command is sent back too. If it waited here, it could
+    /// overtake the command that was sent back.
     pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
         let stops = self.0.iter().filter(|(slot, _)| slots.contains(slot));
         stops.map(|(_, reason)| *reason).max_by_key(|reason| {
@@ -70,28 +75,32 @@ impl DeferredSlots {
         })
     }
 
-    /// Blocks these slots for the rest of the frame.
+    /// Records that a command on these slots could not run, which holds up the later commands of the frame on the same slots.
     pub(crate) fn add(&mut self, slots: &[Slot], reason: DeferReason) {
         self.0.extend(slots.iter().map(|slot| (*slot, reason)));
     }
 }
 
-/// Requests of a frame that wait for their slots, with their positions in the frame.
+/// The state of a frame after one pass over its commands. It has the commands that still wait, and the conditions for sending the
+/// replies of the others.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRequests {
+    /// The waiting commands in RESP, one after the other.
     requests: Vec<u8>,
+    /// The position of each waiting command in the original frame, in ascending order.
     indices: Vec<u32>,
-    /// The first request that is offloaded: its bytes in `requests`, and its place in `indices`.
+    /// The first command that has to run on another thread. These are its range in `requests` and its index in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
-    /// What the replies of the requests that have run now have to wait for.
+    /// The acknowledgements and the deliveries of pub/sub messages that the replies of this pass have to wait for.
     hold: Hold,
-    /// The slots on which the requests wait.
+    /// The slots on which some command could not run in this pass.
     deferred: DeferredSlots,
-    /// The ids of all requests of the frame, if any request waits.
+    /// The encoded ids of all commands of the frame. They are kept only if some command waits.
     ids: Vec<u8>,
 }
 
-/// An answer that is sent when replicas have acknowledged its requests, and their messages have arrived at all nodes.
+/// An answer that must not be sent yet. It waits until its writes are acknowledged, and until its pub/sub messages have reached all
+/// nodes.
 pub(crate) struct HeldAnswer {
     pub(crate) bytes: BytesMut,
     pub(crate) hold: Hold,
@@ -106,7 +115,7 @@ impl PendingRequests {
         self.requests.len()
     }
 
-    /// Takes the answer out of `out` if it cannot be sent yet.
+    /// Removes the answer in `out[start..]` and returns it, if it has to wait for acknowledgements or for the delivery of messages.
     pub(crate) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
         (!self.hold.is_empty()).then(|| {
             let bytes = BytesMut::from(&out[start..]);
@@ -115,29 +124,30 @@ impl PendingRequests {
         })
     }
 
-    /// Returns whether a request waits for a slot that [will reopen](Node::will_reopen).
+    /// Returns whether some command waits for a slot that will become available by itself. The frame may then wait beyond its
+    /// deadline.
     pub(crate) fn may_extend_deadline(&self, node: &Node) -> bool {
         self.deferred.0.iter().any(|(slot, _)| stall::will_reopen(node, *slot))
     }
 
-    /// Returns whether a request takes long, for [`FrameHeader::run_offloaded`].
+    /// Returns whether some waiting command is slow, so that [`FrameHeader::run_offloaded`] has to run it on another thread.
     pub(crate) fn needs_offload(&self) -> bool {
         self.offloaded.is_some()
     }
 }
 
-/// A parsed request of a frame.
+/// One parsed command of a `FWD` frame.
 struct ForwardedRequest {
     spec: &'static Spec,
-    /// The slot and the hash of its first key.
+    /// The slot and the hash of the command's first key.
     first_key: Option<(Slot, KeyHash)>,
-    /// Its bytes in the frame.
+    /// The position of the command among the bytes of the frame's commands.
     bytes: Range<usize>,
-    /// Whether a later request of the frame may write to its slot.
+    /// Whether a later command of the frame may write to the slot of this command.
     precedes_write: bool,
 }
 
-/// The parsed requests of a frame.
+/// The parsed commands of one `FWD` frame.
 #[derive(Default)]
 struct ParsedFrame {
     batch: Batch,
@@ -145,11 +155,11 @@ struct ParsedFrame {
 }
 
 thread_local! {
-    /// Kept from one frame to the next for its capacity.
+    /// Each thread reuses these buffers for all frames, so that parsing a frame does not allocate.
     static PARSED: Cell<ParsedFrame> = Cell::default();
 }
 
-/// Properties that all requests of a frame share.
+/// The properties that all commands of one `FWD` frame share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameHeader {
     pub(crate) id: u64,
@@ -157,9 +167,9 @@ pub(crate) struct FrameHeader {
     db: Db,
     version: Version,
     topology: u64,
-    /// The sender, as [`RequestId`](crate::durability::dedup::RequestId) names it.
+    /// This number identifies the sending node in the ids of its commands.
     origin: u64,
-    /// See [`Call::tracker_id`].
+    /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     tracker_id: u64,
 }
 
@@ -169,8 +179,10 @@ impl FrameHeader {
         Self { id, count, db, version, topology, origin, tracker_id }
     }
 
-    /// Runs the requests of a new frame and appends the answer, which may [have to wait](PendingRequests::hold_answer). Returns the
-    /// requests that have to wait.
+    /// Runs the commands of a new frame, appends the answer to `out`, and returns the commands that have to wait.
+    ///
+    /// The caller must call [`PendingRequests::hold_answer`] before it sends the answer. If `may_wait` is false, commands that
+    /// would wait are sent back instead.
     pub(crate) fn run(
         &self,
         node: &Node,
@@ -181,7 +193,8 @@ impl FrameHeader {
         self.answer(node, forward.requests, forward.ids, 0..self.count, may_wait, out)
     }
 
-    /// Tries waiting requests again. Appends nothing when none of them has finished.
+    /// Tries again to run the waiting commands, and returns those that still wait. It appends an answer only if some command has
+    /// ended.
     pub(crate) fn run_pending(
         &self,
         node: &Node,
@@ -204,8 +217,9 @@ impl FrameHeader {
         pending
     }
 
-    /// Runs the first request that is offloaded on another thread, if there is one. Returns its reply and its position in the
-    /// frame; `None` if it has not run, and is still in `pending`.
+    /// Runs the first slow command in `pending` on another thread, and returns its position in the frame and its reply.
+    ///
+    /// Returns `None` if there is no slow command, or if the command has not run and is still in `pending`.
     pub(crate) async fn run_offloaded(
         &self,
         node: &Arc<Node>,
@@ -230,11 +244,12 @@ impl FrameHeader {
             ..OwnedCall::new(head, args)
         };
         let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
+        // No other task has `pending`, so its positions are still valid. Later commands on these slots have waited in it meanwhile.
         pending.requests.drain(bytes);
         Some((pending.indices.remove(place), done))
     }
 
-    /// Answers one request without copying its reply.
+    /// Queues an answer that has the reply of only the command at `index`. A long reply is not copied.
     pub(crate) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
         let mut header = BytesMut::new();
         let mut report = BytesMut::new();
@@ -244,18 +259,20 @@ impl FrameHeader {
         out.add_vectored(self.id, [header, done.reply, report]);
     }
 
-    /// Answers that no further request has ended, after which the sender waits on.
+    /// Appends an answer without any outcome. It serves as a keepalive, because every answer extends the sender's deadline.
     pub(crate) fn answer_none(&self, out: &mut BytesMut) {
         ResultWriter::begin(out, self.id, self.count);
     }
 
-    /// Answers for requests that still wait that their time is over.
+    /// Appends an answer which says that the waiting commands did not run. The sender then routes them again.
     pub(crate) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
         let results = ResultWriter::begin(out, self.id, self.count);
         pending.indices.iter().for_each(|&index| results.set(out, index, ForwardStatus::NotOwner));
     }
 
-    /// Runs `requests`, which have the positions `indices` in the frame.
+    /// Makes one pass over `requests`: runs the commands that can run, appends the answer, and returns the commands that wait.
+    ///
+    /// `indices` has the position of each command in the original frame.
     fn answer(
         &self,
         node: &Node,
@@ -300,6 +317,8 @@ impl FrameHeader {
                 _ => slots_of(spec, self.db, args),
             };
             is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
+            // The earlier commands are checked first. Their slot may have become available by now, and this command must not
+            // overtake them.
             let reason = match pending.deferred.before(&slots) {
                 Some(reason) => reason,
                 None if is_over => DeferReason::Full,
@@ -349,6 +368,7 @@ impl FrameHeader {
         }
         // The slots of a malformed request are not known, so that no later one may run.
         indices.for_each(|index| results.set(out, index, ForwardStatus::Malformed));
+        debug_assert!(pending.indices.is_sorted(), "the waiting commands are out of order");
         if !pending.is_empty() {
             pending.ids = ids.to_vec();
         }
@@ -359,7 +379,10 @@ impl FrameHeader {
 }
 
 impl ParsedFrame {
-    /// Sets [`ForwardedRequest::precedes_write`]. Slots with the same low bits count as one, which only records a reply in vain.
+    /// Marks each command that is followed by a write to the same slot.
+    ///
+    /// The reply of a marked read is recorded, because a retry of the read would see the later write. Slots with the same low bits
+    /// are treated as one slot. That can only record a reply needlessly.
     fn mark_requests_before_writes(&mut self, db: Db) {
         let mut written = [false; 1024];
         for request in self.requests.iter_mut().rev() {
@@ -370,7 +393,7 @@ impl ParsedFrame {
         }
     }
 
-    /// Parses requests up to the first malformed one, and prefetches their entries in the stages of a client's batch.
+    /// Parses the commands up to the first malformed one, and prefetches their keys into the CPU cache.
     fn read(&mut self, node: &Node, db: Db, input: &[u8]) {
         let keyspace = node.slots.keyspace();
         let mut parser = RequestParser::new(LIMITS);
@@ -399,7 +422,7 @@ impl ParsedFrame {
     }
 }
 
-/// Returns the command of a request, if it is one that can be forwarded.
+/// Looks up the command that these arguments name. Returns `None` if it is unknown, or if nodes never forward it.
 #[inline]
 fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
     let internal = || {

@@ -1,4 +1,6 @@
-//! The connection between two nodes.
+//! The peer link: one TCP connection from a worker thread of this node to another node.
+//!
+//! This folder has the frames of the link, the code that opens it, and its sending side. The receiving side is in `peer/server.rs`.
 
 pub(super) mod client;
 pub(super) mod connect;

@@ -1,4 +1,7 @@
-//! The tasks that send batches of messages to the other nodes, one batch at a time for each.
+//! Sends pub/sub messages to the other nodes.
+//!
+//! There is one task for each other node. It sends one batch of messages at a time, and repeats that batch until the node
+//! acknowledges it.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -15,15 +18,17 @@ use crate::pubsub::broker::batch::{Acknowledgement, MessageBatch};
 use crate::pubsub::broker::peer::{HEARTBEAT_MS, IDLE_MS, PubSubPeer};
 use crate::state::workers::Worker;
 
-/// How long one attempt to send a batch may take, in milliseconds. The link notices a silent node much sooner.
+/// One attempt to send a batch may take this many milliseconds. If the other node is silent, the link fails much sooner.
 const ATTEMPT_MS: u64 = 60_000;
-/// First and longest pause between attempts, in milliseconds.
+/// The pause after the first failed attempt to send a batch lasts this many milliseconds.
 const RETRY_FIRST_MS: u64 = 5;
+/// The pause between two attempts grows up to this many milliseconds.
 const RETRY_MAX_MS: u64 = 250;
-/// The silence of a peer is counted in steps of this many milliseconds, so that a pause of this node is only one step.
+/// The silence of another node is counted in steps of this many milliseconds. If this process is paused, the whole pause counts as
+/// only one step.
 const TICK_MS: u64 = 100;
 
-/// Starts a sending task for each new peer, until the node stops.
+/// Starts a sending task whenever the broker learns of another node. Returns when this node stops.
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     let mut changes = node.slots.changes();
     let mut stop = node.lifecycle.stop.subscribe();
@@ -33,6 +38,7 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     loop {
         {
             let state = node.pubsub.broker.state.lock();
+            // Session numbers only grow and are read under the lock, so each entry gets exactly one task.
             for (to, peer) in state.peers.iter().filter(|(_, peer)| peer.session > started) {
                 let node = Arc::clone(&node);
                 let worker = Rc::clone(&worker);
@@ -52,17 +58,18 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     }
 }
 
-/// Sends to one peer.
+/// The task that sends batches of pub/sub messages to one other node.
 struct BatchSender {
     node: Arc<Node>,
     worker: Rc<Worker>,
     from: Option<NodeRef>,
     to: NodeRef,
+    /// This number identifies the broker's entry for the other node. The task ends when that entry is removed or replaced.
     session: u64,
 }
 
 impl BatchSender {
-    /// Sends batches until the session ends.
+    /// Sends batches to the other node until the broker removes or replaces its entry for that node.
     async fn run(self) -> Option<()> {
         let wake = self.update(|peer, _| Arc::clone(&peer.wake))?;
         let mut expects_more = false;
@@ -92,8 +99,10 @@ impl BatchSender {
         }
     }
 
-    /// Calls `change` with the peer and a new sequence number, and wakes what waits for the peer. `None`: the session has
-    /// ended.
+    /// Calls `change` with the broker's entry for the other node and with a new sequence number. Then it wakes the publishers that
+    /// may go on.
+    ///
+    /// Returns `None` if the broker has removed or replaced the entry.
     fn update<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> Option<T> {
         let channels = &self.node.pubsub.broker;
         let mut state = channels.state.lock();
@@ -108,13 +117,15 @@ impl BatchSender {
         }
         let is_relieved = channels.update_backpressure(&state);
         drop(state);
+        // The lock is released first, because the publishers that wake up will take it.
         if is_relieved {
             self.node.slots.changed();
         }
         Some(result)
     }
 
-    /// Sends a batch until it is acknowledged. The receiver recognises a repetition.
+    /// Sends a batch again and again until it is acknowledged. That is safe, because the receiver ignores a batch that it already
+    /// has.
     async fn send(&self, batch: &MessageBatch) -> Acknowledgement {
         let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
         loop {

@@ -1,4 +1,5 @@
-//! The answering side of the peer link: runs forwarded commands and parts of cluster-wide commands.
+//! The receiving side of a peer link. It reads the frames of another node, starts the work that they ask for, and sends the
+//! answers.
 
 mod calls;
 
@@ -33,16 +34,17 @@ use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
-/// Frames of one link that may wait for a slot; further requests that would have to wait are sent back.
+/// At most this many frames of one link may wait. Beyond that, commands that would have to wait are sent back.
 const WAITING_FRAMES_MAX: usize = 16 * 1024;
-/// The time after which answers are sent, and other connections get their turn, before the next frame runs, in microseconds.
+/// After running frames for this many microseconds, a link sends its answers and lets other connections run.
 const TURN_MICROS_MAX: u64 = 2000;
-/// A link whose answers are not read for this long is closed.
+/// A link is closed if the other node reads none of its answers for this long.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// Frames of one link that may be in progress or waiting; above it the link is not read.
+/// While this many frames of one link are unfinished, the link reads no new frames.
 const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
-/// Serves the link of another node until it ends. `accepted_ms` is the boot time of the handshake.
+/// Serves a link that `caller` has opened, until the link ends. `accepted_ms` is the time of the handshake, in milliseconds since
+/// boot.
 pub(crate) async fn serve_link(
     node: &Arc<Node>,
     socket: Socket,
@@ -53,6 +55,7 @@ pub(crate) async fn serve_link(
     let deferred = Rc::new(DeferredReplies::new(caller, node));
     let link_clock = ReceiverClock::new(accepted_ms, node.settings.initial.peer_timeout_ms);
     let ended = answer_link(node, socket, link_clock, &deferred).instrument(span.clone()).await;
+    // The tasks of this link run on this thread, so none of them begins a waiting command after this call.
     deferred.close();
     if let Err(reason) = ended {
         tracing::debug!(parent: &span, %reason, "a link from another node ended");
@@ -112,14 +115,17 @@ async fn answer_link(
     }
 }
 
+/// Returns whether the link must stop reading frames, because it has too many unsent answers or unfinished frames.
 fn is_full(node: &Node, socket: &Socket, deferred: &DeferredReplies) -> bool {
     let unsent_bytes =
         socket.output.len() + deferred.ready.borrow().len() + deferred.held_bytes.get();
     fills_link(node, unsent_bytes) || deferred.frames.get() >= FRAMES_MAX
 }
 
-/// Takes the frames in the input, and runs what they ask for. Returns how many bytes are missing of the next frame; `None` if there
-/// was no room or no time for all of them.
+/// Handles the complete frames in the input of the socket.
+///
+/// Returns how many more bytes the next frame needs at least. Returns `None` if it has stopped early, because the link is full or
+/// its time slice is over.
 fn take_requests(
     node: &Arc<Node>,
     socket: &mut Socket,
@@ -138,6 +144,7 @@ fn take_requests(
                 let args = parser.args(input);
                 let now_ms = clock::boot_millis();
                 link_clock.note_frame(now_ms);
+                // Checked after `note_frame`, because this frame may be the one that ends a silence.
                 let has_expired = link_clock.has_expired();
                 let taken = match args.name() {
                     b"TIME" => args.get(1).and_then(number).map(|sent_ms| {
@@ -163,7 +170,7 @@ fn take_requests(
     Ok(None)
 }
 
-/// Decodes and runs a request that has come in fragments.
+/// Handles a request that was put together from fragments. Returns `None` if it is malformed.
 fn take_whole(
     node: &Arc<Node>,
     whole: &[u8],
@@ -179,7 +186,8 @@ fn take_whole(
     }
 }
 
-/// Runs a request, or declines it if it [has expired](super::link::expiry) on its way.
+/// Runs a request, or declines it if the network [has delayed it](super::link::expiry) for too long. Returns `None` if it is
+/// malformed.
 fn take_request(
     node: &Arc<Node>,
     args: Args<'_>,
@@ -234,7 +242,8 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
     Some(())
 }
 
-/// Returns the number of requests in a frame that must not run late; `None` for a frame that does no harm then.
+/// Returns how many requests a frame carries, if they must be declined when they arrive late. Returns `None` if a late frame of
+/// this kind is harmless.
 fn perishable_requests(frame: Args<'_>) -> Option<u32> {
     match frame.name() {
         b"FWD" => Some(ForwardRequest::decode(frame)?.count),
@@ -243,7 +252,8 @@ fn perishable_requests(frame: Args<'_>) -> Option<u32> {
     }
 }
 
-/// Runs a blocking command, which waits here until there is an element in its keys.
+/// Starts a forwarded blocking command, which waits on this node until one of its keys has an element. Returns `None` if the frame
+/// is malformed.
 fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
     let BlockRequest {
         id,
@@ -303,7 +313,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
     Some(())
 }
 
-/// Delivers a batch of messages, and acknowledges it.
+/// Delivers a batch of pub/sub messages to the subscribers on this node, and acknowledges the batch. Returns `None` if the frame is
+/// malformed.
 fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<()> {
     let id = number(args.get(1)?)?;
     let batch = MessageBatch::decode(args)?;

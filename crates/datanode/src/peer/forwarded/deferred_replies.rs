@@ -1,4 +1,7 @@
-//! Answers on a peer link that come later than their frame, because they wait for a slot or for room in the output.
+//! The outgoing answers of the receiving side of a link, and the tasks that answer a frame later.
+//!
+//! A frame is answered later if its commands wait for a slot, for another thread, for replicas, or for room in the output. All
+//! tasks of a link run on one worker thread, so they share their state without a lock. No `RefCell` is borrowed across an `await`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,13 +26,14 @@ use crate::state::stats::{self, CallReport};
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
 
-/// Unsent bytes of answers on one link, above which the link is not read and waiting requests do not run.
+/// While a link has this many bytes of unsent answers, it reads no new frames and its waiting commands do not run.
 const OUTPUT_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Unsent bytes of answers that one link may have, however little memory the node has.
+/// A link may always have this many bytes of unsent answers, however little memory the node has.
 const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
 
-/// Returns whether `bytes` of answers fill the share of one link. The links from all workers of all other nodes together
-/// may hold as much as the buffers of all clients.
+/// Returns whether `bytes` of unsent answers reach the limit of one link.
+///
+/// All incoming links together may buffer as much as all clients together. Each link gets an equal share of that.
 pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
     bytes >= OUTPUT_BYTES_MIN && {
         let links = node.topology.view().members().len().saturating_sub(1) * node.workers.count();
@@ -37,36 +41,38 @@ pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
     }
 }
 
-/// How long the sender of a request that is offloaded waits on after each answer at least, in milliseconds. It allows somewhat more.
+/// Every answer makes the sender wait for at least this many more milliseconds. So keepalives never need to be more frequent.
 const TIMEOUT_MS_MIN: u64 = 100;
 
-/// Late answers that have not been moved to the socket.
+/// The state that the task which reads a link shares with the tasks that answer its frames later.
 #[derive(Default)]
 pub(crate) struct DeferredReplies {
+    /// The answers that may be sent and have not been moved to the socket yet.
     pub(crate) ready: RefCell<FrameWriter>,
-    /// Number of frames that are not answered completely.
+    /// The number of frames that a task is still working on.
     pub(crate) frames: Cell<usize>,
+    /// This signal wakes the task that owns the socket when there is something to send.
     pub(crate) wake: Signal,
-    /// Bytes of answers that wait for replicas or for the delivery of messages.
+    /// The size in bytes of the answers that wait for replicas, for the disk, or for the delivery of pub/sub messages.
     pub(crate) held_bytes: Cell<usize>,
-    /// Bytes of answers in the connection's output.
+    /// The number of bytes in the output buffer of the socket.
     unsent_bytes: Cell<usize>,
-    /// Whether a frame waits for room in the output.
+    /// Whether some task waits for room in the output.
     wants_room: Cell<bool>,
-    /// Notified when there is room, or when the connection has ended.
+    /// This notifies the waiting tasks when the output has room again, or when the connection has ended.
     room_freed: Notify,
-    /// Running cluster-wide and blocking commands by the caller's ids.
+    /// The running typed requests and blocking commands, by id. Removing an entry cancels its request.
     cancel_guards: RefCell<BTreeMap<u64, CancelGuard>>,
     /// The node that has opened the link.
     caller: Option<NodeRef>,
-    /// Has changed if this node was [deposed](Node::deposed) since the link began.
+    /// This receiver reports a change if this node has lost slots by a failover since the link was opened.
     deposed: Option<watch::Receiver<()>>,
-    /// The connection has ended: waiting requests do not run any more.
+    /// Whether the connection has ended. Waiting commands do not run after that.
     closed: Cell<bool>,
 }
 
 impl DeferredReplies {
-    /// Returns the state of a new link from `caller` to `node`.
+    /// Creates the state for a link that `caller` has opened to this node.
     pub(crate) fn new(caller: NodeRef, node: &Node) -> Self {
         Self {
             caller: Some(caller),
@@ -84,14 +90,14 @@ impl DeferredReplies {
         self.unsent_bytes.get() + self.ready.borrow().len() < OUTPUT_BYTES_MAX
     }
 
-    /// Notes that the connection has ended.
+    /// Records that the connection has ended, and wakes or cancels the tasks that still work for it.
     pub(crate) fn close(&self) {
         self.closed.set(true);
         self.cancel_guards.borrow_mut().clear();
         self.room_freed.notify_waiters();
     }
 
-    /// Notes the number of bytes in the connection's output.
+    /// Records how many bytes the output buffer of the socket holds, and wakes the waiting tasks if there is room again.
     pub(crate) fn follow(&self, unsent_bytes: usize) {
         self.unsent_bytes.set(unsent_bytes);
         if self.wants_room.get() && self.has_room() {
@@ -100,23 +106,27 @@ impl DeferredReplies {
         }
     }
 
-    /// Sends an empty answer, so that the sender of a frame waits on. Returns until when, in boot milliseconds.
+    /// Queues an empty answer, which makes the sender of the frame wait longer. Returns the new deadline in milliseconds since
+    /// boot.
     fn send_keepalive(&self, frame: FrameHeader, timeout_ms: u64) -> u64 {
         self.ready.borrow_mut().add(frame.id, |out| frame.answer_none(out));
         self.wake.raise();
         clock::boot_millis() + timeout_ms
     }
 
-    /// Waits until there is room in the output.
+    /// Waits until the output has room, or until the connection has ended.
     async fn room(&self) {
         while !self.has_room() && !self.closed.get() {
+            // No wake-up is lost: `follow` and `close` run on this thread, so they cannot run between the check and the wait.
             self.wants_room.set(true);
             self.room_freed.notified().await;
         }
     }
 
-    /// Adds an answer when it may be sent. Returns false if it never may: the sender is told that the outcome of the frame is unknown,
-    /// and no further request of it must run.
+    /// Waits until a held answer may be sent, and then queues it. The sender gets keepalives meanwhile.
+    ///
+    /// Returns false if a replica or the disk fails to acknowledge the writes. The sender is then told that the outcome is unknown,
+    /// and the caller must not run any more commands of the frame.
     pub(crate) async fn add_held(
         &self,
         node: &Node,
@@ -132,6 +142,7 @@ impl DeferredReplies {
                 Err(_) => _ = self.send_keepalive(frame, 0),
             }
         };
+        // `add_answer` has counted these bytes. From here on they count as part of `ready`, or are dropped.
         self.held_bytes.set(self.held_bytes.get() - bytes.len());
         self.ready.borrow_mut().add(frame.id, |out| match outcome {
             Ok(()) => out.extend_from_slice(&bytes),
@@ -150,7 +161,10 @@ impl DeferredReplies {
         outcome.is_ok()
     }
 
-    /// Adds the answer that `run` writes for requests of a frame, or returns it if it has to be [held](Self::add_held).
+    /// Calls `run`, which runs commands of a frame and writes their answer. Returns the commands that still wait.
+    ///
+    /// Usually the answer is queued. If it must not be sent yet, it is returned instead, and the caller passes it to
+    /// [`Self::add_held`].
     pub(crate) fn add_answer(
         &self,
         frame: FrameHeader,
@@ -195,24 +209,25 @@ impl DeferredReplies {
         });
     }
 
-    /// Returns the node that has opened the link, as request ids name it.
+    /// Returns the number that identifies the sending node in the ids of its commands.
     pub(crate) fn origin(&self) -> u64 {
         self.caller.as_ref().map_or(0, |caller| caller.inc.0 as u64)
     }
 
-    /// Ends the cluster-wide command with this id, if it is running: its answer is not needed any more.
+    /// Cancels the typed request or blocking command with this id, if it is still running.
     pub(crate) fn drop_request(&self, id: u64) {
         self.cancel_guards.borrow_mut().remove(&id);
     }
 
-    /// Returns the cancellation of request `id`: by a DROP, or by the end of the connection.
+    /// Registers a running request. The returned value signals when the sender drops the request or the connection ends.
     pub(crate) fn dropped(&self, id: u64) -> Cancellation {
         let (wanted, dropped) = Cancellation::new();
         self.cancel_guards.borrow_mut().insert(id, wanted);
         dropped
     }
 
-    /// Runs `work` until the answer to request `id` is not needed any more; `None`: it was ended.
+    /// Runs `work` for the request with this id. Cancels the work and returns `None` if the sender drops the request or the
+    /// connection ends.
     pub(crate) async fn while_wanted<T>(
         &self,
         id: u64,
@@ -229,7 +244,7 @@ impl DeferredReplies {
         self.while_open(id, until_dropped).await.flatten()
     }
 
-    /// Runs `work` for request `id` until the connection has ended; `None`: it has.
+    /// Runs `work` for the request with this id. Cancels the work and returns `None` if the connection ends.
     pub(crate) async fn while_open<T>(&self, id: u64, work: impl Future<Output = T>) -> Option<T> {
         let done = tokio::select! {
             biased;
@@ -248,11 +263,12 @@ impl DeferredReplies {
     }
 }
 
-/// Works on a frame concurrently with others of its link.
+/// Starts a task that answers one frame later, while the link goes on with other frames.
 pub(crate) fn spawn<F>(deferred: &Rc<DeferredReplies>, task: F)
 where
     F: AsyncFnOnce(&DeferredReplies) + 'static,
 {
+    // Counted before the task first runs, so that the limit on frames already holds for the next frame in the input.
     deferred.frames.set(deferred.frames.get() + 1);
     let deferred = Rc::clone(deferred);
     tokio::task::spawn_local(async move {
@@ -262,7 +278,10 @@ where
     });
 }
 
-/// Runs requests that wait for a slot as soon as possible, and answers whenever some have finished.
+/// Runs the waiting commands of a frame as their slots become available, and queues an answer whenever some of them have ended.
+///
+/// Commands that still wait at `deadline` are answered as not run. The deadline is in milliseconds since boot, and keepalives may
+/// extend it.
 pub(crate) async fn run_pending(
     node: &Arc<Node>,
     frame: FrameHeader,
@@ -277,6 +296,7 @@ pub(crate) async fn run_pending(
     let mut bytes = pending.bytes();
     loop {
         changes.mark_unchanged();
+        // The sender may retry elsewhere once the link has ended, so nothing more may begin here.
         if deferred.closed.get() {
             break;
         }
@@ -294,6 +314,10 @@ pub(crate) async fn run_pending(
                 break;
             }
         }
+        debug_assert!(
+            !deferred.closed.get(),
+            "a waiting command would begin after its link has ended"
+        );
         let before = deferred.ready.borrow().len();
         let held;
         (pending, held) = deferred.add_answer(frame, |out| frame.run_pending(node, pending, out));
@@ -332,8 +356,9 @@ pub(crate) async fn run_pending(
     node.stats.waiting.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// Runs the first request that is offloaded, and answers it. Meanwhile the sender gets empty answers, so that it waits on.
-/// Each answer extends the deadline by `timeout_ms`, here and at the sender.
+/// Runs the first slow command of a frame on another thread, and queues its reply.
+///
+/// The sender gets keepalives meanwhile. Each keepalive extends the deadline by `timeout_ms`, both here and at the sender.
 async fn run_offloaded(
     node: &Arc<Node>,
     frame: FrameHeader,

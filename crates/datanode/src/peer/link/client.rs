@@ -1,4 +1,8 @@
-//! The calling side of the peer link.
+//! The sending side of a peer link. It queues requests, passes each answer to the handler of its request, and enforces the
+//! deadlines.
+//!
+//! A link belongs to one worker thread, so its state needs no lock. The state is never borrowed across an `await` or while a
+//! handler takes an answer, because the handler may send another request on the same link.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -25,64 +29,71 @@ use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
-/// How long the link to a node that has left the cluster waits for the last answers.
+/// When the other node has left the cluster, the link waits this long for its last answers.
 const RETIRE_GRACE: Duration = Duration::from_millis(300);
-/// How often a link checks for requests whose deadline has passed.
+/// A link checks this often for requests whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// A peer that owes a response is sent a PROBE when it has been silent for 1/6 of `peer_timeout_ms`.
+/// The link sends a `PROBE` when the other node owes an answer and has been silent for `peer_timeout_ms` divided by this number.
 const PROBE_AFTER_SHARE: u64 = 6;
-/// How much longer than the owner's time limit the sender waits for its answer, in milliseconds.
+/// The sender waits this many milliseconds beyond the deadline of a request, so that an answer sent at the deadline can still
+/// arrive.
 const ANSWER_GRACE_MS: u64 = 250;
-/// Unsent bytes of one link, above which it takes no more requests.
+/// A link refuses new requests while it has this many unsent bytes.
 const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// The outcome of a request to another node.
+/// An answer to a request, or the reason why no answer will come.
 pub(crate) enum LinkResponse<'a> {
-    /// The outcome of each forwarded request, and the replies of those that ran.
+    /// A `RES` frame has arrived. It has the outcome of each forwarded command, followed by the replies of the commands that ran.
     Results(ForwardResponse<'a>, &'a [u8]),
-    /// The slots on which a cluster-wide command ran, and its result.
+    /// An `ANSWER` frame has arrived. It has the response to a typed request, a blocking command or a batch of messages.
     Answer(AnswerFrame<'a>),
-    /// The request did not run: the link broke before it was sent.
+    /// The request did not run, because it was never sent completely. The text explains that to a client.
     Unsent(&'a str),
-    /// The request may have run: the link broke after it was sent, no answer came in time, or a replica has not acknowledged it.
-    /// Only if the other node `may_fail_over` is it worth waiting for a retry.
+    /// The request may have run. The link broke after the request was sent, no answer came in time, or a replica has not
+    /// acknowledged it.
+    ///
+    /// `may_fail_over` says whether the other node may be replaced by a replica. Only then is it worth waiting to retry the
+    /// request.
     Unknown { reason: &'a str, may_fail_over: bool },
 }
 
-/// Receives the answers to requests on a link.
+/// Receives the answers to requests that were sent on a link.
 pub(crate) trait ResponseHandler {
-    /// Takes an answer to the request with this `token`. Returns false if more answers are to come.
+    /// Takes an answer to the request that was sent with this `token`. Returns true if the request has ended, and false if more
+    /// answers will come.
     fn answered(&self, token: usize, answer: LinkResponse<'_>) -> bool;
 
-    /// Notes that a part of the answer has extended the deadline.
+    /// Tells the handler the new deadline of a request, after a partial answer has extended it.
     fn waits_until(&self, _token: usize, _deadline: u64) {}
 
-    /// Whether the answer is not needed any more, so that the other node may stop working on the request.
+    /// Returns whether the handler no longer needs the answer. The link then tells the other node to stop working on the request.
     fn has_left(&self) -> bool {
         false
     }
 }
 
-/// A request that is not answered completely.
+/// A request whose last answer has not arrived.
 struct InFlightRequest {
     handler: Rc<dyn ResponseHandler>,
+    /// The handler has chosen this number to tell its requests apart.
     token: usize,
-    /// When to stop waiting, in boot milliseconds.
+    /// The link stops waiting for an answer at this time, in milliseconds since boot.
     deadline: u64,
-    /// Each part of the answer extends the deadline to this long from then, in milliseconds.
+    /// Each partial answer moves the deadline to this many milliseconds after its arrival.
     timeout_ms: u64,
 }
 
-/// One connection to one other node, owned by one worker.
+/// A connection on which one worker thread sends requests to one other node.
 pub(crate) struct PeerLink {
     from: NodeRef,
     to: NodeRef,
-    /// How long the peer may be silent while it owes a response: a connection can break without notice.
+    /// The link fails if the other node owes an answer and is silent for this many milliseconds. A connection can break without any
+    /// error.
     timeout_ms: u64,
     state: RefCell<LinkState>,
-    /// Raised when there is something to send.
+    /// This signal wakes the task of the link when there is something to send.
     wake: Signal,
-    /// The other node has left, or this node stops or starts over: the link takes no more requests.
+    /// Whether the link ends as soon as all of its requests are answered. That is so when either node stops being a member.
     retiring: Cell<bool>,
 }
 
@@ -91,14 +102,18 @@ struct LinkState {
     output: FrameWriter,
     clock: SenderClock,
     pending: InFlightRequests<InFlightRequest>,
-    /// The number of requests at the last time that bytes were moved to the socket.
+    /// The number of requests that had been queued when the queue was last moved to the socket. Later requests were certainly not
+    /// sent.
     given: u64,
-    /// When the last bytes arrived, or when there was last no request to answer, in boot milliseconds.
+    /// The time since which the other node counts as silent, in milliseconds since boot. Time in which it owes no answer does not
+    /// count.
     heard_ms: u64,
-    /// No request times out before this boot time in milliseconds: its answer may be, or wait behind, a long one that is arriving.
+    /// No request times out before this time, in milliseconds since boot. A long answer is arriving, and other answers may be
+    /// queued behind it.
     receiving_until_ms: u64,
-    /// A PROBE was sent and is not answered.
+    /// Whether the link has sent a `PROBE` and has received nothing since.
     probed: bool,
+    /// The reason why the link has ended, or `None` while it works.
     broken: Option<String>,
 }
 
@@ -108,18 +123,18 @@ impl LinkState {
         self.probed = false;
     }
 
-    /// Tells the receiver when the next frames were sent.
+    /// Queues a `TIME` frame if one is due. That frame tells the receiver when the following requests were sent.
     fn stamp(&mut self, now_ms: u64) {
         self.clock.stamp(now_ms, &mut self.output);
     }
 }
 
-/// The links of one worker.
+/// The links from one worker thread to the other nodes.
 #[derive(Default)]
 pub(crate) struct PeerLinks(RefCell<Vec<Rc<PeerLink>>>);
 
 impl PeerLinks {
-    /// Returns the link to `member`, and opens one if there is none.
+    /// Returns the link to `member`. If there is no working link, it creates one, which queues requests until it has connected.
     pub(crate) fn to(
         &self,
         node: &Arc<Node>,
@@ -161,6 +176,7 @@ impl PeerLinks {
                     ),
                 },
             };
+            // The link leaves the list first, so that a handler which retries its request gets a new link.
             worker.local::<PeerLinks>().0.borrow_mut().retain(|link| !Rc::ptr_eq(link, &running));
             running.fail(&reason);
         });
@@ -168,7 +184,7 @@ impl PeerLinks {
     }
 }
 
-/// Compares identity: each link is a connection of its own.
+/// Two links are equal only if they are the same connection.
 impl PartialEq for PeerLink {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
@@ -181,7 +197,7 @@ impl PeerLink {
         self.to.inc == to.inc && self.from.inc == from.inc && self.to == *to && self.from == *from
     }
 
-    /// Returns the node at the other end.
+    /// Returns the node at the other end of the link.
     pub(crate) fn peer(&self) -> &NodeRef {
         &self.to
     }
@@ -190,12 +206,13 @@ impl PeerLink {
         self.state.borrow().broken.is_some()
     }
 
-    /// Sends a request. `encode` writes it with the id that it is given. `handler` gets the answers, the last one soon
-    /// after `deadline` (boot milliseconds) at the latest; a part of an answer extends the deadline by the time that
-    /// was left at first.
+    /// Queues a request for sending. `encode` gets the id of the request and writes its frame.
+    ///
+    /// `handler` gets all answers. It gets the last one shortly after `deadline` at the latest, which is in milliseconds since
+    /// boot. Each partial answer extends the deadline by the time that was left when the request was queued.
     ///
     /// # Errors
-    /// When the link takes no requests, with the reason for the client. Nothing was sent, and no answer comes.
+    /// Fails if the link is broken or full. The request was not sent then, and the handler is not called.
     pub(crate) fn ask(
         &self,
         (handler, token): (Rc<dyn ResponseHandler>, usize),
@@ -223,9 +240,11 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Asks the other node to end the wait of a blocking command, and to answer at once.
+    /// Asks the other node to stop waiting in the blocking command with this id, and to answer it at once.
     pub(crate) fn end_wait(&self, id: u64) {
         let mut state = self.state.borrow_mut();
+        // A frame that was not sent completely cannot run. Any other request may take an element, so it stays pending until its
+        // answer.
         let is_unsent = state.output.cancel(id);
         if !is_unsent {
             state.output.drop_request(id);
@@ -237,6 +256,7 @@ impl PeerLink {
         }
     }
 
+    /// Sends requests and receives answers until the link breaks or one of the nodes stops being a member.
     async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), LinkError> {
         let mut parser = RequestParser::new(LIMITS);
         let mut fragments = FrameAssembler::default();
@@ -273,7 +293,7 @@ impl PeerLink {
         }
     }
 
-    /// Writes queued requests, many at a time. True: more can be written at once.
+    /// Writes the queued requests to the socket. Returns true if requests are left and the socket would take more at once.
     fn give(&self, socket: &mut Socket) -> Result<bool, LinkError> {
         let mut state = self.state.borrow_mut();
         if state.output.has_long() {
@@ -281,14 +301,17 @@ impl PeerLink {
             state.stamp(clock::boot_millis());
         }
         let written = state.output.write(socket);
+        // Updated even if the write has failed, because some of the bytes may have reached the other node.
         if state.output.has_given_short() {
             state.given = state.pending.issued();
         }
         Ok(written?)
     }
 
-    /// Waits until the other node has left the cluster or is out of service, or this node stops or starts over, and then for the
-    /// last answers.
+    /// Returns when the link should be closed.
+    ///
+    /// That is when the other node is no longer in service, or when this node stops or rejoins under a new identity. The other node
+    /// then gets a short time for its last answers.
     async fn retired(&self, node: &Node) {
         let mut changes = node.slots.changes();
         let mut stop = node.lifecycle.stop.subscribe();
@@ -310,6 +333,7 @@ impl PeerLink {
         }
     }
 
+    /// Handles all complete frames in `input`. Returns how many more bytes the next frame needs at least.
     fn take_answers(
         &self,
         input: &mut BytesMut,
@@ -342,7 +366,8 @@ impl PeerLink {
         }
     }
 
-    /// Gives a frame, with the replies that follow it, to the sender of the request. `None`: it is not an answer.
+    /// Passes one frame to the handler of its request. `behind` is the input after the frame. Returns `None` if the frame is not a
+    /// valid answer.
     fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<ParseProgress> {
         match args.name() {
             b"RES" => {
@@ -383,6 +408,7 @@ impl PeerLink {
             // The deadline had passed before this answer came.
             None => return,
         };
+        // The state is not borrowed here, so the handler may queue further requests on this link.
         let ended = in_flight.0.answered(in_flight.1, answer);
         let mut state = self.state.borrow_mut();
         if ended {
@@ -393,7 +419,7 @@ impl PeerLink {
         }
     }
 
-    /// Ends requests whose deadline has passed, and those whose answer is not needed any more.
+    /// Ends the requests whose deadline has passed, and the requests whose handler no longer needs an answer.
     fn sweep(&self) {
         let now = clock::boot_millis();
         let left = self.state.borrow().pending.ids(|in_flight| in_flight.handler.has_left());
@@ -416,6 +442,7 @@ impl PeerLink {
             };
             if let Some(in_flight) = in_flight {
                 let reason = format!("{} does not answer", self.to.id);
+                // The other node runs only complete frames, so a request whose frame was cancelled did not run.
                 let answer = if unsent {
                     LinkResponse::Unsent(&reason)
                 } else {
@@ -426,7 +453,10 @@ impl PeerLink {
         }
     }
 
-    /// Sends a PROBE to a node that has been silent: answers may wait for a slot, but a PROBE is answered at once.
+    /// Sends a `PROBE` if the other node has been silent for a while, and fails if the silence lasts too long.
+    ///
+    /// A request may rightly wait for its slot, but a healthy node answers a `PROBE` at once. `heard` says whether bytes have
+    /// arrived since the last check.
     fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), LinkError> {
         let mut state = self.state.borrow_mut();
         let now_ms = clock::boot_millis();
@@ -444,10 +474,11 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Ends the link. Requests that were moved to the socket may have run, the others have not.
+    /// Ends the link and all of its requests. Requests that were moved to the socket may have run, and the others have not run.
     fn fail(&self, reason: &str) {
         let (ids, unsent, mut output) = {
             let mut state = self.state.borrow_mut();
+            // Set before any handler runs, so that no handler can add a request which would never get an outcome.
             state.broken = Some(reason.to_owned());
             let output = std::mem::take(&mut state.output);
             (
@@ -466,13 +497,14 @@ impl PeerLink {
                 in_flight.handler.answered(in_flight.token, answer);
             }
         }
+        debug_assert!(self.state.borrow().pending.is_empty(), "a request has got no final outcome");
     }
 }
 
-/// The outcome of looking for an answer in the input.
+/// Says whether the input has all replies that belong to an answer frame.
 enum ParseProgress {
-    /// The number of bytes of the replies that have not arrived.
+    /// This many bytes of the replies have not arrived yet.
     Missing(usize),
-    /// The answer is complete, with `behind` bytes of replies after the frame.
+    /// The answer is complete. Its replies take `behind` bytes after the frame.
     Whole { behind: usize },
 }

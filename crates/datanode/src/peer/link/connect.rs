@@ -14,13 +14,13 @@ use super::wire::{self, LIMITS, LinkPurpose, PeerGreeting};
 use crate::node::Node;
 use crate::util::socket::{IoOutcome, Socket};
 
-/// How long connecting to another node may take, with its greeting.
+/// Connecting to another node may take this long, including the handshake.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// Connects to another node's peer port and exchanges greetings.
+/// Connects to the peer port of another node and performs the handshake.
 ///
 /// # Errors
-/// What went wrong, as text for people.
+/// Fails if the node cannot be reached, refuses the connection, or is not the expected process.
 pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
@@ -48,7 +48,7 @@ pub(crate) async fn open(
     Ok(socket)
 }
 
-/// Sends the output and waits for one frame.
+/// Sends the pending output of the socket, and returns the next frame that arrives.
 pub(crate) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, ConnectError> {
     let mut parser = RequestParser::new(LIMITS);
     loop {

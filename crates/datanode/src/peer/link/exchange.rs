@@ -1,4 +1,4 @@
-//! Sends one request to another node and waits for its outcome: for the parts of commands that are split by owner.
+//! Sends one request on a link, and lets an async task wait for its final outcome.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -10,33 +10,35 @@ use super::client::{LinkResponse, PeerLink, ResponseHandler};
 use super::wire::ForwardResult;
 use crate::state::stats::Completion;
 
-/// The answer of another node to a request.
+/// The final outcome of one request to another node.
 #[derive(Debug)]
 pub(crate) enum PeerResponse {
-    /// The reply to the request that was forwarded.
+    /// The forwarded command has run and has this reply. For a typed request, this is the error of its handler.
     Reply(Completion),
-    /// The request did not run where it was sent.
+    /// The command did not run, usually because the receiver does not own its slot.
     NotOwner,
-    /// The slots on which a cluster-wide command ran, and its results there.
+    /// The request is answered. These are the bodies of its `ANSWER` frames, in order.
     Answer(Vec<Vec<u8>>),
-    /// The request did not run.
+    /// The request did not run, because it was never sent completely. The text explains that to a client.
     Unsent(String),
-    /// The request did not run: the receiver has no room for it, or it has expired on its way.
+    /// The request did not run. The receiver had no room for it, or the network had delayed it for too long.
     Overloaded,
-    /// The request may have run. It certainly ran where it has results. See [`LinkResponse::Unknown`].
+    /// The request may have run, as described at [`LinkResponse::Unknown`]. `parts` has the partial answers that arrived before the
+    /// failure.
     Unknown { reason: String, may_fail_over: bool, parts: Vec<Vec<u8>> },
 }
 
+/// Collects the partial answers to one request, and sends the final outcome to the task that waits for it.
 struct ResponseCollector {
     parts: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
 }
 
-/// A request that is under way.
+/// A request that was sent to another node. Dropping this value tells that node to stop working on the request.
 pub(crate) struct PendingResponse(oneshot::Receiver<PeerResponse>);
 
 impl PendingResponse {
-    /// Waits for the outcome, which comes soon after the deadline at the latest.
+    /// Waits for the outcome of the request. The outcome comes shortly after the deadline at the latest.
     pub(crate) async fn response(self) -> PeerResponse {
         match self.0.await {
             Ok(response) => response,
@@ -49,7 +51,7 @@ impl PendingResponse {
     }
 }
 
-/// Sends one request; see [`PeerLink::ask`].
+/// Sends one request on `link`. `encode` gets the id of the request and writes its frame. `deadline` is in milliseconds since boot.
 pub(crate) fn exchange(
     link: &PeerLink,
     deadline: u64,
@@ -71,6 +73,8 @@ impl ResponseHandler for ResponseCollector {
     }
 
     fn answered(&self, _: usize, answer: LinkResponse<'_>) -> bool {
+        // The link forgets a request after its final outcome, so it ignores anything more that the other node sends.
+        debug_assert!(self.done.borrow().is_some(), "a request has got a second final outcome");
         let parts = || std::mem::take(&mut *self.parts.borrow_mut());
         let response = match answer {
             LinkResponse::Results(table, replies) => match table.results(replies).next() {

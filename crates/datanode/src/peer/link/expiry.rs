@@ -1,14 +1,17 @@
-//! Tells the receiver of a link how old a request is, so that one which was held up in the network does not run (R24).
+//! Tells the receiver of a link how old a request is, so that a request which the network has delayed does not run (rule R24 in
+//! docs/protocol.md).
 //!
-//! The [fence](crate::state::slots::fence) stops a late request whose slot has had another owner. This module stops the others: for example a
-//! FLUSHALL that has got `-INDETERMINATE` during a partition, and arrives after the client has written new keys.
+//! For example, a client sends FLUSHALL during a network partition, gets `-INDETERMINATE`, and later writes new keys. The FLUSHALL
+//! must not run when it finally arrives. The [fence](crate::state::slots::fence) stops such a request only if its slot has had
+//! another owner meanwhile.
 //!
-//! The *link time* is the time since the receiver has accepted the link, in milliseconds by the receiver's clock. The sender puts a frame
-//! `TIME ms` with its estimate of the link time before its requests. If the estimate is far off when it arrives, the receiver answers with
-//! a `TIME` frame that corrects it. A request that is too old is answered with "did not run". So a wrong estimate costs one round trip.
+//! The *link time* is the number of milliseconds since the receiver accepted the link, measured by the receiver's clock. The sender
+//! estimates the link time, and sends it in a `TIME` frame before its requests. If the estimate is far off when it arrives, the
+//! receiver corrects it with a `TIME` frame of its own. The receiver answers a request that is too old with "did not run". So a
+//! wrong estimate only costs one round trip.
 //!
-//! The age counts only up to the end of the link's last silence. On a link that is merely congested the sender still waits, and a request
-//! that it sent again would be just as late.
+//! The age of a request is measured only up to the end of the link's last silence. A link that is merely congested therefore
+//! expires nothing. Its sender is still waiting, and a repeated request would be just as late.
 
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_resp::write_request;
@@ -16,31 +19,32 @@ use annulet_resp::write_request;
 use super::fragments::FrameWriter;
 use super::wire::{DIGITS_MAX, decimal};
 
-/// Requests share a `TIME` frame for this long, in milliseconds.
+/// The sender writes at most one `TIME` frame in this many milliseconds.
 const TIMESTAMP_INTERVAL_MS: u64 = 100;
-/// The receiver corrects an estimate that is off by more than this, in milliseconds.
+/// The receiver corrects the sender's estimate of the link time if it is off by more than this many milliseconds.
 const ERROR_MS_MAX: u64 = 250;
 
-/// A link on which no frame arrives for this many milliseconds is silent.
+/// A link counts as silent if no frame arrives for this many milliseconds.
 const SILENCE_MS: u64 = 500;
 
-/// The sender's estimate of the link time.
+/// The sender's estimate of the link time, which is the time since the receiver accepted the link.
 #[derive(Debug, Default)]
 pub(crate) struct SenderClock {
-    /// A link time, and the boot time in milliseconds at which it held.
+    /// The link time at the moment `boot_ms`, in milliseconds.
     link_ms: u64,
+    /// The moment at which the sender learned the link time, in milliseconds since boot.
     boot_ms: u64,
-    /// The boot time from which the next request needs a new `TIME` frame.
+    /// From this time on, the next request needs a new `TIME` frame. It is in milliseconds since boot.
     due_ms: u64,
 }
 
 impl SenderClock {
-    /// Creates an estimate from the knowledge that the link time is `link_ms` at boot time `now_ms`.
+    /// Creates a clock that shows the link time `link_ms` at the moment `now_ms`, which is in milliseconds since boot.
     pub(crate) fn new(link_ms: u64, now_ms: u64) -> Self {
         Self { link_ms, boot_ms: now_ms, due_ms: 0 }
     }
 
-    /// Adds a `TIME` frame to the output, unless the last one is recent.
+    /// Adds a `TIME` frame to the output, unless the previous `TIME` frame is recent.
     #[inline]
     pub(crate) fn stamp(&mut self, now_ms: u64, output: &mut FrameWriter) {
         if now_ms >= self.due_ms {
@@ -50,23 +54,23 @@ impl SenderClock {
     }
 }
 
-/// The link time at the receiver, and the time at which the present requests were sent.
+/// Decides at the receiver of a link whether a request is too old to run. The *link time* is the time since it accepted the link.
 #[derive(Debug)]
 pub(crate) struct ReceiverClock {
-    /// The boot time at which the link was accepted, in milliseconds.
+    /// The time at which the receiver accepted the link, in milliseconds since boot.
     accepted_ms: u64,
-    /// The link time in the last `TIME` frame.
+    /// The link time at which the current requests were sent, according to the sender's last `TIME` frame.
     sent_ms: Option<u64>,
     /// The link time at which the last frame arrived.
     heard_ms: u64,
     /// The link time at which the last silence ended.
     resumed_ms: u64,
-    /// The greatest age at which a request still runs, in milliseconds.
+    /// A request that is older than this many milliseconds does not run.
     age_ms_max: u64,
 }
 
 impl ReceiverClock {
-    /// Creates the clock of a link whose sender gives it up after `peer_timeout_ms` of silence.
+    /// Creates the clock for a link that was accepted at `accepted_ms`. Requests expire after half of `peer_timeout_ms`.
     pub(crate) fn new(accepted_ms: u64, peer_timeout_ms: u64) -> Self {
         Self {
             accepted_ms,
@@ -77,7 +81,8 @@ impl ReceiverClock {
         }
     }
 
-    /// Takes a `TIME` frame of the sender, and adds a correction to the output if one is needed.
+    /// Records a `TIME` frame of the sender. If the sender's clock is far off, it adds a `TIME` frame with the true value to the
+    /// output.
     pub(crate) fn take_time(&mut self, sent_ms: u64, now_ms: u64, output: &mut FrameWriter) {
         self.sent_ms = Some(sent_ms);
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
@@ -86,7 +91,7 @@ impl ReceiverClock {
         }
     }
 
-    /// Notes that a frame has arrived.
+    /// Records that a frame has arrived, which ends any silence of the link.
     pub(crate) fn note_frame(&mut self, now_ms: u64) {
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
         if link_ms >= self.heard_ms + SILENCE_MS {

@@ -1,8 +1,8 @@
-//! Sends frames over a peer link. Long frames are cut into fragments that alternate with short frames, so that no request
-//! and no answer waits for a large value.
+//! Queues the frames of a peer link, and cuts long frames into fragments.
 //!
-//! A fragment is a frame `PART id left bytes`: `left` is the number of bytes that follow in later fragments. `DROP id` says
-//! that the answer to a request is not needed any more, whether all of it has arrived or not.
+//! Short frames are sent between the fragments, so that no request and no answer has to wait for a large value. A fragment is a
+//! frame `PART id left bytes`, where `left` is the number of bytes in later fragments. A frame `DROP id` cancels a request, even if
+//! only some of its fragments have arrived.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,16 +14,16 @@ use super::wire::{DIGITS_MAX, LIMITS, decimal};
 use crate::util::parse::number;
 use crate::util::socket::Socket;
 
-/// Size of a fragment. Longer frames are cut.
+/// A frame that is longer than this many bytes is cut into fragments of this size.
 const FRAGMENT_BYTES: usize = 64 * 1024;
-/// The largest number of long frames that are sent concurrently; the next one begins when one of them has ended.
+/// At most this many long frames take turns in sending fragments. Further long frames wait until one of them is complete.
 const LONG_FRAMES_MAX: usize = 4;
-/// Fragments that are written before other tasks of the worker get their turn.
+/// A link writes at most this many fragments before it lets other tasks of the worker thread run.
 const FRAGMENTS_PER_TURN: usize = 8;
-/// The longest frame that arrives in fragments, with the replies behind it.
+/// A frame that arrives in fragments may have at most this many bytes, including the replies that follow it.
 const LONG_FRAME_BYTES_MAX: usize = 2 * LIMITS.request_bytes_max;
 
-/// The unsent frames of one side of a link.
+/// The queue of frames that one side of a link has not sent yet.
 #[derive(Debug, Default)]
 pub(crate) struct FrameWriter {
     short: BytesMut,
@@ -31,33 +31,35 @@ pub(crate) struct FrameWriter {
     long_bytes: usize,
 }
 
-/// The unsent part of a long frame.
+/// The part of a long frame that has not been sent yet.
 #[derive(Debug)]
 struct LargeFrame {
     id: u64,
-    /// Its bytes, in the buffers in which they were written. None is empty.
+    /// The unsent bytes stay in the buffers in which they were written. No buffer is empty.
     buffers: VecDeque<BytesMut>,
-    /// Their total length.
+    /// The total number of bytes in `buffers`.
     len: usize,
+    /// Whether the first fragment has been sent.
     begun: bool,
 }
 
 impl FrameWriter {
-    /// The number of unsent bytes.
+    /// Returns the number of unsent bytes.
     pub(crate) fn len(&self) -> usize {
         self.short.len() + self.long_bytes
     }
 
-    /// Whether all short frames have been moved to the output of the socket.
+    /// Returns whether all short frames have been moved to the output of the socket.
     pub(crate) fn has_given_short(&self) -> bool {
         self.short.is_empty()
     }
 
-    /// Adds the frames that `write` appends for request `id`. They are sent after earlier ones of that request.
+    /// Queues the frames that `write` appends for the request with this id. The frames of one request are sent in order.
     pub(crate) fn add<T>(&mut self, id: u64, write: impl FnOnce(&mut BytesMut) -> T) -> T {
         let start = self.short.len();
         let written = write(&mut self.short);
         let length = self.short.len() - start;
+        // A short frame joins a queued long frame of the same request, so that it cannot overtake that frame.
         if length <= FRAGMENT_BYTES && !self.long.iter().any(|long| long.id == id) {
             return written;
         }
@@ -70,17 +72,17 @@ impl FrameWriter {
         written
     }
 
-    /// Adds a short frame that belongs to no request.
+    /// Queues a short frame that belongs to no request, such as `TIME`.
     pub(crate) fn add_control(&mut self, write: impl FnOnce(&mut BytesMut)) {
         write(&mut self.short);
     }
 
-    /// Returns whether a long frame has not been sent completely.
+    /// Returns whether some long frame has not been sent completely.
     pub(crate) fn has_long(&self) -> bool {
         !self.long.is_empty()
     }
 
-    /// Adds one frame that consists of these buffers. A long one is not copied.
+    /// Queues one frame that consists of these buffers. If the frame is long, the buffers are not copied.
     pub(crate) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
         if buffers.iter().any(|buffer| buffer.len() > FRAGMENT_BYTES) {
             buffers.into_iter().for_each(|buffer| self.add_long(id, buffer));
@@ -104,7 +106,8 @@ impl FrameWriter {
         }
     }
 
-    /// Removes a long frame that has not been sent completely. False: there is none for this request.
+    /// Removes the long frame of a request from the queue, so that the other side never gets all of it. Returns false if there is
+    /// no such frame.
     pub(crate) fn cancel(&mut self, id: u64) -> bool {
         let Some(at) = self.long.iter().position(|long| long.id == id) else { return false };
         let Some(long) = self.long.remove(at) else { return false };
@@ -115,16 +118,16 @@ impl FrameWriter {
         true
     }
 
-    /// Tells the other side that the answer to a request is not needed any more.
+    /// Queues a `DROP` frame, which tells the other side that the answer to this request is no longer needed.
     pub(crate) fn drop_request(&mut self, id: u64) {
         let mut digits = [0; DIGITS_MAX];
         write_request(&mut self.short, [b"DROP", decimal(&mut digits, id)]);
     }
 
-    /// Writes as much as the kernel takes. True: it would take more, but other tasks get their turn first.
+    /// Writes queued frames to the socket without waiting. Returns true if it has stopped only to let other tasks run.
     ///
     /// # Errors
-    /// When the connection is broken.
+    /// Fails if the connection is broken.
     pub(crate) fn write(&mut self, socket: &mut Socket) -> io::Result<bool> {
         for _ in 0..FRAGMENTS_PER_TURN {
             if socket.output.is_empty() {
@@ -139,8 +142,9 @@ impl FrameWriter {
         Ok(true)
     }
 
-    /// Moves the next frames to the empty `output`: all short ones, and a fragment of a long one.
+    /// Moves all short frames and one fragment of a long frame to `output`, which must be empty.
     fn give(&mut self, output: &mut BytesMut) {
+        debug_assert!(output.is_empty(), "the swap would queue older bytes behind newer ones");
         std::mem::swap(output, &mut self.short);
         let Some(mut long) = self.long.pop_front() else { return };
         let Some(buffer) = long.buffers.front_mut() else { return };
@@ -161,12 +165,13 @@ impl FrameWriter {
     }
 }
 
-/// Long frames that have arrived in part.
+/// Puts long frames together from the fragments that arrive on a link.
 #[derive(Debug, Default)]
 pub(crate) struct FrameAssembler(Vec<(u64, BytesMut)>);
 
 impl FrameAssembler {
-    /// Adds a fragment, and returns the frame if it was the last one. `None`: the fragment breaks the protocol.
+    /// Handles a `PART` or `DROP` frame. Returns `Some(Some(frame))` when a long frame is complete, and `None` if the fragment
+    /// violates the protocol.
     pub(crate) fn take(&mut self, args: Args<'_>) -> Option<Option<BytesMut>> {
         let id = number(args.get(1)?)?;
         let at = self.0.iter().position(|(known, _)| *known == id);
@@ -200,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// Passes everything from `outgoing` to `incoming`. Returns the complete frames in the order in which they were
+    /// Moves frames from `outgoing` to `incoming` for a number of turns. Returns the frames in the order in which they became
     /// complete.
     fn pass(
         outgoing: &mut FrameWriter,

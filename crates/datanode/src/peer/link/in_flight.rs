@@ -1,10 +1,12 @@
-//! The unanswered requests of one link.
+//! Keeps track of the requests on one link that are not answered yet.
 
-/// The largest number of unanswered requests: an id holds their index in `PLACE_BITS` bits.
+/// A link has at most this many unanswered requests.
 pub(super) const PENDING_REQUESTS_MAX: usize = 1 << PLACE_BITS;
+/// This many low bits of a request id are the index of the request in the table. The other bits are a counter.
 const PLACE_BITS: u32 = 16;
 
-/// Unanswered requests by id. An id is never reused on one link, so that a late answer is recognised as such.
+/// The unanswered requests of one link, by id. A link never reuses an id, so a late answer cannot be mistaken for that of a newer
+/// request.
 #[derive(Debug)]
 pub(super) struct InFlightRequests<T> {
     places: Vec<Option<(u64, T)>>,
@@ -19,28 +21,29 @@ impl<T> Default for InFlightRequests<T> {
 }
 
 impl<T> InFlightRequests<T> {
-    /// Whether no request is unanswered.
+    /// Returns whether all requests are answered.
     pub(super) fn is_empty(&self) -> bool {
         self.free.len() == self.places.len()
     }
 
-    /// Whether no further request can be added now.
+    /// Returns whether the table has no room for another request.
     pub(super) fn is_full(&self) -> bool {
         self.places.len() - self.free.len() >= PENDING_REQUESTS_MAX
     }
 
-    /// The number of ids issued so far. Ids of later requests are at least [`Self::first_id`] of it.
+    /// Returns how many requests have been added so far, including those that are answered.
     pub(super) fn issued(&self) -> u64 {
         self.issued
     }
 
-    /// The lowest possible id of a request that is added after `issued` ids.
+    /// Returns an id that is greater than the ids of the first `issued` requests, and not greater than the id of any later request.
     pub(super) const fn first_id(issued: u64) -> u64 {
         (issued + 1) << PLACE_BITS
     }
 
-    /// Adds a request and returns its id. Must not be called when it is full.
+    /// Adds a request and returns its id. The caller must have checked that the table is not full.
     pub(super) fn add(&mut self, request: T) -> u64 {
+        debug_assert!(!self.is_full(), "the index of the request would not fit into its id");
         self.issued += 1;
         let place = self.free.pop().unwrap_or_else(|| {
             self.places.push(None);
@@ -51,7 +54,7 @@ impl<T> InFlightRequests<T> {
         id
     }
 
-    /// Returns the request with this id, if it is unanswered.
+    /// Returns the request with this id, or `None` if it has already ended.
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut T> {
         match self.places.get_mut(Self::place(id)) {
             Some(Some((found, request))) if *found == id => Some(request),
@@ -59,7 +62,7 @@ impl<T> InFlightRequests<T> {
         }
     }
 
-    /// Removes a request.
+    /// Removes and returns the request with this id. Returns `None` if it has already ended.
     pub(super) fn remove(&mut self, id: u64) -> Option<T> {
         self.get_mut(id)?;
         let place = Self::place(id);

@@ -1,4 +1,5 @@
-//! Connects to other nodes, and keeps track of those that cannot be reached.
+//! Connects to other nodes, and keeps track of the nodes that this node cannot reach. The NameNode uses that to detect network
+//! partitions.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,15 +14,15 @@ use super::wire::LinkPurpose;
 use crate::node::Node;
 use crate::util::socket::Socket;
 
-/// Time between two attempts to connect to an unreachable node.
+/// After a failed attempt to connect to a member, this node waits this long before it tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Time between two attempts to connect to a suspect that can be reached.
+/// If the NameNode suspects a member that this node can reach, this node checks that member again after this time.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Connects to another node as [`connect::open`] does, and notes whether that was possible.
+/// Connects to another node with a timeout, and records whether that node is reachable.
 ///
 /// # Errors
-/// Names both nodes and what went wrong.
+/// Fails if the connection or its handshake fails. The error names both nodes.
 pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
@@ -43,7 +44,7 @@ pub(crate) async fn open(
     }
 }
 
-/// Tries to connect to the members that are unreachable or that the NameNode suspects, until the node stops.
+/// Keeps trying to connect to the members that were unreachable or that the NameNode suspects. Returns when this node stops.
 pub(crate) async fn retry(node: Arc<Node>) {
     let mut stop = node.lifecycle.stop.subscribe();
     // The attempts run side by side, so that a silent member delays none of the others. Dropping the set ends them.
@@ -71,7 +72,7 @@ pub(crate) async fn retry(node: Arc<Node>) {
     }
 }
 
-/// Notes that a member cannot be reached, and tells the NameNode at once if that is new.
+/// Records that a member cannot be reached. If the member was reachable before, it sends a heartbeat at once to tell the NameNode.
 pub(crate) fn note_unreachable(node: &Node, member: &MemberInfo, reason: &str) {
     // A node that has left or was declared dead is not reported.
     let is_relevant = !*node.lifecycle.stop.borrow() && node.topology.view().knows(&member.node);

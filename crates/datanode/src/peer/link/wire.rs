@@ -34,7 +34,8 @@ use bytes::BytesMut;
 use crate::state::stats::CallReport;
 use crate::util::parse::number;
 
-/// Limits of a frame. It contains whole client requests, so they are above a client's: 512 MiB of value and its frame.
+/// The size limits of a frame between nodes. They are higher than those for clients, because a frame contains whole client
+/// requests.
 pub(crate) const LIMITS: Limits = Limits {
     bulk_bytes_max: 1024 * 1024 * 1024,
     args_max: i32::MAX as usize,
@@ -42,16 +43,16 @@ pub(crate) const LIMITS: Limits = Limits {
     request_bytes_max: 1024 * 1024 * 1024 + 64 * 1024,
 };
 
-/// The purpose of a connection between nodes.
+/// Says what a connection between two nodes is used for. The node that connects names the purpose in its greeting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkPurpose {
-    /// Forwarded commands.
+    /// The connection carries forwarded commands, pub/sub messages and typed requests.
     Link,
-    /// Copies of slots.
+    /// The connection carries the data of slots that are copied to another node.
     Migration,
-    /// A replication stream.
+    /// The connection carries the writes of an owner to one of its replicas.
     Replication,
-    /// An owner renews its lease at a replica.
+    /// An owner uses the connection to renew its lease, which is a replica's promise not to take over for a short time.
     Lease,
 }
 
@@ -66,7 +67,7 @@ impl LinkPurpose {
     }
 }
 
-/// The opening frame of a connection between nodes.
+/// The `PEER` frame, with which a node introduces itself when it has connected to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerGreeting {
     pub(crate) protocol: u32,
@@ -110,13 +111,13 @@ impl PeerGreeting {
         })
     }
 
-    /// Returns the identity that the caller has to prove.
+    /// Returns the identity of the connecting node, in the form in which its proof of the cluster secret must name it.
     pub(crate) fn identity(&self) -> String {
         let NodeRef { id, inc } = &self.node;
         secret::node_identity(Some(&self.cluster_id), id, inc)
     }
 
-    /// Returns why this node refuses the caller, if it does.
+    /// Returns the reason for refusing the node that has sent this greeting, or `None` if that node is accepted.
     pub(crate) fn objection(
         &self,
         cluster_id: Option<&ClusterId>,
@@ -141,26 +142,28 @@ impl PeerGreeting {
     }
 }
 
-/// Most requests in one FWD frame.
+/// One `FWD` frame carries at most this many commands.
 pub(crate) const FRAME_COMMANDS_MAX: usize = 256;
 
-/// Requests for the owner of their slots.
+/// A `FWD` frame, which carries commands of one client to the owner of their slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ForwardRequest<'a> {
     pub(crate) id: u64,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// How long the requests may wait at the receiver, in milliseconds.
+    /// The commands may wait for their slots at the receiver for this many milliseconds.
     pub(crate) budget_ms: u64,
-    /// The sender's topology version: a receiver with an older one waits for it before it declines a request.
+    /// The topology version of the sender. A receiver with an older version waits for this one before it says that it does not own
+    /// a slot.
     pub(crate) topology: u64,
-    /// The number of requests.
+    /// The number of commands in `requests`.
     pub(crate) count: u32,
-    /// The concatenated requests.
+    /// The commands in RESP, one after the other.
     pub(crate) requests: &'a [u8],
-    /// The [ids](self::dedup) of the requests; empty unless they may be retried after a failover.
+    /// The [ids](dedup) by which a new owner recognizes a retry after a failover. They are empty if the commands will not be
+    /// retried.
     pub(crate) ids: &'a [u8],
-    /// The id of the client if it has CLIENT TRACKING on, and else 0.
+    /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     pub(crate) tracker_id: u64,
 }
 
@@ -206,34 +209,37 @@ impl<'a> ForwardRequest<'a> {
     }
 }
 
-/// Returns how many of the two last arguments of FWD and BLOCK have to be sent.
+/// Returns how many of the two optional arguments at the end of a `FWD` or `BLOCK` frame have to be sent.
 pub(super) fn optional_args(ids: &[u8], tracker_id: u64) -> usize {
     if tracker_id == 0 { usize::from(!ids.is_empty()) } else { 2 }
 }
 
-/// The outcome of one forwarded request, as an answer states it.
+/// The outcome of one forwarded command, as the sender reads it from a `RES` frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ForwardResult<'a> {
-    /// The command ran; these are its reply and its encoded [`CallReport`], which may be empty.
+    /// The command has run. `report` has its statistics as an encoded [`CallReport`], and may be empty.
     Reply { reply: &'a [u8], report: &'a [u8] },
-    /// The command still waits, or an earlier answer has stated its outcome.
+    /// This frame says nothing new about the command. The command still waits, or an earlier frame has stated its outcome.
     Deferred,
-    /// The command did not run: the receiver does not own its slot, or the slot stayed closed for too long.
+    /// The command did not run. The receiver does not own its slot, or the slot was unavailable until the deadline.
     NotOwner,
-    /// The command did not run: the replies before it fill the answer. It can be sent again at once.
+    /// The command did not run, because earlier commands have used up the size or time limit of the answer. It can be sent again at
+    /// once.
     Again,
-    /// The command did not run: it would have to wait and there is no room for it, or it has expired on its way.
+    /// The command did not run. The receiver has no room to let it wait, or the network has delayed it for too long.
     Overloaded,
-    /// The command did not run: it cannot be parsed.
+    /// The command did not run, because the receiver cannot parse it or an earlier command of the frame.
     Malformed,
 }
 
-/// The reason that clients are given for [`ForwardResult::Overloaded`].
+/// Error replies give this reason when the owner has answered with [`ForwardResult::Overloaded`].
 pub(crate) const OVERLOADED: &str = "too many commands wait there";
 
-/// Size of an element of the table in an answer: the length of a reply, or one of the codes.
+/// The table of a `RES` frame has this many bytes for each command. They hold the length of its reply, or a code that says why
+/// there is none.
 const CELL_BYTES: usize = 4;
-/// Added to the length of a reply that is followed by a report. A reply is shorter than that.
+/// This bit is set in the length of a reply if the statistics of the command follow the reply. No reply is long enough to need the
+/// bit.
 const HAS_REPORT: i32 = 1 << 30;
 const DEFERRED: i32 = 0;
 const NOT_OWNER: i32 = -1;
@@ -241,15 +247,16 @@ const AGAIN: i32 = -2;
 const BAD: i32 = -3;
 const OVERLOADED_CODE: i32 = -4;
 
-/// An answer that is being written: its table comes before the replies and is filled in as they are appended.
+/// Writes a `RES` frame. The frame has a table with the outcome of each command, which is filled in while the replies are appended.
 #[derive(Debug)]
 pub(crate) struct ResultWriter {
-    /// Offset of the table in the output.
+    /// The position in the output at which the table begins.
     table: usize,
 }
 
 impl ResultWriter {
-    /// Begins the answer to `count` requests. The replies are appended to `out` in the order of the requests.
+    /// Appends a `RES` frame for `count` commands, none of which has an outcome yet. The caller then appends the replies in the
+    /// order of the commands.
     pub(crate) fn begin(out: &mut BytesMut, id: u64, count: u32) -> Self {
         let mut digits = [0; DIGITS_MAX];
         let mut length = [0; DIGITS_MAX];
@@ -266,7 +273,8 @@ impl ResultWriter {
         Self { table }
     }
 
-    /// Notes that a request has run, whose reply is at the end of `out`, from `start` on.
+    /// Records that the command at `index` has run, and appends its statistics if there are any. Its reply must be in
+    /// `out[start..]`.
     #[inline]
     pub(crate) fn complete(
         &self,
@@ -282,7 +290,8 @@ impl ResultWriter {
         self.set(out, index, ForwardStatus::ReplyWithReport { length: out.len() - start });
     }
 
-    /// Sets the outcome of a request. The caller has appended its reply, if there is one.
+    /// Writes the outcome of the command at `index` into the table. The caller is responsible for appending the reply, if there is
+    /// one.
     pub(crate) fn set(&self, out: &mut BytesMut, index: u32, result: ForwardStatus) {
         let cell = match result {
             ForwardStatus::Reply { length } => length as i32,
@@ -293,11 +302,16 @@ impl ResultWriter {
             ForwardStatus::Malformed => BAD,
         };
         let start = self.table + index as usize * CELL_BYTES;
+        debug_assert_eq!(
+            out[start..start + CELL_BYTES],
+            DEFERRED.to_le_bytes(),
+            "a command has got two outcomes"
+        );
         out[start..start + CELL_BYTES].copy_from_slice(&cell.to_le_bytes());
     }
 }
 
-/// An element of the table in an answer.
+/// The outcome of one forwarded command, as the receiver writes it into a `RES` frame. [`ForwardResult`] explains the cases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ForwardStatus {
     Reply { length: usize },
@@ -308,12 +322,12 @@ pub(crate) enum ForwardStatus {
     Malformed,
 }
 
-/// An answer that has arrived: the frame's table, and the replies after the frame.
+/// The table of a `RES` frame that has arrived. It has the outcome of each forwarded command.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ForwardResponse<'a>(&'a [u8]);
 
 impl<'a> ForwardResponse<'a> {
-    /// Decodes a frame `RES` into the request's id and the table.
+    /// Decodes a `RES` frame. Returns the id of the request that it answers, and its table.
     pub(crate) fn decode(args: Args<'a>) -> Option<(u64, Self)> {
         (args.len() == 3 && args.at(2).len().is_multiple_of(CELL_BYTES)).then_some(())?;
         Some((number(args.at(1))?, Self(args.at(2))))
@@ -323,12 +337,13 @@ impl<'a> ForwardResponse<'a> {
         self.0.as_chunks::<CELL_BYTES>().0.iter().map(|cell| i32::from_le_bytes(*cell))
     }
 
-    /// The number of bytes of replies after the frame.
+    /// Returns how many bytes of replies follow the frame.
     pub(crate) fn replies_bytes(self) -> usize {
         self.cells().map(|cell| usize::try_from(cell & !HAS_REPORT).unwrap_or(0)).sum()
     }
 
-    /// Returns the outcome of each request, in order. `replies` has at least [`Self::replies_bytes`] bytes.
+    /// Returns the outcome of each command, in order. `replies` is the input after the frame, and must have at least
+    /// [`Self::replies_bytes`] bytes.
     pub(crate) fn results(self, mut replies: &'a [u8]) -> impl Iterator<Item = ForwardResult<'a>> {
         self.cells().map(move |cell| match cell {
             DEFERRED => ForwardResult::Deferred,
@@ -407,19 +422,19 @@ impl<'a> AnswerFrame<'a> {
     }
 }
 
-/// Parses one complete request.
+/// Parses the first command in these bytes. Returns `None` if it is malformed or incomplete.
 pub(crate) fn parse_request(request: &[u8]) -> Option<OwnedArgs> {
     let mut parser = RequestParser::new(LIMITS);
     matches!(parser.parse(request), Ok(Progress::Request { .. }))
         .then(|| parser.args(request).to_owned())
 }
 
-/// Reads text.
+/// Returns the bytes as a string, or `None` if they are not UTF-8.
 pub(crate) fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok()
 }
 
-/// Reads a node id and an incarnation.
+/// Parses the id of a node and its incarnation, which is the random number that identifies one start of the node.
 pub(crate) fn node_ref(id: &[u8], inc: &[u8]) -> Option<NodeRef> {
     let inc: Incarnation = text(inc)?.parse().ok()?;
     Some(NodeRef { id: NodeId::new(text(id)?).ok()?, inc })
@@ -440,17 +455,17 @@ fn version(word: &[u8]) -> Option<Version> {
     }
 }
 
-/// The number of digits of the largest `u64`.
+/// A `u64` has at most this many decimal digits.
 pub(crate) const DIGITS_MAX: usize = 20;
 
-/// Appends the header of a bulk string.
+/// Appends the header of a RESP bulk string that has `length` bytes.
 fn write_bulk_header(out: &mut BytesMut, length: usize, digits: &mut [u8; DIGITS_MAX]) {
     out.extend_from_slice(b"$");
     out.extend_from_slice(decimal(digits, length as u64));
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes a number without allocating.
+/// Formats a number in the buffer `digits` without allocating, and returns the part of the buffer that it has used.
 pub(crate) fn decimal(digits: &mut [u8; DIGITS_MAX], mut number: u64) -> &[u8] {
     let mut start = digits.len();
     loop {

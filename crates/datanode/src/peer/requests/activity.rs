@@ -1,4 +1,4 @@
-//! ACTIVITY: hits, hot slots and slow commands of this node, for the dashboard.
+//! Answers `ACTIVITY`, the query with which the dashboard gets the cache hits, hot slots and slow commands of this node.
 
 use annulet_cluster::activity::{Activity, SlowCommand};
 use annulet_commands::SlowLogEntry;
@@ -8,10 +8,10 @@ use bytes::BytesMut;
 
 use crate::node::Node;
 
-/// The largest number of slow commands in an answer.
+/// An answer lists at most this many slow commands.
 const SLOW_COMMANDS_MAX: usize = 8;
 
-/// Answers ACTIVITY with a JSON document. Locks no slot.
+/// Appends the answer to `ACTIVITY`, which is a JSON document. It locks no slot, so a slow command cannot delay it.
 pub(crate) fn answer_activity(node: &Node, out: &mut BytesMut) {
     let stats = &node.stats;
     let tally = node.stats.tally();

@@ -1,4 +1,4 @@
-//! PROBE: which process runs at a peer port, and whether it is stopping.
+//! Sends and answers `PROBE`, the query that asks which process runs at a peer port and whether it is stopping.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,10 +13,10 @@ use crate::node::Node;
 use crate::peer::link::connect::{OPEN_TIMEOUT, next_frame};
 use crate::util::socket::Socket;
 
-/// The fourth word of the answer of a process that was told to stop.
+/// A process that was told to stop adds this word to its answer to a `PROBE`.
 const STOPPING: &[u8] = b"stopping";
 
-/// Answers a PROBE with this node's identity.
+/// Appends the answer to a `PROBE`, which names this node. It locks no slot, so a slow command cannot delay it.
 pub(crate) fn answer_probe(node: &Node, out: &mut BytesMut) {
     let me = node.topology.me();
     let inc = me.inc.to_string();
@@ -25,7 +25,7 @@ pub(crate) fn answer_probe(node: &Node, out: &mut BytesMut) {
     write_request(out, words);
 }
 
-/// Returns whether some other member that takes slots is running and not stopping. Needs no NameNode.
+/// Returns whether some other member could take over slots, because it is running and not stopping. This works without a NameNode.
 pub(crate) async fn has_staying_peer(node: &Node) -> bool {
     let mut probes = JoinSet::new();
     for member in node.topology.view().members() {
@@ -42,7 +42,7 @@ pub(crate) async fn has_staying_peer(node: &Node) -> bool {
     false
 }
 
-/// Returns whether a DataNode that is not stopping runs at a peer port.
+/// Returns whether a DataNode runs at this peer address and is not stopping.
 async fn is_staying(address: String, tls: TlsContext) -> bool {
     let Ok(stream) = tcp::connect(&address, OPEN_TIMEOUT).await else { return false };
     let probe = async {

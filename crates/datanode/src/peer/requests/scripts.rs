@@ -1,9 +1,11 @@
-//! Keeps scripts known on every node: a client that has sent a text once sends only its SHA1 afterwards, through any
-//! node and for any key.
+//! Makes Lua scripts known on every node.
 //!
-//! - SCRIPT LOAD and SCRIPT FLUSH are [broadcast] before they are answered.
-//! - A node that joins [copies](sync) the loaded scripts of the others, and a migration sends all scripts ahead of its slots.
-//! - A node that still lacks a script [fetches](fetch) it from the others before it answers `-NOSCRIPT`.
+//! A client sends the text of a script once. Afterwards it sends only the SHA1, through any node and for any key. Three mechanisms
+//! make that work:
+//!
+//! - SCRIPT LOAD and SCRIPT FLUSH are sent to all nodes before the client gets its reply.
+//! - A node that joins [copies](sync) the loaded scripts of the other nodes. A migration also sends all scripts ahead of its slots.
+//! - A node that still lacks a script [fetches](fetch) it from the other nodes before it answers `-NOSCRIPT`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -28,11 +30,11 @@ use crate::state::slots::busy::KillScope;
 use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
 
-/// Most scripts that are fetched with one request.
+/// One request fetches at most this many scripts.
 const FETCHED_MAX: usize = 16;
-/// An answer to LIST ends when it has this many bytes.
+/// A page of scripts ends when the texts in it reach this many bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
-/// Pause before a node that has not answered is asked for its scripts again.
+/// If a node does not answer a request for its scripts, this node waits this long before it asks again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A script in the form in which it travels between nodes.
@@ -213,7 +215,7 @@ impl PeerRequest for ListScripts {
     }
 }
 
-/// Fetches the scripts that a command names and this node lacks, then [offloads](offload::run) the command.
+/// Runs a command on another thread. Before that, it fetches the scripts that the command names and this node lacks.
 pub(crate) async fn fetch_and_offload(
     node: &Arc<Node>,
     call: OwnedCall,
@@ -230,7 +232,8 @@ pub(crate) async fn fetch_and_offload(
     offload::run(node, call, slots, deadline).await
 }
 
-/// Fetches those of the scripts that this node lacks from the others. Returns all that some node knows.
+/// Returns those of the wanted scripts that any node knows. The scripts that this node lacks are fetched from the other nodes and
+/// cached.
 pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<CachedScript> {
     wanted.sort_unstable();
     wanted.dedup();
@@ -276,7 +279,8 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
     fetched.await.unwrap_or_default()
 }
 
-/// Copies the loaded scripts of the nodes that are members now, so that the scripts outlive those nodes.
+/// Copies the loaded scripts of all current members into the cache of this node, so that the scripts are not lost when those
+/// members leave.
 pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
     let peers = Peers::new(&node, &worker);
     let mut remaining = peers.others();

@@ -1,4 +1,4 @@
-//! The frames of the peer link for blocking commands.
+//! The frame that forwards a blocking command such as BLPOP, and the body of its answer.
 
 use annulet_resp::{Args, Version};
 use annulet_store::Db;
@@ -10,23 +10,26 @@ use crate::exec::blocking::WaitOutcome;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::parse::number;
 
-/// A blocking command, which waits at the receiver until there is an element in its keys.
+/// A `BLOCK` frame, which forwards a blocking command. The command waits at the receiver until one of its keys has an element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlockRequest<'a> {
     pub(crate) id: u64,
     pub(crate) db: Db,
     pub(crate) version: Version,
+    /// The time at which the client began to wait. It decides which of the clients that wait for a key is served first.
     pub(crate) since: ArrivalOrder,
-    /// Whether the client has waited already, so that a value of another type is no error.
+    /// Whether the client has already waited in an earlier request for this command. If so, a key of the wrong type is not an
+    /// error.
     pub(crate) has_waited: bool,
-    /// How long the command may wait, in milliseconds.
+    /// The command may wait at the receiver for this many milliseconds.
     pub(crate) budget_ms: u64,
-    /// The topology version by which the sender has chosen the receiver.
+    /// The topology version in which the sender has looked up the owner of the slot.
     pub(crate) topology: u64,
     pub(crate) request: &'a [u8],
-    /// The [id](super::dedup) of the request; empty unless it may be retried after a failover.
+    /// The [id](super::dedup) by which a new owner recognizes a retry after a failover. It is empty if the command will not be
+    /// retried.
     pub(crate) ids: &'a [u8],
-    /// The id of the client if it has CLIENT TRACKING on, and else 0.
+    /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     pub(crate) tracker_id: u64,
 }
 
@@ -79,7 +82,7 @@ impl<'a> BlockRequest<'a> {
     }
 }
 
-/// Encodes the outcome of a blocking command: one byte for its kind, then the data.
+/// Encodes the outcome of a blocking command. The first byte says which kind of outcome it is, and its data follows.
 pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
     let mut out = BytesMut::new();
     match outcome {
@@ -97,7 +100,7 @@ pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
     out
 }
 
-/// Decodes the result of [`encode_outcome`].
+/// Decodes the outcome of a blocking command that [`encode_outcome`] has written. Returns `None` if the bytes are malformed.
 pub(crate) fn decode_outcome(bytes: &[u8]) -> Option<WaitOutcome> {
     match bytes.split_first()? {
         (b'=', pending) => CallReport::split(pending)

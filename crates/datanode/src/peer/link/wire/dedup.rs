@@ -1,8 +1,11 @@
-//! The ids of forwarded requests, for [deduplication](crate::durability::dedup). All numbers have 64 bits, little endian.
+//! Encodes the ids of forwarded commands. After a failover, the new owner uses them to [recognize a
+//! retry](crate::durability::dedup) of a command that has already run.
+//!
+//! Every number has 64 bits and is little endian. The `retry` entries are present only if some command of the frame is a retry.
 //!
 //! ```text
 //! ids     = client answered-below topology boot-ms  index...  [retry...]
-//! retry   = topology boot-ms      for each request, if any of them is a retry; 0 0 for the others
+//! retry   = topology boot-ms      when the first attempt was sent; 0 0 if the command is no retry
 //! ```
 
 use smallvec::SmallVec;
@@ -12,20 +15,22 @@ use crate::util::parse::words;
 
 const HEADER_BYTES: usize = 4 * 8;
 
-/// The encoded ids of one frame.
+/// The encoded ids of all commands in one frame.
 pub(crate) type EncodedIds = SmallVec<[u8; 192]>;
 
-/// What the ids of one frame have in common.
+/// The fields that the ids of all commands in one frame share.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IdsHeader {
     pub(crate) client: u64,
-    /// See [`DedupRequest::answered_below`].
+    /// All commands of this client with a lower index have been answered, so they will never be retried.
     pub(crate) answered_below: u64,
     pub(crate) sent: SendTime,
 }
 
 impl IdsHeader {
-    /// Encodes the ids of requests with these indices. `first_attempts` is empty, or has an element for each.
+    /// Encodes the ids of the commands that have these indices on the client's connection.
+    ///
+    /// `first_attempts` is empty if no command is a retry. Otherwise it says for each command when its first attempt was sent.
     pub(crate) fn encode(
         self,
         indices: impl Iterator<Item = u64>,
@@ -46,7 +51,8 @@ impl IdsHeader {
     }
 }
 
-/// Returns the id of the request at `position` among the `count` of a frame from the node `origin`; `None` if the frame has no ids.
+/// Returns the id of the command at `position` in a frame of `count` commands, or `None` if the frame has no ids. `origin`
+/// identifies the sending node.
 pub(crate) fn decode_id(
     ids: &[u8],
     origin: u64,

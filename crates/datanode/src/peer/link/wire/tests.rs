@@ -1,4 +1,4 @@
-//! Frames of the peer link are decoded as they were encoded, and garbled ones are refused.
+//! Tests that the frames of the peer link are decoded as they were encoded, and that malformed frames are refused.
 
 use annulet_net::secret::{NO_PROOF, Secret};
 use annulet_resp::{OwnedArgs, Progress, RequestParser};
