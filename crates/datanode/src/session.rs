@@ -43,11 +43,12 @@ use bytes::BytesMut;
 use self::accept::AcceptedClient;
 pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
-use self::commands::subscriptions::Subscriptions;
-use self::commands::tracking::DeferredReads;
-use self::commands::transaction::TransactionQueue;
+use self::commands::{client_pause, tracking, user_refresh};
+use self::connection::Connection;
 use self::connection::state::ConnectionState;
-use crate::state::clients::{BufferUsage, Client};
+use self::dispatch::RequestDispatcher;
+use self::routing::start;
+use crate::state::clients::BufferUsage;
 use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
@@ -56,13 +57,6 @@ use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
 const WAITING_COMMANDS_MAX: usize = 1024;
 /// Bytes of the commands of one connection that may wait; above it no further request runs.
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Unsent replies of one connection, above which no further request runs. Requests are still read, so that a client can
-/// send a long pipeline before it reads the first reply.
-const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Unsent replies of one connection, above which no further request runs, for clients that have not authenticated, and
-/// for all while the buffers of all clients take much of their limit. Before authentication requests are not read above
-/// it either.
-const OUTPUT_BYTES_SHORT: usize = 16 * 1024;
 /// Bytes of requests that are read while a command of the connection waits for a slot or another node.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 /// Replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`] while the buffers of all clients take much of their limit, so that
@@ -81,7 +75,7 @@ const TURN_MICROS_MAX: u64 = 5000;
 pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream: TcpStream) {
     let node = &acceptor.node;
     // A block, because the future would keep room for its variables even after they have moved.
-    let mut connection = {
+    let mut main_loop = {
         // Boxed, so that an idle connection does not keep the memory of its handshake.
         let Some(AcceptedClient { session, record, stream }) =
             Box::pin(acceptor.accept(stream)).await
@@ -89,42 +83,39 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
             return;
         };
         let id = session.id;
-        Connection {
-            local: session.local.as_ref().into(),
-            buffers: worker.local(),
-            shared: Rc::new(ConnectionState::new(
-                Arc::clone(node),
-                worker,
-                Arc::clone(&record),
-                id,
-                acceptor.mode,
-            )),
-            parser: RequestParser::new(limits(&session)),
-            session,
-            record,
-            socket: Socket::new(stream),
+        let buffers = worker.local();
+        let parser = RequestParser::new(limits(&session));
+        let shared =
+            ConnectionState::new(Arc::clone(node), worker, Arc::clone(&record), id, acceptor.mode);
+        ConnectionLoop {
+            connection: Connection {
+                shared: Rc::new(shared),
+                local: session.local.as_ref().into(),
+                session,
+                record,
+                socket: Socket::new(stream),
+                has_written: false,
+            },
+            dispatcher: RequestDispatcher::default(),
+            buffers,
+            parser,
             missing_bytes: 0,
             counters: ConnectionCounters::default(),
-            subscriptions: None,
-            queue: None,
-            deferred_reads: None,
-            blocked: false,
+            must_wait: false,
             full: false,
             batches: 0,
             usage: BufferUsage::default(),
-            has_written: false,
             is_reset: false,
             is_fast_path: false,
-            has_fed_monitors: false,
             auth_deadline_ms: None,
             idle_timeout_s: 0,
         }
     };
+    main_loop.run().await;
+    let connection = &mut main_loop.connection;
     let id = connection.session.id;
-    connection.run().await;
     connection.shared.abandon();
-    connection.discard_transaction();
-    connection.end_subscriptions();
+    main_loop.dispatcher.reset(connection);
     node.clients.forget(id);
     node.pubsub.broker.remove_client(id);
 }
@@ -134,66 +125,54 @@ fn limits(session: &Session) -> Limits {
     if session.authenticated { Limits::default() } else { Limits::unauthenticated() }
 }
 
-pub(crate) struct Connection {
-    shared: Rc<ConnectionState>,
-    /// The buffers of the worker.
+/// The loop that reads the requests of one connection, runs them, and writes their replies.
+struct ConnectionLoop {
+    connection: Connection,
+    dispatcher: RequestDispatcher,
+    /// The worker's buffers, which its connections use in turn.
     buffers: Rc<RefCell<WorkerBuffers>>,
-    session: Session,
-    record: Arc<Client>,
-    /// The address the client connected to.
-    local: Rc<str>,
-    socket: Socket,
     parser: RequestParser,
-    /// Number of bytes that are missing of the request that is being received.
+    /// The number of bytes that are still missing from the request that is being received.
     missing_bytes: usize,
     counters: ConnectionCounters,
-    /// Channels and patterns to which the client has subscribed.
-    subscriptions: Option<Box<Subscriptions>>,
-    /// Commands queued since MULTI.
-    queue: Option<Box<TransactionQueue>>,
-    deferred_reads: Option<Box<DeferredReads>>,
-    /// The next request has to wait until all earlier ones of this connection have finished.
-    blocked: bool,
-    /// There was no room for the reply to the next request at the last check.
+    /// True if the next request has to wait for earlier requests of this connection.
+    must_wait: bool,
+    /// True if the last check found no room for the next request or its reply.
     full: bool,
-    /// Batches that have run since other connections had their turn.
+    /// The number of batches that have run since the worker's other connections had their turn.
     batches: usize,
-    /// Size of the buffers, as the registry of clients knows it.
+    /// The size of the connection's buffers, as last reported to the registry of clients.
     usage: BufferUsage,
-    /// The client has sent a write since it last had all of its replies.
-    has_written: bool,
-    /// The client has reset the connection, so no reply reaches it.
+    /// True once the client has reset the TCP connection, so that no reply can reach it.
     is_reset: bool,
-    /// The requests of this batch skip the checks of [`Self::dispatch_slow_path`].
+    /// True if the requests of the current batch skip [`RequestDispatcher::dispatch_slow_path`].
     is_fast_path: bool,
-    /// The request that is being dispatched or held has passed [`Self::feed_monitors`].
-    has_fed_monitors: bool,
-    /// When the connection is closed unless it has authenticated, in boot milliseconds.
+    /// The time at which the connection is closed unless it has authenticated, in boot milliseconds.
     auth_deadline_ms: Option<u64>,
-    /// The setting `timeout` as the connection last read it, in seconds.
+    /// The value of the setting `timeout` when the connection last read it, in seconds.
     idle_timeout_s: u32,
 }
 
-impl Connection {
+impl ConnectionLoop {
     /// By reference: a future that owns the connection would hold it twice.
     async fn run(&mut self) {
         // The registry wakes this task when the connection is to end.
         std::future::poll_fn(|cx| {
-            self.record.wake_with(cx.waker());
+            self.connection.record.wake_with(cx.waker());
             Poll::Ready(())
         })
         .await;
-        self.record.confirm_pause(0);
+        self.connection.record.confirm_pause(0);
         loop {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
             let mut buffers = self.buffers.take();
-            self.socket.borrow_from(&mut buffers.pool);
+            self.connection.socket.borrow_from(&mut buffers.pool);
             let worked = self.work(&mut buffers);
-            self.socket.return_to(&mut buffers.pool);
+            self.connection.socket.return_to(&mut buffers.pool);
             self.buffers.replace(buffers);
             self.count();
             self.measure();
-            if self.record.is_evicted() {
+            if self.connection.record.is_evicted() {
                 return self.close_evicted().await;
             }
             match worked {
@@ -202,28 +181,36 @@ impl Connection {
                     self.batches = 0;
                     continue;
                 }
-                Ok(false) if !self.shared.is_abandoned() => {}
+                Ok(false) if !self.connection.shared.is_abandoned() => {}
                 Ok(false) | Err(_) => return,
             }
-            if std::mem::take(&mut self.session.slowed_down) && !self.session.closing {
-                let delay_ms = self.shared.node.settings.initial.auth_failure_delay_ms;
+            if std::mem::take(&mut self.connection.session.slowed_down)
+                && !self.connection.session.closing
+            {
+                let delay_ms = self.connection.shared.node.settings.initial.auth_failure_delay_ms;
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
             let has_room = self.has_room();
-            let ending =
-                self.session.closing || (self.shared.has_hung_up() && !self.blocked && has_room);
+            let ending = self.connection.session.closing
+                || (self.connection.shared.has_hung_up() && !self.must_wait && has_room);
             if ending && self.has_sent_all() {
                 break;
             }
-            if ending && self.is_reset && !self.has_written && !self.shared.in_barrier.get() {
+            if ending
+                && self.is_reset
+                && !self.connection.has_written
+                && !self.connection.shared.barrier.is_running.get()
+            {
                 // Only reads are left.
                 return;
             }
-            self.shared.rest();
-            let read = !self.shared.has_hung_up()
+            self.connection.shared.rest();
+            let read = !self.connection.shared.has_hung_up()
                 && if ending { self.discard_input() } else { self.may_read(has_room) };
-            let limit = match self.shared.has_hung_up() || ending && self.shared.is_idle() {
+            let limit = match self.connection.shared.has_hung_up()
+                || ending && self.connection.shared.is_idle()
+            {
                 // A client that does not read its last replies is gone. So is, most likely, one that has closed its
                 // sending side while a command runs for long.
                 true => Some(LAST_REPLIES_TIMEOUT),
@@ -240,11 +227,11 @@ impl Connection {
             match waited {
                 Ok(IoOutcome::Progress) => {}
                 // Requests before the end are still answered.
-                Ok(IoOutcome::Closed) => self.shared.hang_up(),
+                Ok(IoOutcome::Closed) => self.connection.shared.hang_up(),
                 // A client that closes with unread replies resets the connection.
-                Err(_) if self.has_writes_left() && self.shared.may_outlive_client() => {
+                Err(_) if self.has_writes_left() && self.connection.shared.may_outlive_client() => {
                     self.is_reset = true;
-                    self.shared.hang_up();
+                    self.connection.shared.hang_up();
                 }
                 Err(_) => return,
             }
@@ -255,19 +242,22 @@ impl Connection {
     /// Returns whether requests that were received may still write. Those of a client with more unread replies than the kernel
     /// buffers do not count: backpressure may have left any number of them in the input.
     fn has_writes_left(&self) -> bool {
-        self.socket.unsent_bytes() == 0 && (self.has_written || !self.socket.input.is_empty())
+        self.connection.socket.unsent_bytes() == 0
+            && (self.connection.has_written || !self.connection.socket.input.is_empty())
     }
 
     /// Returns whether the client is owed no reply and no message.
     fn has_sent_all(&self) -> bool {
-        self.shared.is_idle() && self.socket.unsent_bytes() == 0 && !self.has_messages()
+        self.connection.shared.is_idle()
+            && self.connection.socket.unsent_bytes() == 0
+            && !self.dispatcher.subscriber.has_messages(&self.connection)
     }
 
     /// Closes the connection after its last reply.
     async fn finish(&mut self) {
-        match self.record.lingers() {
-            true => Box::pin(self.socket.linger()).await,
-            false => self.socket.finish().await,
+        match self.connection.record.lingers() {
+            true => Box::pin(self.connection.socket.linger()).await,
+            false => self.connection.socket.finish().await,
         }
         self.count();
     }
@@ -275,34 +265,36 @@ impl Connection {
     /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read
     /// replies only after they have sent all of their requests.
     fn discard_input(&mut self) -> bool {
-        self.socket.input.clear();
-        self.parser = RequestParser::new(limits(&self.session));
-        self.record.lingers()
+        self.connection.socket.input.clear();
+        self.parser = RequestParser::new(limits(&self.connection.session));
+        self.connection.record.lingers()
     }
 
     /// Returns how long the connection may still stay without authentication; `None` for an authenticated one.
     fn auth_time_left(&mut self) -> Option<Duration> {
-        if self.session.authenticated {
+        if self.connection.session.authenticated {
             self.auth_deadline_ms = None;
             return None;
         }
         let now_ms = clock::boot_millis();
         let until_ms = *self
             .auth_deadline_ms
-            .get_or_insert(now_ms + self.shared.node.settings.initial.auth_timeout_ms);
+            .get_or_insert(now_ms + self.connection.shared.node.settings.initial.auth_timeout_ms);
         Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
     }
 
     /// Returns how long the connection may wait without traffic. As in Redis there is no limit for subscribers and for
     /// clients that wait for a command, such as BLPOP.
     fn idle_timeout(&self) -> Option<Duration> {
-        (self.idle_timeout_s > 0 && self.shared.is_idle() && self.subscriptions.is_none())
-            .then(|| Duration::from_secs(self.idle_timeout_s.into()))
+        (self.idle_timeout_s > 0
+            && self.connection.shared.is_idle()
+            && !self.dispatcher.subscriber.is_active())
+        .then(|| Duration::from_secs(self.idle_timeout_s.into()))
     }
 
     /// Waits until bytes were received or sent, a waiting command has finished, or the connection is to end.
     async fn wait(&mut self, read: bool) -> io::Result<IoOutcome> {
-        while self.socket.is_sharing() {
+        while self.connection.socket.is_sharing() {
             let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
             if let Ok(moved) = tokio::time::timeout(MEASURE_INTERVAL, moved).await {
                 return moved;
@@ -313,26 +305,33 @@ impl Connection {
     }
 
     fn poll_wait(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<io::Result<IoOutcome>> {
-        self.confirm_pause();
-        if self.record.is_closing() && !self.session.closing {
+        client_pause::confirm(&self.connection);
+        if self.connection.record.is_closing() && !self.connection.session.closing {
             // Requests under way are answered; no further one is accepted.
-            self.session.closing = true;
+            self.connection.session.closing = true;
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
-        let timeout_s =
-            self.shared.node.settings.idle_timeout_s.load(std::sync::atomic::Ordering::Relaxed);
+        let timeout_s = self
+            .connection
+            .shared
+            .node
+            .settings
+            .idle_timeout_s
+            .load(std::sync::atomic::Ordering::Relaxed);
         if std::mem::replace(&mut self.idle_timeout_s, timeout_s) != timeout_s {
             // The wait begins again, with the new limit.
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
-        if self.is_user_stale()
-            || self.has_messages()
-            || self.has_invalidations()
-            || self.shared.wake.poll_raised(cx).is_ready()
+        if user_refresh::is_user_stale(&self.connection)
+            || self.dispatcher.subscriber.has_messages(&self.connection)
+            || tracking::has_invalidations(&self.connection)
+            || self.connection.shared.wake.poll_raised(cx).is_ready()
         {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
-        if self.shared.held_count.get() > 0 && self.shared.poll_held(cx).is_ready() {
+        if self.connection.shared.held_count.get() > 0
+            && self.connection.shared.poll_held(cx).is_ready()
+        {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
         let read = match self.parser.large() {
@@ -341,11 +340,11 @@ impl Connection {
             None => ReadTarget::Input { missing_bytes: self.missing_bytes },
         };
         let mut buffers = self.buffers.borrow_mut();
-        self.socket.borrow_from(&mut buffers.pool);
-        let turn = self.socket.poll_turn(cx, read);
+        self.connection.socket.borrow_from(&mut buffers.pool);
+        let turn = self.connection.socket.poll_turn(cx, read);
         if turn.is_pending() {
             self.batches = 0;
-            self.socket.return_to(&mut buffers.pool);
+            self.connection.socket.return_to(&mut buffers.pool);
         }
         turn
     }
@@ -354,119 +353,126 @@ impl Connection {
     #[inline(always)]
     fn has_room(&self) -> bool {
         let bytes_fit = |bytes| self.may_buffer(bytes, WAITING_BYTES_MAX);
-        self.has_room_for_replies() && self.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
+        self.connection.has_room_for_replies()
+            && self.connection.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
     }
 
     /// Whether more requests may be added to `bytes` of them that cannot run yet.
     #[inline(always)]
     fn may_buffer(&self, bytes: usize, bytes_max: usize) -> bool {
         bytes < REQUEST_BYTES_SHORT
-            || bytes < bytes_max && !self.shared.node.clients.is_memory_short()
-    }
-
-    fn has_room_for_replies(&self) -> bool {
-        let unsent = self.socket.unsent_bytes() + self.shared.replies.borrow().ready_bytes();
-        unsent < OUTPUT_BYTES_SHORT
-            || unsent < OUTPUT_BYTES_MAX
-                && self.session.authenticated
-                && !self.shared.node.clients.is_memory_short()
+            || bytes < bytes_max && !self.connection.shared.node.clients.is_memory_short()
     }
 
     /// Whether requests are read although they cannot run yet.
     fn may_read(&self, has_room: bool) -> bool {
-        if has_room && !self.blocked {
+        if has_room && !self.must_wait {
             return true;
         }
-        if self.shared.is_blocked.get() {
+        if self.connection.shared.blocking.is_blocked.get() {
             // The end of the connection is seen only behind all of its requests. `maxmemory-clients` limits them.
             return true;
         }
         // Some clients read replies only after they have sent all of their requests.
-        self.session.authenticated
-            && (!self.has_room_for_replies()
+        self.connection.session.authenticated
+            && (!self.connection.has_room_for_replies()
                 || self.may_buffer(
-                    self.socket.input.len() + self.parser.memory_bytes(),
+                    self.connection.socket.input.len() + self.parser.memory_bytes(),
                     READ_AHEAD_BYTES_MAX,
                 ))
     }
 
     /// Reports a change in the memory of the buffers to the registry of clients.
     fn measure(&mut self) {
-        let bytes = self.socket.memory_bytes()
+        let bytes = self.connection.socket.memory_bytes()
             + self.parser.memory_bytes()
-            + self.shared.memory_bytes()
+            + self.connection.shared.memory_bytes()
             // The registry of clients has copies of the names.
-            + 2 * self.session.names_bytes()
-            + self.subscriptions_bytes() + self.deferred_reads.as_ref().map_or(0, |it| it.bytes)
-            + self.transaction_bytes();
-        let unsent_bytes = self.socket.unsent_bytes();
-        let replies = self.shared.replies.borrow();
-        self.has_written &= unsent_bytes > 0 || !replies.is_empty() || self.queue.is_some();
-        let reply_bytes = self.socket.output_memory_bytes() + replies.memory_bytes();
-        let usage =
-            BufferUsage { bytes, reply_bytes, unsent_bytes, answers_writes: self.has_written };
+            + 2 * self.connection.session.names_bytes()
+            + self.dispatcher.memory_bytes(&self.connection);
+        let unsent_bytes = self.connection.socket.unsent_bytes();
+        let replies = self.connection.shared.replies.borrow();
+        self.connection.has_written &=
+            unsent_bytes > 0 || !replies.is_empty() || self.dispatcher.transaction.is_open();
+        let reply_bytes = self.connection.socket.output_memory_bytes() + replies.memory_bytes();
+        let usage = BufferUsage {
+            bytes,
+            reply_bytes,
+            unsent_bytes,
+            answers_writes: self.connection.has_written,
+        };
         if usage != self.usage {
             self.usage = usage;
-            self.shared.node.clients.measured(&self.record, usage, !self.session.authenticated);
+            self.connection.shared.node.clients.measured(
+                &self.connection.record,
+                usage,
+                !self.connection.session.authenticated,
+            );
         }
     }
 
     /// Tells a client why its connection is closed to free memory, if possible: after a part of a reply the error would
     /// be read as its rest.
     async fn close_evicted(&mut self) {
-        self.socket.input = BytesMut::new();
-        if self.socket.unsent_bytes() > 0 || !self.shared.is_idle() {
+        self.connection.socket.input = BytesMut::new();
+        if self.connection.socket.unsent_bytes() > 0 || !self.connection.shared.is_idle() {
             return;
         }
         let reason = "ERR connection closed: the buffers of all clients take too much memory, and those of this one the most";
-        Reply::new(&mut self.socket.output, self.session.version)
+        Reply::new(&mut self.connection.socket.output, self.connection.session.version)
             .error(&Error::Other(reason.to_owned()));
-        self.socket.finish().await;
+        self.connection.socket.finish().await;
     }
 
     /// Runs the requests in the input, batch by batch, and writes the replies. True: there is more to do at once.
     fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
-        self.blocked = false;
+        self.must_wait = false;
         // No request may run behind a blocking command that was cancelled without a reply.
-        self.session.closing |= self.record.is_closing();
-        if self.shared.held_count.get() > 0 {
-            self.shared.release_held();
+        self.connection.session.closing |= self.connection.record.is_closing();
+        if self.connection.shared.held_count.get() > 0 {
+            self.connection.shared.release_held();
         }
         let mut began_micros = None;
         // The socket may have more once the input is used up.
         while self.batches < BATCHES_PER_TURN {
             self.batches += 1;
-            let had_backlog = self.socket.unsent_bytes() > 0;
-            if self.is_user_stale() {
-                self.refresh_user();
+            let had_backlog = self.connection.socket.unsent_bytes() > 0;
+            if user_refresh::is_user_stale(&self.connection) {
+                let RequestDispatcher { subscriber, transaction, .. } = &mut self.dispatcher;
+                user_refresh::refresh_user(&mut self.connection, subscriber, transaction);
             }
-            self.take_messages();
-            if self.has_invalidations() {
-                self.take_invalidations();
+            self.dispatcher.subscriber.take_messages(&mut self.connection);
+            if tracking::has_invalidations(&self.connection) {
+                tracking::take_invalidations(&mut self.connection);
             }
             let more = self.run_batch(buffers);
-            let now_micros = self.session.active_at_micros;
+            let now_micros = self.connection.session.active_at_micros;
             let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));
-            self.shared.start_new(self.socket.unsent_bytes());
-            self.shared.replies.borrow_mut().drain_into(&mut self.socket.output);
-            if let Err(error) = self.socket.write_ready() {
+            start::start_queued(&self.connection.shared, self.connection.socket.unsent_bytes());
+            self.connection
+                .shared
+                .replies
+                .borrow_mut()
+                .drain_into(&mut self.connection.socket.output);
+            if let Err(error) = self.connection.socket.write_ready() {
                 if had_backlog || !matches!(error.kind(), BrokenPipe | ConnectionReset) {
                     return Err(error);
                 }
                 // The client is gone. Its requests run on, until a read finds the end of the connection.
                 self.is_reset = true;
-                self.socket.discard_output();
+                self.connection.socket.discard_output();
             }
-            if self.deferred_reads.is_some() {
-                self.track_deferred_reads();
-            }
-            self.shared.start_held_back(self.socket.unsent_bytes());
-            if self.is_reset && !self.shared.may_outlive_client() {
+            self.dispatcher.tracker.after_write(&self.connection);
+            start::resume_after_write(
+                &self.connection.shared,
+                self.connection.socket.unsent_bytes(),
+            );
+            if self.is_reset && !self.connection.shared.may_outlive_client() {
                 return Err(ConnectionReset.into());
             }
             // The request that the next one waits for may have ended at once; then nothing else would wake this task.
-            let released = self.blocked && self.shared.is_idle();
-            self.blocked &= !released;
+            let released = self.must_wait && self.connection.shared.is_idle();
+            self.must_wait &= !released;
             let has_room_again = std::mem::take(&mut self.full) && self.has_room();
             match more || released || has_room_again {
                 false => return Ok(false),
@@ -480,7 +486,7 @@ impl Connection {
     /// Adds up the counters, and updates the fields that CLIENT LIST shows if they have changed.
     fn count(&mut self) {
         let IoCounters { reads, input_bytes, writes, output_bytes } =
-            std::mem::take(&mut self.socket.traffic);
+            std::mem::take(&mut self.connection.socket.traffic);
         let counters = &mut self.counters;
         (counters.reads, counters.input_bytes) = (reads, input_bytes);
         (counters.writes, counters.output_bytes) = (writes, output_bytes);
@@ -488,41 +494,20 @@ impl Connection {
             return;
         }
         if self.counters.commands > 0 {
-            self.update_record();
+            self.connection.update_record();
         }
-        self.shared.node.stats.add(self.shared.worker.index, &mut self.counters);
-    }
-
-    /// Updates the fields that CLIENT LIST shows.
-    fn update_record(&self) {
-        let mut record = self.record.session();
-        let session = &self.session;
-        record.active_at_micros = session.active_at_micros;
-        (record.command, record.db, record.version) =
-            (session.command, session.db, session.version);
-        (record.no_evict, record.no_touch) = (session.no_evict, session.no_touch);
-        record.subscriptions = session.subscriptions;
-        record.is_monitor = session.is_monitor;
-        if !Arc::ptr_eq(&record.user, &session.user) {
-            record.user = Arc::clone(&session.user);
-        }
-        // Most names are empty, which spares the call of memcmp.
-        let differs = |a: &[u8], b: &[u8]| (!a.is_empty() || !b.is_empty()) && a != b;
-        if differs(&record.name, &session.name) {
-            record.name.clone_from(&session.name);
-        }
-        if differs(&record.lib_name, &session.lib_name)
-            || differs(&record.lib_version, &session.lib_version)
-        {
-            record.lib_name.clone_from(&session.lib_name);
-            record.lib_version.clone_from(&session.lib_version);
-        }
+        self.connection
+            .shared
+            .node
+            .stats
+            .add(self.connection.shared.worker.index, &mut self.counters);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::clients::Client;
 
     fn future_bytes<A, B, C, F: Future>(_: fn(A, B, C) -> F) -> usize {
         size_of::<F>()

@@ -183,6 +183,13 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.is_script() && !self.flags.contains(Flags::READ)
     }
 
+    /// Returns whether the command may change keys or publish a message.
+    pub const fn has_effects(&self) -> bool {
+        self.is_write()
+            || self.flags.contains(Flags::MAY_REPLICATE)
+            || matches!(self.run, Run::PubSub(PubSub::Publish(_)))
+    }
+
     /// Returns whether the command runs a script.
     #[inline]
     pub const fn is_script(&self) -> bool {

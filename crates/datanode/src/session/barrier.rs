@@ -9,7 +9,8 @@ use annulet_resp::{Error, OwnedArgs, Reply};
 use bytes::BytesMut;
 
 use super::connection::replies::ReplyIndex;
-use super::connection::state::{ConnectionState, Request, is_rejection};
+use super::connection::request::Request;
+use super::connection::state::{ConnectionState, is_rejection};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::state::stats::{CallReport, Timing};
@@ -39,8 +40,8 @@ where
         reply_index,
         report: RefCell::default(),
     };
-    shared.in_barrier.set(true);
-    shared.is_barrier_writing.set(head.spec.is_write());
+    shared.barrier.is_running.set(true);
+    shared.barrier.is_writing.set(head.spec.is_write());
     shared.set_barrier_bytes(command.args.memory_bytes());
     shared.count();
     let shared = Rc::clone(shared);
@@ -84,9 +85,25 @@ where
             return;
         }
         shared.replies.borrow_mut().fill(reply_index, &out);
-        shared.in_barrier.set(false);
-        shared.is_barrier_writing.set(false);
+        shared.barrier.is_running.set(false);
+        shared.barrier.is_writing.set(false);
         shared.set_barrier_bytes(0);
+        shared.count();
+        shared.wake.raise();
+    });
+}
+
+/// Starts no further request of the connection until `wait` has ended. This barrier belongs to no command, and has no reply.
+pub(super) fn wait_for(
+    shared: &Rc<ConnectionState>,
+    wait: impl AsyncFnOnce(&ConnectionState) + 'static,
+) {
+    let shared = Rc::clone(shared);
+    shared.barrier.is_running.set(true);
+    shared.count();
+    tokio::task::spawn_local(async move {
+        wait(&shared).await;
+        shared.barrier.is_running.set(false);
         shared.count();
         shared.wake.raise();
     });

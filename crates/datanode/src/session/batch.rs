@@ -17,8 +17,9 @@ use annulet_ring::Slot;
 use annulet_store::KeyHash;
 use bytes::{Buf, BytesMut};
 
-use super::Connection;
-use super::connection::state::Request;
+use super::ConnectionLoop;
+use super::connection::request::BatchFlow;
+use super::connection::request::Request;
 use crate::exec::run;
 use crate::node::Node;
 use crate::util::socket::BufferPool;
@@ -77,15 +78,6 @@ enum BatchEnd {
     Error(ProtocolError),
 }
 
-/// What the loop over a batch has to do after a request.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BatchFlow {
-    /// Continue with the next request.
-    Continue,
-    /// Leave this request in the input until all earlier ones have finished.
-    Hold,
-}
-
 /// Marks the reads of a client that is gone as skipped. Returns the index of the first request that may pop.
 #[cold]
 fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
@@ -98,50 +90,51 @@ fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
     None
 }
 
-impl Connection {
+impl ConnectionLoop {
     /// Runs up to one batch of requests from the input. True: there may be more in it.
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
-        if self.session.closing || self.session.slowed_down || self.is_paused() {
-            if let Some(callback) = self.shared.callback.take() {
-                callback(self);
+        if self.connection.session.closing
+            || self.connection.session.slowed_down
+            || self.must_stop()
+        {
+            if let Some(callback) = self.connection.shared.barrier.callback.take() {
+                callback(&mut self.connection);
             }
             return false;
         }
         let now_micros = clock::unix_micros();
-        let node = Arc::clone(&self.shared.node);
+        let node = Arc::clone(&self.connection.shared.node);
         // Taken out, since requests borrow it while the rest of the connection changes.
-        let mut input = std::mem::take(&mut self.socket.input);
+        let mut input = std::mem::take(&mut self.connection.socket.input);
         let end = self.read_batch(&input, buffers);
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
         let mut used_bytes = 0;
         let mut ran = 0;
         let mut is_over = false;
-        let unsent_bytes = self.socket.unsent_bytes();
+        let unsent_bytes = self.connection.socket.unsent_bytes();
         // The batch ends when a request changes it, or the user.
-        let authenticated = self.session.authenticated;
-        self.is_fast_path = authenticated
-            && !self.session.user.is_restricted()
-            && self.session.tracking.is_none()
-            && !self.has_fed_monitors
-            && !node.pubsub.broker.has_monitors()
-            && !node.clients.pause.is_on(now_micros / 1000);
+        let authenticated = self.connection.session.authenticated;
+        self.is_fast_path =
+            self.dispatcher.allows_fast_path(&self.connection.session, &node, now_micros);
         let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         for (index, request) in runnable.iter().enumerate() {
             // For the first request this was checked by the caller.
-            if index > 0 && (self.session.closing || self.is_paused()) {
+            if index > 0 && (self.connection.session.closing || self.must_stop()) {
                 break;
             }
             let args = buffers.batch.args(index, &input);
             let bytes = used_bytes..used_bytes + request.length;
             let encoded = buffers.batch.is_encoded(index).then(|| &input[bytes]);
             if self.answer(&node, request, args, encoded, now_micros) == BatchFlow::Hold {
-                self.blocked = true;
+                self.must_wait = true;
                 break;
             }
             used_bytes += request.length;
             ran += 1;
-            if !request.may_take_long(self.socket.unsent_bytes().saturating_sub(unsent_bytes)) {
+            if !request
+                .may_take_long(self.connection.socket.unsent_bytes().saturating_sub(unsent_bytes))
+            {
                 continue;
             }
             let took_micros = clock::unix_micros().abs_diff(now_micros);
@@ -153,7 +146,7 @@ impl Connection {
             }
         }
         // Nothing is popped for a client that is gone, and no later request runs without the pop.
-        self.session.closing |= first_pop == Some(ran);
+        self.connection.session.closing |= first_pop == Some(ran);
         let all_ran = ran == buffers.requests.len();
         if !all_ran {
             buffers.batch.put_back(&mut input);
@@ -163,31 +156,31 @@ impl Connection {
         input.advance(used_bytes);
         if ran > 0 {
             self.counters.commands += ran as u64;
-            self.session.active_at_micros = now_micros;
+            self.connection.session.active_at_micros = now_micros;
         }
         let more = if all_ran { self.after_batch(end, &mut input) } else { is_over };
-        if !all_ran || self.session.authenticated != authenticated {
+        if !all_ran || self.connection.session.authenticated != authenticated {
             // The parser is ahead of the first request that is left, or has to use other limits.
-            self.parser = RequestParser::new(super::limits(&self.session));
+            self.parser = RequestParser::new(super::limits(&self.connection.session));
         }
-        self.socket.input = input;
+        self.connection.socket.input = input;
         more
     }
 
     /// Whether the next request has to wait, or there is no room for its reply.
     #[inline(always)]
-    fn is_paused(&mut self) -> bool {
-        if self.shared.in_barrier.get() {
-            self.blocked = true;
+    fn must_stop(&mut self) -> bool {
+        if self.connection.shared.barrier.is_running.get() {
+            self.must_wait = true;
         }
         self.full = !self.has_room();
-        self.blocked || self.full
+        self.must_wait || self.full
     }
 
     /// First stage: parses requests, finds their rows and slots.
     fn read_batch(&mut self, input: &[u8], buffers: &mut WorkerBuffers) -> BatchEnd {
-        let keyspace = self.shared.node.slots.keyspace();
-        let db = self.session.db;
+        let keyspace = self.connection.shared.node.slots.keyspace();
+        let db = self.connection.session.db;
         let mut start = 0;
         while buffers.requests.len() < BATCH_REQUESTS_MAX {
             let length = match self.parser.parse(&input[start..]) {
@@ -205,7 +198,7 @@ impl Connection {
             let slot = key.map(|key| db.slot_of(key));
             let hash = key
                 .zip(slot)
-                .filter(|(_, slot)| !self.shared.node.topology.is_remote(*slot))
+                .filter(|(_, slot)| !self.connection.shared.node.topology.is_remote(*slot))
                 .map(|(key, slot)| {
                     keyspace.prefetch_slot(slot);
                     keyspace.hash(slot, db, key)
@@ -221,20 +214,20 @@ impl Connection {
     /// Handles the end of a batch. True: there may be more requests in the input.
     fn after_batch(&mut self, end: BatchEnd, input: &mut BytesMut) -> bool {
         match end {
-            BatchEnd::Batch => return !self.session.closing,
+            BatchEnd::Batch => return !self.connection.session.closing,
             BatchEnd::Input { missing_bytes } => self.missing_bytes = missing_bytes,
-            BatchEnd::Error(_) if self.session.closing => {}
+            BatchEnd::Error(_) if self.connection.session.closing => {}
             BatchEnd::Error(ProtocolError::Foreign(foreign)) => self.refuse_connection(foreign),
             BatchEnd::Error(error) => {
                 let error = self.protocol_error_reply(error, input);
-                self.reject(None, &error);
-                self.session.closing = true;
+                self.dispatcher.reject(&mut self.connection, None, &error);
+                self.connection.session.closing = true;
             }
         }
         // A large value is read into its final buffer, if the command may store it.
         if let Some((name, _)) = self.parser.large_argument(input)
             && annulet_commands::find(name)
-                .is_some_and(|spec| spec.runs_on_locked_slots(self.session.db))
+                .is_some_and(|spec| spec.runs_on_locked_slots(self.connection.session.db))
         {
             self.parser.set_apart(input);
         }
@@ -255,29 +248,35 @@ impl Connection {
             return BatchFlow::Continue;
         }
         // Nothing to discard while every reply is wanted: CLIENT REPLY OFF and SKIP write no reply themselves.
-        let before = (!self.session.wants_every_reply())
-            .then(|| (self.socket.output.len(), self.shared.replies.borrow().mark()));
+        let before = (!self.connection.session.wants_every_reply()).then(|| {
+            (self.connection.socket.output.len(), self.connection.shared.replies.borrow().mark())
+        });
         let next = match parsed.spec {
             Some(spec) => {
-                let db = self.session.db;
-                let version = self.session.version;
+                let db = self.connection.session.db;
+                let version = self.connection.session.version;
                 let is_remote = parsed.slot.is_some() && parsed.hash.is_none();
                 let request = &Request { spec, args, encoded, db, version, now_micros, is_remote };
                 if self.is_fast_path {
-                    self.dispatch(node, request, parsed.slot)
+                    self.dispatcher.dispatch(&mut self.connection, node, request, parsed.slot)
                 } else {
-                    self.dispatch_slow_path(node, request, parsed.slot)
+                    self.dispatcher.dispatch_slow_path(
+                        &mut self.connection,
+                        node,
+                        request,
+                        parsed.slot,
+                    )
                 }
             }
             None => self.reject_invalid(args),
         };
         if next == BatchFlow::Continue
-            && !self.session.wants_reply()
+            && !self.connection.session.wants_reply()
             && !parsed.is_subscription()
             && let Some((length, mark)) = before
         {
-            self.socket.truncate_output(length);
-            self.shared.replies.borrow_mut().silence(mark);
+            self.connection.socket.truncate_output(length);
+            self.connection.shared.replies.borrow_mut().silence(mark);
         }
         next
     }
@@ -285,7 +284,7 @@ impl Connection {
     /// Returns the error that the client gets. The limits before authentication are mentioned only if the client has
     /// not authenticated.
     fn protocol_error_reply(&self, error: ProtocolError, input: &[u8]) -> Error {
-        let is_good_otherwise = !self.session.authenticated
+        let is_good_otherwise = !self.connection.session.authenticated
             && RequestParser::new(Limits::default()).parse(input).is_ok();
         let what = match error {
             ProtocolError::InvalidMultibulkLength if is_good_otherwise => "multibulk",
@@ -303,10 +302,12 @@ impl Connection {
             _ if annulet_resp::is_http(args.name()) => {
                 self.refuse_connection(ForeignProtocol::Http)
             }
-            Err(error @ Error::WrongArity { command }) => {
-                self.reject(annulet_commands::find(command.as_bytes()), &error)
-            }
-            Err(error) => self.reject(None, &error),
+            Err(error @ Error::WrongArity { command }) => self.dispatcher.reject(
+                &mut self.connection,
+                annulet_commands::find(command.as_bytes()),
+                &error,
+            ),
+            Err(error) => self.dispatcher.reject(&mut self.connection, None, &error),
             // A skipped read.
             Ok(_) => {}
         }
@@ -317,8 +318,8 @@ impl Connection {
     fn refuse_connection(&mut self, protocol: ForeignProtocol) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         if let Some(suppressed) = LOG.check() {
-            tracing::warn!(client = %self.session.remote, suppressed, "closed a connection to a client port: {protocol}");
+            tracing::warn!(client = %self.connection.session.remote, suppressed, "closed a connection to a client port: {protocol}");
         }
-        self.session.closing = true;
+        self.connection.session.closing = true;
     }
 }

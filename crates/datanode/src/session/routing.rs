@@ -6,3 +6,4 @@ pub(super) mod merge;
 pub(super) mod offload;
 pub(super) mod owners;
 pub(super) mod split;
+pub(super) mod start;

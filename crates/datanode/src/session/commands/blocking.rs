@@ -9,7 +9,6 @@ use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::acl::BlockedCall;
 use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
 use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
@@ -21,7 +20,9 @@ use crate::peer::{PeerLink, PeerResponse, exchange};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::failover::InDoubtRequest;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::features::{BlockedCall, RemoteWait};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 use crate::session::routing::forward;
 use crate::state::slots::fence::NOT_FORWARDED;
@@ -31,13 +32,6 @@ use crate::util::notify::Cancellation;
 const KEYS_MAX: usize = 4096;
 /// Memory of a waiting request for each of its keys, here or at the owner of the slot, in bytes.
 const WAITING_KEY_BYTES: usize = 512;
-
-/// A blocking command that waits at another node.
-pub(crate) struct RemoteWait {
-    pub(crate) link: Rc<PeerLink>,
-    /// The id of the request on the link.
-    pub(crate) id: u64,
-}
 
 /// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
 pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
@@ -50,14 +44,14 @@ pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error>
 /// Runs a command that has a [`timeout`].
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
-    shared.is_blocked.set(true);
+    shared.blocking.is_blocked.set(true);
     let call = BlockedCall { spec: request.spec, args: request.args.to_owned(), denial: None };
     let call_bytes = call.args.memory_bytes();
-    shared.blocked_call.replace(Some(Box::new(call)));
+    shared.blocking.call.set(Some(Box::new(call)));
     barrier::spawn(shared, request, async move |shared, command, out| {
         let ended = run(shared, command, out).await;
-        shared.is_blocked.set(false);
-        shared.blocked_call.take();
+        shared.blocking.is_blocked.set(false);
+        shared.blocking.call.take();
         let spec = command.head.spec;
         let args = command.args.as_args();
         if shared.tracker_id.get() != 0 && !spec.is_write() && ended.is_ok() {
@@ -111,7 +105,7 @@ async fn run(
             retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
             continue;
         }
-        let denial = shared.blocked_call.borrow().as_ref().and_then(|it| it.denial.clone());
+        let denial = shared.blocking.denial();
         match blocking.unblocked() {
             // The attempt that was lost may have taken an element.
             _ if shared.local_retry(command.reply_index).is_some() => {}
@@ -202,7 +196,7 @@ async fn ask(
         };
         return Ok(blocking::wait(&shared.node, slot, blocked, budget_ms).await);
     }
-    let Some(route) = forward::route(shared, &view, slot) else { return Ok(WaitOutcome::NotRun) };
+    let Some(route) = shared.route(&view, slot) else { return Ok(WaitOutcome::NotRun) };
     let mut request = BytesMut::new();
     write_request(&mut request, args.as_args().iter());
     // Each sign of life of the owner extends this deadline.
@@ -233,7 +227,10 @@ async fn ask(
         }
         .encode(out);
     });
-    shared.remote_wait.set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
+    shared
+        .blocking
+        .remote_wait
+        .set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
     let mut response = pin!(answer.response());
     let response = tokio::select! {
         biased;
@@ -244,7 +241,9 @@ async fn ask(
             response.await
         }
     };
-    if let (Some(wait), PeerResponse::Unknown { .. }) = (shared.remote_wait.take(), &response) {
+    if let (Some(wait), PeerResponse::Unknown { .. }) =
+        (shared.blocking.remote_wait.take(), &response)
+    {
         // The owner is late, and must take no element when it goes on.
         wait.link.end_wait(wait.id);
     }

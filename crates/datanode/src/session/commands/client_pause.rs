@@ -10,85 +10,87 @@ use annulet_commands::{
 use annulet_net::clock;
 use annulet_resp::{Args, Error};
 
-use super::{settings, subscriptions};
+use super::settings;
+use super::transaction_queue::TransactionQueue;
 use crate::node::Node;
 use crate::reconfiguration::settings::ConfigChange;
-use crate::session::Connection;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::barrier;
+use crate::session::connection::Connection;
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::state::clients::pause::{StoredPause, extended};
 
 /// The longest sleep of a paused connection, in milliseconds: the wall clock may be set meanwhile.
 const SLEEP_MS_MAX: u64 = 1000;
 
-impl Connection {
-    /// Confirms the latest pause, unless a write from before is in progress. Returns whether it is confirmed.
-    #[inline]
-    pub(crate) fn confirm_pause(&self) -> bool {
-        let shared = &self.shared;
-        let generation = self.shared.node.clients.pause.generation();
-        if self.record.has_confirmed_pause(generation) {
-            return true;
-        }
-        let is_writing = self.has_written && !shared.order.borrow().is_empty()
-            || shared.is_barrier_writing.get() && !shared.is_blocked.get();
-        if !is_writing {
-            self.record.confirm_pause(generation);
-        }
-        !is_writing
+/// Confirms the latest pause, unless a write from before is in progress. Returns whether it is confirmed.
+#[inline]
+pub(crate) fn confirm(connection: &Connection) -> bool {
+    let shared = &connection.shared;
+    let generation = connection.shared.node.clients.pause.generation();
+    if connection.record.has_confirmed_pause(generation) {
+        return true;
     }
-
-    /// Returns whether a request has to wait because of a pause, and then lets the connection sleep until that changes.
-    pub(crate) fn waits_for_unpause(&mut self, node: &Node, request: &Request<'_>) -> bool {
-        if !node.clients.pause.is_on(request.now_micros / 1000) {
-            return false;
-        }
-        // Reads wait for earlier writes too: an endless pipeline would never confirm.
-        if !self.confirm_pause() {
-            return true;
-        }
-        let pause = *node.clients.pause.current.borrow();
-        if !self.is_delayed_by(pause, node, request) {
-            return false;
-        }
-        if self.shared.has_hung_up() {
-            // The client has given up, and does not expect its write to run later.
-            self.session.closing = true;
-        } else if self.shared.is_idle() {
-            let shared = Rc::clone(&self.shared);
-            subscriptions::pause(&self.shared, async move |_| sleep(&shared, pause).await);
-        }
-        true
+    let is_writing = connection.has_written && !shared.order.borrow().is_empty()
+        || shared.barrier.is_writing.get() && !shared.blocking.is_blocked.get();
+    if !is_writing {
+        connection.record.confirm_pause(generation);
     }
-
-    fn is_delayed_by(&self, pause: ClientPause, node: &Node, request: &Request<'_>) -> bool {
-        let Request { spec, args, .. } = *request;
-        let may_write = |spec: &Spec, args: Args<'_>| {
-            has_effects(spec)
-                && !(is_fcall(spec)
-                    && node.scripts.cache.functions().declares_no_writes(args.at(1)))
-                && !ScriptSource::of(spec, args)
-                    .is_some_and(|it| it.declares_no_writes(&node.scripts.cache))
-        };
-        match (spec.run, &self.queue) {
-            // A pause survives restarts, so an administrator must be able to log in and end it.
-            _ if spec.flags.contains(Flags::NO_AUTH) || spec.name == "client|unpause" => false,
-            _ if pause.includes_reads => true,
-            (Run::Transaction(Transaction::Exec), Some(queue)) => queue.has_command(may_write),
-            _ => may_write(spec, args),
-        }
-    }
+    !is_writing
 }
 
-/// Returns whether a command may change keys or publish.
-pub(crate) fn has_effects(spec: &Spec) -> bool {
-    spec.is_write()
-        || spec.flags.contains(Flags::MAY_REPLICATE)
-        || matches!(spec.run, Run::PubSub(PubSub::Publish(_)))
+/// Returns whether a request has to wait because of a pause, and then lets the connection sleep until that changes.
+pub(crate) fn holds(
+    connection: &mut Connection,
+    queue: Option<&TransactionQueue>,
+    node: &Node,
+    request: &Request<'_>,
+) -> bool {
+    if !node.clients.pause.is_on(request.now_micros / 1000) {
+        return false;
+    }
+    // Reads wait for earlier writes too: an endless pipeline would never confirm.
+    if !confirm(connection) {
+        return true;
+    }
+    let pause = *node.clients.pause.current.borrow();
+    if !is_delayed_by(queue, pause, node, request) {
+        return false;
+    }
+    if connection.shared.has_hung_up() {
+        // The client has given up, and does not expect its write to run later.
+        connection.session.closing = true;
+    } else if connection.shared.is_idle() {
+        barrier::wait_for(&connection.shared, async move |shared| sleep(shared, pause).await);
+    }
+    true
+}
+
+fn is_delayed_by(
+    queue: Option<&TransactionQueue>,
+    pause: ClientPause,
+    node: &Node,
+    request: &Request<'_>,
+) -> bool {
+    let Request { spec, args, .. } = *request;
+    let may_write = |spec: &Spec, args: Args<'_>| {
+        spec.has_effects()
+            && !(is_fcall(spec) && node.scripts.cache.functions().declares_no_writes(args.at(1)))
+            && !ScriptSource::of(spec, args)
+                .is_some_and(|it| it.declares_no_writes(&node.scripts.cache))
+    };
+    match (spec.run, queue) {
+        // A pause survives restarts, so an administrator must be able to log in and end it.
+        _ if spec.flags.contains(Flags::NO_AUTH) || spec.name == "client|unpause" => false,
+        _ if pause.includes_reads => true,
+        (Run::Transaction(Transaction::Exec), Some(queue)) => queue.has_command(may_write),
+        _ => may_write(spec, args),
+    }
 }
 
 /// Waits until a pause ends or changes, or the connection ends.
 async fn sleep(shared: &ConnectionState, pause: ClientPause) {
-    let blocked = shared.node.clients.begin_paused(&shared.client);
+    let paused = shared.node.clients.begin_paused(&shared.client);
     // Checked after the registration, so that a later close cancels the wait.
     if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
         return;
@@ -97,7 +99,7 @@ async fn sleep(shared: &ConnectionState, pause: ClientPause) {
     while let left_ms @ 1.. = pause.until_ms.saturating_sub(clock::unix_millis()) {
         tokio::select! {
             biased;
-            () = blocked.cancellation.cancelled() => return,
+            () = paused.cancellation.cancelled() => return,
             _ = current.wait_for(|it| *it != pause) => return,
             () = tokio::time::sleep(Duration::from_millis(left_ms.min(SLEEP_MS_MAX))) => {}
         }

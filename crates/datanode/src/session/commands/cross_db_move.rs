@@ -23,7 +23,8 @@ use crate::peer::requests::DiskRequest;
 use crate::peer::wire::OVERLOADED;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{forward, split};
@@ -48,7 +49,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             if has_change_records || slots.iter().any(|slot| view.owner(*slot) != owner) {
                 return run_across_nodes(shared, command, out).await;
             }
-            let reason = match forward::route(shared, &view, slots[0]) {
+            let reason = match shared.route(&view, slots[0]) {
                 None if owner != Some(&shared.node.topology.me()) => WaitReason::NoOwner,
                 None => match split::run_local(shared, OwnedCall::new(head, command.args.clone()))
                     .await

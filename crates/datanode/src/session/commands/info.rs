@@ -14,7 +14,8 @@ use crate::info::server_view::host_and_port;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::peer::requests::CountDatabases;
 use crate::session::barrier;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 
 /// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
 /// check a new connection.

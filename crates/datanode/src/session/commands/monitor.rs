@@ -1,53 +1,114 @@
-//! Shows the requests of a connection to the monitors. The commands within a script or a transaction follow with its report.
+//! MONITOR: turns a connection into a monitor, and shows the requests of all other connections to the monitors.
+//!
+//! A request is shown just before it is dispatched. The commands inside a script or a transaction are shown after they have run,
+//! from the report of the node that ran them.
 
-use annulet_commands::{Run, Spec, Transaction, find};
+use annulet_commands::{Flags, Session, Spec, find};
+use annulet_resp::{Args, Error};
+use bytes::BytesMut;
 
-use super::{subscriptions, transaction};
+use super::subscriptions::{self, Subscriber};
 use crate::node::Node;
-use crate::session::Connection;
-use crate::session::batch::BatchFlow;
-use crate::session::connection::state::Request;
+use crate::pubsub::monitor;
+use crate::session::barrier;
+use crate::session::connection::Connection;
+use crate::session::connection::request::{BatchFlow, Request};
+use crate::session::connection::state::ConnectionState;
+use crate::state::stats::CallReport;
 use crate::state::stats::monitored_calls::MonitoredCall;
 use crate::util::parse::number;
 
-impl Connection {
-    /// Shows a request that is about to be dispatched, once however often it is held.
-    pub(crate) fn feed_monitors(&mut self, node: &Node, request: &Request<'_>) -> BatchFlow {
+/// Runs MONITOR. The caller ensures that all earlier requests of the connection have finished.
+pub(crate) fn start(
+    connection: &mut Connection,
+    subscriber: &mut Subscriber,
+    node: &Node,
+    request: Request<'_>,
+) {
+    // As in Redis, a second MONITOR has no reply.
+    if std::mem::replace(&mut connection.session.is_monitor, true) {
+        return;
+    }
+    subscriber.add_monitor_channel(connection, monitor::channel(request.db));
+    subscriptions::confirm(connection, node, request, BytesMut::from("+OK\r\n"));
+}
+
+/// Refuses a command that reads keys, changes keys or publishes, if the client is a monitor.
+pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
+    if session.is_monitor && (spec.flags.contains(Flags::READ) || spec.has_effects()) {
+        return Err(Error::Other("ERR Replica can't interact with the keyspace".to_owned()));
+    }
+    Ok(())
+}
+
+/// Shows the requests of one connection to the monitors.
+#[derive(Default)]
+pub(crate) struct MonitorFeed {
+    /// True if the current request has passed [`Self::show`]. A request that is held is dispatched again, but is shown only once.
+    pub(crate) has_seen_request: bool,
+}
+
+impl MonitorFeed {
+    /// Shows a request that is about to be dispatched, or holds it while the monitors cannot take more. `is_shown_later` is true for a
+    /// request that is shown when its transaction has run.
+    pub(crate) fn show(
+        &mut self,
+        connection: &Connection,
+        node: &Node,
+        request: &Request<'_>,
+        is_shown_later: bool,
+    ) -> BatchFlow {
         let Request { spec, args, .. } = *request;
-        if self.has_fed_monitors || !node.pubsub.broker.has_monitors() {
+        let broker = &node.pubsub.broker;
+        if self.has_seen_request || !broker.has_monitors() {
             return BatchFlow::Continue;
         }
-        let is_idle = self.shared.is_idle();
-        // The commands of an earlier script come first, and need the database that is selected now.
-        if !is_idle && find(self.session.command.as_bytes()).is_some_and(Spec::runs_other_commands)
-        {
+        let session = &connection.session;
+        let is_idle = connection.shared.is_idle();
+        // The commands of an earlier script have to be shown first, and with the database that is selected now.
+        if !is_idle && find(session.command.as_bytes()).is_some_and(Spec::runs_other_commands) {
             return BatchFlow::Hold;
         }
-        if node.pubsub.broker.is_full() {
+        if broker.is_full() {
             if is_idle {
-                subscriptions::pause(&self.shared, async |channels| channels.room().await);
+                barrier::wait_for(&connection.shared, async |shared| {
+                    shared.node.pubsub.broker.room().await
+                });
             }
             return BatchFlow::Hold;
         }
         if spec.runs_other_commands() {
-            self.update_record();
+            connection.update_record();
         }
-        // Queued commands are shown when they have run, and EXEC after them.
-        let is_shown_later = self.queue.as_ref().is_some_and(|queue| match spec.run {
-            Run::Transaction(Transaction::Exec) => !queue.is_aborted,
-            Run::Transaction(step) => step == Transaction::Unwatch,
-            _ => !transaction::runs_at_once(spec),
-        });
         if !is_shown_later
-            && self.check_subscribed(spec).is_ok()
+            && check(session, spec).is_ok()
+            && subscriptions::check(session, spec).is_ok()
             && let Some(call) = MonitoredCall::new(spec, args, false)
         {
             // As in Redis, SELECT is shown in the database that it selects.
             let selected = args.get(1).filter(|_| spec.name == "select").and_then(number);
             let db = selected.and_then(|it| request.db.sibling(it)).unwrap_or(request.db);
-            crate::pubsub::monitor::publish(&node.pubsub.broker, &call, db, &self.session.remote);
+            monitor::publish(broker, &call, db, &session.remote);
         }
-        self.has_fed_monitors = true;
+        self.has_seen_request = true;
         BatchFlow::Continue
+    }
+}
+
+/// Shows one command to the monitors. It is used for EXEC, and for the commands of a transaction that run on this node.
+pub(super) fn show_command(shared: &ConnectionState, spec: &Spec, args: Args<'_>) {
+    let node = &shared.node;
+    if node.pubsub.broker.has_monitors() {
+        let call = MonitoredCall::new(spec, args, false);
+        monitor::publish_all(&node.pubsub.broker, &node.clients, shared.client_id, &call);
+    }
+}
+
+/// Shows the commands that a transaction has run at the owners of its keys, and removes them from the report.
+pub(super) fn show_reported(shared: &ConnectionState, report: &mut CallReport) {
+    let node = &shared.node;
+    if let Some(nested) = report.nested.as_mut().filter(|it| !it.monitored.is_empty()) {
+        let calls = std::mem::take(&mut nested.monitored);
+        monitor::publish_all(&node.pubsub.broker, &node.clients, shared.client_id, &calls);
     }
 }

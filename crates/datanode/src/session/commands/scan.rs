@@ -17,7 +17,8 @@ use crate::node::Node;
 use crate::peer::requests::{AskError, Scan};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 
 /// Runs one call of SCAN.

@@ -14,7 +14,8 @@ use crate::exec::gather::gather_local;
 use crate::peer::requests::{AskError, Gather, GatherPart, OwnerRequests};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 use crate::util::time_slice::TimeSlice;
 

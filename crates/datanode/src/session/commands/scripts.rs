@@ -8,10 +8,11 @@ use annulet_net::{clock, task};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
-use super::{functions, keyless};
+use super::{functions, local};
 use crate::node::Node;
 use crate::peer::scripts::{self, FlushScripts, KillScripts, ScriptText, StoreScript};
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
 use crate::util::notify::Cancellation;
 
@@ -67,7 +68,7 @@ pub(crate) async fn run(
         "script|exists" => {
             let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
             let _scripts = scripts::fetch(node, sha1s).await;
-            keyless::run_on_connection(shared, spec, args).await
+            local::run_on_connection(shared, spec, args).await
         }
         "script|load" => {
             compile(node, args.at(2)).await?;
@@ -80,7 +81,7 @@ pub(crate) async fn run(
             Ok(out)
         }
         name => {
-            let reply = keyless::run_on_connection(shared, spec, args).await?;
+            let reply = local::run_on_connection(shared, spec, args).await?;
             if name == "script|flush" {
                 shared.peers().broadcast(&FlushScripts).await;
             }

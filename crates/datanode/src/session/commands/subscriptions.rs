@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use annulet_commands::Session;
 use annulet_commands::{
     ChannelKind, Flags, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction, User,
 };
@@ -13,10 +14,11 @@ use bytes::BytesMut;
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::pubsub::broker::{Mailbox, PubSubBroker};
-use crate::pubsub::monitor;
-use crate::session::batch::BatchFlow;
-use crate::session::connection::state::{ConnectionState, Request};
-use crate::session::{Connection, barrier};
+use crate::session::barrier;
+use crate::session::connection::Connection;
+use crate::session::connection::request::BatchFlow;
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::state::clients::Client;
 use crate::util::time_slice::TimeSlice;
 
@@ -24,7 +26,7 @@ use crate::util::time_slice::TimeSlice;
 const ENDED_AT_ONCE: usize = 128;
 
 /// The subscriptions of a connection, and the messages for it.
-pub(crate) struct Subscriptions {
+struct Subscriptions {
     mailbox: Arc<Mailbox>,
     channels: BTreeSet<(ChannelKind, Vec<u8>)>,
     /// The numbers of named channels, patterns and sharded channels in `channels`.
@@ -94,133 +96,90 @@ fn name_bytes(channel: &[u8]) -> usize {
     2 * (size_of::<(ChannelKind, Vec<u8>)>() + channel.len())
 }
 
-impl Connection {
+/// The pub/sub state of one connection. It takes no memory beyond a pointer while the client has no subscription.
+#[derive(Default)]
+pub(crate) struct Subscriber {
+    subscriptions: Option<Box<Subscriptions>>,
+}
+
+impl Subscriber {
+    /// Returns whether the client has a subscription, or is a monitor.
+    #[inline]
+    pub(crate) fn is_active(&self) -> bool {
+        self.subscriptions.is_some()
+    }
+
+    /// Subscribes the client to the internal channel on which the lines of MONITOR are published.
+    pub(super) fn add_monitor_channel(&mut self, connection: &Connection, channel: &[u8]) {
+        let shared = &connection.shared;
+        let subscriptions = self
+            .subscriptions
+            .get_or_insert_with(|| Subscriptions::new(&connection.record, shared.mode));
+        subscriptions.channels.insert((ChannelKind::Monitor, channel.to_vec()));
+        shared.node.pubsub.broker.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
+    }
+
     /// Runs a command on channels. No other request of the connection is under way.
-    pub(crate) fn pub_sub(
+    pub(crate) fn run(
         &mut self,
+        connection: &mut Connection,
         node: &Node,
         command: PubSub,
         request: Request<'_>,
     ) -> BatchFlow {
-        if self.has_to_wait(command) {
+        if self.has_to_wait(connection, command) {
             return BatchFlow::Hold;
         }
         let confirmation = match command {
-            PubSub::Subscribe(kind) => self.subscribe(node, kind, request),
-            PubSub::Unsubscribe(kind) => self.unsubscribe(node, kind, request),
+            PubSub::Subscribe(kind) => self.subscribe(connection, node, kind, request),
+            PubSub::Unsubscribe(kind) => self.unsubscribe(connection, node, kind, request),
             _ => {
-                self.respond(request, |it, reply| {
-                    it.publish_or_inspect(command, request.args, reply)
+                connection.respond(request, |it, reply| {
+                    publish_or_inspect(it, command, request.args, reply)
                 });
                 // What is written for a request whose reply is not wanted is discarded.
-                if self.session.wants_every_reply() {
-                    self.take_messages();
+                if connection.session.wants_every_reply() {
+                    self.take_messages(connection);
                 }
                 return BatchFlow::Continue;
             }
         };
-        self.confirm(node, request, confirmation);
+        confirm(connection, node, request, confirmation);
         BatchFlow::Continue
     }
 
-    /// Runs MONITOR. No other request of the connection is under way.
-    pub(crate) fn start_monitor(&mut self, node: &Node, request: Request<'_>) {
-        // As in Redis, a second MONITOR has no reply.
-        if std::mem::replace(&mut self.session.is_monitor, true) {
-            return;
-        }
-        let mode = self.shared.mode;
-        let channel = monitor::channel(request.db);
-        let subscriptions =
-            self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
-        subscriptions.channels.insert((ChannelKind::Monitor, channel.to_vec()));
-        node.pubsub.broker.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
-        self.confirm(node, request, BytesMut::from("+OK\r\n"));
-    }
-
-    /// Replies to a change of subscriptions when the other nodes know of it.
-    fn confirm(&mut self, node: &Node, request: Request<'_>, confirmation: BytesMut) {
-        if node.pubsub.broker.has_peers() {
-            // Messages that arrive meanwhile are queued behind the confirmation.
-            barrier::spawn(&self.shared, request, async move |shared, _, out| {
-                shared.node.pubsub.broker.replicated().await;
-                *out = confirmation;
-                Ok(())
-            });
-        } else {
-            self.respond(request, |_, reply| {
-                reply.raw(&confirmation);
-                Ok(())
-            });
-        }
-    }
-
     /// Returns whether a command on channels has to wait, and pauses the connection for that time.
-    fn has_to_wait(&mut self, command: PubSub) -> bool {
-        let channels = &self.shared.node.pubsub.broker;
+    fn has_to_wait(&mut self, connection: &Connection, command: PubSub) -> bool {
+        let channels = &connection.shared.node.pubsub.broker;
         match (command, &mut self.subscriptions) {
             (PubSub::Publish(_), _) if channels.is_full() => {
-                pause(&self.shared, async |channels| channels.room().await);
+                barrier::wait_for(&connection.shared, async |shared| {
+                    shared.node.pubsub.broker.room().await
+                });
             }
             // PUBLISH on other nodes has counted this client as a receiver of the messages that are on their way.
             (PubSub::Unsubscribe(_), Some(it)) if !it.has_caught_up && channels.has_peers() => {
                 it.has_caught_up = true;
-                pause(&self.shared, async |channels| channels.caught_up().await);
+                barrier::wait_for(&connection.shared, async |shared| {
+                    shared.node.pubsub.broker.caught_up().await
+                });
             }
             _ => return false,
         }
         true
     }
 
-    /// Returns whether a request may publish on another node, and pauses the connection until the messages that the
-    /// client has published here have arrived: they must not be overtaken.
-    #[cold]
-    pub(crate) fn waits_for_messages(&self, Request { spec, args, db, .. }: Request<'_>) -> bool {
-        let is_exec = matches!(spec.run, Run::Transaction(Transaction::Exec));
-        if !is_exec && spec.group != Group::Scripting || self.shared.mode == Mode::Cluster {
-            return false;
-        }
-        let view = self.shared.node.topology.view();
-        let me = self.shared.node.topology.me();
-        let slots = slots_of(spec, db, args);
-        let may_leave =
-            is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
-        if may_leave {
-            let last = self.shared.published.take();
-            pause(&self.shared, async move |channels| channels.arrived(last).await);
-        }
-        may_leave
-    }
-
-    /// Runs PUBLISH or PUBSUB.
-    fn publish_or_inspect(
-        &self,
-        command: PubSub,
-        args: Args<'_>,
-        reply: &mut Reply<'_>,
-    ) -> Result<(), Error> {
-        let channels = &self.shared.node.pubsub.broker;
-        let mode = self.shared.mode;
-        match command {
-            PubSub::Publish(kind) => {
-                let channel = args.at(1).to_vec();
-                let text = args.at(2).to_vec();
-                let receipt = channels.publish(PubSubMessage { kind, channel, text }.into());
-                self.shared.note_published(receipt.number);
-                // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
-                let is_local = mode == Mode::Cluster && kind == ChannelKind::Named;
-                reply.integer((receipt.local + if is_local { 0 } else { receipt.remote }) as i64);
-            }
-            _ => channels.inspect(command, args, mode, reply)?,
-        }
-        Ok(())
-    }
-
     /// Begins subscriptions, and returns their confirmations.
-    fn subscribe(&mut self, node: &Node, kind: ChannelKind, request: Request<'_>) -> BytesMut {
-        let mode = self.shared.mode;
+    fn subscribe(
+        &mut self,
+        connection: &mut Connection,
+        node: &Node,
+        kind: ChannelKind,
+        request: Request<'_>,
+    ) -> BytesMut {
+        let mode = connection.shared.mode;
         let subscriptions =
-            self.subscriptions.get_or_insert_with(|| Subscriptions::new(&self.record, mode));
+            self.subscriptions.get_or_insert_with(|| Subscriptions::new(&connection.record, mode));
         let word = request.spec.name.as_bytes();
         let mut out = BytesMut::new();
         for channel in request.args.iter().skip(1) {
@@ -228,12 +187,18 @@ impl Connection {
             let count = subscriptions.count(kind);
             write_change((word, Some(channel), count), request.version, &mut out);
         }
-        self.session.subscriptions = subscriptions.shown_counts();
+        connection.session.subscriptions = subscriptions.shown_counts();
         out
     }
 
     /// Ends subscriptions, and returns their confirmations.
-    fn unsubscribe(&mut self, node: &Node, kind: ChannelKind, request: Request<'_>) -> BytesMut {
+    fn unsubscribe(
+        &mut self,
+        connection: &mut Connection,
+        node: &Node,
+        kind: ChannelKind,
+        request: Request<'_>,
+    ) -> BytesMut {
         let word = request.spec.name.as_bytes();
         let named = request.args.iter().skip(1).map(<[u8]>::to_vec);
         let channels: Vec<_> = match (request.args.len(), &self.subscriptions) {
@@ -258,88 +223,57 @@ impl Connection {
         if let Some(subscriptions) = &mut self.subscriptions {
             subscriptions.has_caught_up = false;
             // The messages of these channels go before the confirmations, however much the client has yet to read.
-            self.shared.replies.borrow_mut().drain_into(&mut self.socket.output);
-            subscriptions.mailbox.take_all(&mut self.socket.reply(request.version));
+            connection.shared.replies.borrow_mut().drain_into(&mut connection.socket.output);
+            subscriptions.mailbox.take_all(&mut connection.socket.reply(request.version));
         }
         self.subscriptions.take_if(|subscriptions| subscriptions.channels.is_empty());
-        self.session.subscriptions =
+        connection.session.subscriptions =
             self.subscriptions.as_ref().map_or([0; 3], |it| it.shown_counts());
         out
     }
 
-    /// Checks whether a client with subscriptions may send this command. In RESP2 it could not distinguish replies from
-    /// messages.
-    pub(crate) fn check_subscribed(&self, spec: &Spec) -> Result<(), Error> {
-        const ALLOWED: [&str; 9] = [
-            "subscribe",
-            "unsubscribe",
-            "psubscribe",
-            "punsubscribe",
-            "ssubscribe",
-            "sunsubscribe",
-            "ping",
-            "quit",
-            "reset",
-        ];
-        if self.session.is_monitor
-            && (spec.flags.contains(Flags::READ) || super::client_pause::has_effects(spec))
-        {
-            return Err(Error::Other("ERR Replica can't interact with the keyspace".to_owned()));
-        }
-        if self.session.version == Version::Resp3
-            || !self.session.is_subscribed()
-            || ALLOWED.contains(&spec.name)
-        {
-            return Ok(());
-        }
-        Err(Error::Other(format!(
-            "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
-            spec.name
-        )))
-    }
-
     /// Returns whether `user` may have all subscriptions of this connection.
-    pub(crate) fn may_keep_subscriptions(&self, user: &User) -> bool {
+    pub(crate) fn is_allowed_for(&self, user: &User) -> bool {
         self.subscriptions.iter().flat_map(|it| &it.channels).all(|(kind, channel)| {
             *kind == ChannelKind::Monitor || user.allows_channel(*kind, channel)
         })
     }
 
     /// Whether there are messages for this connection.
-    pub(crate) fn has_messages(&self) -> bool {
+    pub(crate) fn has_messages(&self, connection: &Connection) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| subscriptions.mailbox.bytes() > 0)
-            && self.has_room_for_replies()
+            && connection.has_room_for_replies()
     }
 
     /// Returns the bytes of memory that subscriptions and unsent messages take.
-    pub(crate) fn subscriptions_bytes(&self) -> usize {
+    pub(crate) fn memory_bytes(&self) -> usize {
         self.subscriptions.as_ref().map_or(0, |it| it.names_bytes + it.mailbox.bytes())
     }
 
     /// Appends the next waiting messages to the replies.
-    pub(crate) fn take_messages(&mut self) {
-        if self.has_messages()
+    pub(crate) fn take_messages(&mut self, connection: &mut Connection) {
+        if self.has_messages(connection)
             && let Some(subscriptions) = &self.subscriptions
         {
-            let version = self.session.version;
-            let mut replies = self.shared.replies.borrow_mut();
+            let version = connection.session.version;
+            let mut replies = connection.shared.replies.borrow_mut();
             let take =
                 |out: &mut BytesMut| subscriptions.mailbox.take(&mut Reply::new(out, version));
             match replies.is_empty() {
-                true => subscriptions.mailbox.take(&mut self.socket.reply(version)),
-                false if self.shared.is_blocked.get() => replies.pass_with(take),
+                true => subscriptions.mailbox.take(&mut connection.socket.reply(version)),
+                false if connection.shared.blocking.is_blocked.get() => replies.pass_with(take),
                 false => replies.push_with(take),
             }
         }
     }
 
     /// Ends all subscriptions. The client gets no further message, and the node forgets many subscriptions little by little.
-    pub(crate) fn end_subscriptions(&mut self) {
+    pub(crate) fn end(&mut self, connection: &mut Connection) {
         let Some(mut subscriptions) = self.subscriptions.take() else { return };
-        self.session.subscriptions = [0; 3];
-        self.session.is_monitor = false;
+        connection.session.subscriptions = [0; 3];
+        connection.session.is_monitor = false;
         subscriptions.mailbox.close();
-        let node = Arc::clone(&self.shared.node);
+        let node = Arc::clone(&connection.shared.node);
         if subscriptions.end_some(&node) {
             tokio::task::spawn_local(async move {
                 let mut pause = TimeSlice::new();
@@ -349,6 +283,101 @@ impl Connection {
             });
         }
     }
+}
+
+/// Checks whether a client with subscriptions may send this command. In RESP2 it could not distinguish replies from
+/// messages.
+pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
+    const ALLOWED: [&str; 9] = [
+        "subscribe",
+        "unsubscribe",
+        "psubscribe",
+        "punsubscribe",
+        "ssubscribe",
+        "sunsubscribe",
+        "ping",
+        "quit",
+        "reset",
+    ];
+    if session.version == Version::Resp3 || !session.is_subscribed() || ALLOWED.contains(&spec.name)
+    {
+        return Ok(());
+    }
+    Err(Error::Other(format!(
+        "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context",
+        spec.name
+    )))
+}
+
+/// Replies to a change of subscriptions when the other nodes know of it.
+pub(super) fn confirm(
+    connection: &mut Connection,
+    node: &Node,
+    request: Request<'_>,
+    confirmation: BytesMut,
+) {
+    if node.pubsub.broker.has_peers() {
+        // Messages that arrive meanwhile are queued behind the confirmation.
+        barrier::spawn(&connection.shared, request, async move |shared, _, out| {
+            shared.node.pubsub.broker.replicated().await;
+            *out = confirmation;
+            Ok(())
+        });
+    } else {
+        connection.respond(request, |_, reply| {
+            reply.raw(&confirmation);
+            Ok(())
+        });
+    }
+}
+
+/// Returns whether a request may publish on another node, and pauses the connection until the messages that the
+/// client has published here have arrived: they must not be overtaken.
+#[cold]
+pub(crate) fn waits_for_messages(
+    connection: &Connection,
+    Request { spec, args, db, .. }: Request<'_>,
+) -> bool {
+    let is_exec = matches!(spec.run, Run::Transaction(Transaction::Exec));
+    if !is_exec && spec.group != Group::Scripting || connection.shared.mode == Mode::Cluster {
+        return false;
+    }
+    let view = connection.shared.node.topology.view();
+    let me = connection.shared.node.topology.me();
+    let slots = slots_of(spec, db, args);
+    let may_leave =
+        is_exec && slots.is_empty() || slots.iter().any(|slot| view.owner(*slot) != Some(&me));
+    if may_leave {
+        let last = connection.shared.published.take();
+        barrier::wait_for(&connection.shared, async move |shared| {
+            shared.node.pubsub.broker.arrived(last).await
+        });
+    }
+    may_leave
+}
+
+/// Runs PUBLISH or PUBSUB.
+fn publish_or_inspect(
+    connection: &Connection,
+    command: PubSub,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+) -> Result<(), Error> {
+    let channels = &connection.shared.node.pubsub.broker;
+    let mode = connection.shared.mode;
+    match command {
+        PubSub::Publish(kind) => {
+            let channel = args.at(1).to_vec();
+            let text = args.at(2).to_vec();
+            let receipt = channels.publish(PubSubMessage { kind, channel, text }.into());
+            connection.shared.note_published(receipt.number);
+            // Redis Cluster counts the subscribers of one node, which for a sharded channel are all.
+            let is_local = mode == Mode::Cluster && kind == ChannelKind::Named;
+            reply.integer((receipt.local + if is_local { 0 } else { receipt.remote }) as i64);
+        }
+        _ => channels.inspect(command, args, mode, reply)?,
+    }
+    Ok(())
 }
 
 /// Writes the confirmation that a subscription has begun or ended, with the number of subscriptions.
@@ -365,17 +394,4 @@ fn write_change(
         None => reply.null(),
     }
     reply.integer(count as i64);
-}
-
-/// Runs no further request of the connection until `wait` has ended.
-pub(crate) fn pause(shared: &Rc<ConnectionState>, wait: impl AsyncFnOnce(&PubSubBroker) + 'static) {
-    let shared = Rc::clone(shared);
-    shared.in_barrier.set(true);
-    shared.count();
-    tokio::task::spawn_local(async move {
-        wait(&shared.node.pubsub.broker).await;
-        shared.in_barrier.set(false);
-        shared.count();
-        shared.wake.raise();
-    });
 }

@@ -9,7 +9,7 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use crate::exec::call::RequestHead;
-use crate::session::connection::state::Request;
+use crate::session::connection::request::Request;
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 

@@ -9,15 +9,15 @@ use annulet_resp::Reply;
 use annulet_ring::{NodeRef, Slot, SlotSet};
 use smallvec::SmallVec;
 
-use super::keyless;
+use super::local;
 use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::barrier;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
+use crate::session::connection::unconfirmed_writes::WriteTracker;
 use crate::util::notify;
 use crate::util::parse::number;
 
-/// The number of slots that a connection remembers one by one. Beyond it, all slots count as written.
-const WRITTEN_SLOTS_MAX: usize = 8;
 /// How long an owner waits for all of its replicas before it answers with those that it has, in milliseconds.
 const ROUND_MS_MAX: u64 = 100;
 /// After an owner has stopped waiting for its replicas, its answer may take this many milliseconds to arrive.
@@ -25,76 +25,12 @@ const ANSWER_MS_MAX: u64 = 350;
 /// Pause before the owners are asked again, in milliseconds.
 const PAUSE_MS: u64 = 10;
 
-/// The writes of a connection since WAIT or WAITAOF last found them on enough copies.
-pub(crate) struct UnconfirmedWrites {
-    /// `None`: they may be in any slot.
-    slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
-    /// The topology version at the first of them.
-    since_version: u64,
-    /// Whether the command has found that they may be lost. It says so until the next write.
-    are_lost: bool,
-}
-
-/// The unconfirmed writes of a connection, if it has any.
-pub(crate) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
-
-impl ConnectionState {
-    /// Notes a write for WAIT and WAITAOF. `first_slot` is the slot of its first key.
-    #[inline(never)]
-    pub(crate) fn note_write(&self, request: &Request<'_>, first_slot: Option<Slot>) {
-        let note_in = |tracker: &WriteTracker| {
-            let mut writes =
-                tracker.take().filter(|writes| !writes.are_lost).unwrap_or_else(|| {
-                    let since_version = self.node.topology.view().version();
-                    Box::new(UnconfirmedWrites {
-                        slots: Some(SmallVec::new()),
-                        since_version,
-                        are_lost: false,
-                    })
-                });
-            writes.add(request, first_slot);
-            tracker.set(Some(writes));
-        };
-        if self.node.durability.replication.is_enabled() {
-            note_in(&self.unconfirmed);
-        }
-        if self.node.durability.log().is_some() {
-            note_in(&self.unsynced);
-        }
-    }
-}
-
-impl UnconfirmedWrites {
-    fn add(&mut self, request: &Request<'_>, first_slot: Option<Slot>) {
-        let Request { spec, db, .. } = *request;
-        // The commands of a transaction were noted when they were queued.
-        let Some(slots) = self.slots.as_mut().filter(|_| spec.group != Group::Transactions) else {
-            return;
-        };
-        let has_one_slot = match db.slot() {
-            Some(_) => {
-                !crate::session::dispatch::is_transfer(request)
-                    && !matches!(spec.run, Run::Slots { .. })
-            }
-            None => {
-                !matches!(spec.run, Run::Split { .. })
-                    || spec.keys.positions(request.args).len() == 1
-            }
-        };
-        match db.slot().or(first_slot).filter(|_| has_one_slot) {
-            Some(slot) if slots.contains(&slot) => {}
-            Some(slot) if slots.len() < WRITTEN_SLOTS_MAX => slots.push(slot),
-            Some(_) | None => self.slots = None,
-        }
-    }
-}
-
 /// Runs WAIT on an idle connection.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let args = command.args.as_args();
         // The command itself only checks its arguments.
-        keyless::run_on_connection(shared, command.head.spec, args).await?;
+        local::run_on_connection(shared, command.head.spec, args).await?;
         let wanted = number(args.at(1)).unwrap_or(0);
         let deadline = deadline_of(args.at(2));
         let count = async |slots: &SlotSet| {
@@ -103,7 +39,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         };
         let counts = wait(
             shared,
-            &shared.unconfirmed,
+            &shared.writes.unconfirmed,
             CopyCounts { owners: 0, replicas: wanted },
             deadline,
             count,
@@ -119,13 +55,13 @@ pub(crate) fn spawn_waitaof(shared: &Rc<ConnectionState>, request: Request<'_>) 
     barrier::spawn(shared, request, async |shared, command, out| {
         let args = command.args.as_args();
         // The command itself only checks its arguments.
-        keyless::run_on_connection(shared, command.head.spec, args).await?;
+        local::run_on_connection(shared, command.head.spec, args).await?;
         let wanted = CopyCounts {
             owners: number(args.at(1)).unwrap_or(0),
             replicas: number(args.at(2)).unwrap_or(0),
         };
         let deadline = deadline_of(args.at(3));
-        let counts = wait(shared, &shared.unsynced, wanted, deadline, async |slots| {
+        let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, async |slots| {
             count_synced(shared, slots, deadline).await
         })
         .await;

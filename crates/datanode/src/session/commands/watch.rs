@@ -16,7 +16,8 @@ use annulet_store::{Db, WatchToken};
 use crate::exec::call::RequestHead;
 use crate::node::Node;
 use crate::session::barrier;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split};
 use crate::state::stats;
@@ -32,14 +33,6 @@ pub(crate) struct WatchRegistration {
     pub(crate) db: Db,
     pub(crate) key: Vec<u8>,
     pub(crate) watcher: WatchToken,
-}
-
-/// The keys that one connection watches.
-#[derive(Default)]
-pub(crate) struct WatchedKeys {
-    watchers: BTreeMap<(Db, Vec<u8>), WatchToken>,
-    /// Memory of the keys, in bytes.
-    pub(crate) bytes: usize,
 }
 
 /// Returns a watcher that differs from all others in the cluster.

@@ -55,7 +55,7 @@ pub(crate) enum AttemptOutcome<O> {
     /// The command takes long: it has to be started, as one on several slots.
     NeedsOffload,
     /// The command cannot run now.
-    Blocked(WaitReason),
+    Stalled(WaitReason),
     /// Another node owns the slot.
     NotOwner(Route<O>),
 }
@@ -81,7 +81,7 @@ pub(crate) enum FrameOutcome {
     /// The command did not run, and can be tried again at once.
     Again,
     /// The command did not run, for this reason.
-    Blocked(WaitReason),
+    Stalled(WaitReason),
 }
 
 /// Identifies a frame until it is settled.
@@ -96,7 +96,7 @@ enum SlotQueueState {
     /// A command on several slots, or one that is offloaded.
     Command,
     /// The first command cannot run now, for this reason.
-    Blocked(WaitReason),
+    Stalled(WaitReason),
 }
 
 /// All slot queues and frames of one connection.
@@ -109,9 +109,9 @@ pub(crate) struct CommandOrder<O> {
     /// Lanes whose first command may be tried.
     ready: VecDeque<Slot>,
     /// Lanes whose first command cannot run now.
-    blocked: Vec<Slot>,
-    /// Whether a slot queue was blocked since the last call of [`Self::take_newly_blocked`].
-    newly_blocked: bool,
+    stalled: Vec<Slot>,
+    /// Whether a slot queue was stalled since the last call of [`Self::take_newly_stalled`].
+    newly_stalled: bool,
     len: usize,
     bytes: usize,
 }
@@ -124,8 +124,8 @@ impl<O> Default for CommandOrder<O> {
             open: VecDeque::new(),
             in_flight: 0,
             ready: VecDeque::new(),
-            blocked: Vec::new(),
-            newly_blocked: false,
+            stalled: Vec::new(),
+            newly_stalled: false,
             len: 0,
             bytes: 0,
         }
@@ -253,12 +253,12 @@ impl<O: PartialEq> CommandOrder<O> {
                 executor.start(command);
                 false
             }
-            AttemptOutcome::Blocked(wait_reason) => {
+            AttemptOutcome::Stalled(wait_reason) => {
                 if command.deadline.get() > deadline {
                     slot_queue.extend(command.deadline.get());
                 }
-                slot_queue.state = SlotQueueState::Blocked(wait_reason);
-                self.block(slot);
+                slot_queue.state = SlotQueueState::Stalled(wait_reason);
+                self.stall(slot);
                 false
             }
             AttemptOutcome::NotOwner(route) => {
@@ -406,7 +406,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 self.bytes -= frame.request(index).len();
                 None
             }
-            FrameOutcome::Again | FrameOutcome::Blocked(_) => {
+            FrameOutcome::Again | FrameOutcome::Stalled(_) => {
                 let head = RequestHead { spec: sent.spec, db: frame.db, version: frame.version };
                 let reply_index = sent.reply_index;
                 let slots = SmallVec::from_slice(&[sent.slot]);
@@ -416,7 +416,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 let command = PendingCommand { reply_index, head, slots, request, deadline };
                 slot_queue.queue.insert(at, Rc::new(command));
                 match settled {
-                    FrameOutcome::Blocked(wait_reason) => Some(wait_reason),
+                    FrameOutcome::Stalled(wait_reason) => Some(wait_reason),
                     FrameOutcome::Again | FrameOutcome::Answered => None,
                 }
             }
@@ -440,17 +440,17 @@ impl<O: PartialEq> CommandOrder<O> {
         if slot_queue.queue.is_empty() {
             self.slot_queues.remove(&slot);
         } else if let Some(wait_reason) = slot_queue.last.clone() {
-            slot_queue.state = SlotQueueState::Blocked(wait_reason);
-            self.block(slot);
+            slot_queue.state = SlotQueueState::Stalled(wait_reason);
+            self.stall(slot);
         } else {
             slot_queue.state = SlotQueueState::Ready;
             self.ready.push_back(slot);
         }
     }
 
-    fn block(&mut self, slot: Slot) {
-        self.blocked.push(slot);
-        self.newly_blocked = true;
+    fn stall(&mut self, slot: Slot) {
+        self.stalled.push(slot);
+        self.newly_stalled = true;
     }
 
     /// Lets a command be tried again that was started and has not run.
@@ -473,25 +473,25 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Returns why each blocked slot queue cannot continue, with the deadline of its first command.
+    /// Returns why each stalled slot queue cannot continue, with the deadline of its first command.
     pub(crate) fn wait_reasons(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
-        self.blocked.iter().filter_map(|slot| {
+        self.stalled.iter().filter_map(|slot| {
             let slot_queue = self.slot_queues.get(slot)?;
-            let SlotQueueState::Blocked(wait_reason) = &slot_queue.state else { return None };
+            let SlotQueueState::Stalled(wait_reason) = &slot_queue.state else { return None };
             Some((wait_reason, slot_queue.queue.front()?.deadline.get()))
         })
     }
 
-    /// Returns whether a slot queue was blocked since the last call.
-    pub(crate) fn take_newly_blocked(&mut self) -> bool {
-        std::mem::take(&mut self.newly_blocked)
+    /// Returns whether a slot queue was stalled since the last call.
+    pub(crate) fn take_newly_stalled(&mut self) -> bool {
+        std::mem::take(&mut self.newly_stalled)
     }
 
-    /// Marks all blocked slot queues as ready.
-    pub(crate) fn unblock(&mut self) {
-        for slot in std::mem::take(&mut self.blocked) {
+    /// Marks all stalled slot queues as ready.
+    pub(crate) fn resume_stalled(&mut self) {
+        for slot in std::mem::take(&mut self.stalled) {
             if let Some(slot_queue) = self.slot_queues.get_mut(&slot)
-                && let SlotQueueState::Blocked(wait_reason) =
+                && let SlotQueueState::Stalled(wait_reason) =
                     std::mem::replace(&mut slot_queue.state, SlotQueueState::Ready)
             {
                 slot_queue.last = Some(wait_reason);

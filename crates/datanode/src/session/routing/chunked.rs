@@ -15,7 +15,8 @@ use super::split::SplitRequest;
 use super::{forward, split};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
-use crate::session::connection::state::{ConnectionState, Request};
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
 use crate::util::time_slice::TimeSlice;
 
 /// Commands with up to this many keys run under the locks of all their slots at once.

@@ -36,57 +36,31 @@ use crate::util::notify;
 const RETRY_PAUSE_MS: u64 = 20;
 /// How long a cluster client waits for a slot before it is redirected to the node that it may have come from (R11).
 const REDIRECT_DELAY_MS: u64 = 100;
+/// No further frame is sent to other nodes while the client has this many bytes of unread replies. The responses to frames that
+/// were already sent come on top of this limit.
+const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Returns the link to the owner of a slot, if it is another node that can be reached.
-pub(crate) fn route(
-    shared: &ConnectionState,
-    view: &View,
-    slot: Slot,
-) -> Option<Route<Rc<PeerLink>>> {
-    let node = &shared.node;
-    let member = view.owner_member(slot).filter(|member| member.node != node.topology.me())?;
-    let owner = shared.worker.local::<PeerLinks>().to(node, &shared.worker, member);
-    Some(Route { owner, topology: view.version() })
-}
-
-/// The routes that one batch has used: to find a route takes longer than to forward a request.
-#[derive(Default)]
-pub(crate) struct RouteCache {
-    view: Option<Arc<View>>,
-    /// A slot of each owner, and the link to that owner.
-    links: Vec<(Slot, Rc<PeerLink>)>,
-}
-
-impl RouteCache {
-    /// Returns what [`route`] returned at the first call for the slot's owner.
-    pub(crate) fn route(
-        &mut self,
-        shared: &ConnectionState,
-        slot: Slot,
-    ) -> Option<Route<Rc<PeerLink>>> {
-        let view = self.view.get_or_insert_with(|| shared.node.topology.view());
-        let owner = |slot| view.owner(slot).map(std::ptr::from_ref);
-        if let Some((_, link)) = self.links.iter().find(|(known, _)| owner(*known) == owner(slot)) {
-            return Some(Route { owner: Rc::clone(link), topology: view.version() });
-        }
-        route(shared, view, slot).inspect(|route| self.links.push((slot, Rc::clone(&route.owner))))
+/// Runs the queued commands that are ready, and sends the frames that have been filled.
+pub(super) fn start(shared: &Rc<ConnectionState>) {
+    advance(shared);
+    // Replies behind a missing reply do not count. The missing reply may depend on the very frame that is to be sent.
+    while shared.owed_bytes() < OWED_BYTES_MAX {
+        let Some(id) = shared.order.borrow_mut().next_to_send() else { break };
+        send(shared, id);
     }
-
-    pub(crate) fn clear(&mut self) {
-        self.view = None;
-        self.links.clear();
-    }
+    shared.routing.has_postponed_frames.set(shared.owed_bytes() >= OWED_BYTES_MAX);
+    shared.count();
 }
 
-/// Runs or sends commands that are ready, and starts the task that retries blocked ones.
-pub(crate) fn advance(shared: &Rc<ConnectionState>) {
+/// Runs or sends commands that are ready, and starts the task that retries stalled ones.
+fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order.borrow_mut();
     let mut executor = LocalExecutor { shared, started: Vec::new() };
     if order.is_ready() {
         shared.tried_at(change(&shared.node));
         order.advance(&mut executor);
     }
-    let newly_blocked = order.take_newly_blocked();
+    let newly_stalled = order.take_newly_stalled();
     drop(order);
     for command in executor.started {
         match command.slots.len() {
@@ -94,9 +68,9 @@ pub(crate) fn advance(shared: &Rc<ConnectionState>) {
             _ => split::spawn(shared, command),
         }
     }
-    if newly_blocked {
-        match shared.retrying.replace(true) {
-            true => shared.blocked.raise(),
+    if newly_stalled {
+        match shared.routing.is_retrying.replace(true) {
+            true => shared.routing.stalled.raise(),
             false => drop(tokio::task::spawn_local(retry(Rc::clone(shared)))),
         }
     }
@@ -107,31 +81,31 @@ fn change(node: &Node) -> u64 {
     *node.slots.changes().borrow()
 }
 
-/// Retries blocked slot queues after each change, and after a pause.
+/// Retries stalled slot queues after each change, and after a pause.
 async fn retry(shared: Rc<ConnectionState>) {
     let mut changes = shared.node.slots.changes();
     let mut tried_ms = clock::boot_millis();
     while let Some(until) = next_try(&shared, tried_ms + RETRY_PAUSE_MS) {
         let now = *changes.borrow_and_update();
-        if now == shared.tried.get() && clock::boot_millis() < until {
+        if now == shared.routing.tried_at_change.get() && clock::boot_millis() < until {
             tokio::select! {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(notify::until(until)) => {}
-                () = shared.blocked.raised() => {}
+                () = shared.routing.stalled.raised() => {}
             }
             continue;
         }
         tried_ms = clock::boot_millis();
-        shared.tried.set(now);
-        shared.order.borrow_mut().unblock();
-        shared.start();
+        shared.routing.tried_at_change.set(now);
+        shared.order.borrow_mut().resume_stalled();
+        start(&shared);
         shared.wake.raise();
     }
-    shared.tried.set(u64::MAX);
-    shared.retrying.set(false);
+    shared.routing.tried_at_change.set(u64::MAX);
+    shared.routing.is_retrying.set(false);
 }
 
-/// Returns when a blocked slot queue is to be retried even without a change, in boot milliseconds, but not before `soon`.
+/// Returns when a stalled slot queue is to be retried even without a change, in boot milliseconds, but not before `soon`.
 fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
@@ -178,7 +152,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         {
             // Backpressure: tried again after a pause, for as long as the client needs.
             command.deadline.set(now + node.settings.initial.forward_timeout_ms);
-            return AttemptOutcome::Blocked(WaitReason::Unreachable(
+            return AttemptOutcome::Stalled(WaitReason::Unreachable(
                 "earlier replies are unread".to_owned(),
             ));
         }
@@ -187,7 +161,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         if let Some(reason) = shared.pending_failover_reason(slot) {
             let wait_reason = WaitReason::Unreachable(reason);
             if !is_late {
-                return AttemptOutcome::Blocked(wait_reason);
+                return AttemptOutcome::Stalled(wait_reason);
             }
             shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
             return AttemptOutcome::Settled;
@@ -212,7 +186,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 None => WaitReason::NoOwner,
             },
             (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
-                match route(shared, &shared.node.topology.view(), slot) {
+                match shared.route(&shared.node.topology.view(), slot) {
                     Some(route) if !is_late => return AttemptOutcome::NotOwner(route),
                     Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
                     None => WaitReason::NoOwner,
@@ -229,7 +203,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             command.deadline.set(now + timeout_ms);
         }
         if now < command.deadline.get() {
-            return AttemptOutcome::Blocked(wait_reason);
+            return AttemptOutcome::Stalled(wait_reason);
         }
         shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
         AttemptOutcome::Settled
@@ -284,7 +258,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
 }
 
 /// Sends a frame to its owner.
-pub(crate) fn send(shared: &Rc<ConnectionState>, id: FrameId) {
+fn send(shared: &Rc<ConnectionState>, id: FrameId) {
     let sent = {
         let order = shared.order.borrow();
         let Some(frame) = order.frame(id) else { return };
@@ -347,7 +321,7 @@ impl ResponseHandler for ConnectionState {
 impl ConnectionState {
     /// Notes for [`retry`] the number of changes at which slot queues were tried.
     fn tried_at(&self, change: u64) {
-        self.tried.set(self.tried.get().min(change));
+        self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
     }
 
     /// Stores the replies of an answer, and puts back the commands that did not run.
@@ -380,7 +354,7 @@ impl ConnectionState {
                     self.tried_at(change(&self.node));
                     match order.frame(id).map(|frame| frame.topology) {
                         Some(topology) if topology == self.node.topology.view().version() => {
-                            FrameOutcome::Blocked(WaitReason::Unavailable)
+                            FrameOutcome::Stalled(WaitReason::Unavailable)
                         }
                         Some(_) | None => FrameOutcome::Again,
                     }
@@ -396,7 +370,7 @@ impl ConnectionState {
                         }
                         _ => "it does not know the command",
                     };
-                    FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()))
+                    FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()))
                 }
             };
             order.settle(id, index, settled);
@@ -411,7 +385,7 @@ impl ConnectionState {
             order.settle(
                 id,
                 index,
-                FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned())),
+                FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned())),
             );
         }
     }
@@ -425,9 +399,9 @@ impl ConnectionState {
             .filter(|_| may_fail_over)
             .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since.get()?)));
         for (index, command, again) in order.all_unknown(id) {
-            let blocked = FrameOutcome::Blocked(WaitReason::Unreachable(reason.to_owned()));
+            let stalled = FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()));
             let settled = match retryable.clone() {
-                _ if again => blocked,
+                _ if again => stalled,
                 Some((owner, sent)) => {
                     self.note_in_doubt(
                         command.reply_index,
@@ -439,7 +413,7 @@ impl ConnectionState {
                             reason: reason.to_owned(),
                         },
                     );
-                    blocked
+                    stalled
                 }
                 None => {
                     self.fail(

@@ -37,7 +37,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
 async fn run(shared: &ConnectionState, command: &PendingCommand) -> bool {
     let work = async {
         // One at a time, so that one connection neither takes all threads nor doubles all its requests in memory.
-        let _permit = shared.offload_permit().acquire().await;
+        let _permit = shared.routing.offload_permit().acquire().await;
         let call = OwnedCall::new(command.head, parse_request(&command.request)?);
         let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
         scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), || u64::MAX)

@@ -10,13 +10,6 @@ use crate::peer::requests::Peers;
 use crate::session::connection::frame::Route;
 use crate::session::connection::state::ConnectionState;
 
-impl ConnectionState {
-    /// Returns the handle with which this connection sends typed requests to the members of the cluster.
-    pub(crate) fn peers(&self) -> Peers<'_> {
-        Peers::new(&self.node, &self.worker)
-    }
-}
-
 /// Items of this node, of other nodes, and those whose owner is unknown or out of reach.
 pub(crate) struct OwnerGroups<C> {
     pub(crate) local: C,
@@ -46,7 +39,7 @@ pub(crate) fn by_owner<C: Default + Extend<I>, I>(
         }
         let found = known.iter().find(|(other, _)| std::ptr::eq(*other, owner));
         let reply_index = found.map(|(_, reply_index)| *reply_index).unwrap_or_else(|| {
-            let reply_index = forward::route(shared, &view, slot).map(|route| {
+            let reply_index = shared.route(&view, slot).map(|route| {
                 owners.remote.push((route, C::default()));
                 owners.remote.len() - 1
             });

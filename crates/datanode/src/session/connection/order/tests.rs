@@ -109,10 +109,10 @@ fn what_did_not_run_goes_before_what_came_later() {
     let (first, _) = connection.next_to_send().expect("a frame");
     connection.queue(&[1], "c");
     connection.order.settle(first, 1, FrameOutcome::Again);
-    connection.order.settle(first, 0, FrameOutcome::Blocked(WaitReason::Unavailable));
+    connection.order.settle(first, 0, FrameOutcome::Stalled(WaitReason::Unavailable));
     assert_eq!(connection.next_to_send(), None, "something is in the way");
-    assert!(connection.order.take_newly_blocked());
-    connection.order.unblock();
+    assert!(connection.order.take_newly_stalled());
+    connection.order.resume_stalled();
     assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("abc".to_owned()));
 }
 
@@ -145,7 +145,7 @@ impl Executor<u8> for Starter {
         _: &PendingCommand,
         _: Option<&WaitReason>,
     ) -> AttemptOutcome<u8> {
-        AttemptOutcome::Blocked(WaitReason::Unavailable)
+        AttemptOutcome::Stalled(WaitReason::Unavailable)
     }
 
     fn start(&mut self, command: Rc<PendingCommand>) {

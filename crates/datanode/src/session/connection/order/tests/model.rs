@@ -37,7 +37,7 @@ pub(super) enum Event {
     Break { node: usize, runs: bool },
     /// The limit for waiting commands is reached at a node, or no longer.
     Crowd { node: usize, is: bool },
-    /// The connection tries blocked commands again.
+    /// The connection tries stalled commands again.
     Unblock,
 }
 
@@ -191,7 +191,7 @@ impl Executor<usize> for World {
                 self.reply(number, Some(execution));
                 AttemptOutcome::Settled
             }
-            Access::Wait => AttemptOutcome::Blocked(WaitReason::Unavailable),
+            Access::Wait => AttemptOutcome::Stalled(WaitReason::Unavailable),
             Access::NotOwner => AttemptOutcome::NotOwner(Route {
                 owner: self.owner(0, known.slot),
                 topology: self.heard[0] as u64,
@@ -265,7 +265,7 @@ impl Model {
             Event::Break { node, runs } => self.lose(node, runs),
             Event::Crowd { node, is } => self.world.crowded[node] = is,
             Event::Unblock => {
-                self.order.unblock();
+                self.order.resume_stalled();
                 self.batch();
             }
         }
@@ -376,7 +376,7 @@ impl Model {
                     self.world.reply(self.places[&sent.reply_index], Some(execution));
                     FrameOutcome::Answered
                 }
-                None => FrameOutcome::Blocked(WaitReason::Unavailable),
+                None => FrameOutcome::Stalled(WaitReason::Unavailable),
             };
             self.order.settle(id, index, settled);
         }
@@ -396,7 +396,7 @@ impl Model {
             for (index, sent, again) in self.order.all_unknown(id) {
                 let number = self.places[&sent.reply_index];
                 let settled = match again {
-                    true => FrameOutcome::Blocked(WaitReason::Unreachable(String::new())),
+                    true => FrameOutcome::Stalled(WaitReason::Unreachable(String::new())),
                     false => {
                         self.world.reply(number, None);
                         self.world.unknown.push(number);

@@ -1,0 +1,58 @@
+//! A parsed request of a client, and what happens to the batch after it.
+
+use annulet_commands::{CrossDbTransfer, Group, Spec};
+use annulet_resp::{Args, Version, write_request};
+use annulet_store::Db;
+use bytes::BytesMut;
+
+use crate::exec::call::RequestHead;
+
+/// A request as it lies in the input.
+#[derive(Clone, Copy)]
+pub(crate) struct Request<'a> {
+    pub(crate) spec: &'static Spec,
+    pub(crate) args: Args<'a>,
+    /// The request's encoding, if it can be forwarded unchanged.
+    pub(crate) encoded: Option<&'a [u8]>,
+    pub(crate) db: Db,
+    pub(crate) version: Version,
+    /// When its batch began, in microseconds since the epoch.
+    pub(crate) now_micros: u64,
+    /// Whether another node probably owns its first key.
+    pub(crate) is_remote: bool,
+}
+
+impl Request<'_> {
+    pub(crate) fn head(&self) -> RequestHead {
+        RequestHead { spec: self.spec, db: self.db, version: self.version }
+    }
+
+    /// Returns the approximate length of the encoded request in bytes.
+    pub(crate) fn length(&self) -> usize {
+        self.encoded.map_or_else(|| self.args.iter().map(<[u8]>::len).sum(), <[u8]>::len)
+    }
+
+    pub(crate) fn write(&self, out: &mut BytesMut) {
+        match self.encoded {
+            Some(encoded) => out.extend_from_slice(encoded),
+            None => write_request(out, self.args.iter()),
+        }
+    }
+
+    /// Returns whether the request moves or copies a key to another unsharded database.
+    #[inline]
+    pub(crate) fn is_transfer(&self) -> bool {
+        self.db.is_unsharded()
+            && self.spec.group == Group::Generic
+            && CrossDbTransfer::parse(self.spec, self.args, self.db).is_some()
+    }
+}
+
+/// Tells the loop over a batch whether a request was accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BatchFlow {
+    /// The request was answered, queued or started. The loop continues with the next request.
+    Continue,
+    /// The request cannot start yet. It stays in the input buffer, and is dispatched again when the connection is next woken.
+    Hold,
+}

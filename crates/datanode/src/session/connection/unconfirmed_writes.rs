@@ -1,0 +1,83 @@
+//! Remembers which slots a connection has written to, so that WAIT and WAITAOF know which nodes to ask.
+
+use std::cell::Cell;
+
+use annulet_commands::{Group, Run};
+use annulet_ring::Slot;
+use smallvec::SmallVec;
+
+use super::request::Request;
+use crate::node::Node;
+
+/// The number of slots that a connection remembers one by one. Beyond it, all slots count as written.
+const WRITTEN_SLOTS_MAX: usize = 8;
+
+/// The writes of a connection since WAIT or WAITAOF last found them on enough copies.
+pub(crate) struct UnconfirmedWrites {
+    /// `None`: they may be in any slot.
+    pub(crate) slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
+    /// The topology version at the first of them.
+    pub(crate) since_version: u64,
+    /// Whether the command has found that they may be lost. It says so until the next write.
+    pub(crate) are_lost: bool,
+}
+
+/// The unconfirmed writes of a connection, if it has any.
+pub(crate) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
+
+/// The writes of one connection that WAIT and WAITAOF still have to confirm.
+#[derive(Default)]
+pub(crate) struct WriteTrackers {
+    /// The writes that WAIT has not yet found on enough replicas.
+    pub(crate) unconfirmed: WriteTracker,
+    /// The writes that WAITAOF has not yet found on enough disks.
+    pub(crate) unsynced: WriteTracker,
+}
+
+impl WriteTrackers {
+    /// Records a write for WAIT and WAITAOF. `first_slot` is the slot of the request's first key.
+    #[inline(never)]
+    pub(crate) fn note(&self, node: &Node, request: &Request<'_>, first_slot: Option<Slot>) {
+        let note_in = |tracker: &WriteTracker| {
+            let mut writes =
+                tracker.take().filter(|writes| !writes.are_lost).unwrap_or_else(|| {
+                    let since_version = node.topology.view().version();
+                    Box::new(UnconfirmedWrites {
+                        slots: Some(SmallVec::new()),
+                        since_version,
+                        are_lost: false,
+                    })
+                });
+            writes.add(request, first_slot);
+            tracker.set(Some(writes));
+        };
+        if node.durability.replication.is_enabled() {
+            note_in(&self.unconfirmed);
+        }
+        if node.durability.log().is_some() {
+            note_in(&self.unsynced);
+        }
+    }
+}
+
+impl UnconfirmedWrites {
+    fn add(&mut self, request: &Request<'_>, first_slot: Option<Slot>) {
+        let Request { spec, db, .. } = *request;
+        // The commands of a transaction were noted when they were queued.
+        let Some(slots) = self.slots.as_mut().filter(|_| spec.group != Group::Transactions) else {
+            return;
+        };
+        let has_one_slot = match db.slot() {
+            Some(_) => !request.is_transfer() && !matches!(spec.run, Run::Slots { .. }),
+            None => {
+                !matches!(spec.run, Run::Split { .. })
+                    || spec.keys.positions(request.args).len() == 1
+            }
+        };
+        match db.slot().or(first_slot).filter(|_| has_one_slot) {
+            Some(slot) if slots.contains(&slot) => {}
+            Some(slot) if slots.len() < WRITTEN_SLOTS_MAX => slots.push(slot),
+            Some(_) | None => self.slots = None,
+        }
+    }
+}

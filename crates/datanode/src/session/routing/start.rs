@@ -1,0 +1,190 @@
+//! Starts a command with keys. It runs at once if this node can use its slots, and is queued for those slots otherwise.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use annulet_commands::{Mode, Run, Spec};
+use annulet_net::clock;
+use annulet_resp::{Error, reply_too_large};
+use annulet_ring::Slot;
+use annulet_store::UnixMillis;
+use bytes::BytesMut;
+use smallvec::SmallVec;
+
+use super::{forward, offload};
+use crate::exec::accounting::{RequestArgs, record};
+use crate::exec::call::Call;
+use crate::exec::run;
+use crate::gated::Hold;
+use crate::node::Node;
+use crate::session::connection::Connection;
+use crate::session::connection::order::PendingCommand;
+use crate::session::connection::request::Request;
+use crate::session::connection::state::ConnectionState;
+use crate::state::slots::fence::NOT_FORWARDED;
+use crate::state::stats::CallReport;
+
+/// Runs a command on keys at once if possible, else queues it for its slots.
+#[inline(always)]
+pub(crate) fn run_or_queue(
+    connection: &mut Connection,
+    node: &Node,
+    request: &Request<'_>,
+    slots: &[Slot],
+) {
+    let Request { spec, args, db, version, .. } = *request;
+    if slots.len() > 1
+        && (!matches!(spec.run, Run::Split { .. }) || connection.shared.mode == Mode::Cluster)
+    {
+        return connection.reply_error(Some(spec), &Error::CrossSlot);
+    }
+    if !request.is_remote && !connection.shared.has_queued(slots) {
+        let call = Call {
+            spec,
+            args,
+            db,
+            now: UnixMillis(request.now_micros / 1000),
+            is_blocked: false,
+            dedup: None,
+            tracker_id: connection.shared.tracker_id.get(),
+            routed_by: NOT_FORWARDED,
+        };
+        if !connection.shared.replies.borrow().is_empty() {
+            if run_behind_replies(connection, node, &call, slots) {
+                return;
+            }
+        } else {
+            let mut reply = connection.socket.reply(version);
+            let start = reply.position();
+            if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
+                let (report, hold) = connection.shared.report_and_hold(executed);
+                record(
+                    node,
+                    connection.session.id,
+                    spec,
+                    RequestArgs::Parsed(args),
+                    report,
+                    reply.since(start),
+                );
+                if let Some(hold) = hold {
+                    hold_output(connection, spec, hold, start);
+                }
+                return;
+            }
+        }
+    }
+    queue(&connection.shared, slots, request);
+}
+
+/// Runs a command whose reply has to wait for earlier ones. Returns false if it has not run.
+#[inline(never)]
+fn run_behind_replies(
+    connection: &Connection,
+    node: &Node,
+    call: &Call<'_>,
+    slots: &[Slot],
+) -> bool {
+    let mut held: Option<(Hold, SmallVec<[u8; 64]>)> = None;
+    let has_run = connection.shared.replies.borrow_mut().push_with(|out| {
+        let start = out.len();
+        let Ok(executed) =
+            run::execute_buffered(node, call, slots, out, connection.session.version)
+        else {
+            return false;
+        };
+        let (report, hold) = connection.shared.report_and_hold(&executed);
+        connection.shared.record(call.spec, RequestArgs::Parsed(call.args), report, &out[start..]);
+        if let Some(hold) = hold {
+            held = Some((hold.clone(), SmallVec::from_slice(&out[start..])));
+            out.truncate(start);
+        }
+        true
+    });
+    if let Some((hold, reply)) = &held {
+        let reply_index = connection.shared.replies.borrow_mut().reserve();
+        connection.shared.hold(reply_index, call.spec, hold, reply);
+    }
+    has_run
+}
+
+/// Takes the reply that begins at `start` out of the output, and holds it until replicas have acknowledged its command.
+#[inline(never)]
+fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usize) {
+    // A write has checked the size of its reply before it changed anything.
+    let bytes_max = if spec.is_write() {
+        usize::MAX
+    } else {
+        connection.shared.node.memory.read_reply_bytes_max()
+    };
+    if !connection.socket.copy_attachments(start, bytes_max) {
+        connection.socket.truncate_output(start);
+        connection.socket.reply(connection.session.version).error(&reply_too_large());
+    }
+    let reply_index = connection.shared.replies.borrow_mut().reserve();
+    connection.shared.hold(reply_index, spec, hold, &connection.socket.output[start..]);
+    connection.socket.truncate_output(start);
+}
+
+/// Reserves the place of a command's reply, and adds the command to the queues of its slots. [`start_queued`] starts it later.
+fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
+    let reply_index = shared.replies.borrow_mut().reserve();
+    let head = request.head();
+    let routing = &shared.routing;
+    let mut order = shared.order.borrow_mut();
+    let had_pop = routing.has_queued_pop.get() && !order.is_empty();
+    routing.has_queued_pop.set(had_pop || head.spec.may_pop());
+    let length = request.length();
+    if let [slot] = slots[..]
+        && shared.mode != Mode::Cluster
+    {
+        let route = || {
+            let route = routing.routes.borrow_mut().route(&shared.node, &shared.worker, slot)?;
+            Some((route, deadline(shared)))
+        };
+        if order.join(slot, (reply_index, head, length), route, |out| request.write(out)) {
+            return;
+        }
+    }
+    let mut bytes = BytesMut::new();
+    request.write(&mut bytes);
+    let command = order.wait(PendingCommand {
+        reply_index,
+        head,
+        slots: slots.into(),
+        request: bytes.into(),
+        deadline: Cell::new(deadline(shared)),
+    });
+    if command.slots.is_empty() {
+        offload::spawn(shared, command);
+    }
+}
+
+/// Returns the deadline for a command that is queued now, in boot milliseconds. The clock is read only once per batch.
+fn deadline(shared: &ConnectionState) -> u64 {
+    let deadline = &shared.routing.deadline;
+    if deadline.get() == 0 {
+        deadline.set(clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms);
+    }
+    deadline.get()
+}
+
+/// Starts the commands that are first in their slot queues. The connection's loop calls this after each batch, and whenever it is
+/// woken. `unsent_bytes` is the length of the socket's output buffer.
+pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
+    shared.output.unsent_bytes.set(unsent_bytes);
+    if !shared.order.borrow().is_empty() {
+        forward::start(shared);
+        shared.routing.routes.borrow_mut().clear();
+    }
+    shared.routing.deadline.set(0);
+}
+
+/// Resumes the work that had to wait until the client read its replies. The connection's loop calls this after each write to the
+/// socket, because no other event may follow that would wake the connection.
+pub(crate) fn resume_after_write(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
+    shared.output.unsent_bytes.set(unsent_bytes);
+    shared.output.progress.raise();
+    if shared.routing.has_postponed_frames.get() {
+        start_queued(shared, unsent_bytes);
+    }
+}
