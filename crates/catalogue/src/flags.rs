@@ -78,6 +78,35 @@ impl Flags {
     /// Has subcommands: the rows that follow it in the table as `name|subcommand`.
     pub const CONTAINER: Self = Self(1 << 22);
 
+    /// Starts only when all earlier requests of its connection have finished.
+    pub const AFTER_EARLIER_REPLIES: Self = Self(1 << 32);
+    /// Changes how the connection's later commands run, so it has to be sent before MULTI.
+    pub const BEFORE_MULTI: Self = Self(1 << 33);
+    /// Allowed for a RESP2 client that has subscriptions.
+    pub const ALLOW_SUBSCRIBED: Self = Self(1 << 34);
+    /// Needs the cluster, so a node that is loading refuses it in spite of [`LOADING`](Self::LOADING).
+    pub const NEEDS_CLUSTER: Self = Self(1 << 35);
+    /// Does not end the effect of a CLIENT CACHING before it. All subcommands of CLIENT have this flag.
+    pub const KEEPS_CACHING: Self = Self(1 << 36);
+    /// Removes all keys of a database.
+    pub const FLUSH: Self = Self(1 << 37);
+    /// Concerns all databases of its port, and not only the selected one.
+    pub const ALL_DATABASES: Self = Self(1 << 38);
+    /// Takes time for each key of the database.
+    pub const VISITS_ALL_KEYS: Self = Self(1 << 39);
+    /// Returns the values of keys that it does not name.
+    pub const READS_UNNAMED_KEYS: Self = Self(1 << 40);
+    /// Runs a script that it names by its SHA1.
+    pub const SCRIPT_BY_SHA1: Self = Self(1 << 41);
+    /// Runs a function of a library.
+    pub const CALLS_FUNCTION: Self = Self(1 << 42);
+    /// Has the commands of a transaction as its arguments. Only nodes send such a command.
+    pub const TRANSACTION_PARTS: Self = Self(1 << 43);
+    /// Loads its value itself if the value was spilled to disk.
+    pub const LOADS_OWN_VALUE: Self = Self(1 << 44);
+    /// Is a write that never changes the value of its key, only its deadline.
+    pub const KEEPS_VALUE: Self = Self(1 << 45);
+
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)

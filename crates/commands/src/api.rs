@@ -22,6 +22,7 @@ pub(crate) mod functions;
 pub(crate) mod group;
 pub(crate) mod key_spec;
 pub(crate) mod member_scan;
+pub(crate) mod node_command;
 pub(crate) mod partial_result;
 pub(crate) mod pop_args;
 pub(crate) mod prelude;

@@ -33,6 +33,7 @@ pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
 pub use api::expiry::Expiry;
 pub use api::functions::{FunctionLibraries, ReplacePolicy};
 pub use api::group::Group;
+pub use api::node_command::NodeCommand;
 pub use api::partial_result::{PartialResult, ResultCheckpoint};
 pub use api::script_cache::{CachedScript, ScriptCache};
 pub use api::server::{

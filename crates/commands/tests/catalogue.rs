@@ -3,6 +3,7 @@
 //! commit the file.
 
 mod documentation;
+mod internal_flags;
 mod reference;
 mod routes;
 

@@ -6,7 +6,7 @@ use crate::api::prelude::*;
 pub(crate) fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let spec = cx.dispatcher.resolve(args)?;
     match spec.run {
-        Run::Session(run) => run(cx, args, reply),
+        Run::Session(run) | Run::Node(_, run) => run(cx, args, reply),
         Run::Keys(_)
         | Run::Blocking(_)
         | Run::Split { .. }

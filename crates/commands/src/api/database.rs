@@ -1,5 +1,6 @@
 //! The number of a logical database, as it is given.
 
+use annulet_catalogue::Flags;
 use annulet_resp::{Error, parse_integer};
 use annulet_store::Db;
 
@@ -25,7 +26,7 @@ pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Resul
 /// Refuses FLUSHALL on an unsharded database in a transaction or a script, for which the other databases are not locked: they
 /// may be on other nodes.
 pub fn check_nested_flushall(spec: &Spec, db: Db) -> Result<(), Error> {
-    if spec.name == "flushall" && db.is_unsharded() {
+    if spec.flags.contains(Flags::ALL_DATABASES) && db.is_unsharded() {
         let text = "ERR FLUSHALL cannot be part of a transaction or a script; use FLUSHDB for the selected database";
         return Err(Error::Other(text.to_owned()));
     }

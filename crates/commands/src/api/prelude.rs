@@ -9,6 +9,7 @@ pub(crate) use crate::api::context::{Context, Cost, SlotContext};
 pub(crate) use crate::api::dispatcher::Dispatcher;
 pub(crate) use crate::api::expiry::Expiry;
 pub(crate) use crate::api::group::Group;
+pub(crate) use crate::api::node_command::NodeCommand;
 pub(crate) use crate::api::partial_result::PartialResult;
 pub(crate) use crate::api::session::SessionContext;
 pub(crate) use crate::api::spec::{Arity, BlockingSpec, Outcome, Run, Spec};

@@ -7,6 +7,7 @@ use annulet_store::Db;
 use crate::api::blocking::WakeCondition;
 use crate::api::context::{Context, SlotContext};
 use crate::api::group::Group;
+use crate::api::node_command::NodeCommand;
 use crate::api::partial_result::PartialResult;
 use crate::api::session::SessionContext;
 use crate::util::glob::Glob;
@@ -54,6 +55,8 @@ pub type SlotsCheck = for<'a> fn(Args<'a>) -> Result<Option<Glob<'a>>, Error>;
 pub enum Run {
     /// No keys; runs on the node to which the client is connected.
     Session(SessionRun),
+    /// Runs like `Session`, but the DataNode adds steps of its own before or after the function, or replaces the function.
+    Node(NodeCommand, SessionRun),
     /// All keys are in one slot; the caller answers CROSSSLOT when they are not.
     Keys(KeysRun),
     /// Keys in any slots. The caller may split the command by owner (each key with the arguments up to the next one), run each
@@ -240,14 +243,24 @@ impl Spec {
     pub fn runs_on_locked_slots(&self, db: Db) -> bool {
         match self.run {
             Run::Keys(_) | Run::Split { .. } | Run::Blocking(_) => true,
-            Run::Slots { .. } => db.is_unsharded() && self.name != "flushall",
-            Run::Session(_) | Run::Scan | Run::Transaction(_) | Run::PubSub(_) => false,
+            Run::Slots { .. } => db.is_unsharded() && !self.flags.contains(Flags::ALL_DATABASES),
+            Run::Session(_) | Run::Node(..) | Run::Scan | Run::Transaction(_) | Run::PubSub(_) => {
+                false
+            }
+        }
+    }
+
+    /// Returns which command this is, if its row has [`Run::Node`].
+    pub const fn node_command(&self) -> Option<NodeCommand> {
+        match self.run {
+            Run::Node(command, _) => Some(command),
+            _ => None,
         }
     }
 
     /// Returns whether the command is FLUSHDB or FLUSHALL.
     pub fn is_flush(&self) -> bool {
-        matches!(self.name, "flushdb" | "flushall")
+        self.flags.contains(Flags::FLUSH)
     }
 
     /// Returns whether a batch of parsed requests must end after this one.

@@ -107,7 +107,7 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
         Run::PubSub(command @ (PubSub::Channels(_) | PubSub::Count(_) | PubSub::Patterns)) => {
             cx.nested()?.supervisor.inspect_channels(command, args, reply)
         }
-        Run::Session(_) => without_session(cx, spec, args, reply),
+        Run::Session(_) | Run::Node(..) => without_session(cx, spec, args, reply),
         Run::Transaction(_) | Run::PubSub(_) => Err(needs_connection(spec)),
     }
 }
@@ -141,7 +141,7 @@ fn gather(
     mut run: impl FnMut(&mut SlotContext<'_>, &mut PartialResult) -> Option<u64>,
     pattern: Option<&Glob<'_>>,
 ) -> Result<PartialResult, Error> {
-    if matches!(spec.name, "keys" | "flushdb" | "resumeexpiry") {
+    if spec.flags.contains(Flags::VISITS_ALL_KEYS) {
         let keys = cx.whole_database(0).map_or(0, |slot| slot.entries.total_len());
         cx.budget(Cost::Lookups(keys))?;
     }

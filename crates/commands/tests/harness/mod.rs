@@ -90,7 +90,7 @@ impl Harness {
         let now = UnixMillis(self.now);
         let db = self.session.db;
         match spec.run {
-            Run::Session(run) => {
+            Run::Session(run) | Run::Node(_, run) => {
                 let now_micros = self.now * 1000 + 456;
                 let mut cx = SessionContext {
                     now_micros,

@@ -1,6 +1,7 @@
 //! Runs a command that needs spilled values. They are read on another thread while its slots serve other clients, and stay pinned
 //! until it has run.
 
+use annulet_commands::Flags;
 use annulet_commands::{
     CommandTable, EXEC_PARTS, Spec, load_limit_bytes, resolve_checked, visit_requests,
 };
@@ -176,7 +177,7 @@ fn declared_values(node: &Node, call: &OwnedCall) -> Vec<SpilledValue> {
         }
         keys <= READ_AHEAD_KEYS_MAX
     };
-    if spec.name == EXEC_PARTS.name {
+    if spec.flags.contains(Flags::TRANSACTION_PARTS) {
         visit_requests(call.args.as_args(), |args| {
             resolve_checked(&CommandTable, args).ok().is_none_or(|it| visit(it, args))
         });

@@ -1,5 +1,6 @@
 //! Decides how one request runs: at once, in the queue of its slots, or as a barrier.
 
+use annulet_commands::NodeCommand;
 use annulet_commands::{CrossDbTransfer, Flags, Group, Mode, Run, Spec, Transaction, exec_abort};
 use annulet_commands::{DenialContext, Session, with_permissions};
 use annulet_resp::{Error, Reply, reply_too_large};
@@ -163,43 +164,14 @@ impl RequestDispatcher {
             _ if self.transaction.is_open() && !transaction::runs_at_once(spec) => {
                 self.transaction.enqueue(connection, request)
             }
-            Run::Session(_) if spec.name == "wait" && node.durability.replication.is_enabled() => {
-                match is_idle {
-                    true => wait::spawn(&connection.shared, request),
-                    false => return BatchFlow::Hold,
-                }
+            Run::Node(NodeCommand::Monitor, _) if is_idle => {
+                monitor::start(connection, &mut self.subscriber, node, request)
             }
-            Run::Session(_) if spec.name == "waitaof" && node.durability.log().is_some() => {
-                match is_idle {
-                    true => wait::spawn_waitaof(&connection.shared, request),
-                    false => return BatchFlow::Hold,
-                }
-            }
-            Run::Session(_) if spec.name == "monitor" => match is_idle {
-                true => monitor::start(connection, &mut self.subscriber, node, request),
-                false => return BatchFlow::Hold,
-            },
-            // The requests before it are not paused, and are tracked as before.
-            Run::Session(_)
-                if !is_idle && matches!(spec.name, "client|pause" | "client|tracking") =>
-            {
-                return BatchFlow::Hold;
-            }
-            // The writes before it are answered, and are part of the snapshot.
-            Run::Session(_)
-                if !is_idle && (persistence::is_save_command(spec) || spec.name == "shutdown") =>
-            {
-                return BatchFlow::Hold;
-            }
-            // SCRIPT FLUSH must not overtake the requests before it, which may need the scripts.
-            Run::Session(_)
-                if !info::needs_other_nodes(connection.shared.mode, spec, args)
-                    && (is_idle || spec.group != Group::Scripting) =>
-            {
+            Run::Session(_) | Run::Node(..) => {
                 if transaction::runs_at_once(spec) {
                     self.reset(connection);
                 }
-                keyless::start(connection, request);
+                return keyless::start(connection, request);
             }
             _ if let Err(error) = &timeout => {
                 connection.respond(request, |_, _| Err(error.clone()))
@@ -227,7 +199,6 @@ impl RequestDispatcher {
             Run::Keys(_) => cross_db_move::spawn(&connection.shared, request),
             Run::Slots { .. } => scatter_gather::spawn(&connection.shared, request),
             Run::Scan => scan::spawn(&connection.shared, request),
-            Run::Session(_) => info::spawn(&connection.shared, request),
         }
         BatchFlow::Continue
     }
@@ -276,10 +247,7 @@ fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
 fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     let needs_cluster = matches!(spec.run, Run::PubSub(_))
         || spec.group == Group::Cluster
-        || matches!(
-            spec.name,
-            "watch" | "lastsave" | "monitor" | "client|pause" | "client|unpause"
-        );
+        || spec.flags.contains(Flags::NEEDS_CLUSTER);
     // Only the cluster knows whether the client is an administrator.
     let needs_users = spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
     spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users

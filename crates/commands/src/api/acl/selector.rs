@@ -283,7 +283,9 @@ fn needed_access(flags: Flags) -> u8 {
 /// Returns the argument by which a request reads the values of keys that it does not name, if it has one.
 fn reads_unnamed_keys(spec: &Spec, args: Args<'_>) -> Option<Violation> {
     if !matches!(spec.keys, Keys::Sort { .. }) {
-        return (spec.name == "dumpslot")
+        return spec
+            .flags
+            .contains(Flags::READS_UNNAMED_KEYS)
             .then_some(Violation { reason: DenialReason::Key, position: 1 });
     }
     let mut position = 2;

@@ -84,7 +84,7 @@ impl Spec {
         self.flags.contains(Flags::READ)
             && !self.flags.contains(Flags::MAY_REPLICATE)
             && !self.runs_other_commands()
-            || self.name == "getex"
+            || self.flags.contains(Flags::KEEPS_VALUE)
     }
 }
 
@@ -97,7 +97,9 @@ impl Context<'_> {
     #[inline]
     pub fn load_values(&mut self, spec: &Spec, args: Args<'_>) -> Outcome {
         // GET loads its value itself, which saves the most frequent command a second lookup.
-        if spec.name == "get" || !self.locked.first().is_some_and(Entries::has_spill_area) {
+        if spec.flags.contains(Flags::LOADS_OWN_VALUE)
+            || !self.locked.first().is_some_and(Entries::has_spill_area)
+        {
             return Ok(());
         }
         let keys = || spec.keys.positions(args).map(|at| args.at(at));

@@ -14,7 +14,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(4),
     keys: Keys::None,
     flags: CLUSTER_FLAGS,
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::Deferred, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -40,8 +40,11 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 /// The flags of subcommands on the own connection.
-const OWN_FLAGS: Flags =
-    Flags::NO_SCRIPT.and(Flags::LOADING).and(Flags::STALE).and(Flags::CONNECTION);
+const OWN_FLAGS: Flags = Flags::NO_SCRIPT
+    .and(Flags::LOADING)
+    .and(Flags::STALE)
+    .and(Flags::CONNECTION)
+    .and(Flags::KEEPS_CACHING);
 
 /// Returns the connection on which the command runs.
 fn own_connection(cx: &SessionContext<'_>) -> ClientSnapshot {

@@ -26,7 +26,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_AUTH)
         .and(Flags::ALLOW_BUSY)
         .and(Flags::CONNECTION)
-        .and(Flags::ENDS_BATCH),
+        .and(Flags::ENDS_BATCH)
+        .and(Flags::BEFORE_MULTI),
     run: Run::Session(run),
 };
 

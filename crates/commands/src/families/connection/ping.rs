@@ -18,7 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Connection,
     arity: Arity::AtLeast(1),
     keys: Keys::None,
-    flags: Flags::FAST.and(Flags::CONNECTION),
+    flags: Flags::FAST.and(Flags::CONNECTION).and(Flags::ALLOW_SUBSCRIBED),
     run: Run::Session(run),
 };
 

@@ -21,8 +21,9 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_AUTH)
         .and(Flags::ALLOW_BUSY)
         .and(Flags::CONNECTION)
-        .and(Flags::ENDS_BATCH),
-    run: Run::Session(run),
+        .and(Flags::ENDS_BATCH)
+        .and(Flags::ALLOW_SUBSCRIBED),
+    run: Run::Node(NodeCommand::Quit, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

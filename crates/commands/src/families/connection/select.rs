@@ -21,8 +21,9 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::LOADING)
         .and(Flags::STALE)
         .and(Flags::CONNECTION)
-        .and(Flags::ENDS_BATCH),
-    run: Run::Session(run),
+        .and(Flags::ENDS_BATCH)
+        .and(Flags::BEFORE_MULTI),
+    run: Run::Node(NodeCommand::Select, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

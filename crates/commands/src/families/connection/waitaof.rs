@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(4),
     keys: Keys::None,
     flags: Flags::NO_SCRIPT.and(Flags::CONNECTION),
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::WaitAof, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -26,7 +26,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::KEYSPACE)
         .and(Flags::DANGEROUS)
         .and(Flags::NO_SCRIPT)
-        .and(Flags::NO_MULTI),
+        .and(Flags::NO_MULTI)
+        .and(Flags::READS_UNNAMED_KEYS),
     run: Run::Keys(run),
 };
 

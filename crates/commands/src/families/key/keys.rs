@@ -19,7 +19,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::None,
-    flags: Flags::READ.and(Flags::KEYSPACE).and(Flags::DANGEROUS),
+    flags: Flags::READ.and(Flags::KEYSPACE).and(Flags::DANGEROUS).and(Flags::VISITS_ALL_KEYS),
     run: Run::Slots { check: |args| Glob::new(args.at(1)).map(Some), slot, finish: None },
 };
 

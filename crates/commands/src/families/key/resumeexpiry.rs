@@ -31,7 +31,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(1),
     keys: Keys::None,
-    flags: Flags::WRITE.and(Flags::KEYSPACE).and(Flags::DANGEROUS).and(Flags::NO_SCRIPT),
+    flags: Flags::WRITE
+        .and(Flags::KEYSPACE)
+        .and(Flags::DANGEROUS)
+        .and(Flags::NO_SCRIPT)
+        .and(Flags::VISITS_ALL_KEYS),
     run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
 };
 

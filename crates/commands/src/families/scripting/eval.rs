@@ -50,6 +50,7 @@ pub(crate) const EVALSHA: Spec = Spec {
     name: "evalsha",
     summary: "Runs a Lua script by its SHA1.",
     run: Run::Keys(|cx, args, reply| run_sha1(cx, args, reply, false)),
+    flags: EVAL.flags.and(Flags::SCRIPT_BY_SHA1),
     ..EVAL
 };
 
@@ -66,6 +67,7 @@ pub(crate) const EVALSHA_RO: Spec = Spec {
     name: "evalsha_ro",
     summary: "Runs a Lua script by its SHA1, without writes.",
     run: Run::Keys(|cx, args, reply| run_sha1(cx, args, reply, true)),
+    flags: EVAL_RO.flags.and(Flags::SCRIPT_BY_SHA1),
     ..EVAL_RO
 };
 
@@ -121,10 +123,12 @@ impl<'a> ScriptSource<'a> {
 
     /// Returns the script of a request; `None` if its command runs none, or the SHA1 is malformed.
     pub fn of(spec: &Spec, args: Args<'a>) -> Option<Self> {
-        match spec.name {
-            "eval" | "eval_ro" => Some(Self::Text(args.at(1))),
-            "evalsha" | "evalsha_ro" => Sha1::from_hex(args.at(1)).map(Self::Sha1),
-            _ => None,
+        if !spec.is_script() || spec.flags.contains(Flags::CALLS_FUNCTION) {
+            None
+        } else if spec.flags.contains(Flags::SCRIPT_BY_SHA1) {
+            Sha1::from_hex(args.at(1)).map(Self::Sha1)
+        } else {
+            Some(Self::Text(args.at(1)))
         }
     }
 }

@@ -18,6 +18,7 @@ pub(crate) const FCALL: Spec = Spec {
     summary: "Runs a function of a library.",
     since: "7.0.0",
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, false)),
+    flags: EVAL.flags.and(Flags::CALLS_FUNCTION),
     ..EVAL
 };
 
@@ -25,12 +26,13 @@ pub(crate) const FCALL_RO: Spec = Spec {
     name: "fcall_ro",
     summary: "Runs a function that has the flag no-writes.",
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, true)),
+    flags: EVAL_RO.flags.and(Flags::CALLS_FUNCTION),
     ..EVAL_RO
 };
 
 /// Returns whether a command is FCALL or FCALL_RO.
 pub fn is_fcall(spec: &Spec) -> bool {
-    spec.name.starts_with(FCALL.name)
+    spec.flags.contains(Flags::CALLS_FUNCTION)
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_read_only: bool) -> Outcome {

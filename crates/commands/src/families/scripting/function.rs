@@ -40,7 +40,7 @@ pub(crate) const FLUSH: Spec = Spec {
     name: "function|flush",
     summary: "Removes all libraries.",
     flags: Flags::NO_SCRIPT.and(Flags::WRITE),
-    run: Run::Session(change_locally),
+    run: Run::Node(NodeCommand::FunctionFlush, change_locally),
     ..FUNCTION
 };
 
@@ -48,6 +48,7 @@ pub(crate) const DELETE: Spec = Spec {
     name: "function|delete",
     summary: "Removes a library.",
     arity: Arity::Exactly(3),
+    run: Run::Node(NodeCommand::FunctionDelete, change_locally),
     ..FLUSH
 };
 
@@ -56,11 +57,16 @@ pub(crate) const LOAD: Spec = Spec {
     summary: "Stores a library in the whole cluster and returns its name.",
     arity: Arity::AtLeast(3),
     flags: FLUSH.flags.and(Flags::DENY_OOM),
+    run: Run::Node(NodeCommand::FunctionLoad, change_locally),
     ..FLUSH
 };
 
-pub(crate) const RESTORE: Spec =
-    Spec { name: "function|restore", summary: "Stores the libraries of a FUNCTION DUMP.", ..LOAD };
+pub(crate) const RESTORE: Spec = Spec {
+    name: "function|restore",
+    summary: "Stores the libraries of a FUNCTION DUMP.",
+    run: Run::Node(NodeCommand::FunctionRestore, change_locally),
+    ..LOAD
+};
 
 /// Changes the libraries of a server without cluster and clock. The DataNode has the NameNode store the change instead.
 fn change_locally(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -146,7 +152,7 @@ pub(crate) const KILL: Spec = Spec {
     arity: Arity::Exactly(2),
     flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
     // The DataNode, which knows the running functions, asks all nodes instead.
-    run: Run::Session(|_, _, _| KillOutcome::NotBusy.check()),
+    run: Run::Node(NodeCommand::FunctionKill, |_, _, _| KillOutcome::NotBusy.check()),
     ..FUNCTION
 };
 
@@ -154,7 +160,7 @@ pub(crate) const STATS: Spec = Spec {
     name: "function|stats",
     summary: "The function that has been running longest, and the numbers of libraries and functions.",
     // The DataNode adds the running function.
-    run: Run::Session(|cx, _, reply| {
+    run: Run::Node(NodeCommand::FunctionStats, |cx, _, reply| {
         write_function_stats(&cx.server.scripts().functions(), None, reply);
         Ok(())
     }),

@@ -30,7 +30,7 @@ pub(crate) const LOAD: Spec = Spec {
     summary: "Stores a script for EVALSHA and returns its SHA1.",
     arity: Arity::Exactly(3),
     flags: Flags::NO_SCRIPT.and(Flags::STALE),
-    run: Run::Session(load),
+    run: Run::Node(NodeCommand::ScriptLoad, load),
     ..SCRIPT
 };
 
@@ -47,7 +47,7 @@ pub(crate) const EXISTS: Spec = Spec {
     summary: "Whether scripts are known, by their SHA1.",
     arity: Arity::AtLeast(3),
     flags: Flags::NO_SCRIPT,
-    run: Run::Session(|cx, args, reply| {
+    run: Run::Node(NodeCommand::ScriptExists, |cx, args, reply| {
         reply.array(args.len() - 2);
         for word in args.iter().skip(2) {
             let is_known =
@@ -63,7 +63,7 @@ pub(crate) const FLUSH: Spec = Spec {
     name: "script|flush",
     summary: "Removes all scripts.",
     flags: Flags::NO_SCRIPT,
-    run: Run::Session(flush),
+    run: Run::Node(NodeCommand::ScriptFlush, flush),
     ..SCRIPT
 };
 
@@ -90,7 +90,9 @@ pub(crate) const KILL: Spec = Spec {
     arity: Arity::AtLeast(2),
     flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
     // The DataNode, which knows the running scripts, asks all nodes instead.
-    run: Run::Session(|_, args, _| is_kill_forced(args).and(KillOutcome::NotBusy.check())),
+    run: Run::Node(NodeCommand::ScriptKill, |_, args, _| {
+        is_kill_forced(args).and(KillOutcome::NotBusy.check())
+    }),
     ..SCRIPT
 };
 

@@ -15,8 +15,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(1),
     keys: Keys::None,
-    flags: Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_ASYNC_LOADING),
-    run: Run::Session(run),
+    flags: Flags::ADMIN
+        .and(Flags::NO_SCRIPT)
+        .and(Flags::NO_ASYNC_LOADING)
+        .and(Flags::AFTER_EARLIER_REPLIES),
+    run: Run::Node(NodeCommand::Deferred, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -19,7 +19,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(1),
     keys: Keys::None,
-    flags: Flags::WRITE.and(Flags::KEYSPACE).and(Flags::DANGEROUS),
+    flags: Flags::WRITE
+        .and(Flags::KEYSPACE)
+        .and(Flags::DANGEROUS)
+        .and(Flags::FLUSH)
+        .and(Flags::ALL_DATABASES),
     run: Run::Slots { check, slot, finish: Some(finish) },
 };
 

@@ -13,7 +13,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(1),
     keys: Keys::None,
     flags: Flags::LOADING.and(Flags::STALE).and(Flags::DANGEROUS),
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::Info, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

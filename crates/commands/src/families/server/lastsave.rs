@@ -20,8 +20,10 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::STALE)
         .and(Flags::FAST)
         .and(Flags::CALLED_ADMIN)
-        .and(Flags::DANGEROUS),
-    run: Run::Session(run),
+        .and(Flags::DANGEROUS)
+        .and(Flags::AFTER_EARLIER_REPLIES)
+        .and(Flags::NEEDS_CLUSTER),
+    run: Run::Node(NodeCommand::Deferred, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -16,8 +16,10 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_SCRIPT)
         .and(Flags::LOADING)
         .and(Flags::STALE)
-        .and(Flags::ENDS_BATCH),
-    run: Run::Session(run),
+        .and(Flags::ENDS_BATCH)
+        .and(Flags::AFTER_EARLIER_REPLIES)
+        .and(Flags::NEEDS_CLUSTER),
+    run: Run::Node(NodeCommand::Monitor, run),
 };
 
 /// Refuses MONITOR within a transaction. Outside of one the DataNode runs it, which knows the subscribers.

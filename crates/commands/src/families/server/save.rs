@@ -15,8 +15,12 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::Exactly(1),
     keys: Keys::None,
-    flags: Flags::ADMIN.and(Flags::NO_SCRIPT).and(Flags::NO_ASYNC_LOADING).and(Flags::NO_MULTI),
-    run: Run::Session(run),
+    flags: Flags::ADMIN
+        .and(Flags::NO_SCRIPT)
+        .and(Flags::NO_ASYNC_LOADING)
+        .and(Flags::NO_MULTI)
+        .and(Flags::AFTER_EARLIER_REPLIES),
+    run: Run::Node(NodeCommand::Deferred, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -24,7 +24,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::LOADING)
         .and(Flags::STALE)
         .and(Flags::NO_MULTI)
-        .and(Flags::ALLOW_BUSY),
+        .and(Flags::ALLOW_BUSY)
+        .and(Flags::AFTER_EARLIER_REPLIES),
     run: Run::Session(run),
 };
 

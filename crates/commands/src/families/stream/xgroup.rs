@@ -57,11 +57,11 @@ struct GroupPosition<'a> {
 }
 
 impl<'a> GroupPosition<'a> {
-    fn parse(args: Args<'a>, spec: &Spec) -> Result<Self, Error> {
+    fn parse(args: Args<'a>, allows_mkstream: bool) -> Result<Self, Error> {
         let mut position = Self { id: args.at(4), entries_read: None, is_made: false };
         let mut options = args.iter().skip(5);
         while let Some(option) = options.next() {
-            if spec.name == create::SPEC.name && option.eq_ignore_ascii_case(b"mkstream") {
+            if allows_mkstream && option.eq_ignore_ascii_case(b"mkstream") {
                 position.is_made = true;
                 continue;
             }
@@ -74,7 +74,7 @@ impl<'a> GroupPosition<'a> {
                 })?),
             };
         }
-        let len_max = if spec.name == create::SPEC.name { 8 } else { 7 };
+        let len_max = if allows_mkstream { 8 } else { 7 };
         if args.len() > len_max {
             return Err(wrong_arguments(args));
         }

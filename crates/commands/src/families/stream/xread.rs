@@ -34,7 +34,7 @@ pub(crate) const SPEC: Spec = Spec {
     flags: Flags::READ.and(Flags::BLOCKING).and(Flags::ACCESS),
     run: Run::Blocking(BlockingSpec {
         run,
-        timeout,
+        timeout: |args| timeout(args, &SPEC),
         pin: Some(pin),
         awaits: WakeCondition::Value(Type::Stream),
     }),
@@ -116,7 +116,8 @@ pub(super) struct XreadArgs<'a> {
 
 impl<'a> XreadArgs<'a> {
     pub(super) fn parse(args: Args<'a>, spec: &Spec) -> Result<Self, Error> {
-        let has_group = spec.name == "xreadgroup";
+        // XREADGROUP is a write, because it changes its group.
+        let has_group = spec.is_write();
         let mut request = Self {
             count: usize::MAX,
             group: None,
@@ -183,8 +184,7 @@ fn block(timeout: &[u8]) -> Result<u64, Error> {
 }
 
 /// Returns the timeout of XREAD or XREADGROUP: none without BLOCK.
-pub(super) fn timeout(args: Args<'_>) -> Result<Option<u64>, Error> {
-    let spec = if args.name().len() == SPEC.name.len() { &SPEC } else { &super::xreadgroup::SPEC };
+pub(super) fn timeout(args: Args<'_>, spec: &Spec) -> Result<Option<u64>, Error> {
     XreadArgs::parse(args, spec).map(|request| request.block)
 }
 

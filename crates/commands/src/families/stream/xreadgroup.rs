@@ -39,7 +39,7 @@ pub(crate) const SPEC: Spec = Spec {
     flags: Flags::WRITE.and(Flags::BLOCKING).and(Flags::ACCESS),
     run: Run::Blocking(BlockingSpec {
         run,
-        timeout: super::xread::timeout,
+        timeout: |args| super::xread::timeout(args, &SPEC),
         pin: None,
         awaits: WakeCondition::Change,
     }),

@@ -18,7 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
+    flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS).and(Flags::LOADS_OWN_VALUE),
     run: Run::Keys(run),
 };
 

@@ -28,7 +28,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::AtLeast(2),
     keys: Keys::At(1),
-    flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::UPDATE),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::ACCESS)
+        .and(Flags::UPDATE)
+        .and(Flags::KEEPS_VALUE),
     run: Run::Keys(run),
 };
 

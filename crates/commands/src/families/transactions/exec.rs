@@ -20,7 +20,7 @@ pub const EXEC_PARTS: Spec = Spec {
     group: Group::Transactions,
     arity: Arity::Pairs(1),
     keys: Keys::Every { first: 1, step: 2 },
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::TRANSACTION_PARTS),
     run: Run::Split { run, merge: MergePolicy::Values },
 };
 

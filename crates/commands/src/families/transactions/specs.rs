@@ -41,7 +41,7 @@ const WATCH: Spec = Spec {
     since: "2.2.0",
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
-    flags: MULTI.flags,
+    flags: MULTI.flags.and(Flags::NEEDS_CLUSTER),
     run: Run::Transaction(Transaction::Watch),
     ..MULTI
 };

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use annulet_cluster::settings::CLIENT_PAUSE;
+use annulet_commands::NodeCommand;
 use annulet_commands::{
     ClientPause, Flags, Mode, PubSub, Run, ScriptSource, Spec, Transaction, is_fcall,
 };
@@ -81,7 +82,11 @@ fn is_delayed_by(
     };
     match (spec.run, queue) {
         // A pause survives restarts, so an administrator must be able to log in and end it.
-        _ if spec.flags.contains(Flags::NO_AUTH) || spec.name == "client|unpause" => false,
+        _ if spec.flags.contains(Flags::NO_AUTH)
+            || spec.node_command() == Some(NodeCommand::Unpause) =>
+        {
+            false
+        }
         _ if pause.includes_reads => true,
         (Run::Transaction(Transaction::Exec), Some(queue)) => queue.has_command(may_write),
         _ => may_write(spec, args),

@@ -24,16 +24,8 @@ const TIMEOUT_MS: u64 = 1000;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 /// Returns whether a request is an INFO that lists the unsharded databases.
-pub(crate) fn needs_other_nodes(mode: Mode, spec: &Spec, args: Args<'_>) -> bool {
-    mode == Mode::Unsharded && spec.name == "info" && is_info_section_wanted(KEYSPACE, true, args)
-}
-
-/// Runs INFO on an idle connection.
-pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
-    barrier::spawn(shared, request, async move |shared, command, out| {
-        *out = run(shared, command.args.as_args(), command.head.version).await;
-        Ok(())
-    });
+pub(crate) fn needs_other_nodes(mode: Mode, args: Args<'_>) -> bool {
+    mode == Mode::Unsharded && is_info_section_wanted(KEYSPACE, true, args)
 }
 
 /// Runs INFO within a barrier. Returns its reply.

@@ -1,63 +1,148 @@
-//! Commands without keys, which run where the client is connected.
+//! Runs the commands without keys, on the node to which the client is connected.
+//!
+//! Most of them, such as PING, are answered at once. One that may have to wait has [`Run::Node`](annulet_commands::Run::Node) in its
+//! row and a case in [`run`], and runs as a [barrier].
 
-use annulet_commands::{CommandTable, Flags, Group, Run, SessionContext, Spec};
-use annulet_net::clock;
-use annulet_resp::{Args, Error, Reply};
+use annulet_commands::{Flags, Group, NodeCommand, Spec};
+use annulet_resp::{Args, Error, Version};
 use bytes::BytesMut;
 
-use super::{local, persistence, scripts, tracking};
-use crate::info::server_view::{DeferredAction, ServerView};
-use crate::reconfiguration::settings::ChangeOutcome;
+use super::{functions, info, local, scripts, wait};
 use crate::session::barrier;
 use crate::session::connection::Connection;
-use crate::session::connection::request::Request;
+use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
+use crate::state::slots::busy::KillScope;
 
-/// Runs a command without keys: at once, or as a barrier if it may have to wait.
-pub(crate) fn start(connection: &mut Connection, request: Request<'_>) {
+/// Where in the client's requests a command stands.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Placement {
+    /// The command is a request of its own.
+    TopLevel,
+    /// The command was queued after MULTI, and runs as a part of EXEC.
+    InTransaction,
+}
+
+/// How a command without keys starts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StartMode {
+    /// The command's function writes the final reply.
+    AtOnce,
+    /// The command may wait, so it runs as a barrier.
+    Barrier,
+    /// The command reports on the connection's earlier requests, so its barrier starts only when they have finished.
+    BarrierWhenIdle,
+}
+
+/// Starts a command without keys, or holds it until the connection's earlier requests have finished.
+pub(crate) fn start(connection: &mut Connection, request: Request<'_>) -> BatchFlow {
     let Request { spec, args, now_micros, .. } = request;
-    let unblocks = matches!(spec.name, "client|kill" | "client|unblock")
-        && connection.shared.node.clients.count_blocked() > 0;
-    if !unblocks
-        && spec.group != Group::Scripting
-        && !changes_users_or_file(spec)
-        && !matches!(spec.name, "client|pause" | "client|unpause" | "client|tracking")
-        && !persistence::is_save_command(spec)
-        && !matches!(spec.name, "config|set" | "cluster|getkeysinslot" | "cluster|countkeysinslot")
-    {
-        return connection.respond(request, |it, reply| {
-            local::run(it, spec, args, now_micros, reply)?;
+    let shared = &connection.shared;
+    let mode = spec.node_command().map_or(StartMode::AtOnce, |it| start_mode(shared, it, args));
+    // A scripting command such as SCRIPT FLUSH must not overtake earlier requests, which may still need the scripts.
+    let needs_idle = mode == StartMode::BarrierWhenIdle
+        || spec.flags.contains(Flags::AFTER_EARLIER_REPLIES)
+        || spec.group == Group::Scripting;
+    if needs_idle && !shared.is_idle() {
+        return BatchFlow::Hold;
+    }
+    if mode == StartMode::AtOnce {
+        connection
+            .respond(request, |it, reply| local::run(it, spec, args, now_micros, reply).map(drop));
+    } else {
+        barrier::spawn(shared, request, async move |shared, command, out| {
+            let args = command.args.as_args();
+            *out = run(shared, spec, args, command.head.version, Placement::TopLevel).await?;
             Ok(())
         });
     }
-    barrier::spawn(&connection.shared, request, async move |shared, command, out| {
-        *out = run(shared, spec, command.args.as_args()).await?;
-        if spec.name == "client|tracking" {
-            shared.node.pubsub.broker.replicated().await;
-        }
-        if unblocks {
-            shared.node.clients.cancellations_confirmed().await;
-        }
-        Ok(())
-    });
+    BatchFlow::Continue
 }
 
-/// Runs a command without keys within a barrier. Returns its reply.
-pub(crate) async fn run(
-    shared: &ConnectionState,
-    spec: &'static Spec,
-    args: Args<'_>,
-) -> Result<BytesMut, Error> {
-    match spec.group {
-        Group::Scripting => scripts::run(shared, spec, args).await,
-        _ if changes_users_or_file(spec) => {
-            let _one_at_a_time = shared.node.acl.change_lock.lock().await;
-            local::run_on_connection(shared, spec, args).await
+/// Decides how a command starts. It runs as a barrier, unless it is known that it has nothing to wait for.
+fn start_mode(shared: &ConnectionState, command: NodeCommand, args: Args<'_>) -> StartMode {
+    let node = &shared.node;
+    let when_idle_if = |waits| if waits { StartMode::BarrierWhenIdle } else { StartMode::AtOnce };
+    match command {
+        NodeCommand::Wait => when_idle_if(node.durability.replication.is_enabled()),
+        NodeCommand::WaitAof => when_idle_if(node.durability.log().is_some()),
+        NodeCommand::Info => when_idle_if(info::needs_other_nodes(shared.mode, args)),
+        NodeCommand::Unblock if node.clients.count_blocked() == 0 => StartMode::AtOnce,
+        NodeCommand::Select | NodeCommand::Caching | NodeCommand::Reset | NodeCommand::Quit => {
+            StartMode::AtOnce
         }
-        _ => local::run_on_connection(shared, spec, args).await,
+        _ => StartMode::Barrier,
     }
 }
 
-fn changes_users_or_file(spec: &Spec) -> bool {
-    matches!(spec.name, "acl|setuser" | "acl|deluser" | "acl|load" | "acl|save")
+/// Runs a command without keys inside a barrier, and returns its reply.
+pub(super) async fn run(
+    shared: &ConnectionState,
+    spec: &'static Spec,
+    args: Args<'_>,
+    version: Version,
+    placement: Placement,
+) -> Result<BytesMut, Error> {
+    let node = &shared.node;
+    let run_function = || local::run_on_connection(shared, spec, args);
+    let Some(command) = spec.node_command() else { return run_function().await };
+    match command {
+        // As in Redis, these commands do not wait inside a transaction.
+        NodeCommand::Wait | NodeCommand::WaitAof | NodeCommand::Unblock
+            if placement == Placement::InTransaction =>
+        {
+            run_function().await
+        }
+        // The functions of WAIT and WAITAOF only check the arguments.
+        NodeCommand::Wait => {
+            run_function().await?;
+            Ok(wait::for_replicas(shared, args, version).await)
+        }
+        NodeCommand::WaitAof => {
+            run_function().await?;
+            Ok(wait::for_disks(shared, args, version).await)
+        }
+        NodeCommand::Info if info::needs_other_nodes(shared.mode, args) => {
+            Ok(info::run(shared, args, version).await)
+        }
+        NodeCommand::Tracking => {
+            let reply = run_function().await?;
+            // The client's next read may go to any node, which must report changes by then.
+            node.pubsub.broker.replicated().await;
+            Ok(reply)
+        }
+        NodeCommand::Unblock => {
+            let reply = run_function().await?;
+            // After the reply the client may push an element, which a cancelled command must not take.
+            node.clients.cancellations_confirmed().await;
+            Ok(reply)
+        }
+        NodeCommand::ChangeUsers => {
+            // Each change starts from the users that the previous change of this node has left.
+            let _one_at_a_time = node.acl.change_lock.lock().await;
+            run_function().await
+        }
+        NodeCommand::ScriptLoad => scripts::load(shared, args).await,
+        NodeCommand::ScriptExists => scripts::exists(shared, spec, args).await,
+        NodeCommand::ScriptFlush => scripts::flush(shared, spec, args).await,
+        NodeCommand::ScriptKill => {
+            let is_forced = annulet_commands::is_kill_forced(args)?;
+            scripts::kill(shared, if is_forced { KillScope::Forced } else { KillScope::Scripts })
+                .await
+        }
+        NodeCommand::FunctionKill => scripts::kill(shared, KillScope::Functions).await,
+        NodeCommand::FunctionStats => Ok(functions::stats(shared).await),
+        NodeCommand::FunctionLoad
+        | NodeCommand::FunctionRestore
+        | NodeCommand::FunctionDelete
+        | NodeCommand::FunctionFlush => functions::change(shared, spec, args).await,
+        NodeCommand::Deferred
+        | NodeCommand::Unpause
+        | NodeCommand::Info
+        | NodeCommand::Monitor
+        | NodeCommand::Select
+        | NodeCommand::Caching
+        | NodeCommand::Reset
+        | NodeCommand::Quit => run_function().await,
+    }
 }

@@ -2,6 +2,7 @@
 //!
 //! The functions in `annulet_commands` cannot wait. One that needs the NameNode, a file or other nodes leaves a [`DeferredAction`].
 
+use annulet_commands::NodeCommand;
 use annulet_commands::{CommandTable, DenialContext, Flags, Run, SessionContext, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
@@ -32,7 +33,7 @@ pub(super) fn run(
             .inspect(command, args, connection.shared.mode, reply)
             .map(|()| None);
     }
-    let Run::Session(run) = spec.run else { return Err(Error::Syntax) };
+    let (Run::Session(run) | Run::Node(_, run)) = spec.run else { return Err(Error::Syntax) };
     let server =
         ServerView::new(&connection.shared.node, connection.shared.mode, &connection.local);
     let session = &mut connection.session;
@@ -52,10 +53,12 @@ pub(super) fn run(
         Ok(()) if spec.flags.contains(Flags::NO_AUTH) => connection.update_record(),
         outcome => outcome?,
     }
-    if spec.name == "client|tracking"
-        || spec.name == "reset" && connection.shared.tracker_id.get() != 0
-    {
-        tracking::apply_options(connection);
+    match spec.node_command() {
+        Some(NodeCommand::Tracking) => tracking::apply_options(connection),
+        Some(NodeCommand::Reset) if connection.shared.tracker_id.get() != 0 => {
+            tracking::apply_options(connection)
+        }
+        _ => {}
     }
     Ok(server.deferred_action.take())
 }

@@ -3,6 +3,7 @@
 //! A request is shown just before it is dispatched. The commands inside a script or a transaction are shown after they have run,
 //! from the report of the node that ran them.
 
+use annulet_commands::NodeCommand;
 use annulet_commands::{Flags, Session, Spec, find};
 use annulet_resp::{Args, Error};
 use bytes::BytesMut;
@@ -86,7 +87,10 @@ impl MonitorFeed {
             && let Some(call) = MonitoredCall::new(spec, args, false)
         {
             // As in Redis, SELECT is shown in the database that it selects.
-            let selected = args.get(1).filter(|_| spec.name == "select").and_then(number);
+            let selected = args
+                .get(1)
+                .filter(|_| spec.node_command() == Some(NodeCommand::Select))
+                .and_then(number);
             let db = selected.and_then(|it| request.db.sibling(it)).unwrap_or(request.db);
             monitor::publish(broker, &call, db, &session.remote);
         }

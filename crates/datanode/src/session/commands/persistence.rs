@@ -13,11 +13,6 @@ use crate::session::connection::state::ConnectionState;
 /// How often nodes are asked whether their snapshots have ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Returns whether a command may end in [`run`].
-pub(crate) fn is_save_command(spec: &Spec) -> bool {
-    matches!(spec.name, "save" | "bgsave" | "bgrewriteaof" | "lastsave")
-}
-
 /// Carries out what a command has asked for. Returns its reply: `out`, or the time for LASTSAVE.
 pub(crate) async fn run(
     shared: &ConnectionState,

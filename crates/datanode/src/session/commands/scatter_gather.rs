@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use annulet_commands::Flags;
 use annulet_commands::{Mode, PartialResult, Run};
 use annulet_resp::{Error, Reply};
 use annulet_ring::SlotSet;
@@ -91,9 +92,9 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
 /// Returns the slots on which the command has to run.
 fn slots_of(head: &RequestHead) -> SlotSet {
     let is_whole = |slots: SlotSet| if slots.is_empty() { SlotSet::all() } else { slots };
-    match head.spec.name {
-        "flushall" => is_whole(head.db.siblings().filter_map(Db::slot).collect()),
-        _ => is_whole(head.db.slot().into_iter().collect()),
+    match head.spec.flags.contains(Flags::ALL_DATABASES) {
+        true => is_whole(head.db.siblings().filter_map(Db::slot).collect()),
+        false => is_whole(head.db.slot().into_iter().collect()),
     }
 }
 

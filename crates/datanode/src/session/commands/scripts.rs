@@ -31,63 +31,60 @@ pub(crate) fn cache(node: &Node, request: Request<'_>) {
     }
 }
 
-/// Runs a subcommand of SCRIPT or FUNCTION on the whole cluster, as part of the barrier command. Returns its reply.
-pub(crate) async fn run(
+/// Runs SCRIPT KILL or FUNCTION KILL on all nodes. While a script runs that does not count as busy yet, the nodes are asked again.
+pub(super) async fn kill(shared: &ConnectionState, scope: KillScope) -> Result<BytesMut, Error> {
+    let sent_ms = clock::boot_millis();
+    loop {
+        // The margin allows for clocks that count whole milliseconds, and that differ slightly between nodes.
+        let waited_ms = (clock::boot_millis() - sent_ms).saturating_sub(KILL_POLL_MS);
+        let request = KillScripts { scope, waited_ms };
+        let local = request.run(&shared.node);
+        let others = shared.peers().broadcast(&request).await;
+        match others.into_iter().fold(local, KillOutcome::max) {
+            KillOutcome::BelowThreshold => {
+                tokio::time::sleep(Duration::from_millis(KILL_POLL_MS)).await
+            }
+            outcome => break outcome.check()?,
+        }
+    }
+    let mut out = BytesMut::new();
+    Reply::new(&mut out, Version::default()).ok();
+    Ok(out)
+}
+
+/// Runs SCRIPT EXISTS, after it has fetched from the other nodes those scripts that this node does not have.
+pub(super) async fn exists(
     shared: &ConnectionState,
     spec: &'static Spec,
     args: Args<'_>,
 ) -> Result<BytesMut, Error> {
+    let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
+    let _scripts = scripts::fetch(&shared.node, sha1s).await;
+    local::run_on_connection(shared, spec, args).await
+}
+
+/// Runs SCRIPT LOAD: checks the script, and stores it on all nodes.
+pub(super) async fn load(shared: &ConnectionState, args: Args<'_>) -> Result<BytesMut, Error> {
     let node = &shared.node;
-    match spec.name {
-        _ if FunctionChange::is_made_by(spec) => functions::change(shared, spec, args).await,
-        "function|stats" => Ok(functions::stats(shared).await),
-        "script|kill" | "function|kill" => {
-            let scope = match spec.name {
-                "function|kill" => KillScope::Functions,
-                _ if annulet_commands::is_kill_forced(args)? => KillScope::Forced,
-                _ => KillScope::Scripts,
-            };
-            let sent_ms = clock::boot_millis();
-            loop {
-                // The clocks count whole milliseconds, and may differ by some.
-                let waited_ms = (clock::boot_millis() - sent_ms).saturating_sub(KILL_POLL_MS);
-                let request = KillScripts { scope, waited_ms };
-                let local = request.run(node);
-                let others = shared.peers().broadcast(&request).await;
-                match others.into_iter().fold(local, KillOutcome::max) {
-                    KillOutcome::BelowThreshold => {
-                        tokio::time::sleep(Duration::from_millis(KILL_POLL_MS)).await
-                    }
-                    outcome => break outcome.check()?,
-                }
-            }
-            let mut out = BytesMut::new();
-            Reply::new(&mut out, Version::default()).ok();
-            Ok(out)
-        }
-        "script|exists" => {
-            let sha1s = args.iter().skip(2).filter_map(Sha1::from_hex).collect();
-            let _scripts = scripts::fetch(node, sha1s).await;
-            local::run_on_connection(shared, spec, args).await
-        }
-        "script|load" => {
-            compile(node, args.at(2)).await?;
-            let sha1 = node.scripts.cache.insert(args.at(2), true)?.sha1();
-            if let Some(cached) = node.scripts.cache.find(sha1) {
-                shared.peers().broadcast(&StoreScript(ScriptText::of(&cached))).await;
-            }
-            let mut out = BytesMut::new();
-            Reply::new(&mut out, Version::default()).bulk(sha1.to_string().as_bytes());
-            Ok(out)
-        }
-        name => {
-            let reply = local::run_on_connection(shared, spec, args).await?;
-            if name == "script|flush" {
-                shared.peers().broadcast(&FlushScripts).await;
-            }
-            Ok(reply)
-        }
+    compile(node, args.at(2)).await?;
+    let sha1 = node.scripts.cache.insert(args.at(2), true)?.sha1();
+    if let Some(cached) = node.scripts.cache.find(sha1) {
+        shared.peers().broadcast(&StoreScript(ScriptText::of(&cached))).await;
     }
+    let mut out = BytesMut::new();
+    Reply::new(&mut out, Version::default()).bulk(sha1.to_string().as_bytes());
+    Ok(out)
+}
+
+/// Runs SCRIPT FLUSH on this node, and then on all other nodes.
+pub(super) async fn flush(
+    shared: &ConnectionState,
+    spec: &'static Spec,
+    args: Args<'_>,
+) -> Result<BytesMut, Error> {
+    let reply = local::run_on_connection(shared, spec, args).await?;
+    shared.peers().broadcast(&FlushScripts).await;
+    Ok(reply)
 }
 
 /// Checks that a text is Lua. A long one is compiled on a background thread, until this future is dropped.

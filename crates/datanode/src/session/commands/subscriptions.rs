@@ -288,19 +288,9 @@ impl Subscriber {
 /// Checks whether a client with subscriptions may send this command. In RESP2 it could not distinguish replies from
 /// messages.
 pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
-    const ALLOWED: [&str; 9] = [
-        "subscribe",
-        "unsubscribe",
-        "psubscribe",
-        "punsubscribe",
-        "ssubscribe",
-        "sunsubscribe",
-        "ping",
-        "quit",
-        "reset",
-    ];
-    if session.version == Version::Resp3 || !session.is_subscribed() || ALLOWED.contains(&spec.name)
-    {
+    let is_allowed = spec.flags.contains(Flags::ALLOW_SUBSCRIBED)
+        || matches!(spec.run, Run::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_)));
+    if session.version == Version::Resp3 || !session.is_subscribed() || is_allowed {
         return Ok(());
     }
     Err(Error::Other(format!(

@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use annulet_commands::NodeCommand;
 use annulet_commands::Session;
 use annulet_commands::{Flags, Run, Spec, TrackingOptions, Transaction};
 use annulet_resp::{Args, Reply, Version};
@@ -125,7 +126,7 @@ pub(crate) fn reset_caching_flag(
     spec: Option<&Spec>,
 ) {
     session.has_caching_flag = session.has_caching_flag
-        && (is_in_transaction || spec.is_some_and(|it| it.name.starts_with("client|")));
+        && (is_in_transaction || spec.is_some_and(|it| it.flags.contains(Flags::KEEPS_CACHING)));
 }
 
 /// Applies the session's tracking options to the node.
@@ -165,7 +166,8 @@ fn track_reads(
     let mut reports_reads = false;
     let mut is_report_tracked = false;
     let mut visit = |spec: &Spec, args: Args<'_>| {
-        has_caching_flag |= spec.name == "client|caching" && mode.accepts_caching(args.at(2));
+        has_caching_flag |=
+            spec.node_command() == Some(NodeCommand::Caching) && mode.accepts_caching(args.at(2));
         let is_tracked = mode.tracks_read(has_caching_flag);
         let is_read = spec.flags.contains(Flags::READ);
         let may_block = queue.is_none() && matches!(blocking::timeout(spec, args), Ok(Some(_)));

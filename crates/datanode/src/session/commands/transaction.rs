@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use annulet_commands::NodeCommand;
 use annulet_commands::{
     CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode, PubSub,
     Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
@@ -17,6 +18,7 @@ use annulet_resp::{Args, Error, OwnedArgs, Reply, Version, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::keyless::Placement;
 use super::monitor;
 use super::transaction_queue::{PARTS, QueuedCommand, TransactionQueue, queued};
 use super::transaction_split::SplitCommand;
@@ -47,7 +49,7 @@ const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Whether a command runs at once also after MULTI.
 pub(crate) fn runs_at_once(spec: &Spec) -> bool {
-    matches!(spec.name, "reset" | "quit")
+    matches!(spec.node_command(), Some(NodeCommand::Reset | NodeCommand::Quit))
 }
 
 /// The transaction state of one connection.
@@ -280,10 +282,7 @@ async fn finish(
                             "ERR not run: the replies of the transaction take too much memory";
                         Err(Error::Other(text.to_owned()))
                     }
-                    _ if info::needs_other_nodes(shared.mode, spec, args) => {
-                        Ok(info::run(shared, args, version).await)
-                    }
-                    _ => keyless::run(shared, spec, args).await,
+                    _ => keyless::run(shared, spec, args, version, Placement::InTransaction).await,
                 };
                 let bytes = outcome
                     .unwrap_or_else(|error| crate::session::connection::state::encode(&error));

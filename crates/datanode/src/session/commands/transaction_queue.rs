@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use annulet_commands::Flags;
+use annulet_commands::NodeCommand;
 use annulet_commands::{
     CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode, PubSub,
     Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
@@ -140,7 +142,8 @@ impl TransactionQueue {
             let text = "ERR FCALL cannot follow a change of functions in a transaction; send FUNCTION before MULTI";
             return Err(Error::Other(text.to_owned()));
         }
-        let loaded = (spec.name == "script|load").then(|| ScriptSource::Text(args.at(2)));
+        let loaded = (spec.node_command() == Some(NodeCommand::ScriptLoad))
+            .then(|| ScriptSource::Text(args.at(2)));
         match ScriptSource::of(spec, args).or(loaded) {
             Some(ScriptSource::Text(text)) => {
                 let is_new = self.flushes_scripts || cache.find_text(text).is_none();
@@ -162,7 +165,9 @@ impl TransactionQueue {
                 // The lookup marks the script as recently used, so that it stays in the cache.
                 None => drop(cache.find(sha1)),
             },
-            None if spec.name == "script|flush" && is_script_flush(args) => {
+            None if spec.node_command() == Some(NodeCommand::ScriptFlush)
+                && is_script_flush(args) =>
+            {
                 self.flushes_scripts = true;
                 self.new_scripts.clear();
             }
@@ -283,14 +288,14 @@ fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
 pub(super) fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     let Request { spec, args, db, .. } = request;
     check_in_transaction(spec)?;
-    if let Run::Session(_) | Run::Transaction(_) = spec.run {
-        return match spec.name {
-            "select" | "auth" | "hello" | "client|tracking" => Err(Error::Other(format!(
+    if let Run::Session(_) | Run::Node(..) | Run::Transaction(_) = spec.run {
+        if spec.flags.contains(Flags::BEFORE_MULTI) {
+            return Err(Error::Other(format!(
                 "ERR {} cannot be part of a transaction; send it before MULTI",
                 spec.name.replace('|', " ").to_ascii_uppercase()
-            ))),
-            _ => Ok(QueuedCommand::Session(spec, args.to_owned())),
-        };
+            )));
+        }
+        return Ok(QueuedCommand::Session(spec, args.to_owned()));
     }
     let mut bytes = BytesMut::new();
     request.write(&mut bytes);

@@ -6,7 +6,9 @@ use std::rc::Rc;
 use annulet_commands::{Group, Run};
 use annulet_net::clock;
 use annulet_resp::Reply;
+use annulet_resp::{Args, Version};
 use annulet_ring::{NodeRef, Slot, SlotSet};
+use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::local;
@@ -26,51 +28,51 @@ const ANSWER_MS_MAX: u64 = 350;
 const PAUSE_MS: u64 = 10;
 
 /// Runs WAIT on an idle connection.
-pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
-    barrier::spawn(shared, request, async |shared, command, out| {
-        let args = command.args.as_args();
-        // The command itself only checks its arguments.
-        local::run_on_connection(shared, command.head.spec, args).await?;
-        let wanted = number(args.at(1)).unwrap_or(0);
-        let deadline = deadline_of(args.at(2));
-        let count = async |slots: &SlotSet| {
-            let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
-            CopyCounts { owners: 0, replicas: count_replicas(shared, slots, budget_ms).await }
-        };
-        let counts = wait(
-            shared,
-            &shared.writes.unconfirmed,
-            CopyCounts { owners: 0, replicas: wanted },
-            deadline,
-            count,
-        )
-        .await;
-        Reply::new(out, command.head.version).integer(counts.replicas as i64);
-        Ok(())
-    });
+pub(super) async fn for_replicas(
+    shared: &ConnectionState,
+    args: Args<'_>,
+    version: Version,
+) -> BytesMut {
+    let mut out = BytesMut::new();
+    let wanted = number(args.at(1)).unwrap_or(0);
+    let deadline = deadline_of(args.at(2));
+    let count = async |slots: &SlotSet| {
+        let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
+        CopyCounts { owners: 0, replicas: count_replicas(shared, slots, budget_ms).await }
+    };
+    let counts = wait(
+        shared,
+        &shared.writes.unconfirmed,
+        CopyCounts { owners: 0, replicas: wanted },
+        deadline,
+        count,
+    )
+    .await;
+    Reply::new(&mut out, version).integer(counts.replicas as i64);
+    out
 }
 
 /// Runs WAITAOF on an idle connection of a node with a data directory.
-pub(crate) fn spawn_waitaof(shared: &Rc<ConnectionState>, request: Request<'_>) {
-    barrier::spawn(shared, request, async |shared, command, out| {
-        let args = command.args.as_args();
-        // The command itself only checks its arguments.
-        local::run_on_connection(shared, command.head.spec, args).await?;
-        let wanted = CopyCounts {
-            owners: number(args.at(1)).unwrap_or(0),
-            replicas: number(args.at(2)).unwrap_or(0),
-        };
-        let deadline = deadline_of(args.at(3));
-        let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, async |slots| {
-            count_synced(shared, slots, deadline).await
-        })
-        .await;
-        let mut reply = Reply::new(out, command.head.version);
-        reply.array(2);
-        reply.integer(counts.owners as i64);
-        reply.integer(counts.replicas as i64);
-        Ok(())
-    });
+pub(super) async fn for_disks(
+    shared: &ConnectionState,
+    args: Args<'_>,
+    version: Version,
+) -> BytesMut {
+    let mut out = BytesMut::new();
+    let wanted = CopyCounts {
+        owners: number(args.at(1)).unwrap_or(0),
+        replicas: number(args.at(2)).unwrap_or(0),
+    };
+    let deadline = deadline_of(args.at(3));
+    let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, async |slots| {
+        count_synced(shared, slots, deadline).await
+    })
+    .await;
+    let mut reply = Reply::new(&mut out, version);
+    reply.array(2);
+    reply.integer(counts.owners as i64);
+    reply.integer(counts.replicas as i64);
+    out
 }
 
 /// The copies that have all writes of a connection, in the slot with the fewest.

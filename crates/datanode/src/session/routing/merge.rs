@@ -32,6 +32,7 @@ impl MergedReply {
             | Run::Keys(_)
             | Run::Blocking(_)
             | Run::Session(_)
+            | Run::Node(..)
             | Run::Slots { .. }
             | Run::Scan
             | Run::Transaction(_)

@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(3),
     keys: Keys::None,
     flags: OWN_FLAGS,
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::Caching, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -21,8 +21,8 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Connection,
     arity: Arity::AtLeast(3),
     keys: Keys::None,
-    flags: OWN_FLAGS.and(Flags::ADMIN),
-    run: Run::Session(run),
+    flags: OWN_FLAGS.and(Flags::ADMIN).and(Flags::AFTER_EARLIER_REPLIES).and(Flags::NEEDS_CLUSTER),
+    run: Run::Node(NodeCommand::Deferred, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -23,8 +23,8 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Connection,
     arity: Arity::AtLeast(3),
     keys: Keys::None,
-    flags: OWN_FLAGS,
-    run: Run::Session(run),
+    flags: OWN_FLAGS.and(Flags::AFTER_EARLIER_REPLIES).and(Flags::BEFORE_MULTI),
+    run: Run::Node(NodeCommand::Tracking, run),
 };
 
 /// Most prefixes of one connection, and their total length in bytes. Every node stores them.

@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::None,
     flags: OWN_FLAGS.and(Flags::ADMIN),
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::Unblock, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

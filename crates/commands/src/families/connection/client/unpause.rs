@@ -15,8 +15,8 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Connection,
     arity: Arity::Exactly(2),
     keys: Keys::None,
-    flags: OWN_FLAGS.and(Flags::ADMIN),
-    run: Run::Session(run),
+    flags: OWN_FLAGS.and(Flags::ADMIN).and(Flags::NEEDS_CLUSTER),
+    run: Run::Node(NodeCommand::Unpause, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

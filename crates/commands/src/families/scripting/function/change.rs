@@ -40,8 +40,8 @@ impl FunctionChange {
     /// When an argument or a library is not valid.
     pub fn parse(spec: &Spec, args: Args<'_>, cpu_micros: fn() -> u64) -> Result<Self, Error> {
         let error = |text: &str| Err(Error::Other(format!("ERR {text}")));
-        match (spec.name, args.len()) {
-            ("function|load", count) => {
+        match (spec.node_command(), args.len()) {
+            (Some(NodeCommand::FunctionLoad), count) => {
                 let mut options = args.iter().take(count - 1).skip(2);
                 if let Some(word) = options.find(|it| !it.eq_ignore_ascii_case(b"replace")) {
                     return error(&format!("Unknown option given: {}", printable(word)));
@@ -53,7 +53,7 @@ impl FunctionChange {
                     if count > 3 { ReplacePolicy::Always } else { ReplacePolicy::Never },
                 ))
             }
-            ("function|restore", ..=4) => {
+            (Some(NodeCommand::FunctionRestore), ..=4) => {
                 let loaded = || load_libraries(args.at(2), cpu_micros);
                 match &*args.get(3).unwrap_or(b"append").to_ascii_lowercase() {
                     b"append" => Ok(Self::Restore(loaded()?, ReplacePolicy::Never)),
@@ -64,13 +64,15 @@ impl FunctionChange {
                     ),
                 }
             }
-            ("function|delete", _) => {
+            (Some(NodeCommand::FunctionDelete), _) => {
                 Ok(Self::Delete(String::from_utf8_lossy(args.at(2)).into_owned()))
             }
-            ("function|flush", _) if is_flush(args) => {
+            (Some(NodeCommand::FunctionFlush), _) if is_flush(args) => {
                 Ok(Self::ReplaceAll(FunctionLibraries::default()))
             }
-            ("function|flush", 3) => error("FUNCTION FLUSH only supports SYNC|ASYNC option"),
+            (Some(NodeCommand::FunctionFlush), 3) => {
+                error("FUNCTION FLUSH only supports SYNC|ASYNC option")
+            }
             _ => error(&format!(
                 "unknown subcommand or wrong number of arguments for '{}'. Try FUNCTION HELP.",
                 printable(args.at(1))

@@ -21,7 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(3),
     keys: Keys::None,
     flags: ACL_FLAGS.and(Flags::ADMIN),
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::ChangeUsers, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -14,7 +14,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(2),
     keys: Keys::None,
     flags: ACL_FLAGS.and(Flags::ADMIN),
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::ChangeUsers, run),
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

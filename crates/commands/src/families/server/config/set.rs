@@ -24,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::AtLeast(4),
     keys: Keys::None,
     flags: CONFIG_FLAGS,
-    run: Run::Session(run),
+    run: Run::Node(NodeCommand::Deferred, run),
 };
 
 /// Settings that Redis never changes at run time.

@@ -27,7 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let position = GroupPosition::parse(args, &SPEC)?;
+    let position = GroupPosition::parse(args, false)?;
     let key = args.at(2);
     let group = args.at(3);
     super::check_group(cx, key, group)?;
