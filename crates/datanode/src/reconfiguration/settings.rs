@@ -226,8 +226,10 @@ impl ConfigChange {
                     (Mode::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
                     _ => name,
                 };
-                let setting = parse_into(&mut Config::default(), node, meant, &text)
-                    .map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
+                let setting =
+                    parse_into(&mut Config::default(), node, meant, &text).map_err(|reason| {
+                        Error::ConfigSet { name: name.into(), reason: reason.to_string() }
+                    })?;
                 Ok((setting.name().to_owned(), text))
             });
         change.values.append(&mut checked.collect::<Result<_, Error>>()?);
@@ -299,30 +301,51 @@ pub(super) fn apply_functions(node: &Node, settings: &Settings) {
     node.scripts.cache.set_functions(libraries);
 }
 
+/// Why a setting of a running node does not take a new value. The texts are worded as in Redis.
+#[derive(Debug, thiserror::Error)]
+enum SettingRefusal {
+    #[error("can't set immutable config")]
+    Immutable,
+    #[error(
+        "the path cannot change while a node runs; replace the file, which is reloaded within a second"
+    )]
+    TlsPath,
+    /// The setting's parser has refused the value, and has given this reason.
+    #[error("{0}")]
+    InvalidValue(String),
+    #[error(
+        "The operating system is not able to handle the specified number of clients, try with {ceiling}"
+    )]
+    TooManyClients { ceiling: usize },
+}
+
+impl SettingRefusal {
+    fn invalid(reason: impl std::fmt::Display) -> Self {
+        Self::InvalidValue(reason.to_string())
+    }
+}
+
 /// Parses a new value of a mutable setting into `config`, and returns the setting. [`DEFAULT`] is the value with which
-/// the node was started. The error is worded as in Redis; `config` must be discarded after one.
+/// the node was started. After an error the caller must discard `config`.
 fn parse_into(
     config: &mut Config,
     node: &Node,
     name: &str,
     text: &str,
-) -> Result<&'static Setting<Config>, String> {
+) -> Result<&'static Setting<Config>, SettingRefusal> {
     let setting = Config::setting(name).filter(|setting| apply_hook(setting).is_some());
     let setting = setting.ok_or(match name {
-        "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => {
-            "the path cannot change while a node runs; replace the file, which is reloaded within a second"
-        }
-        _ => "can't set immutable config",
+        "tls-cert-file" | "tls-key-file" | "tls-ca-cert-file" => SettingRefusal::TlsPath,
+        _ => SettingRefusal::Immutable,
     })?;
     if text.eq_ignore_ascii_case(DEFAULT) {
-        return (setting.set)(config, &(setting.get)(&node.settings.initial)).map(|()| setting);
+        let initial = (setting.get)(&node.settings.initial);
+        return (setting.set)(config, &initial).map(|()| setting).map_err(SettingRefusal::invalid);
     }
-    (setting.set)(config, text)?;
+    (setting.set)(config, text).map_err(SettingRefusal::invalid)?;
     let ceiling = node.clients.ceiling();
     if setting.name() == "maxclients" && config.maxclients > ceiling {
-        return Err(format!(
-            "The operating system is not able to handle the specified number of clients, try with {ceiling}"
-        ));
+        return Err(SettingRefusal::TooManyClients { ceiling });
     }
     Ok(setting)
 }

@@ -157,8 +157,16 @@ pub(crate) fn read_file(users: &Users, path: &Path) -> Result<Users, String> {
         .map_err(|error| format!("{}:{error}", path.display()))
 }
 
+/// ACL SAVE has failed to write the file.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write the ACL file {path:?}: {error}")]
+pub(crate) struct AclSaveError {
+    path: std::path::PathBuf,
+    error: std::io::Error,
+}
+
 /// Replaces an ACL file atomically, with one that only its owner can read. Blocks.
-pub(crate) fn write_file(users: &Users, path: &Path) -> Result<(), String> {
+pub(crate) fn write_file(users: &Users, path: &Path) -> Result<(), AclSaveError> {
     let text: String = users.iter().map(|user| user.describe() + "\n").collect();
     // Several nodes may share the file.
     let temporary = path.with_added_extension(format!("{:x}.tmp", annulet_net::random::u64()));
@@ -171,6 +179,6 @@ pub(crate) fn write_file(users: &Users, path: &Path) -> Result<(), String> {
     };
     write().map_err(|error| {
         let _ = fs::remove(&temporary);
-        format!("cannot write the ACL file {path:?}: {error}")
+        AclSaveError { path: path.to_owned(), error }
     })
 }

@@ -45,13 +45,15 @@ pub(crate) async fn access_file(
     };
     let users = node.acl.users();
     let done = task::spawn_on_disk(move || match action {
-        AclFileAction::Load => {
-            acl::read_file(&users, &path).map(|it| Some(ConfigChange::of_users(&it)))
-        }
-        AclFileAction::Save => acl::write_file(&users, &path).map(|()| None),
+        AclFileAction::Load => acl::read_file(&users, &path)
+            .map(|it| Some(ConfigChange::of_users(&it)))
+            .map_err(file_error),
+        AclFileAction::Save => acl::write_file(&users, &path).map(|()| None).map_err(file_error),
     });
-    done.await
-        .map_err(|it| it.to_string())
-        .flatten()
-        .map_err(|reason| Error::Other(format!("ERR {reason}; no user was changed")))
+    done.await.map_err(file_error)?
+}
+
+/// Returns the reply to an ACL LOAD or ACL SAVE that has failed.
+fn file_error(reason: impl std::fmt::Display) -> Error {
+    Error::Other(format!("ERR {reason}; no user was changed"))
 }
