@@ -2,11 +2,14 @@
 //!
 //! Every rule is a function from files to findings, so that each is tested with files that break it.
 
+mod command_names;
 mod imports;
 mod layers;
+mod modules;
 mod names;
 mod paths;
 mod source;
+mod structure;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -83,10 +86,12 @@ fn check(files: &[File]) -> Vec<Finding> {
             text::check_source(&source, &mut findings);
             imports::check_source(&source, &mut findings);
             names::check_rules(&source, &rules, &mut findings);
+            command_names::check_source(&source, &mut findings);
             public_types.add(&source, &mut findings);
         }
     }
     layers::check(files, &mut findings);
+    structure::check(files, &mut findings);
     findings.sort();
     findings.dedup();
     findings
