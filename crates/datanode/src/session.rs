@@ -1,20 +1,27 @@
-//! One client connection. It stays on one worker, so its state needs no lock.
+//! Serves the connections of clients. Each connection stays on one worker thread, so its state needs no lock.
 //!
-//! The loop in this file reads, runs a [`batch`] of requests, and writes. [`dispatch`] sends each request one of three ways:
+//! The loop in this file reads requests, runs a [`batch`] of them, and writes the replies. [`dispatch`] starts each request in
+//! one of three ways:
 //!
-//! 1. **At once**: a command without keys, or one whose slots this node owns and can use now.
-//! 2. **Queued** by slot ([`order`]), while later requests on other slots go on. From there it runs here after all, is
-//!    [forwarded](forward) to the owner, [split] by owner, or [offloaded](offload).
-//! 3. **As a [barrier]**, a task during which no other request of the connection starts: [blocking] commands, [scan],
-//!    [`scatter_gather`], [wait], [watch], and a [transaction] that needs this node, too.
+//! 1. **At once.** This is the common case: a command without keys, or a command whose slots this node owns and can use now.
+//! 2. **Queued by slot** ([`connection::order`]), while later requests on other slots go on. A queued command later runs on this
+//!    node, is forwarded to the owner of its slot, is split between several owners, or is offloaded to a background thread
+//!    ([`routing`]).
+//! 3. **As a [barrier]**, which is a task during which no other request of the connection starts. Examples are BLPOP, SCAN, WAIT
+//!    and WATCH ([`commands`]).
 //!
-//! Invariants
-//! - Replies leave in the order of their requests ([`replies`]).
-//! - The commands of one slot run in the order in which they were sent, however often its owner changes.
-//! - A write that may have run is never run again: it is [deduplicated](failover), or the client gets `-INDETERMINATE`.
-//! - A reply that a failover could undo is [held](held_replies).
-//! - A client may close without reading its replies: its writes still run. Once it is known to be gone they end at the first
-//!   that [may pop](annulet_commands::Spec::may_pop) or has to wait for its slot.
+//! The modules import in one direction: [`batch`], [`dispatch`], [`commands`], [`routing`], [`barrier`], [`connection`],
+//! [`retry`].
+//!
+//! # Invariants
+//!
+//! - Replies leave in the order of their requests ([`connection::replies`]).
+//! - The commands of one slot run in the order in which they were sent, however often the slot changes its owner.
+//! - A write that may have run never runs again. Either its retry is [deduplicated](connection::failover), or the client gets
+//!   `-INDETERMINATE`.
+//! - A reply that a failover could undo is [held](connection::held_replies) until that is no longer possible.
+//! - A client may close its connection without reading its replies, and its writes still run. Once the client is known to be
+//!   gone, its requests end at the first one that [may pop](annulet_commands::Spec::may_pop) or that has to wait for its slot.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod accept;
@@ -53,28 +60,29 @@ use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
 
-/// Commands of one connection that may wait for a slot or another node; above it no further request runs.
+/// A connection starts no further request while this many of its commands wait for a slot or for another node.
 const WAITING_COMMANDS_MAX: usize = 1024;
-/// Bytes of the commands of one connection that may wait; above it no further request runs.
+/// A connection starts no further request while the requests of its waiting commands take this many bytes.
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Bytes of requests that are read while a command of the connection waits for a slot or another node.
+/// While a connection cannot start its next request, it reads ahead at most this many bytes of further requests.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
-/// Replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`] while the buffers of all clients take much of their limit, so that
-/// requests wait in the sockets and no client is closed for them.
+/// This lower limit replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`] while the buffers of all clients together are
+/// close to their limit. Requests then stay in the sockets, so that no client has to be disconnected because of them.
 const REQUEST_BYTES_SHORT: usize = 32 * 1024;
-/// How often the buffers of a connection are measured while they share values with other holders, which may drop them.
+/// The interval at which a connection measures its buffers while they share values with other holders. When the other holders
+/// drop a value, its memory counts for this connection.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the client may take no bytes of the last replies before a connection is closed.
+/// A closing connection is dropped when its client has read nothing of the remaining replies for this long.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
-/// Batches that run before other connections of the worker get their turn.
+/// A connection yields to the worker's other connections after this many batches.
 const BATCHES_PER_TURN: usize = 16;
-/// The time after which other connections get their turn even after fewer batches, in microseconds.
+/// A connection also yields to the worker's other connections after this many microseconds, even if it has run fewer batches.
 const TURN_MICROS_MAX: u64 = 5000;
 
 /// Serves one client until its connection ends.
 pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream: TcpStream) {
     let node = &acceptor.node;
-    // A block, because the future would keep room for its variables even after they have moved.
+    // Without this block, the future would keep room for these variables even after they have moved.
     let mut main_loop = {
         // Boxed, so that an idle connection does not keep the memory of its handshake.
         let Some(AcceptedClient { session, record, stream }) =
@@ -120,7 +128,7 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
     node.pubsub.broker.remove_client(id);
 }
 
-/// Returns the limits for requests, which are lower before authentication.
+/// Returns the limits on the size of a request. They are lower for a client that has not authenticated.
 fn limits(session: &Session) -> Limits {
     if session.authenticated { Limits::default() } else { Limits::unauthenticated() }
 }
@@ -154,7 +162,8 @@ struct ConnectionLoop {
 }
 
 impl ConnectionLoop {
-    /// By reference: a future that owns the connection would hold it twice.
+    /// Runs the loop until the connection ends. It takes `self` by reference, because a future that owned the state would need
+    /// room for two copies of it.
     async fn run(&mut self) {
         // The registry wakes this task when the connection is to end.
         std::future::poll_fn(|cx| {
@@ -239,21 +248,21 @@ impl ConnectionLoop {
         self.finish().await;
     }
 
-    /// Returns whether requests that were received may still write. Those of a client with more unread replies than the kernel
-    /// buffers do not count: backpressure may have left any number of them in the input.
+    /// Returns whether the client may have sent writes that have not run yet. It returns false if the client has more unread
+    /// replies than the kernel buffers, because backpressure may then have left any number of requests in the input.
     fn has_writes_left(&self) -> bool {
         self.connection.socket.unsent_bytes() == 0
             && (self.connection.has_written || !self.connection.socket.input.is_empty())
     }
 
-    /// Returns whether the client is owed no reply and no message.
+    /// Returns whether all replies and all pub/sub messages have been sent to the client.
     fn has_sent_all(&self) -> bool {
         self.connection.shared.is_idle()
             && self.connection.socket.unsent_bytes() == 0
             && !self.dispatcher.subscriber.has_messages(&self.connection)
     }
 
-    /// Closes the connection after its last reply.
+    /// Closes the connection after its last reply has been sent.
     async fn finish(&mut self) {
         match self.connection.record.lingers() {
             true => Box::pin(self.connection.socket.linger()).await,
@@ -262,15 +271,15 @@ impl ConnectionLoop {
         self.count();
     }
 
-    /// Drops the requests of a closing connection that will not run. Returns whether to read on: some clients read
-    /// replies only after they have sent all of their requests.
+    /// Discards the requests that a closing connection has received and will not run. Returns whether the socket should still be
+    /// read, because some clients read their replies only after they have sent all of their requests.
     fn discard_input(&mut self) -> bool {
         self.connection.socket.input.clear();
         self.parser = RequestParser::new(limits(&self.connection.session));
         self.connection.record.lingers()
     }
 
-    /// Returns how long the connection may still stay without authentication; `None` for an authenticated one.
+    /// Returns how much time the client has left to authenticate, or `None` if it has authenticated.
     fn auth_time_left(&mut self) -> Option<Duration> {
         if self.connection.session.authenticated {
             self.auth_deadline_ms = None;
@@ -283,8 +292,8 @@ impl ConnectionLoop {
         Some(Duration::from_millis(until_ms.saturating_sub(now_ms)))
     }
 
-    /// Returns how long the connection may wait without traffic. As in Redis there is no limit for subscribers and for
-    /// clients that wait for a command, such as BLPOP.
+    /// Returns how long the connection may stay without traffic before it is closed, or `None` for no limit. As in Redis, there
+    /// is no limit for subscribers, or for clients that wait for a command such as BLPOP.
     fn idle_timeout(&self) -> Option<Duration> {
         (self.idle_timeout_s > 0
             && self.connection.shared.is_idle()
@@ -292,7 +301,8 @@ impl ConnectionLoop {
         .then(|| Duration::from_secs(self.idle_timeout_s.into()))
     }
 
-    /// Waits until bytes were received or sent, a waiting command has finished, or the connection is to end.
+    /// Waits until bytes were received or sent, a waiting command has finished, or the connection has to close. The socket is
+    /// read only if `read` is true.
     async fn wait(&mut self, read: bool) -> io::Result<IoOutcome> {
         while self.connection.socket.is_sharing() {
             let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
@@ -349,7 +359,8 @@ impl ConnectionLoop {
         turn
     }
 
-    /// Whether the next request may run: there is room for its reply, and for the request if it has to wait.
+    /// Returns whether the next request may start. There must be room for its reply, and room for the request itself in case it
+    /// has to wait.
     #[inline(always)]
     fn has_room(&self) -> bool {
         let bytes_fit = |bytes| self.may_buffer(bytes, WAITING_BYTES_MAX);
@@ -357,14 +368,15 @@ impl ConnectionLoop {
             && self.connection.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
     }
 
-    /// Whether more requests may be added to `bytes` of them that cannot run yet.
+    /// Returns whether the connection may buffer more requests that cannot run yet, when it already holds `bytes` of them.
+    /// `bytes_max` is the limit while the node has enough memory for client buffers.
     #[inline(always)]
     fn may_buffer(&self, bytes: usize, bytes_max: usize) -> bool {
         bytes < REQUEST_BYTES_SHORT
             || bytes < bytes_max && !self.connection.shared.node.clients.is_memory_short()
     }
 
-    /// Whether requests are read although they cannot run yet.
+    /// Returns whether the socket should be read now. Within limits, requests are read even while they cannot start.
     fn may_read(&self, has_room: bool) -> bool {
         if has_room && !self.must_wait {
             return true;
@@ -382,7 +394,7 @@ impl ConnectionLoop {
                 ))
     }
 
-    /// Reports a change in the memory of the buffers to the registry of clients.
+    /// Measures the memory of the connection's buffers, and reports a change to the registry of clients.
     fn measure(&mut self) {
         let bytes = self.connection.socket.memory_bytes()
             + self.parser.memory_bytes()
@@ -411,8 +423,8 @@ impl ConnectionLoop {
         }
     }
 
-    /// Tells a client why its connection is closed to free memory, if possible: after a part of a reply the error would
-    /// be read as its rest.
+    /// Closes a connection that was evicted to free memory, and tells the client why. The error is left out while replies are
+    /// outstanding, because the client would take it for a part of them.
     async fn close_evicted(&mut self) {
         self.connection.socket.input = BytesMut::new();
         if self.connection.socket.unsent_bytes() > 0 || !self.connection.shared.is_idle() {
@@ -424,7 +436,8 @@ impl ConnectionLoop {
         self.connection.socket.finish().await;
     }
 
-    /// Runs the requests in the input, batch by batch, and writes the replies. True: there is more to do at once.
+    /// Runs the requests in the input buffer batch by batch, and writes their replies. Returns true if the connection's turn has
+    /// ended while there is more to do.
     fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
         self.must_wait = false;
         // No request may run behind a blocking command that was cancelled without a reply.
@@ -483,7 +496,7 @@ impl ConnectionLoop {
         Ok(true)
     }
 
-    /// Adds up the counters, and updates the fields that CLIENT LIST shows if they have changed.
+    /// Adds the connection's counters to the node's statistics, and updates the fields that CLIENT LIST shows.
     fn count(&mut self) {
         let IoCounters { reads, input_bytes, writes, output_bytes } =
             std::mem::take(&mut self.connection.socket.traffic);

@@ -1,9 +1,8 @@
 //! Runs a command that needs spilled values. They are read on another thread while its slots serve other clients, and stay pinned
 //! until it has run.
 
-use annulet_commands::Flags;
 use annulet_commands::{
-    CommandTable, EXEC_PARTS, Spec, load_limit_bytes, resolve_checked, visit_requests,
+    CommandTable, EXEC_PARTS, Flags, Spec, load_limit_bytes, resolve_checked, visit_requests,
 };
 use annulet_net::clock;
 use annulet_resp::{Args, Reply};

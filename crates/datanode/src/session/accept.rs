@@ -1,4 +1,4 @@
-//! A client connection before its first request: protected mode, `maxclients`, and the TLS handshake.
+//! Admits a new client connection. It checks protected mode and `maxclients`, and performs the TLS handshake.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -18,10 +18,11 @@ use crate::state::clients::{BufferUsage, Client};
 use crate::state::stats;
 use crate::util::socket::Socket;
 
-/// Refused connections of one port that may be in their TLS handshake, after which they get the error.
+/// At most this many refused connections per port may be in their TLS handshake at once. A refused client needs the handshake in
+/// order to read the error.
 const REFUSED_HANDSHAKES_MAX: usize = 32;
 
-/// Admits the connections of one client port.
+/// Admits the connections that arrive at one client port.
 pub(crate) struct ClientAcceptor {
     pub(super) node: Arc<Node>,
     pub(super) mode: Mode,
@@ -29,7 +30,7 @@ pub(crate) struct ClientAcceptor {
     refusal_limiter: ConnectionLimiter,
 }
 
-/// A connection that is in the registry of clients.
+/// A connection that has been admitted, and that has an entry in the registry of clients.
 pub(super) struct AcceptedClient {
     pub(super) session: Session,
     pub(super) record: Arc<Client>,
@@ -47,7 +48,8 @@ impl ClientAcceptor {
         }
     }
 
-    /// Registers a connection and performs its handshake. Returns `None` if it was refused or has ended.
+    /// Adds a connection to the registry of clients, and performs its TLS handshake. Returns `None` if the connection was
+    /// refused or has ended.
     pub(super) async fn accept(&self, stream: TcpStream) -> Option<AcceptedClient> {
         let node = &self.node;
         let text = |address: io::Result<SocketAddr>| {
@@ -92,7 +94,7 @@ impl ClientAcceptor {
         Some(AcceptedClient { session, record, stream })
     }
 
-    /// Replies with an error and closes the connection.
+    /// Sends an error to a client that is not admitted, and closes its connection.
     async fn refuse(&self, stream: TcpStream, caller: IpAddr, reason: &Error) {
         stats::add(&self.node.stats.rejected_connections, 1);
         let permit = self.refusal_limiter.acquire(caller);
@@ -103,7 +105,8 @@ impl ClientAcceptor {
         }
     }
 
-    /// Performs the TLS handshake, unless `cancelled` or the timeout comes first. Without TLS it returns at once.
+    /// Performs the TLS handshake, or returns at once if TLS is off. Returns `None` if the handshake fails or times out, or if
+    /// `cancelled` completes first.
     async fn handshake(
         &self,
         stream: TcpStream,

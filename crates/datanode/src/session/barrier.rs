@@ -1,4 +1,8 @@
-//! Runs a command as a barrier: in a task of its own, while no other request of the connection runs.
+//! Runs a command as a barrier. A barrier is a task of its own, and no further request of the connection starts until it has
+//! ended.
+//!
+//! Commands that wait, or that ask other nodes in several steps, run in this way. Their code can then use `.await` freely, and
+//! does not have to consider later requests of the same connection.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,18 +19,19 @@ use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::state::stats::{CallReport, Timing};
 
-/// A command that runs as a barrier.
+/// A command that runs as a barrier, with the data that its task needs.
 pub(crate) struct BarrierCommand {
     pub(super) head: RequestHead,
     pub(super) args: OwnedArgs,
-    /// The index of the command's reply, which is the next one to be sent.
+    /// The place that is reserved for the command's reply in the connection's reply queue.
     pub(super) reply_index: ReplyIndex,
-    /// The reports of the command's parts. Without a time in it, that of the whole command counts.
+    /// The statistics that the parts of the command have reported. If they contain no duration, the duration of the whole
+    /// barrier is recorded.
     pub(super) report: RefCell<CallReport>,
 }
 
-/// Runs a command as a barrier, and records it. `run` writes the reply, and may send parts of it with
-/// [`ConnectionState::send_part`].
+/// Runs a command as a barrier, and records it in the statistics. The function `run` writes the reply. It may send a long reply
+/// in parts with [`ConnectionState::send_part`].
 pub(super) fn spawn<F>(shared: &Rc<ConnectionState>, request: Request<'_>, run: F)
 where
     F: AsyncFnOnce(&Rc<ConnectionState>, &BarrierCommand, &mut BytesMut) -> Result<(), Error>
@@ -40,6 +45,7 @@ where
         reply_index,
         report: RefCell::default(),
     };
+    // The flag is set before the task exists, so the loop already sees it at the next request of the same batch.
     shared.barrier.is_running.set(true);
     shared.barrier.is_writing.set(head.spec.is_write());
     shared.set_barrier_bytes(command.args.memory_bytes());
@@ -48,7 +54,7 @@ where
     tokio::task::spawn_local(async move {
         let mut out = BytesMut::new();
         let began = clock::monotonic_nanos();
-        // A change that is made in several steps would stay half applied.
+        // A change that is made in several steps goes on when the client leaves. Otherwise it would stay half applied.
         let must_complete = match head.spec.run {
             Run::Split { .. } => head.spec.is_write(),
             run => matches!(run, Run::Transaction(_)),
@@ -84,6 +90,7 @@ where
         if outcome.is_none() {
             return;
         }
+        // There is no `.await` from here on, so the loop sees the reply and the end of the barrier together.
         shared.replies.borrow_mut().fill(reply_index, &out);
         shared.barrier.is_running.set(false);
         shared.barrier.is_writing.set(false);

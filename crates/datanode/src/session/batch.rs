@@ -1,10 +1,11 @@
-//! A batch of requests: parsed together, their memory prefetched in stages, then run in order.
+//! Runs the requests that a connection has received in batches. A batch is parsed first, then the memory of its keys is
+//! prefetched, and then its requests run in order.
 //!
 //! ```text
 //! parse, row, slot -> prefetch slot | hash -> prefetch bucket | prefetch entry | run, append reply
 //! ```
-//! Each column is done for the whole batch before the next begins, so that a batch waits for its cache misses together.
-//! Prefetching for a later request just before an earlier one runs was tried, and is slower.
+//! Each stage is done for the whole batch before the next stage begins, so that the cache misses of all requests overlap.
+//! Prefetching for a later request just before an earlier one runs was measured, and is slower.
 
 use std::sync::Arc;
 
@@ -18,21 +19,20 @@ use annulet_store::KeyHash;
 use bytes::{Buf, BytesMut};
 
 use super::ConnectionLoop;
-use super::connection::request::BatchFlow;
-use super::connection::request::Request;
+use super::connection::request::{BatchFlow, Request};
 use crate::exec::run;
 use crate::node::Node;
 use crate::util::socket::BufferPool;
 
-/// The size of a batch. It is limited so that the first replies of a long pipeline are sent early.
+/// The largest number of requests in a batch. The limit lets the first replies of a long pipeline leave early.
 const BATCH_REQUESTS_MAX: usize = 64;
 
-/// After this time the rest of a batch waits for other connections of the worker, in microseconds.
+/// A batch that has run for this many microseconds is cut short, so that the worker's other connections get their turn.
 const BATCH_MICROS_MAX: u64 = 500;
-/// Requests and replies of this many bytes may have taken long.
+/// The clock is checked after a request if the request, or the batch's replies so far, have at least this many bytes.
 const LONG_BYTES_MIN: usize = 64 * 1024;
 
-/// Buffers that a connection uses while it works. Each worker has one set.
+/// The buffers that a connection borrows while it runs requests. Each worker has one set, so an idle connection needs none.
 #[derive(Default)]
 pub(crate) struct WorkerBuffers {
     pub(super) pool: BufferPool,
@@ -40,45 +40,48 @@ pub(crate) struct WorkerBuffers {
     requests: Vec<ParsedRequest>,
 }
 
-/// A parsed request.
+/// What the first stage of a batch has found out about one request.
 struct ParsedRequest {
-    /// The command's row; `None` when its name or number of arguments is wrong, or the request is [skipped](skip_reads).
+    /// The command's row in the command table. It is `None` if the name or the number of arguments is wrong, or if the request
+    /// is [skipped](skip_reads).
     spec: Option<&'static Spec>,
-    /// The slot of the command's first key.
+    /// The slot of the command's first key, if it has a key.
     slot: Option<Slot>,
-    /// The hash of that key, unless another node owns it.
+    /// The hash of the command's first key. It is `None` if there is no key, or if another node owns the key's slot.
     hash: Option<KeyHash>,
-    /// Length of the encoded request in bytes.
+    /// The length of the encoded request, in bytes.
     length: usize,
 }
 
 impl ParsedRequest {
-    /// Returns whether the clock should be read after the request has run. `replies_bytes` is the length of the batch's
-    /// replies so far.
+    /// Returns whether the request may have taken long, so that the clock should be checked after it. `replies_bytes` is the
+    /// length of the batch's replies so far.
     fn may_take_long(&self, replies_bytes: usize) -> bool {
         self.length >= LONG_BYTES_MIN
             || replies_bytes >= LONG_BYTES_MIN
             || !self.spec.is_none_or(Spec::is_short)
     }
 
-    /// Whether it begins or ends subscriptions. As in Redis, these are confirmed by messages, which are sent in any case.
+    /// Returns whether the request subscribes or unsubscribes. As in Redis, its confirmations are sent even under CLIENT REPLY
+    /// OFF.
     fn is_subscription(&self) -> bool {
         let command = self.spec.map(|spec| spec.run);
         matches!(command, Some(Run::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_))))
     }
 }
 
-/// Why no further request was parsed.
+/// The reason why the parser added no further request to a batch.
 enum BatchEnd {
-    /// The batch is full, or the last request changes how the next one has to be parsed.
+    /// The batch is full, or its last request may change how the next one has to be parsed, as AUTH does.
     Batch,
-    /// The input ends within a request, of which this many bytes are missing.
+    /// The input ends in the middle of a request. At least `missing_bytes` more bytes are needed to complete it.
     Input { missing_bytes: usize },
-    /// The next bytes are not a request.
+    /// The next bytes of the input violate the protocol.
     Error(ProtocolError),
 }
 
-/// Marks the reads of a client that is gone as skipped. Returns the index of the first request that may pop.
+/// Marks the reads in a batch as skipped, because their client is gone. It stops at the first request that may pop an element,
+/// and returns the index of that request.
 #[cold]
 fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
     for (index, request) in requests.iter_mut().enumerate() {
@@ -91,7 +94,8 @@ fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
 }
 
 impl ConnectionLoop {
-    /// Runs up to one batch of requests from the input. True: there may be more in it.
+    /// Runs at most one batch of requests from the input buffer. Returns true if the buffer may hold more requests that can run
+    /// now.
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
         if self.connection.session.closing
             || self.connection.session.slowed_down
@@ -104,7 +108,7 @@ impl ConnectionLoop {
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
-        // Taken out, since requests borrow it while the rest of the connection changes.
+        // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
         let end = self.read_batch(&input, buffers);
         run::prefetch(&node, buffers.requests.iter().filter_map(|it| it.slot.zip(it.hash)));
@@ -112,7 +116,7 @@ impl ConnectionLoop {
         let mut ran = 0;
         let mut is_over = false;
         let unsent_bytes = self.connection.socket.unsent_bytes();
-        // The batch ends when a request changes it, or the user.
+        // The choice of path holds for the whole batch, because a request that changes the user ends its batch.
         let authenticated = self.connection.session.authenticated;
         self.is_fast_path =
             self.dispatcher.allows_fast_path(&self.connection.session, &node, now_micros);
@@ -167,7 +171,8 @@ impl ConnectionLoop {
         more
     }
 
-    /// Whether the next request has to wait, or there is no room for its reply.
+    /// Returns whether the next request cannot start now, because it has to wait for earlier requests or because there is no
+    /// room for its reply.
     #[inline(always)]
     fn must_stop(&mut self) -> bool {
         if self.connection.shared.barrier.is_running.get() {
@@ -177,7 +182,7 @@ impl ConnectionLoop {
         self.must_wait || self.full
     }
 
-    /// First stage: parses requests, finds their rows and slots.
+    /// Parses the requests of one batch, and finds the command and the slot of each. This is the first stage of a batch.
     fn read_batch(&mut self, input: &[u8], buffers: &mut WorkerBuffers) -> BatchEnd {
         let keyspace = self.connection.shared.node.slots.keyspace();
         let db = self.connection.session.db;
@@ -211,7 +216,8 @@ impl ConnectionLoop {
         BatchEnd::Batch
     }
 
-    /// Handles the end of a batch. True: there may be more requests in the input.
+    /// Acts on the reason why a batch has ended, after all of its requests have run. Returns true if the input buffer may hold
+    /// more requests.
     fn after_batch(&mut self, end: BatchEnd, input: &mut BytesMut) -> bool {
         match end {
             BatchEnd::Batch => return !self.connection.session.closing,
@@ -234,7 +240,7 @@ impl ConnectionLoop {
         false
     }
 
-    /// Runs a request, and discards its reply if the client does not want it (CLIENT REPLY).
+    /// Dispatches one request. Its reply is discarded if the client has turned replies off with CLIENT REPLY.
     #[inline(always)]
     fn answer(
         &mut self,
@@ -281,8 +287,8 @@ impl ConnectionLoop {
         next
     }
 
-    /// Returns the error that the client gets. The limits before authentication are mentioned only if the client has
-    /// not authenticated.
+    /// Returns the reply to a protocol error. If the request only exceeds the lower limits that apply before authentication, the
+    /// reply says so.
     fn protocol_error_reply(&self, error: ProtocolError, input: &[u8]) -> Error {
         let is_good_otherwise = !self.connection.session.authenticated
             && RequestParser::new(Limits::default()).parse(input).is_ok();
@@ -294,7 +300,7 @@ impl ConnectionLoop {
         Error::Other(format!("ERR Protocol error: unauthenticated {what} length"))
     }
 
-    /// Answers a request whose name or number of arguments is wrong.
+    /// Replies with an error to a request that has an unknown command, or a wrong number of arguments.
     #[cold]
     fn reject_invalid(&mut self, args: Args<'_>) -> BatchFlow {
         // Resolved again to get the text of the error.
@@ -314,7 +320,7 @@ impl ConnectionLoop {
         BatchFlow::Continue
     }
 
-    /// Closes the connection of a client that speaks another protocol. It gets no reply.
+    /// Closes the connection of a client that speaks another protocol, such as HTTP. The client gets no reply.
     fn refuse_connection(&mut self, protocol: ForeignProtocol) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         if let Some(suppressed) = LOG.check() {

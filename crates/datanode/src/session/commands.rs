@@ -1,4 +1,7 @@
-//! The commands that need more than the keys of one slot. Each feature has one module.
+//! The commands and features that need more than one call on locked slots. Each feature has a module of its own.
+//!
+//! A feature that changes how later requests run, such as a transaction, keeps its state in a type of its module. The
+//! [dispatcher](super::dispatch) owns one value of each such type.
 
 pub(super) mod acl;
 pub(super) mod blocking;

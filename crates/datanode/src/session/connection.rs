@@ -27,13 +27,12 @@ use crate::state::clients::Client;
 use crate::state::stats::CallReport;
 use crate::util::socket::Socket;
 
-/// Unsent replies of one connection, above which no further request runs. Requests are still read, so that a client can
-/// send a long pipeline before it reads the first reply.
+/// A connection starts no further request while it has this many bytes of unsent replies. It still reads requests, so that a
+/// client can send a long pipeline before it reads the first reply.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Unsent replies of one connection, above which no further request runs, for clients that have not authenticated, and
-/// for all while the buffers of all clients take much of their limit. Before authentication requests are not read above
-/// it either.
+/// This lower limit replaces [`OUTPUT_BYTES_MAX`] for a client that has not authenticated. It also applies to all clients while
+/// their buffers together are close to their limit.
 const OUTPUT_BYTES_SHORT: usize = 16 * 1024;
 
 /// One client connection, as the commands that run in its loop see it.
@@ -51,7 +50,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Appends a reply behind all earlier ones.
+    /// Appends the reply that `write` writes, behind the replies to all earlier requests.
     pub(crate) fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
         let mut replies = self.shared.replies.borrow_mut();
         let version = self.session.version;
@@ -62,7 +61,8 @@ impl Connection {
         }
     }
 
-    /// Runs a command that needs no slot and does not wait, and records it.
+    /// Runs a command that needs no slot and does not wait. It appends the reply that `run` writes, or its error, and records
+    /// the command in the statistics.
     pub(crate) fn respond(
         &mut self,
         request: Request<'_>,
@@ -106,7 +106,7 @@ impl Connection {
                 && !self.shared.node.clients.is_memory_short()
     }
 
-    /// Updates the fields that CLIENT LIST shows.
+    /// Copies the fields that CLIENT LIST shows from the session to the registry of clients.
     pub(crate) fn update_record(&self) {
         let mut record = self.record.session();
         let session = &self.session;

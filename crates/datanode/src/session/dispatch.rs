@@ -1,8 +1,9 @@
-//! Decides how one request runs: at once, in the queue of its slots, or as a barrier.
+//! Decides how a request runs: at once, in the queues of its slots, or as a barrier.
 
-use annulet_commands::NodeCommand;
-use annulet_commands::{CrossDbTransfer, Flags, Group, Mode, Run, Spec, Transaction, exec_abort};
-use annulet_commands::{DenialContext, Session, with_permissions};
+use annulet_commands::{
+    CrossDbTransfer, DenialContext, Flags, Group, Mode, NodeCommand, Run, Session, Spec,
+    Transaction, exec_abort, with_permissions,
+};
 use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_ring::Slot;
 use annulet_store::UnixMillis;
@@ -12,15 +13,13 @@ use super::commands::monitor::MonitorFeed;
 use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
 use super::commands::transaction::TransactionState;
-use super::commands::{acl, client_pause, keyless, local, monitor, subscriptions, tracking};
 use super::commands::{
-    blocking, cross_db_move, info, persistence, scan, scatter_gather, scripts, transaction, wait,
+    acl, blocking, client_pause, cross_db_move, info, keyless, local, monitor, persistence, scan,
+    scatter_gather, scripts, subscriptions, tracking, transaction, wait,
 };
 use super::connection::Connection;
-use super::connection::request::BatchFlow;
-use super::connection::request::Request;
-use super::routing::chunked;
-use super::routing::start;
+use super::connection::request::{BatchFlow, Request};
+use super::routing::{chunked, start};
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::{Call, slots_of};
 use crate::exec::run;
@@ -100,7 +99,8 @@ impl RequestDispatcher {
         BatchFlow::Continue
     }
 
-    /// Runs or queues a request that the client may send. `first_slot` is the slot of its first key.
+    /// Runs, queues or holds a request that the client has permission to send. `first_slot` is the slot of the request's first
+    /// key.
     #[inline(always)]
     pub(super) fn dispatch(
         &mut self,
@@ -140,7 +140,7 @@ impl RequestDispatcher {
         self.dispatch_other(connection, node, *request)
     }
 
-    /// Runs or queues a request that is not a plain command on one key.
+    /// Dispatches every request that is not a plain command on a single key.
     #[inline(never)]
     fn dispatch_other(
         &mut self,
@@ -229,7 +229,8 @@ impl RequestDispatcher {
     }
 }
 
-/// Returns the reply of a node that is suspended or loading, unless the command runs all the same.
+/// Returns the error with which a suspended or loading node refuses a command. Returns `None` if the command may run in that
+/// state.
 #[cold]
 fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
     let runs = runs_while_loading(node, spec);
@@ -242,7 +243,7 @@ fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
     }
 }
 
-/// Returns whether a command needs neither the node's data nor its cluster.
+/// Returns whether a command may run while the node is loading, because it needs neither the node's data nor its cluster.
 #[cold]
 fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     let needs_cluster = matches!(spec.run, Run::PubSub(_))

@@ -1,4 +1,4 @@
-//! Reasons why a command has no reply yet, and the wait until its next try.
+//! The reasons why a command cannot run yet, and the back-off between its attempts.
 
 use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
@@ -12,18 +12,19 @@ use crate::util::notify;
 /// The reason why a command cannot run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WaitReason {
-    /// The slot is frozen or in doubt, here or at its owner, or it is moving to another owner.
+    /// The slot is temporarily closed, on this node or at its owner. For example, it is frozen for a migration.
     Unavailable,
-    /// A cluster client was redirected here, and this node owns the slot once the NameNode has confirmed it.
+    /// A cluster client was redirected to this node, which will own the slot as soon as the NameNode has committed its
+    /// migration.
     AwaitingCommit,
-    /// No member owns the slot.
+    /// No member of the cluster owns the slot.
     NoOwner,
-    /// The owner cannot be reached.
+    /// The slot's owner cannot be reached, or takes no commands now. The text says why.
     Unreachable(String),
 }
 
 impl WaitReason {
-    /// The error for the client when the deadline has passed. The command did not run.
+    /// Returns the error for a command that has waited for this reason until its deadline. The command has not run.
     pub(crate) fn error(&self, slot: Slot) -> Error {
         match self {
             Self::Unavailable | Self::AwaitingCommit => Error::TryAgain {
@@ -41,19 +42,21 @@ impl WaitReason {
     }
 }
 
-/// How often a command gets a new deadline for a slot that is closed on another node. That node may be cut off from the
-/// NameNode, which this one cannot see.
+/// A command's deadline is renewed at most this many times while its slot is closed on another node. The limit is needed because
+/// that node may be cut off from the NameNode, which this node cannot see.
 const REMOTE_RENEWALS_MAX: u32 = 12;
-/// The first and the longest pause between tries, in milliseconds.
+/// The first delay between two attempts, in milliseconds. Later delays grow up to [`PAUSE_MAX_MS`].
 const PAUSE_FIRST_MS: u64 = 5;
 const PAUSE_MAX_MS: u64 = 100;
 
-/// Retries a command that asks the owners of its slots by itself. Created before the first try, so that it misses no change.
+/// The back-off and the deadline of a command that contacts the owners of its slots from a task of its own. It must be created
+/// before the first attempt, so that it notices every change of the slots after that attempt.
 pub(crate) struct Retry<'a> {
     node: &'a Node,
     changes: tokio::sync::watch::Receiver<u64>,
     backoff: Backoff,
-    /// When the command fails unless its obstacle ends by itself, in boot milliseconds.
+    /// The time at which the command fails, in boot milliseconds. It is renewed while the cause of the wait is known to end by
+    /// itself.
     pub(super) deadline: u64,
     remote_renewals: u32,
 }
@@ -65,17 +68,17 @@ impl<'a> Retry<'a> {
         Self { node, changes: node.slots.changes(), backoff, deadline, remote_renewals: 0 }
     }
 
-    /// Starts the timeout anew, because the command has made progress.
+    /// Restarts the command's timeout, because the command has made progress.
     pub(super) fn renew(&mut self) {
         self.deadline = clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
     }
 
-    /// Waits for a change of the node, or for a short pause.
+    /// Waits until the node's slots change, or for the next back-off delay.
     ///
     /// # Errors
-    /// The reply for the client, when the deadline has passed.
+    /// Returns the error for the client when the deadline has passed.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
-        // Asked before the wait, at whose end the slot may have reopened.
+        // This is checked before the wait, because the slot may have reopened when the wait ends.
         let will_reopen = stall::will_reopen(self.node, slot);
         let pause = self.backoff.next_wait().min(notify::until(self.deadline));
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;

@@ -1,4 +1,4 @@
-//! Enforces the permissions of a connection's user, also when they change.
+//! Checks the permissions of a connection's user, and runs ACL LOAD and ACL SAVE.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +15,8 @@ use crate::session::connection::Connection;
 use crate::session::connection::request::Request;
 use crate::state::acl;
 
-/// Checks that the client may run a request now, and logs a denial.
+/// Checks that the client has authenticated, and that its user may run a request. A denial is added to the ACL log with
+/// `context`.
 pub(crate) fn authorize(
     connection: &mut Connection,
     context: DenialContext,
@@ -34,7 +35,8 @@ pub(crate) fn authorize(
     Err(error)
 }
 
-/// Carries out ACL SAVE, or returns the change that ACL LOAD makes.
+/// Reads or writes the ACL file. For ACL LOAD it returns the change of users that the caller has to apply. For ACL SAVE it
+/// returns `None`.
 pub(crate) async fn access_file(
     node: &Node,
     action: AclFileAction,

@@ -1,4 +1,7 @@
-//! Commands that wait for an element in a key, such as BLPOP: here, or at the owner of the slot.
+//! Runs the blocking commands, such as BLPOP, which wait until one of their keys has an element.
+//!
+//! The command waits at the owner of its slot, which may be this node. It waits in turns of limited length, and the owner is
+//! looked up again for each turn. The command therefore follows its slot through a migration or a failover.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -13,8 +16,7 @@ use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
 use crate::durability::dedup::LONG_POLL_MS_MAX;
 use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
-use crate::exec::call::outcome_unknown;
-use crate::exec::call::{RequestHead, slots_of};
+use crate::exec::call::{RequestHead, outcome_unknown, slots_of};
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
 use crate::peer::{PeerLink, PeerResponse, exchange};
 use crate::session::barrier;
@@ -28,12 +30,14 @@ use crate::session::routing::forward;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::util::notify::Cancellation;
 
-/// Most keys on which a command blocks: each takes memory at the owner of the slot, which cannot close the client.
+/// A blocking command may name at most this many keys. Each key takes memory at the owner of the slot, and the owner cannot
+/// disconnect the client to free that memory.
 const KEYS_MAX: usize = 4096;
-/// Memory of a waiting request for each of its keys, here or at the owner of the slot, in bytes.
+/// The estimated memory that a blocked command takes for each of its keys at the owner of the slot, in bytes.
 const WAITING_KEY_BYTES: usize = 512;
 
-/// Returns the client's timeout in milliseconds: 0 for no limit, `None` if the command does not block.
+/// Returns the timeout of a blocking command in milliseconds, where 0 means no limit. Returns `None` if the command does not
+/// block.
 pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error> {
     match spec.run {
         Run::Blocking(BlockingSpec { timeout, .. }) => timeout(args),
@@ -41,7 +45,7 @@ pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error>
     }
 }
 
-/// Runs a command that has a [`timeout`].
+/// Starts a blocking command as a barrier. The command must have a [`timeout`].
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.blocking.is_blocked.set(true);
@@ -63,7 +67,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     shared.add_barrier_bytes(call_bytes + keys.min(KEYS_MAX) * WAITING_KEY_BYTES);
 }
 
-/// Runs the command until it has a reply or is cancelled: at least once, however short its timeout is.
+/// Runs a blocking command until it has a reply, times out or is cancelled. The command is tried at least once, however short
+/// its timeout is.
 async fn run(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -96,7 +101,7 @@ async fn run(
     let mut is_timed_out = false;
     loop {
         let now = clock::boot_millis();
-        // Checked after `begin_blocking`, so that a later close cancels the wait.
+        // This is checked after `begin_blocking`. An earlier close shows here, and a later close cancels the wait.
         if shared.client.is_closing() {
             // No reply: a null would say that the timeout is over, which cannot be for a command without one.
             return Ok(());
@@ -159,16 +164,16 @@ async fn run(
     }
 }
 
-/// One wait at the owner of the slot.
+/// One turn of waiting at the owner of a slot.
 struct LongPoll {
     slot: Slot,
     since: ArrivalOrder,
-    /// Whether the client has waited before.
+    /// True if the command has already waited in an earlier turn.
     has_waited: bool,
     budget_ms: u64,
 }
 
-/// Waits once at the owner of the slot, for [`TURN_MS`](crate::exec::blocking::TURN_MS) at most.
+/// Lets a blocking command wait at the owner of its slot for one turn, which lasts at most `budget_ms` milliseconds.
 async fn ask(
     shared: &ConnectionState,
     command: &BarrierCommand,

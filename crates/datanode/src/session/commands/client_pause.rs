@@ -1,12 +1,15 @@
-//! CLIENT PAUSE: begins and ends a pause, and holds the requests of a connection meanwhile.
+//! CLIENT PAUSE: begins and ends a pause, and holds the requests of a connection during a pause.
+//!
+//! A pause takes effect in two steps. First the node raises the pause's generation, and connections start no further write. Then
+//! each connection confirms that generation as soon as its earlier writes have finished. CLIENT PAUSE replies only when all
+//! connections have confirmed, so no write completes after that reply.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use annulet_cluster::settings::CLIENT_PAUSE;
-use annulet_commands::NodeCommand;
 use annulet_commands::{
-    ClientPause, Flags, Mode, PubSub, Run, ScriptSource, Spec, Transaction, is_fcall,
+    ClientPause, Flags, Mode, NodeCommand, PubSub, Run, ScriptSource, Spec, Transaction, is_fcall,
 };
 use annulet_net::clock;
 use annulet_resp::{Args, Error};
@@ -21,10 +24,11 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::pause::{StoredPause, extended};
 
-/// The longest sleep of a paused connection, in milliseconds: the wall clock may be set meanwhile.
+/// A paused connection checks the time at least this often, in milliseconds, because the wall clock may be set during the pause.
 const SLEEP_MS_MAX: u64 = 1000;
 
-/// Confirms the latest pause, unless a write from before is in progress. Returns whether it is confirmed.
+/// Confirms the latest pause for this connection, unless one of its earlier writes is still in progress. Returns whether the
+/// pause is confirmed.
 #[inline]
 pub(crate) fn confirm(connection: &Connection) -> bool {
     let shared = &connection.shared;
@@ -40,7 +44,8 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
     !is_writing
 }
 
-/// Returns whether a request has to wait because of a pause, and then lets the connection sleep until that changes.
+/// Returns whether a request has to be held because of a pause. In that case it also arranges for the connection to be woken
+/// when the pause ends or changes.
 pub(crate) fn holds(
     connection: &mut Connection,
     queue: Option<&TransactionQueue>,
@@ -50,7 +55,7 @@ pub(crate) fn holds(
     if !node.clients.pause.is_on(request.now_micros / 1000) {
         return false;
     }
-    // Reads wait for earlier writes too: an endless pipeline would never confirm.
+    // Even a read waits for earlier writes here. Otherwise an endless pipeline would never confirm the pause.
     if !confirm(connection) {
         return true;
     }
@@ -93,10 +98,10 @@ fn is_delayed_by(
     }
 }
 
-/// Waits until a pause ends or changes, or the connection ends.
+/// Waits until the pause ends or is replaced by another one, or until the connection closes.
 async fn sleep(shared: &ConnectionState, pause: ClientPause) {
     let paused = shared.node.clients.begin_paused(&shared.client);
-    // Checked after the registration, so that a later close cancels the wait.
+    // These flags are checked after the registration. An earlier close shows here, and a later close cancels the wait.
     if shared.client.is_closing() || shared.has_hung_up() || shared.is_abandoned() {
         return;
     }
@@ -111,7 +116,8 @@ async fn sleep(shared: &ConnectionState, pause: ClientPause) {
     }
 }
 
-/// Begins a pause and waits for the writes in progress, or with `None` ends it.
+/// Begins the pause `new` and waits for the writes that are in progress. With `None` it ends the current pause. On a cluster
+/// port this concerns only this node, and on the other ports all nodes.
 pub(crate) async fn change(
     shared: &ConnectionState,
     new: Option<ClientPause>,

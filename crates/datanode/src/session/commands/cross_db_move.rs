@@ -1,8 +1,11 @@
-//! MOVE and COPY from one unsharded database to another.
+//! Runs MOVE and COPY from one unsharded database to another.
 //!
-//! Where one node holds both databases, the command runs there while both are locked. Where two nodes do, this one asks both in
-//! turn. A key that is moved is first stored in its new database, then removed from the old one if it has not changed meanwhile;
-//! else it is taken back, and moved anew. So no failure loses the key, and for a moment other clients see it in both databases.
+//! If one node owns both databases and keeps no replicas or log, the command runs there while both databases are locked.
+//! Otherwise this node carries out the steps one by one.
+//!
+//! MOVE first stores the key in the new database. It then removes the key from the old database, provided that the key has not
+//! changed meanwhile. If the key has changed, the copy is removed and the move starts again. No failure can therefore lose the
+//! key, but for a moment other clients see it in both databases.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -15,8 +18,7 @@ use bytes::BytesMut;
 
 use super::watch;
 use super::watch::WatchRegistration;
-use crate::exec::call::outcome_unknown;
-use crate::exec::call::{OwnedCall, RequestHead, slots_of};
+use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown, slots_of};
 use crate::exec::stall;
 use crate::peer::PeerResponse;
 use crate::peer::requests::DiskRequest;
@@ -29,10 +31,10 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{forward, split};
 
-/// How often a key is moved anew because it has changed meanwhile.
+/// MOVE gives up after this many attempts, if the key has changed during each of them.
 const TRIES_MAX: usize = 100;
 
-/// Runs MOVE or COPY with a key that goes to another unsharded database.
+/// Starts a MOVE or COPY whose target is another unsharded database, as a barrier.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let head = command.head;
@@ -81,7 +83,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Runs the command between two nodes.
+/// Runs MOVE or COPY in separate steps at the owners of the two databases.
 async fn run_across_nodes(
     shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
@@ -134,7 +136,7 @@ async fn move_key(
 ) -> Result<bool, Error> {
     let CrossDbTransfer { key, target, .. } = transfer;
     for _ in 0..TRIES_MAX {
-        // Before the value is read, so that every change after it counts.
+        // The key is watched before its value is read, so that every change after the read is noticed.
         ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;
         let value = ask(shared, &VALUE, source, &[key]).await?;
         if value.is_empty() {
@@ -173,7 +175,8 @@ async fn move_key(
     Err(Error::TryAgain { reason: reason.to_owned() })
 }
 
-/// Has the nodes that keep a database on disk sync their logs. Else a power loss could undo the copy of an old key and keep its deletion.
+/// Makes the nodes that keep a database on disk sync their logs. Without this step, a power loss could undo the copy of a moved
+/// key and keep the deletion of the original.
 async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
     let (view, Some(slot)) = (shared.node.topology.view(), db.slot()) else { return Ok(()) };
     let holds = |member: &&MemberInfo| {
@@ -193,7 +196,8 @@ async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
     }
 }
 
-/// Asks the node that holds a database, and returns the string that it answers; it is empty for null.
+/// Runs an internal command at the owner of a database, and returns its reply as a string. A null reply becomes the empty
+/// string.
 async fn ask(
     shared: &ConnectionState,
     spec: &'static Spec,

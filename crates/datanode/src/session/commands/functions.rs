@@ -1,4 +1,4 @@
-//! The subcommands of FUNCTION that need the NameNode or other nodes.
+//! Runs the subcommands of FUNCTION that need the NameNode or other nodes.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::peer::scripts::LongestFunction;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange};
 use crate::session::connection::state::ConnectionState;
 
-/// Runs FUNCTION LOAD, RESTORE, DELETE or FLUSH. Returns the reply when every member has the new libraries.
+/// Runs FUNCTION LOAD, RESTORE, DELETE or FLUSH. It returns the reply only when every member of the cluster has the new
+/// libraries.
 pub(crate) async fn change(
     shared: &ConnectionState,
     spec: &'static Spec,
@@ -44,7 +45,7 @@ pub(crate) async fn change(
     }
 }
 
-/// Returns the reply to FUNCTION STATS: on a cluster port for this node, otherwise for all nodes.
+/// Returns the reply to FUNCTION STATS. On a cluster port the reply describes this node, and on the other ports all nodes.
 pub(crate) async fn stats(shared: &ConnectionState) -> BytesMut {
     let answers = match shared.mode {
         Mode::Cluster => Vec::new(),

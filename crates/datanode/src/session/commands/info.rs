@@ -1,4 +1,5 @@
-//! INFO on the unsharded port, which lists all databases: their owners are asked for the numbers of keys.
+//! Runs INFO on the unsharded port. There its keyspace section lists all databases, so their owners are asked for the numbers of
+//! keys.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -17,18 +18,18 @@ use crate::session::barrier;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 
-/// How long INFO waits for other nodes. It then leaves their databases out and does not fail, because clients send INFO to
-/// check a new connection.
+/// INFO waits at most this many milliseconds for other nodes, and then leaves their databases out. It does not fail, because
+/// clients send INFO to check a new connection.
 const TIMEOUT_MS: u64 = 1000;
-/// Pause before a database that is changing its owner is asked for again.
+/// The delay before INFO asks again about a database that is changing its owner.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns whether a request is an INFO that lists the unsharded databases.
+/// Returns whether an INFO request with these arguments lists the unsharded databases, for which other nodes have to be asked.
 pub(crate) fn needs_other_nodes(mode: Mode, args: Args<'_>) -> bool {
     mode == Mode::Unsharded && is_info_section_wanted(KEYSPACE, true, args)
 }
 
-/// Runs INFO within a barrier. Returns its reply.
+/// Runs INFO inside a barrier, and returns its reply.
 pub(crate) async fn run(shared: &ConnectionState, args: Args<'_>, version: Version) -> BytesMut {
     let counts = count(shared).await;
     let port = host_and_port(&shared.client.session().local).1;

@@ -2,14 +2,14 @@
 //!
 //! The functions in `annulet_commands` cannot wait. One that needs the NameNode, a file or other nodes leaves a [`DeferredAction`].
 
-use annulet_commands::NodeCommand;
-use annulet_commands::{CommandTable, DenialContext, Flags, Run, SessionContext, Spec};
+use annulet_commands::{
+    CommandTable, DenialContext, Flags, NodeCommand, Run, SessionContext, Spec,
+};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply};
 use bytes::BytesMut;
 
-use super::tracking;
-use super::{acl, client_pause, persistence, settings};
+use super::{acl, client_pause, persistence, settings, tracking};
 use crate::gated::failure_error;
 use crate::info::server_view::{DeferredAction, ServerView};
 use crate::reconfiguration::settings::ChangeOutcome;
@@ -63,7 +63,9 @@ pub(super) fn run(
     Ok(server.deferred_action.take())
 }
 
-/// Lets the connection's loop run a command without keys, from within a barrier. Returns its reply.
+/// Runs a command without keys from inside a barrier, carries out its deferred action, and returns its reply. The command's
+/// function runs in the connection's loop, because it needs the session. It is run again if its change has conflicted with
+/// another change, or if its slot was busy.
 pub(crate) async fn run_on_connection(
     shared: &ConnectionState,
     spec: &'static Spec,
@@ -114,7 +116,7 @@ pub(crate) async fn run_on_connection(
     }
 }
 
-/// Returns the reply of a node that is loading its data directory.
+/// Returns the error with which a node refuses requests while it loads its data directory.
 pub(crate) fn loading_error() -> Error {
     Error::Other("LOADING Redis is loading the dataset in memory".to_owned())
 }

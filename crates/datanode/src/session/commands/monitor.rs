@@ -3,8 +3,7 @@
 //! A request is shown just before it is dispatched. The commands inside a script or a transaction are shown after they have run,
 //! from the report of the node that ran them.
 
-use annulet_commands::NodeCommand;
-use annulet_commands::{Flags, Session, Spec, find};
+use annulet_commands::{Flags, NodeCommand, Session, Spec, find};
 use annulet_resp::{Args, Error};
 use bytes::BytesMut;
 

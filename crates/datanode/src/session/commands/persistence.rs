@@ -1,4 +1,5 @@
-//! SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE: for all nodes, or on a cluster port for this one.
+//! Runs SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE. On a cluster port they concern only this node, and on the other ports all
+//! nodes.
 
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use bytes::BytesMut;
 use crate::peer::requests::DiskRequest;
 use crate::session::connection::state::ConnectionState;
 
-/// How often nodes are asked whether their snapshots have ended.
+/// The interval at which SAVE asks the nodes whether their snapshots are complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Carries out what a command has asked for. Returns its reply: `out`, or the time for LASTSAVE.
+/// Starts snapshots, waits for them, or asks for their times, as `action` says. Returns the command's reply, which is `out`
+/// except for LASTSAVE.
 pub(crate) async fn run(
     shared: &ConnectionState,
     action: SaveAction,

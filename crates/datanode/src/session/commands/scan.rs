@@ -1,8 +1,8 @@
-//! SCAN: one call goes through a part of the cluster's slots, here or at their owners.
+//! Runs SCAN. Each call scans a part of the cluster's slots, on this node or at their owners.
 //!
-//! Slots are scanned in ascending order. A call that cannot continue at once ends, unless it has found nothing yet: the
-//! next call continues from its cursor. So no slot is skipped, and an unreachable node only stops scans that have
-//! reached its slots.
+//! Slots are scanned in ascending order. A call that meets a slot that it cannot scan now returns what it has, and the next call
+//! continues at that slot. A call waits only if it has made no progress at all. No slot is therefore skipped, and an unreachable
+//! node delays only the scans that have reached its slots.
 
 use std::rc::Rc;
 
@@ -21,7 +21,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 
-/// Runs one call of SCAN.
+/// Starts one call of SCAN as a barrier.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         run(shared, command).await?.write(&mut Reply::new(out, command.head.version));
@@ -64,8 +64,8 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
     Ok(scanned)
 }
 
-/// Continues through slots of the node that owns the cursor's slot, up to slot `last`. Returns the reason if it could
-/// not scan anything.
+/// Continues a scan at the node that owns the cursor's slot, at most up to slot `last`. Returns the reason to wait, which
+/// applies only if the cursor has not advanced.
 async fn scan_at_owner(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -97,8 +97,8 @@ async fn scan_at_owner(
     }
 }
 
-/// Continues for a cluster client, which scans each node itself: through the slots of this node, and at their new
-/// owners through those that this node has migrated away within the last hour.
+/// Continues a scan for a cluster client, which scans each node separately. The scan covers the slots of this node. It also
+/// covers the slots that this node has migrated away within the last hour, which are scanned at their new owners.
 async fn scan_for_cluster_client(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -118,8 +118,8 @@ async fn scan_for_cluster_client(
     Ok(WaitReason::Unavailable)
 }
 
-/// Returns the last of the consecutive slots from `first` on that this node has migrated recently; `None` if `first` is
-/// not one.
+/// Returns the last slot of the run of recently migrated slots that begins at `first`. Returns `None` if this node has not
+/// recently migrated `first` away.
 fn end_of_migrated(node: &Node, first: Slot) -> Option<Slot> {
     let now_ms = clock::boot_millis();
     let slots = (first.get()..).map_while(Slot::new);

@@ -1,16 +1,15 @@
-//! Runs a command on all slots of the cluster: on each exactly once, also if slots migrate meanwhile.
+//! Runs a command such as DBSIZE or KEYS on all slots of the cluster. Each slot counts exactly once, even if slots migrate
+//! meanwhile.
 
 use std::rc::Rc;
 
-use annulet_commands::Flags;
-use annulet_commands::{Mode, PartialResult, Run};
+use annulet_commands::{Flags, Mode, PartialResult, Run};
 use annulet_resp::{Error, Reply};
 use annulet_ring::SlotSet;
 use annulet_store::Db;
 use bytes::BytesMut;
 
-use crate::exec::call::RequestHead;
-use crate::exec::call::outcome_unknown;
+use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::exec::gather::gather_local;
 use crate::peer::requests::{AskError, Gather, GatherPart, OwnerRequests};
 use crate::session::barrier;
@@ -20,16 +19,16 @@ use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 use crate::util::time_slice::TimeSlice;
 
-/// Items that are written between two reads of the clock.
+/// While a long reply is written, the task checks after this many items whether it should send a part or yield.
 const ITEMS_PER_STEP: usize = 1024;
 
-/// The slots that are left, and the results so far.
+/// The progress of a command on all slots: the slots that are still to do, and the combined result of the others.
 struct GatherProgress {
     todo: SlotSet,
     total: PartialResult,
 }
 
-/// Runs the command on all slots.
+/// Starts a command on all slots as a barrier.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let gather = run(shared, command).await?;
@@ -44,7 +43,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Writes all items, in several parts if they are many.
+/// Writes the items of a result as an array. A long array is sent to the client in several parts.
 async fn list(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -98,8 +97,8 @@ fn slots_of(head: &RequestHead) -> SlotSet {
     }
 }
 
-/// Sends the command to the owners of the remaining slots, and removes those that have answered. False: not every owner
-/// could be reached.
+/// Runs the command at the owners of the remaining slots, and removes the slots on which it has run from `rounds`. Returns false
+/// if an owner could not be reached.
 async fn round(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -137,7 +136,8 @@ async fn round(
     failure.map_or(Ok(all_in_reach), Err)
 }
 
-/// Adds the results of another node.
+/// Adds the results that another node has returned to the total. It fails if they cover a slot that the node was not asked
+/// about, or that is already done.
 fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) -> Result<(), Error> {
     for GatherPart { done, result } in parts {
         if !done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)) {
@@ -149,7 +149,8 @@ fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) ->
     Ok(())
 }
 
-/// Runs the command on slots of this node. Returns those that are frozen or in doubt.
+/// Runs the command on those of `slots` that this node owns. Returns the slots on which it could not run because they are frozen
+/// or in doubt.
 async fn gather(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -170,7 +171,8 @@ async fn gather(
     Ok(closed)
 }
 
-/// Returns the error for a timeout. For writes it is not `TRYAGAIN`, which clients may understand as "not run".
+/// Returns the error for a command that has timed out on some slots. A write gets `-INDETERMINATE`, because clients take
+/// `-TRYAGAIN` to mean that nothing has run.
 fn unfinished(head: &RequestHead, slots: usize) -> Error {
     let reason = format!("{slots} slots did not answer in time; the others did");
     match head.spec.is_write() {
@@ -179,7 +181,8 @@ fn unfinished(head: &RequestHead, slots: usize) -> Error {
     }
 }
 
-/// Returns the reply when some slots have failed with `error`. A write may have run on other slots, which a refusal would deny.
+/// Returns the error for a command that has failed with `error` on some slots. A refusal of a write becomes `-INDETERMINATE`,
+/// because the write may have run on other slots.
 fn partial_failure(head: &RequestHead, error: Error) -> Error {
     let obstacle = match &*error.code() {
         "BUSY" if head.spec.is_write() => "is busy running a script",

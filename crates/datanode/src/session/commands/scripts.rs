@@ -1,4 +1,5 @@
-//! Requests of a client that concern the script caches of all nodes: see [`crate::peer::scripts`].
+//! Runs the subcommands of SCRIPT, which concern the script caches of all nodes. [`crate::peer::scripts`] explains how the nodes
+//! share scripts.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +17,12 @@ use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
 use crate::util::notify::Cancellation;
 
-/// How often SCRIPT KILL checks scripts that are not busy yet, in milliseconds.
+/// The interval at which SCRIPT KILL asks again about scripts that do not count as busy yet, in milliseconds.
 const KILL_POLL_MS: u64 = 10;
-/// Longest text that SCRIPT LOAD compiles on the worker, in bytes.
+/// SCRIPT LOAD compiles a script of up to this many bytes on the worker thread, and a longer one on a background thread.
 const WORKER_TEXT_BYTES_MAX: usize = 8 * 1024;
 
-/// Keeps the script that a request runs in the cache of the client's node, where the owner of any key can fetch it.
+/// Keeps the script that a request runs in this node's cache, so that the owner of the script's keys can fetch it from here.
 pub(crate) fn cache(node: &Node, request: Request<'_>) {
     match ScriptSource::of(request.spec, request.args) {
         // A text that is no script gets its error where it runs.
@@ -87,7 +88,7 @@ pub(super) async fn flush(
     Ok(reply)
 }
 
-/// Checks that a text is Lua. A long one is compiled on a background thread, until this future is dropped.
+/// Checks that a text compiles as Lua. A long text is compiled on a background thread, which stops when this future is dropped.
 async fn compile(node: &Node, text: &[u8]) -> Result<(), Error> {
     if text.len() <= WORKER_TEXT_BYTES_MAX {
         return compile_script(text, || false);

@@ -1,4 +1,4 @@
-//! Changes settings, users or functions of the whole cluster for a client.
+//! Changes the settings, users or functions of the whole cluster on behalf of a client.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::peer::requests::AppliedVersion;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 use crate::session::connection::state::ConnectionState;
 
-/// How often nodes are asked whether they have applied a change.
+/// The interval at which a node is asked whether it has applied a change.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long a node has for one answer, in milliseconds.
+/// The time that a node has to answer whether it has applied a change, in milliseconds.
 const ROUND_MS: u64 = 500;
 
-/// Has the NameNode store a change. Users, functions, a pause and the fsync policy then hold on every member, because the client's next step may rely
-/// on them anywhere.
+/// Asks the NameNode to store a change. For users, functions, a pause and the fsync policy it also waits until every member has
+/// applied the change, because the client's next request may rely on the change at any node.
 pub(crate) async fn change(
     shared: &ConnectionState,
     change: ConfigChange,
@@ -32,7 +32,8 @@ pub(crate) async fn change(
     Ok(outcome)
 }
 
-/// Waits until every member has applied the settings that this node has, and for a pause until its earlier writes have ended.
+/// Waits until every member has applied the settings that this node has. If `is_pause` is true, it also waits until the writes
+/// that each member started before the pause have finished.
 async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), Error> {
     let view = shared.node.topology.view();
     let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
@@ -54,7 +55,7 @@ async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), E
     Ok(())
 }
 
-/// Returns the topology version whose settings a member has applied; `None` without an answer.
+/// Returns the topology version whose settings a member has applied, or `None` if the member does not answer in time.
 async fn applied_version(
     shared: &ConnectionState,
     member: &MemberInfo,

@@ -1,12 +1,11 @@
-//! The subscriptions of a connection, and the commands on channels.
+//! Runs the pub/sub commands, and keeps the subscriptions of a connection.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::Session;
 use annulet_commands::{
-    ChannelKind, Flags, Group, Mode, PubSub, PubSubMessage, Run, Spec, Transaction, User,
+    ChannelKind, Flags, Group, Mode, PubSub, PubSubMessage, Run, Session, Spec, Transaction, User,
 };
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
@@ -16,24 +15,23 @@ use crate::node::Node;
 use crate::pubsub::broker::{Mailbox, PubSubBroker};
 use crate::session::barrier;
 use crate::session::connection::Connection;
-use crate::session::connection::request::BatchFlow;
-use crate::session::connection::request::Request;
+use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::Client;
 use crate::util::time_slice::TimeSlice;
 
-/// Subscriptions that end before other clients of the worker are served.
+/// When a connection ends many subscriptions, it removes this many at a time. The worker's other clients are served in between.
 const ENDED_AT_ONCE: usize = 128;
 
-/// The subscriptions of a connection, and the messages for it.
+/// The channels to which a connection has subscribed, and the mailbox in which their messages arrive.
 struct Subscriptions {
     mailbox: Arc<Mailbox>,
     channels: BTreeSet<(ChannelKind, Vec<u8>)>,
-    /// The numbers of named channels, patterns and sharded channels in `channels`.
+    /// The number of named channels, of patterns, and of sharded channels in `channels`, in this order.
     counts: [u32; 3],
-    /// Memory of the channels' names, here and in the node's list of channels.
+    /// The memory that the channel names take here and in the node's table of channels, in bytes.
     names_bytes: usize,
-    /// Whether the next request, which ends subscriptions, has waited for the messages that were published before it.
+    /// True if the next request, which unsubscribes, has already waited for the messages that were published before it.
     has_caught_up: bool,
 }
 
@@ -49,7 +47,8 @@ impl Subscriptions {
         })
     }
 
-    /// Returns the number of subscriptions for a reply: Redis counts sharded channels separately.
+    /// Returns the number of subscriptions that a confirmation shows. As in Redis, sharded channels are counted apart from the
+    /// others.
     fn count(&self, kind: ChannelKind) -> usize {
         let [channels, patterns, sharded] = self.counts;
         let count = match kind {
@@ -60,7 +59,7 @@ impl Subscriptions {
         count as usize
     }
 
-    /// Returns the numbers of subscriptions for CLIENT LIST.
+    /// Returns the numbers of subscriptions in the form in which CLIENT LIST shows them.
     fn shown_counts(&self) -> [u16; 3] {
         self.counts.map(|count| u16::try_from(count).unwrap_or(u16::MAX))
     }
@@ -81,7 +80,7 @@ impl Subscriptions {
         }
     }
 
-    /// Ends some of the subscriptions. Returns whether there are more.
+    /// Ends at most [`ENDED_AT_ONCE`] subscriptions. Returns true if there may be more.
     fn end_some(&mut self, node: &Node) -> bool {
         for _ in 0..ENDED_AT_ONCE {
             let Some((kind, channel)) = self.channels.pop_first() else { return false };
@@ -91,7 +90,7 @@ impl Subscriptions {
     }
 }
 
-/// Returns the memory of a subscription, in bytes.
+/// Returns the memory that a subscription to `channel` takes, in bytes.
 fn name_bytes(channel: &[u8]) -> usize {
     2 * (size_of::<(ChannelKind, Vec<u8>)>() + channel.len())
 }
@@ -119,7 +118,8 @@ impl Subscriber {
         shared.node.pubsub.broker.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
     }
 
-    /// Runs a command on channels. No other request of the connection is under way.
+    /// Runs a pub/sub command, or holds it if it has to wait. The caller ensures that all earlier requests of the connection
+    /// have finished.
     pub(crate) fn run(
         &mut self,
         connection: &mut Connection,
@@ -148,7 +148,8 @@ impl Subscriber {
         BatchFlow::Continue
     }
 
-    /// Returns whether a command on channels has to wait, and pauses the connection for that time.
+    /// Returns whether a pub/sub command has to wait, and if so starts a barrier that lasts as long. PUBLISH waits for room in
+    /// the broker, and UNSUBSCRIBE waits for messages that are on their way from other nodes.
     fn has_to_wait(&mut self, connection: &Connection, command: PubSub) -> bool {
         let channels = &connection.shared.node.pubsub.broker;
         match (command, &mut self.subscriptions) {
@@ -169,7 +170,7 @@ impl Subscriber {
         true
     }
 
-    /// Begins subscriptions, and returns their confirmations.
+    /// Subscribes to the channels in a request, and returns the encoded confirmations.
     fn subscribe(
         &mut self,
         connection: &mut Connection,
@@ -191,7 +192,8 @@ impl Subscriber {
         out
     }
 
-    /// Ends subscriptions, and returns their confirmations.
+    /// Unsubscribes from the channels in a request, or from all channels of this kind if it names none. Returns the encoded
+    /// confirmations.
     fn unsubscribe(
         &mut self,
         connection: &mut Connection,
@@ -232,25 +234,25 @@ impl Subscriber {
         out
     }
 
-    /// Returns whether `user` may have all subscriptions of this connection.
+    /// Returns whether the permissions of `user` allow all subscriptions of this connection.
     pub(crate) fn is_allowed_for(&self, user: &User) -> bool {
         self.subscriptions.iter().flat_map(|it| &it.channels).all(|(kind, channel)| {
             *kind == ChannelKind::Monitor || user.allows_channel(*kind, channel)
         })
     }
 
-    /// Whether there are messages for this connection.
+    /// Returns whether messages are waiting for this connection, and its output has room for them.
     pub(crate) fn has_messages(&self, connection: &Connection) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| subscriptions.mailbox.bytes() > 0)
             && connection.has_room_for_replies()
     }
 
-    /// Returns the bytes of memory that subscriptions and unsent messages take.
+    /// Returns the memory that the subscriptions and their unsent messages take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.subscriptions.as_ref().map_or(0, |it| it.names_bytes + it.mailbox.bytes())
     }
 
-    /// Appends the next waiting messages to the replies.
+    /// Moves waiting messages from the mailbox to the connection's replies.
     pub(crate) fn take_messages(&mut self, connection: &mut Connection) {
         if self.has_messages(connection)
             && let Some(subscriptions) = &self.subscriptions
@@ -267,7 +269,8 @@ impl Subscriber {
         }
     }
 
-    /// Ends all subscriptions. The client gets no further message, and the node forgets many subscriptions little by little.
+    /// Ends all subscriptions, so that the client gets no further message. If there are many, a background task removes them
+    /// from the broker in steps.
     pub(crate) fn end(&mut self, connection: &mut Connection) {
         let Some(mut subscriptions) = self.subscriptions.take() else { return };
         connection.session.subscriptions = [0; 3];
@@ -285,8 +288,8 @@ impl Subscriber {
     }
 }
 
-/// Checks whether a client with subscriptions may send this command. In RESP2 it could not distinguish replies from
-/// messages.
+/// Checks that a client with subscriptions may send this command. In RESP2 most commands are refused, because the client could
+/// not tell their replies from messages.
 pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
     let is_allowed = spec.flags.contains(Flags::ALLOW_SUBSCRIBED)
         || matches!(spec.run, Run::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_)));
@@ -299,7 +302,7 @@ pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
     )))
 }
 
-/// Replies to a change of subscriptions when the other nodes know of it.
+/// Sends the reply to a change of subscriptions, as soon as the other nodes know of the change.
 pub(super) fn confirm(
     connection: &mut Connection,
     node: &Node,
@@ -321,8 +324,8 @@ pub(super) fn confirm(
     }
 }
 
-/// Returns whether a request may publish on another node, and pauses the connection until the messages that the
-/// client has published here have arrived: they must not be overtaken.
+/// Returns whether a script or a transaction has to wait because it may publish on another node. If so, it starts a barrier that
+/// lasts until the client's earlier messages have reached the other nodes. This keeps the client's messages in order.
 #[cold]
 pub(crate) fn waits_for_messages(
     connection: &Connection,
@@ -346,7 +349,7 @@ pub(crate) fn waits_for_messages(
     may_leave
 }
 
-/// Runs PUBLISH or PUBSUB.
+/// Runs PUBLISH, SPUBLISH or a subcommand of PUBSUB, and writes the reply.
 fn publish_or_inspect(
     connection: &Connection,
     command: PubSub,
@@ -370,7 +373,8 @@ fn publish_or_inspect(
     Ok(())
 }
 
-/// Writes the confirmation that a subscription has begun or ended, with the number of subscriptions.
+/// Writes the confirmation that one subscription has begun or ended. It includes the number of subscriptions that the client has
+/// now.
 fn write_change(
     (word, channel, count): (&[u8], Option<&[u8]>, usize),
     version: Version,

@@ -1,16 +1,17 @@
-//! Client-side caching: tracks what a connection reads, and sends it its invalidations.
+//! CLIENT TRACKING, which supports client-side caching: tracks the keys that a connection reads, and sends invalidations when
+//! they change.
 //!
-//! A key is tracked before it is read, so no later change is missed. An earlier change may then end the tracking, but its invalidation
-//! follows the reply, and so removes that from the cache. With REDIRECT the two are on different connections, so there a key is
-//! tracked after its reply, and checked against the changes in between.
+//! A key is tracked before it is read, so no later change is missed. A change between the tracking and the read ends the
+//! tracking. That is safe, because its invalidation follows the reply, and so removes the value from the client's cache.
+//!
+//! With REDIRECT, replies and invalidations use different connections and have no common order. There a key is tracked only
+//! after its reply has been sent, and is then checked against the changes that have happened since the read.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use annulet_commands::NodeCommand;
-use annulet_commands::Session;
-use annulet_commands::{Flags, Run, Spec, TrackingOptions, Transaction};
+use annulet_commands::{Flags, NodeCommand, Run, Session, Spec, TrackingOptions, Transaction};
 use annulet_resp::{Args, Reply, Version};
 use annulet_ring::Slot;
 use bytes::BytesMut;
@@ -20,18 +21,18 @@ use super::transaction_queue::TransactionQueue;
 use crate::node::Node;
 use crate::session::connection::Connection;
 use crate::session::connection::replies::ReplyIndex;
-use crate::session::connection::request::BatchFlow;
-use crate::session::connection::request::Request;
+use crate::session::connection::request::{BatchFlow, Request};
 use crate::state::stats::ReadKeys;
 
-/// Most keys of a command that are tracked. After a larger read all keys are invalidated.
+/// At most this many keys of one command are tracked. After a read of more keys, the client's whole cache is invalidated
+/// instead.
 const KEYS_MAX: usize = 65_536;
-/// Invalidations that wait this long behind a missing reply are also sent ahead of it.
+/// If invalidations have waited this long behind a reply that is not ready, a copy of them is sent ahead of that reply.
 const DELAY_MAX: Duration = Duration::from_millis(100);
-/// Memory of [`DeferredReads`] above which the next request waits, in bytes.
+/// The connection's next request is held while its [`DeferredReads`] take more than this many bytes.
 const DEFERRED_BYTES_MAX: usize = 256 * 1024;
 
-/// The reads of a tracker with REDIRECT whose replies are not sent yet, oldest first.
+/// The reads of a client with REDIRECT whose replies have not been sent yet, oldest first.
 #[derive(Default)]
 struct DeferredReads {
     reads: VecDeque<DeferredRead>,
@@ -41,9 +42,10 @@ struct DeferredReads {
 /// The keys of one read that are tracked once its reply is sent.
 pub(crate) struct DeferredRead {
     keys: ReadKeys,
-    /// The position of the history of changes before the read.
+    /// The position in the node's history of changed keys just before the read. Changes after this position invalidate the read.
     position: u64,
-    /// The last reply up to its own that was not ready.
+    /// The last reply that was not ready when the read had been dispatched. The read's reply has left the queue once this reply
+    /// has.
     last_missing: Option<ReplyIndex>,
 }
 
@@ -129,7 +131,7 @@ pub(crate) fn reset_caching_flag(
         && (is_in_transaction || spec.is_some_and(|it| it.flags.contains(Flags::KEEPS_CACHING)));
 }
 
-/// Applies the session's tracking options to the node.
+/// Tells the node's broker and the registry of clients about the tracking options in the connection's session.
 pub(crate) fn apply_options(connection: &Connection) {
     let node = &connection.shared.node;
     let id = connection.session.id;
@@ -139,7 +141,8 @@ pub(crate) fn apply_options(connection: &Connection) {
         && let Some(client) = node.clients.get(target)
     {
         node.pubsub.broker.add_recipient(target, &client);
-        // A connection that ends leaves the registry first. So either that shows here, or it removes the recipient itself.
+        // The target may be closing on another thread. It leaves the registry before it removes itself as a recipient. So either
+        // this check finds it gone, or its own removal comes after the line above.
         if node.clients.get(target).is_none() {
             node.pubsub.broker.remove_client(target);
         }
@@ -149,7 +152,8 @@ pub(crate) fn apply_options(connection: &Connection) {
     connection.shared.tracker_id.set(if options.is_some() { id } else { 0 });
 }
 
-/// Tracks the keys of a request that is about to run, or adds them to `deferred`. One that is held passes here again.
+/// Tracks the keys of a request that is about to run. With REDIRECT it adds them to `deferred` instead. A request that is held
+/// passes through here again, which is harmless.
 fn track_reads(
     connection: &Connection,
     queue: Option<&TransactionQueue>,
@@ -204,7 +208,7 @@ fn track_reads(
     BatchFlow::Continue
 }
 
-/// Returns whether [`take_invalidations`] has work.
+/// Returns whether invalidations are waiting for this client, and can be sent now.
 #[inline]
 pub(crate) fn has_invalidations(connection: &Connection) -> bool {
     // Replies that pile up behind a missing one must not hold them back.
@@ -212,7 +216,7 @@ pub(crate) fn has_invalidations(connection: &Connection) -> bool {
         && (connection.has_room_for_replies() || connection.socket.unsent_bytes() == 0)
 }
 
-/// Appends the pending invalidations to the replies.
+/// Moves the invalidations that are waiting for this client to the connection's replies.
 #[cold]
 pub(crate) fn take_invalidations(connection: &mut Connection) {
     let inbox = connection.shared.node.pubsub.broker.take_invalidations(connection.session.id);

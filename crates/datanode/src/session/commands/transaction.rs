@@ -1,29 +1,30 @@
-//! Transactions of a connection: commands after MULTI are queued, and EXEC makes one request of them.
+//! Runs transactions. The commands after MULTI are [queued](super::transaction_queue), and EXEC turns those with keys into one
+//! request.
 //!
-//! That request runs like any command on keys: see `annulet_commands::transactions`. So it is atomic if one node owns
-//! all its slots; on the sharded port each node runs its part atomically. Commands without keys run on this node afterwards,
-//! and only if that request has run, so that a transaction that is aborted has no effect.
+//! That request runs like any other command with keys. It is therefore atomic if one node owns all of its slots. Otherwise each
+//! owner runs its own part atomically.
+//!
+//! The commands without keys run on this node afterwards, and only if the request has run. A transaction that is aborted
+//! therefore has no effect.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulet_commands::NodeCommand;
 use annulet_commands::{
-    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode, PubSub,
-    Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
-    check_nested_flushall, cross_database_error, exec_abort, is_fcall, is_script_flush, no_script,
-    resolve, with_permissions,
+    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode,
+    NodeCommand, PubSub, Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart,
+    check_in_transaction, check_nested_flushall, cross_database_error, exec_abort, is_fcall,
+    is_script_flush, no_script, resolve, with_permissions,
 };
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::keyless::Placement;
-use super::monitor;
 use super::transaction_queue::{PARTS, QueuedCommand, TransactionQueue, queued};
 use super::transaction_split::SplitCommand;
 use super::watch::WatchRegistration;
-use super::{info, keyless, scripts, watch};
+use super::{info, keyless, monitor, scripts, watch};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::node::Node;
@@ -31,23 +32,22 @@ use crate::peer::wire::parse_request;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::Connection;
-use crate::session::connection::request::BatchFlow;
-use crate::session::connection::request::Request;
+use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
-use crate::session::routing::start;
-use crate::session::routing::{chunked, split};
+use crate::session::routing::{chunked, split, start};
 use crate::state::stats::CallReport;
 use crate::state::stats::monitored_calls::MonitoredCall;
 
-/// Memory that the queue of a transaction may take, in bytes: it has to fit into one frame between nodes. The queue also
-/// counts towards `maxmemory-clients`.
+/// The queued commands of a transaction may take at most this many bytes, because they have to fit into one frame between nodes.
+/// They also count towards `maxmemory-clients`.
 const BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Memory that the replies to a transaction's commands without keys may take, in bytes.
+/// Once the replies to a transaction's commands without keys take this many bytes, its remaining commands without keys are
+/// refused.
 const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Whether a command runs at once also after MULTI.
+/// Returns whether a command runs immediately even after MULTI, instead of being queued. This is true of RESET and QUIT.
 pub(crate) fn runs_at_once(spec: &Spec) -> bool {
     matches!(spec.node_command(), Some(NodeCommand::Reset | NodeCommand::Quit))
 }
@@ -81,7 +81,7 @@ impl TransactionState {
         })
     }
 
-    /// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH.
+    /// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH. `is_monitored` is true if the node had monitors when the request arrived.
     pub(crate) fn run(
         &mut self,
         connection: &mut Connection,
@@ -132,13 +132,13 @@ impl TransactionState {
         BatchFlow::Continue
     }
 
-    /// Drops the queue and the watched keys.
+    /// Discards the queued commands, and stops watching all keys.
     pub(crate) fn discard(&mut self, connection: &Connection) {
         self.queue = None;
         watch::release(&connection.shared, watch::take(&connection.shared));
     }
 
-    /// Returns the bytes of memory that the queue and the watched keys take.
+    /// Returns the memory that the queued commands and the watched keys take, in bytes.
     pub(crate) fn memory_bytes(&self, connection: &Connection) -> usize {
         let watched =
             connection.shared.watched.borrow().as_ref().map_or(0, |watched| watched.bytes);
@@ -164,14 +164,14 @@ impl TransactionState {
         connection.reply_error(spec, error);
     }
 
-    /// Notes that the user's permissions have changed.
+    /// Makes EXEC check the queued commands again, because the user's permissions have changed.
     pub(crate) fn recheck_at_exec(&mut self) {
         if let Some(queue) = &mut self.queue {
             queue.needs_recheck = true;
         }
     }
 
-    /// Queues a request.
+    /// Adds a request to the open transaction and replies `QUEUED`. A request that cannot be part of a transaction is rejected.
     pub(crate) fn enqueue(&mut self, connection: &mut Connection, request: Request<'_>) {
         let Some(queue) = &mut self.queue else { return };
         let queued = match request.spec.group {
@@ -196,7 +196,8 @@ impl TransactionState {
         connection.reply(|reply| reply.simple("QUEUED"));
     }
 
-    /// Returns whether EXEC has to run while no other request of the connection is under way.
+    /// Returns whether EXEC has to run as a barrier, after all earlier requests of the connection. Otherwise it is pipelined
+    /// like any command with keys.
     fn is_exec_exclusive(&self, connection: &Connection, is_monitored: bool) -> bool {
         // For the monitors, EXEC itself has to be shown after its commands.
         is_monitored
@@ -237,7 +238,7 @@ impl TransactionState {
                 Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
                 Ok(merged) => {
                     let replies = merged.into_values().into_iter().skip(watched.len());
-                    finish(queue, shared, replies, head.version, out).await;
+                    finish(*queue, shared, replies, head.version, out).await;
                 }
                 Err(error) => {
                     // Without an error the owner has removed the watchers.
@@ -252,7 +253,8 @@ impl TransactionState {
     }
 }
 
-/// Runs the commands without keys, and writes the reply to EXEC. `replies` are those of the commands on keys.
+/// Runs the transaction's commands without keys, and writes the reply to EXEC. `replies` has the replies to its commands with
+/// keys, in their order.
 async fn finish(
     queue: TransactionQueue,
     shared: &ConnectionState,
@@ -307,7 +309,7 @@ async fn finish(
     }
 }
 
-/// Runs the request of a transaction at the owners of its keys. Returns a reply for each of its parts.
+/// Runs the request of a transaction at the owners of its keys. Returns one reply for each part of the request.
 async fn run_at_owners(
     shared: &Rc<ConnectionState>,
     head: RequestHead,

@@ -3,13 +3,11 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulet_commands::Flags;
-use annulet_commands::NodeCommand;
 use annulet_commands::{
-    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode, PubSub,
-    Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart, check_in_transaction,
-    check_nested_flushall, cross_database_error, exec_abort, is_fcall, is_script_flush, no_script,
-    resolve, with_permissions,
+    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, Flags, FunctionChange, Group, Mode,
+    NodeCommand, PubSub, Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart,
+    check_in_transaction, check_nested_flushall, cross_database_error, exec_abort, is_fcall,
+    is_script_flush, no_script, resolve, with_permissions,
 };
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version, write_request};
 use annulet_ring::Slot;
@@ -24,62 +22,63 @@ use crate::peer::wire::parse_request;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::Connection;
-use crate::session::connection::request::BatchFlow;
-use crate::session::connection::request::Request;
+use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
-use crate::session::routing::start;
-use crate::session::routing::{chunked, split};
+use crate::session::routing::{chunked, split, start};
 use crate::state::stats::CallReport;
 use crate::state::stats::monitored_calls::MonitoredCall;
 
-/// Memory that the copies of a user's permissions in the scripts of a transaction may take, in bytes.
+/// Each script of a transaction carries a copy of the user's permissions. All copies together may take at most this many bytes.
 const PERMISSIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// Longest key that is repeated to route commands without keys, in bytes.
+/// A command without keys is routed with a copy of the transaction's first key, if that key has at most this many bytes.
+/// Otherwise a short key in the same slot is used.
 const ROUTING_KEY_BYTES_MAX: usize = 256;
 
-/// Bytes that the request of a transaction gets at once. It grows beyond them while the queue is freed.
+/// The request of a transaction starts with at most this capacity, in bytes. It grows while the queue is freed, so that a large
+/// transaction is not in memory twice.
 const FIRST_BYTES_MAX: usize = 4096;
 
 pub(super) static PARTS: Spec = EXEC_PARTS;
 
-/// The commands queued since MULTI.
+/// The commands that a client has queued since MULTI.
 #[derive(Default)]
 pub(crate) struct TransactionQueue {
     pub(super) commands: Vec<QueuedCommand>,
-    /// Memory of the commands, in bytes.
+    /// The memory that the queued commands take, in bytes.
     pub(super) bytes: usize,
-    /// Whether a command was refused, so that EXEC fails.
+    /// True if a command was refused instead of being queued. EXEC then fails.
     pub(super) is_aborted: bool,
-    /// The texts of the scripts that the queued commands add to the cache.
+    /// The scripts that the queued commands will add to the script cache, by their SHA1.
     pub(super) new_scripts: BTreeMap<Sha1, Vec<u8>>,
-    /// Whether SCRIPT FLUSH is among the commands.
+    /// True if SCRIPT FLUSH has been queued.
     flushes_scripts: bool,
-    /// Whether a command changes function libraries, which happens after all commands on keys.
+    /// True if a queued command changes function libraries. Such a change takes effect only after all commands with keys have
+    /// run.
     changes_functions: bool,
-    /// Whether a scripting command is among the commands.
+    /// True if a scripting command has been queued.
     pub(super) has_scripts: bool,
-    /// Whether the user has changed since the commands were checked.
+    /// True if the user's permissions have changed since the queued commands were checked.
     pub(super) needs_recheck: bool,
 }
 
 pub(super) enum QueuedCommand {
-    /// A command that runs under the locks of the transaction. `key` determines its slot; a command without one, such as
-    /// PUBLISH, runs at the node of the others.
+    /// A command that runs while the transaction's slots are locked. Its `key` determines its slot. A command without a key,
+    /// such as PUBLISH, runs on the same node as the transaction's first key.
     Keys { key: Option<Vec<u8>>, request: Vec<u8> },
-    /// A command with keys in several slots.
+    /// A command such as MGET whose keys are in several slots. It is queued as one part for each slot.
     Split(SplitCommand),
-    /// A command that this node answers: one on the connection or the server, UNWATCH, or an EVALSHA of a script that an earlier
-    /// command of the transaction removes.
+    /// A command that this node answers after the commands with keys have run. It is a command without keys, UNWATCH, or an
+    /// EVALSHA whose script is flushed earlier in the transaction.
     Session(&'static Spec, OwnedArgs),
-    /// A command for which the user has lost the permission, with its reply.
+    /// A command that the user may no longer run. It is answered with this error.
     Denied(Box<Error>),
 }
 
 impl QueuedCommand {
-    /// Returns the bytes of memory that the queued command takes.
+    /// Returns the memory that the queued command takes, in bytes.
     pub(super) fn memory_bytes(&self) -> usize {
         let apart = match self {
             Self::Keys { key, request } => key.as_ref().map_or(0, Vec::len) + request.capacity(),
@@ -92,14 +91,15 @@ impl QueuedCommand {
 }
 
 impl TransactionQueue {
-    /// Returns whether the reply of the keys' owners is the reply to EXEC, and nothing is left to do on this node.
+    /// Returns whether all queued commands run at the owners of their keys. The owners' reply is then the reply to EXEC, and
+    /// nothing is left to do on this node.
     pub(super) fn is_keys_only(&self) -> bool {
         !self.commands.is_empty()
             && self.new_scripts.is_empty()
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
     }
 
-    /// Visits the commands in their order, and a split one in its parts.
+    /// Calls `visit` for each queued command, in order. For a command that was split, it is called once for each part.
     pub(crate) fn for_each_command(&self, mut visit: impl FnMut(&Spec, Args<'_>)) {
         let mut visit = |args: Option<OwnedArgs>| {
             if let Some(args) = args
@@ -120,15 +120,15 @@ impl TransactionQueue {
         }
     }
 
-    /// Returns whether `holds` is true for one of the commands.
+    /// Returns whether the predicate `holds` is true for at least one queued command.
     pub(crate) fn has_command(&self, holds: impl Fn(&Spec, Args<'_>) -> bool) -> bool {
         let mut is_found = false;
         self.for_each_command(|spec, args| is_found |= holds(spec, args));
         is_found
     }
 
-    /// Converts a scripting command to its queued form. No script cache changes before the transaction runs, so an EVALSHA
-    /// that depends on an earlier command of the transaction is resolved here.
+    /// Converts a scripting command to the form in which it is queued. The script caches do not change before EXEC, so an
+    /// EVALSHA that depends on an earlier command of the transaction is resolved here.
     pub(super) fn queued_script(
         &mut self,
         shared: &ConnectionState,
@@ -176,7 +176,8 @@ impl TransactionQueue {
         queued(request, shared.mode)
     }
 
-    /// Replaces the commands that the session's user may not run any more.
+    /// Checks the queued commands against the user's current permissions, and replaces those that are now denied by their
+    /// errors.
     pub(super) fn recheck(&mut self, node: &Node, session: &Session) {
         let denial_of = |request: &[u8]| {
             let args = parse_request(request)?;
@@ -200,8 +201,9 @@ impl TransactionQueue {
         }
     }
 
-    /// Adds the permissions of the session's user to the queued scripts. Here and in [`Self::recheck`], a request that does not parse
-    /// needs no care: the limits of the node that would run it are lower.
+    /// Adds the user's permissions to each queued script, so that the node that runs the script can enforce them. A request that
+    /// cannot be parsed is skipped, here and in [`Self::recheck`]. That is safe, because the node that would run it parses it
+    /// with stricter limits.
     pub(super) fn add_permissions(&mut self, session: &Session) -> Result<(), Error> {
         let mut added_bytes = 0;
         for queued in &mut self.commands {
@@ -224,7 +226,8 @@ impl TransactionQueue {
         Ok(())
     }
 
-    /// Moves the watchers and the commands on keys into the request that their owners run.
+    /// Builds the single request that the owners of the keys run, from the watched keys and the queued commands with keys. The
+    /// requests of those commands are moved out of the queue.
     pub(super) fn take_request(&mut self, node: &Node, watched: &[WatchRegistration]) -> OwnedArgs {
         let keys = self.commands.iter().filter_map(|queued| match queued {
             QueuedCommand::Keys { key, .. } => key.as_ref(),
@@ -271,8 +274,8 @@ impl TransactionQueue {
     }
 }
 
-/// Returns a short key by which commands without keys are routed: one in `slot`, or else one that this node owns. It is empty if
-/// the node has few slots.
+/// Returns a short key with which commands without keys are routed. The key is in `slot`, or without one in a slot of this node.
+/// If this node owns so few slots that no such key is found quickly, the key is empty.
 fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
     let view = node.topology.view();
     let me = node.topology.me();
@@ -284,7 +287,7 @@ fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
     key.map(Vec::from).unwrap_or_default()
 }
 
-/// Converts a request to the form in which it is queued until EXEC.
+/// Converts a request to the form in which it is queued until EXEC. It fails for a command that cannot be part of a transaction.
 pub(super) fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     let Request { spec, args, db, .. } = request;
     check_in_transaction(spec)?;

@@ -1,5 +1,5 @@
-//! Commands of a transaction with keys in several slots: each is cut into one part per slot, and the replies to the
-//! parts are merged after EXEC.
+//! Splits a queued command whose keys are in several slots into one part per slot, and merges the replies to the parts after
+//! EXEC.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,22 @@ use crate::session::connection::request::Request;
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 
-/// A command that was cut into parts.
+/// A queued command that was split into one part per slot.
 pub(crate) struct SplitCommand {
-    /// The first key and the request of each part.
+    /// For each part, its first key and its encoded request.
     pub(crate) requests: Vec<(Vec<u8>, Vec<u8>)>,
     pub(crate) replies: PartReplies,
 }
 
-/// How the replies to the parts of a command are merged.
+/// The information that is needed to merge the replies to the parts of a split command.
 pub(crate) struct PartReplies {
     spec: &'static Spec,
-    /// For each part the indices of its keys in the command.
+    /// For each part, the indices that its keys have among the keys of the whole command.
     keys: Vec<Vec<usize>>,
 }
 
 impl SplitCommand {
-    /// Cuts a command. `None` if its keys have to be in one slot.
+    /// Splits a command by slot. Returns `None` if the command requires all of its keys to be in one slot.
     pub(crate) fn of(request: Request<'_>) -> Option<Self> {
         let Request { spec, args, db, version, .. } = request;
         let Run::Split { .. } = spec.run else { return None };
@@ -46,7 +46,7 @@ impl SplitCommand {
         Some(Self { requests, replies: PartReplies { spec, keys } })
     }
 
-    /// Returns the bytes of memory that the parts take.
+    /// Returns the memory that the parts take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         let keys = self.replies.keys.iter().map(|keys| size_of_val(keys) + size_of_val(&keys[..]));
         let requests = self.requests.iter();
@@ -56,7 +56,7 @@ impl SplitCommand {
 }
 
 impl PartReplies {
-    /// Takes the replies to the parts, and writes the reply to the command.
+    /// Takes one reply for each part from `replies`, and writes the merged reply to the whole command.
     pub(crate) fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
         let count = self.keys.iter().map(Vec::len).sum();
         let mut merged = MergedReply::new(&self.spec.run, 0..count);

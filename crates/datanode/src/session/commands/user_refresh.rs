@@ -10,22 +10,23 @@ use super::subscriptions::Subscriber;
 use super::transaction::TransactionState;
 use crate::session::connection::Connection;
 
-/// Returns whether users have changed since [`refresh_user`].
+/// Returns whether the ACL users have changed since the last call of [`refresh_user`] for this connection.
 #[inline]
 pub(crate) fn is_user_stale(connection: &Connection) -> bool {
     connection.record.acl_generation.load(Ordering::Relaxed)
         != connection.shared.node.acl.generation()
 }
 
-/// Adopts the present permissions of the connection's user. As in Redis, the connection is closed if the user is deleted or
-/// loses a subscribed channel, and stays open if it is disabled or its password changes.
+/// Applies the current permissions of the connection's user. As in Redis, the connection is closed if the user was deleted or
+/// may no longer use a subscribed channel. It stays open if the user was disabled or got another password.
 #[cold]
 pub(crate) fn refresh_user(
     connection: &mut Connection,
     subscriber: &mut Subscriber,
     transaction: &mut TransactionState,
 ) {
-    // In this order, a concurrent change is seen now or leads to another call.
+    // The generation is read before the users. A concurrent change is then either seen now, or leaves the stored generation
+    // outdated, which causes another call.
     let generation = connection.shared.node.acl.generation();
     let users = connection.shared.node.acl.users();
     let old = Arc::clone(&connection.session.user);
@@ -62,6 +63,7 @@ pub(crate) fn refresh_user(
         }
     }
     connection.update_record();
-    // After the cancellation, which `Clients::has_applied_acl` looks for when it has seen this.
+    // The generation is stored last, with release ordering. When `Clients::has_applied_acl` sees it, it therefore also sees the
+    // cancellation of a blocking command above.
     connection.record.acl_generation.store(generation, Ordering::Release);
 }

@@ -1,12 +1,12 @@
-//! WAIT and WAITAOF: ask the nodes of the slots that the connection has written to how many copies have those writes.
+//! Runs WAIT and WAITAOF. Both ask the nodes of the slots that the connection has written to how many copies of those writes
+//! exist.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
 use annulet_commands::{Group, Run};
 use annulet_net::clock;
-use annulet_resp::Reply;
-use annulet_resp::{Args, Version};
+use annulet_resp::{Args, Reply, Version};
 use annulet_ring::{NodeRef, Slot, SlotSet};
 use bytes::BytesMut;
 use smallvec::SmallVec;
@@ -20,14 +20,15 @@ use crate::session::connection::unconfirmed_writes::WriteTracker;
 use crate::util::notify;
 use crate::util::parse::number;
 
-/// How long an owner waits for all of its replicas before it answers with those that it has, in milliseconds.
+/// An owner waits at most this many milliseconds for all of its replicas. It then answers with the number that have acknowledged
+/// so far.
 const ROUND_MS_MAX: u64 = 100;
 /// After an owner has stopped waiting for its replicas, its answer may take this many milliseconds to arrive.
 const ANSWER_MS_MAX: u64 = 350;
-/// Pause before the owners are asked again, in milliseconds.
+/// The delay before the owners are asked again, in milliseconds.
 const PAUSE_MS: u64 = 10;
 
-/// Runs WAIT on an idle connection.
+/// Runs WAIT inside a barrier, and returns its reply. The caller has checked the arguments.
 pub(super) async fn for_replicas(
     shared: &ConnectionState,
     args: Args<'_>,
@@ -52,7 +53,8 @@ pub(super) async fn for_replicas(
     out
 }
 
-/// Runs WAITAOF on an idle connection of a node with a data directory.
+/// Runs WAITAOF inside a barrier, and returns its reply. The caller has checked the arguments, and that this node has a data
+/// directory.
 pub(super) async fn for_disks(
     shared: &ConnectionState,
     args: Args<'_>,
@@ -75,15 +77,16 @@ pub(super) async fn for_disks(
     out
 }
 
-/// The copies that have all writes of a connection, in the slot with the fewest.
+/// How many nodes have all writes of a connection. With several slots, it is the lowest count of any slot.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct CopyCounts {
-    /// 1 if the owner has synced them.
+    /// This is 1 if the owners have synced the writes to disk, and 0 otherwise.
     owners: u64,
     replicas: u64,
 }
 
-/// Returns the end of a timeout in milliseconds that begins now, in boot milliseconds. 0 is none.
+/// Converts a timeout argument in milliseconds to a deadline in boot milliseconds. A timeout of 0 means that there is no
+/// deadline.
 fn deadline_of(timeout: &[u8]) -> u64 {
     match number(timeout).unwrap_or(0) {
         0 => u64::MAX,
@@ -91,7 +94,8 @@ fn deadline_of(timeout: &[u8]) -> u64 {
     }
 }
 
-/// Returns what `count` says of the slots of the writes in `tracker`, as soon as it is `wanted` or at the deadline.
+/// Calls `count` for the slots of the writes in `tracker`, until the counts reach `wanted` or the deadline passes. Returns the
+/// last counts, or zeros if a failover may have lost the writes.
 async fn wait(
     shared: &ConnectionState,
     tracker: &WriteTracker,
@@ -108,7 +112,7 @@ async fn wait(
     let mut changes = node.slots.changes();
     loop {
         let counts = count(&slots).await;
-        // Checked afterwards: the answers may be from the successor of an owner that took the writes with it.
+        // This is checked after the count, because the answers may come from the successor of an owner that failed with the writes.
         if let Some(mut lost) = writes
             .take_if(|it| node.durability.replication.may_have_lost_writes_since(it.since_version))
         {
@@ -128,11 +132,11 @@ async fn wait(
     }
 }
 
-/// Has all nodes with a copy of one of the slots sync their logs, and counts those that have.
+/// Asks every node that has a copy of one of the slots to sync its log, and counts the copies that are synced.
 async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) -> CopyCounts {
     let node = &shared.node;
     let now_ms = clock::boot_millis();
-    // First: a replica syncs only what it has received.
+    // The replicas are counted before they are asked to sync, because a replica syncs only what it has received.
     let received = match node.durability.replication.is_enabled() {
         true => {
             count_replicas(shared, slots, deadline.saturating_sub(now_ms).min(ROUND_MS_MAX)).await
@@ -160,7 +164,8 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
     }
 }
 
-/// Returns the lowest number of replicas that have all present records of one of the slots. An owner that does not answer counts 0.
+/// Returns how many replicas have all writes so far, in the slot that has the fewest. The slots of an owner that does not answer
+/// count as 0.
 async fn count_replicas(shared: &ConnectionState, slots: &SlotSet, budget_ms: u64) -> u64 {
     let deadline = clock::boot_millis() + budget_ms + ANSWER_MS_MAX;
     let request_for = |slots| CountReplicas { slots, budget_ms };

@@ -1,7 +1,7 @@
-//! WATCH: the keys on which the next transaction of a connection depends.
+//! Runs WATCH, which makes the connection's next transaction fail if one of the watched keys changes.
 //!
-//! The owner of each key registers a watcher and removes it when the key changes (`annulet_store::WatchToken`). The connection
-//! keeps the same watchers, to send them with EXEC or to release them.
+//! The owner of each key registers a watcher (`annulet_store::WatchToken`), and removes it when the key changes. The connection
+//! keeps a copy of each watcher. EXEC sends the copies along, and runs only if the owner still has all of those watchers.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,24 +23,25 @@ use crate::session::routing::{chunked, split};
 use crate::state::stats;
 use crate::util::time_slice::TimeSlice;
 
-/// Memory of a watched key besides its name, here and at its owner, in bytes.
+/// The estimated memory that a watched key takes in addition to its name, on this node and at its owner, in bytes.
 const OVERHEAD_BYTES: usize = 256;
-/// Pause before a release that has failed is repeated.
+/// The delay before a failed request to remove watchers is sent again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A watcher that may be registered at the owner of a key.
+/// A watcher for one key. It may still be registered at the key's owner.
 pub(crate) struct WatchRegistration {
     pub(crate) db: Db,
     pub(crate) key: Vec<u8>,
     pub(crate) watcher: WatchToken,
 }
 
-/// Returns a watcher that differs from all others in the cluster.
+/// Returns a new watcher that differs from all other watchers in the cluster.
 pub(crate) fn new_watcher(node: &Node) -> WatchToken {
     WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64(), is_strict: false }
 }
 
-/// Runs WATCH: for keys of any node, or for a cluster client of this one.
+/// Starts WATCH as a barrier. On a cluster port the keys have to be on this node, and on the other ports they may be on any
+/// node.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let head = command.head;
@@ -57,7 +58,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Adds keys to those of the connection.
+/// Registers watchers at the owners of `keys`, and adds the keys to those that the connection watches.
 async fn watch(
     shared: &Rc<ConnectionState>,
     db: Db,
@@ -82,7 +83,7 @@ async fn watch(
             release(shared, registrations);
             return outcome;
         }
-        // Also after an error: a pipelined EXEC then finds no watcher and aborts, instead of running unguarded.
+        // The keys are added even after an error. A pipelined EXEC then finds no watcher and aborts, instead of running unguarded.
         let mut watched = shared.watched.borrow_mut();
         stats::adjust(&shared.node.stats.watching_clients, watched.is_some().into(), 1);
         stats::adjust(&shared.node.stats.watched_keys, 0, registrations.len());
@@ -95,7 +96,8 @@ async fn watch(
     }
 }
 
-/// Takes the watched keys of a connection. The caller sends them with a transaction, or [releases](release) them.
+/// Removes all watched keys from the connection and returns them. The caller has to send them with a transaction, or to
+/// [release] them.
 pub(crate) fn take(shared: &ConnectionState) -> Vec<WatchRegistration> {
     let Some(watched) = shared.watched.take() else { return Vec::new() };
     stats::adjust(&shared.node.stats.watching_clients, 1, 0);
@@ -107,7 +109,8 @@ pub(crate) fn take(shared: &ConnectionState) -> Vec<WatchRegistration> {
         .collect()
 }
 
-/// Removes watchers at the owners of their keys, in the background. No later request uses them, so none has to wait.
+/// Removes watchers at the owners of their keys, in a background task. Later requests need not wait for this, because they never
+/// use these watchers.
 pub(crate) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegistration>) {
     if registrations.is_empty() {
         return;
@@ -127,7 +130,7 @@ pub(crate) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegi
     });
 }
 
-/// Runs [`WATCH_KEYS`] or [`UNWATCH_KEYS`] for keys of one database at their owners.
+/// Runs [`WATCH_KEYS`] or [`UNWATCH_KEYS`] at the owners of the keys. All keys must be in the same database.
 async fn send(
     shared: &ConnectionState,
     spec: &'static Spec,

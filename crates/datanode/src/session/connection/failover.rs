@@ -1,8 +1,9 @@
-//! Retries forwarded commands whose owner has failed before it answered, so that they run exactly once (R18).
+//! Makes a forwarded command run exactly once, even if its owner fails before it has answered (R18).
 //!
-//! A command is retried only when its slot has another owner: until then the first attempt may still take effect, and from then on it
-//! is [fenced](crate::state::slots::fence). The new owner [deduplicates](crate::durability::dedup) the retry. A command that cannot be retried
-//! in time gets `-INDETERMINATE`.
+//! Such a command is *in doubt*: it may or may not have run. It is retried only when its slot has a new owner. Until then the
+//! first attempt may still take effect, and from then on that attempt is [fenced](crate::state::slots::fence) off. The new owner
+//! [deduplicates](crate::durability::dedup) the retry. If the command cannot be retried before its deadline, the client gets
+//! `-INDETERMINATE`.
 
 use std::collections::BTreeMap;
 
@@ -15,25 +16,27 @@ use super::state::ConnectionState;
 use crate::durability::dedup::{DedupRequest, RequestId, SendTime};
 use crate::peer::wire::dedup::{EncodedIds, IdsHeader};
 
-/// An attempt whose answer was lost.
+/// A forwarded command whose response was lost, so that it may or may not have run.
 #[derive(Clone)]
 pub(crate) struct InDoubtRequest {
-    /// The command that was sent. For EXEC this is `*exec`, which is a write although EXEC is not.
+    /// The command that was sent. For a transaction this is the internal `*exec`, which counts as a write although EXEC does
+    /// not.
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     /// The node to which the command was last sent.
     pub(crate) owner: NodeRef,
-    /// When it was sent for the first time that had no answer.
+    /// The time at which the command's first unanswered attempt was sent.
     pub(crate) sent: SendTime,
-    /// Why there is no answer.
+    /// The reason why no response has arrived. It appears in the error for the client.
     pub(crate) reason: String,
 }
 
-/// The commands of one connection that may have run, by their replies.
+/// The commands of one connection that are in doubt, by the places of their replies.
 pub(crate) type InDoubtRequests = BTreeMap<ReplyIndex, InDoubtRequest>;
 
 impl ConnectionState {
-    /// Returns the time for a request that is sent now, if it could be retried after a failover.
+    /// Returns the send time to attach to a request that is sent now. Returns `None` if the request could not be retried after a
+    /// failover anyway.
     pub(crate) fn retryable_send_time(&self) -> Option<SendTime> {
         let is_retryable =
             self.node.durability.replication.allows_retries() || self.in_doubt.borrow().is_some();
@@ -43,7 +46,8 @@ impl ConnectionState {
         })
     }
 
-    /// Encodes the ids of the commands with these replies.
+    /// Encodes the ids by which an owner recognises retries of these commands. Each command is identified by the place of its
+    /// reply.
     pub(crate) fn encode_ids(
         &self,
         sent: SendTime,
@@ -66,7 +70,8 @@ impl ConnectionState {
         header.encode(commands.map(ReplyIndex::get), &first_attempts)
     }
 
-    /// Notes that a command may have run.
+    /// Records that the response to a command was lost. If an earlier attempt was lost too, the send time of that attempt is
+    /// kept.
     pub(crate) fn note_in_doubt(&self, reply_index: ReplyIndex, mut attempt: InDoubtRequest) {
         let mut in_doubt = self.in_doubt.borrow_mut();
         let attempts = in_doubt.get_or_insert_default();
@@ -74,12 +79,14 @@ impl ConnectionState {
         attempts.insert(reply_index, attempt);
     }
 
-    /// Forgets the lost attempt of a command whose outcome is settled, and returns it.
+    /// Removes and returns the record of a command's lost attempt, if there is one. It is called when the command's outcome is
+    /// final.
     pub(crate) fn take_in_doubt(&self, reply_index: ReplyIndex) -> Option<InDoubtRequest> {
         self.in_doubt.borrow_mut().as_mut()?.remove(&reply_index)
     }
 
-    /// Returns why no command on a slot may be sent yet: an earlier attempt on it may still take effect.
+    /// Checks whether a lost attempt on `slot` may still take effect, because the slot has the same owner as then. If so, no
+    /// command may be sent for the slot yet, and the reason for the loss is returned.
     pub(crate) fn pending_failover_reason(&self, slot: Slot) -> Option<String> {
         let in_doubt = self.in_doubt.borrow();
         let mut attempts = in_doubt.as_ref()?.values();
@@ -89,7 +96,8 @@ impl ConnectionState {
             .map(|it| it.reason.clone())
     }
 
-    /// Returns the id of a retry that runs on this node; `None` if the command is no retry.
+    /// Returns the id with which a retried command is deduplicated when it runs on this node. Returns `None` if the command is
+    /// not a retry.
     pub(crate) fn local_retry(&self, reply_index: ReplyIndex) -> Option<DedupRequest> {
         let sent = self.in_doubt.borrow().as_ref()?.get(&reply_index)?.sent;
         let id = RequestId {

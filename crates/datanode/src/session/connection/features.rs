@@ -51,26 +51,26 @@ impl BlockingState {
     }
 }
 
-/// The blocking command in which a client waits.
+/// The blocking command for which a client is waiting.
 pub(crate) struct BlockedCall {
     pub(crate) spec: &'static Spec,
     pub(crate) args: OwnedArgs,
-    /// The reply, once the user has lost the permission.
+    /// The error with which the command ends, if the user has lost the permission to run it.
     pub(crate) denial: Option<Error>,
 }
 
-/// A blocking command that waits at another node.
+/// The request by which a blocking command waits at another node.
 pub(crate) struct RemoteWait {
     pub(crate) link: Rc<PeerLink>,
-    /// The id of the request on the link.
+    /// The id that the request has on the peer link. It is needed to cancel the wait.
     pub(crate) id: u64,
 }
 
-/// The keys that one connection watches.
+/// The keys that one connection watches, each with its watcher.
 #[derive(Default)]
 pub(crate) struct WatchedKeys {
     pub(crate) watchers: BTreeMap<(Db, Vec<u8>), WatchToken>,
-    /// Memory of the keys, in bytes.
+    /// The memory that the watched keys take, in bytes.
     pub(crate) bytes: usize,
 }
 

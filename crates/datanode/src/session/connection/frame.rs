@@ -1,4 +1,4 @@
-//! Commands of one connection that are sent to one owner together.
+//! A frame collects commands of one connection that are forwarded to the same owner, so that they travel in one message.
 
 use std::cell::Cell;
 
@@ -13,49 +13,50 @@ use crate::durability::dedup::SendTime;
 use crate::exec::call::RequestHead;
 use crate::peer::wire::FRAME_COMMANDS_MAX;
 
-/// Bytes after which a frame takes no more commands.
+/// A frame takes no further command that would make its requests longer than this many bytes.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Initial capacity of a frame, which is enough for a short pipeline.
+/// The initial capacity of a frame in bytes, which is enough for a short pipeline.
 const FIRST_BYTES: usize = 2048;
 const FIRST_COMMANDS: usize = 16;
 
-/// The owner of a slot, as far as this node knows.
+/// The owner of a slot, according to this node's copy of the topology.
 pub(crate) struct Route<O> {
     pub(crate) owner: O,
-    /// The topology version in which the owner has the slot.
+    /// The version of the topology in which the owner was looked up.
     pub(crate) topology: u64,
 }
 
-/// A command in a frame; its request ends at offset `end`.
+/// One command in a frame. Its request ends at the offset `end` in the frame's requests.
 #[derive(Clone, Copy)]
 pub(crate) struct SentCommand {
     pub(crate) reply_index: ReplyIndex,
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     pub(crate) end: usize,
-    /// The command is answered, or back in its slot queue.
+    /// True once the command has been answered, or has been put back into its slot queue.
     pub(crate) settled: bool,
 }
 
-/// Commands with the same owner, database and protocol version. Their requests are kept until all are settled, since
-/// those that do not run are sent again.
+/// Commands that are forwarded together. They have the same owner, database and protocol version. The frame keeps their requests
+/// until all commands are settled, because a command that did not run is sent again.
 pub(crate) struct ForwardFrame<O> {
     pub(crate) owner: O,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// Deadline of the first command, in boot milliseconds.
+    /// The earliest deadline among the frame's commands, in boot milliseconds.
     pub(crate) deadline: u64,
-    /// The topology version by which the owner was chosen; some commands may have used a later one.
+    /// The version of the topology in which the owner was looked up for the first command. Later commands may have used a newer
+    /// version.
     pub(crate) topology: u64,
-    /// The concatenated requests.
+    /// The encoded requests of all commands, one after another.
     pub(crate) requests: BytesMut,
     pub(crate) commands: Vec<SentCommand>,
-    /// Number of commands that are not settled.
+    /// The number of commands that have been neither answered nor put back into their slot queues.
     pub(crate) unsettled: usize,
-    /// The frame is sent or about to be: no command is added.
+    /// True once the frame has been handed out for sending. No command is added after that.
     pub(crate) sent: bool,
-    /// When it was sent, if its commands can be retried after a failover.
+    /// The time at which the frame was sent. It is set only if the frame's commands can be retried after a failover.
     pub(crate) retryable_since: Cell<Option<SendTime>>,
 }
 
@@ -75,7 +76,7 @@ impl<O> ForwardFrame<O> {
         }
     }
 
-    /// Whether a command with a request of `length` bytes may be added. Any fits into an empty frame.
+    /// Returns whether a command whose request has `length` bytes can be added. An empty frame takes a request of any length.
     pub(crate) fn takes(&self, head: RequestHead, length: usize) -> bool {
         !self.sent
             && self.db == head.db
@@ -84,7 +85,7 @@ impl<O> ForwardFrame<O> {
             && (self.commands.is_empty() || self.requests.len() + length <= FRAME_BYTES_MAX)
     }
 
-    /// Adds the command whose request `write` appends. Returns its length in bytes.
+    /// Adds a command, whose request the function `write` appends. Returns the length of that request in bytes.
     pub(crate) fn add(
         &mut self,
         slot: Slot,
@@ -99,7 +100,7 @@ impl<O> ForwardFrame<O> {
         end - start
     }
 
-    /// Returns the request of a command.
+    /// Returns the encoded request of the frame's command number `index`.
     pub(crate) fn request(&self, index: usize) -> &[u8] {
         let start = index.checked_sub(1).map_or(0, |before| self.commands[before].end);
         &self.requests[start..self.commands[index].end]

@@ -1,18 +1,18 @@
-//! Keeps commands of one connection that cannot run at once in order, per slot.
+//! Keeps the commands of one connection in order while they cannot run at once. The order is kept separately for each slot.
 //!
-//! A slot with such commands has a *slot queue*. Its commands are in one frame on its way to an owner, or wait in the slot queue
-//! behind those. These are the rules of decision 0011 for the sending side:
+//! Each slot with such commands has a *slot queue*. A command is either in a frame on its way to the slot's owner, or it waits
+//! in the slot queue. It is *settled* when it has been answered, or when it has come back from its frame without having run. The
+//! rules are those of decision 0011:
 //!
-//! - the commands of a slot are in one frame at a time. A new command may join a frame that is still being filled;
-//!   after that it waits in the slot queue, even if this node owns the slot by then;
-//! - a command that did not run goes back into its slot queue, in the order of its request. The slot queue continues when none of
-//!   its commands is in a frame any more;
-//! - a command on several slots starts when it is the first in all of its slot queues, and holds them until it has ended.
+//! - The commands of one slot are in at most one frame at a time. A new command may join that frame while it is still being
+//!   filled. Afterwards it waits in the slot queue, even if this node owns the slot by then.
+//! - A command that did not run goes back into its slot queue, at the position of its request. The slot queue continues only
+//!   when none of its commands is in a frame any more.
+//! - A command on several slots starts when it is first in all of its slot queues. It occupies those queues until it has ended.
+//! - A command's deadline is never earlier than that of the command before it on its slot, because that command may take long.
 //!
-//! A command has at least as much time as the one before it on its slot: that one may take long.
-//!
-//! So the commands of a slot run in the order in which they were sent, however often its owner changes; different slots
-//! do not wait for each other.
+//! The commands of one slot therefore run in the order in which they were sent, however often the slot changes its owner.
+//! Commands on different slots do not wait for each other.
 
 mod slot_queue;
 
@@ -31,38 +31,39 @@ use super::replies::ReplyIndex;
 use crate::exec::call::{RequestHead, Slots};
 use crate::session::retry::WaitReason;
 
-/// The largest number of frames of one connection that are under way. Further commands fill the next ones.
+/// At most this many frames of one connection are in flight at once. Further commands are collected in frames that are sent
+/// later.
 const FRAMES_IN_FLIGHT_MAX: usize = 16;
-/// Number of slot queues, the queues of commands on a slot, for which an idle connection keeps memory.
+/// An idle connection keeps the memory for at most this many slot queues.
 const KEPT_QUEUES_MAX: usize = 28;
 
-/// A command that waits in the slot queues of its slots.
+/// A command that waits in the queues of its slots.
 pub(crate) struct PendingCommand {
-    /// The place of the command's reply; also the command's rank within a slot queue.
+    /// The place of the command's reply. It also determines the command's position in a slot queue.
     pub(crate) reply_index: ReplyIndex,
     pub(crate) head: RequestHead,
     pub(crate) slots: Slots,
-    /// The encoded request.
+    /// The command's request, encoded in RESP.
     pub(crate) request: Vec<u8>,
-    /// The command's deadline in boot milliseconds.
+    /// The time at which the command fails if it has not run, in boot milliseconds.
     pub(crate) deadline: Cell<u64>,
 }
 
 /// The outcome of trying the first command of a slot queue.
 pub(crate) enum AttemptOutcome<O> {
-    /// The command has been answered.
+    /// The command has been answered, and leaves its slot queue.
     Settled,
-    /// The command takes long: it has to be started, as one on several slots.
+    /// The command is slow. It has to be started with [`Executor::start`], which runs it on a background thread.
     NeedsOffload,
-    /// The command cannot run now.
+    /// The command cannot run now for this reason, and is tried again later.
     Stalled(WaitReason),
-    /// Another node owns the slot.
+    /// Another node owns the slot, so the command has to be forwarded by this route.
     NotOwner(Route<O>),
 }
 
-/// Runs the commands that are ready.
+/// Runs the commands that have reached the front of their slot queues. `O` identifies the owner of a slot.
 pub(crate) trait Executor<O> {
-    /// Runs a command on this node if possible, or returns its owner. `last` is why it could not run before.
+    /// Tries to run a command on this node, and returns the outcome. `last` is the reason why the previous attempt did not run.
     fn attempt(
         &mut self,
         slot: Slot,
@@ -70,32 +71,33 @@ pub(crate) trait Executor<O> {
         last: Option<&WaitReason>,
     ) -> AttemptOutcome<O>;
 
-    /// Starts a command on several slots, or one that is offloaded; [`CommandOrder::release`] ends it.
+    /// Starts a task for a command on several slots, or for a slow command. The task calls [`CommandOrder::release`] when the
+    /// command has ended.
     fn start(&mut self, command: Rc<PendingCommand>);
 }
 
-/// The outcome of a command in a frame.
+/// What has happened to a command that was forwarded in a frame.
 pub(crate) enum FrameOutcome {
-    /// The command has been answered.
+    /// The command has got its final reply.
     Answered,
     /// The command did not run, and can be tried again at once.
     Again,
-    /// The command did not run, for this reason.
+    /// The command did not run for this reason, and is tried again later.
     Stalled(WaitReason),
 }
 
-/// Identifies a frame until it is settled.
+/// Identifies a frame of one connection. The id is reused once all commands of the frame are settled.
 pub(crate) type FrameId = usize;
 
 #[derive(Debug)]
 enum SlotQueueState {
-    /// The slot queue has sent no command: its first one may be tried.
+    /// No command of the slot is in progress, so the first command in the queue can be tried.
     Ready,
-    /// A frame contains the first `commands` of the slot queue.
+    /// This many commands of the slot are in the frame `id`. The commands in the queue wait until those are settled.
     Frame { id: FrameId, commands: usize },
-    /// A command on several slots, or one that is offloaded.
+    /// The first command runs in a task of its own, because it has several slots or is slow.
     Command,
-    /// The first command cannot run now, for this reason.
+    /// The first command could not run for this reason, and waits for a retry.
     Stalled(WaitReason),
 }
 
@@ -103,14 +105,14 @@ enum SlotQueueState {
 pub(crate) struct CommandOrder<O> {
     slot_queues: HashMap<Slot, SlotQueue, BuildHasherDefault<SlotHasher>>,
     frames: Vec<Option<ForwardFrame<O>>>,
-    /// Frames that are still being filled, oldest first.
+    /// The frames that have not been sent yet and can take more commands, oldest first.
     open: VecDeque<FrameId>,
     in_flight: usize,
-    /// Lanes whose first command may be tried.
+    /// The slots whose first queued command can be tried.
     ready: VecDeque<Slot>,
-    /// Lanes whose first command cannot run now.
+    /// The slots whose first queued command could not run, and waits for a retry.
     stalled: Vec<Slot>,
-    /// Whether a slot queue was stalled since the last call of [`Self::take_newly_stalled`].
+    /// True if a slot queue has stalled since the last call of [`Self::take_newly_stalled`].
     newly_stalled: bool,
     len: usize,
     bytes: usize,
@@ -133,29 +135,31 @@ impl<O> Default for CommandOrder<O> {
 }
 
 impl<O: PartialEq> CommandOrder<O> {
-    /// Whether every command has been answered.
+    /// Returns whether every command has been answered.
     pub(crate) fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// The number of unanswered commands.
+    /// Returns the number of commands that have not been answered.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// The bytes of the requests of unanswered commands.
+    /// Returns the total length of the requests that have not been answered, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Whether an earlier command on one of the slots is not finished.
+    /// Returns whether one of the slots has a command that has not finished.
     pub(crate) fn is_busy(&self, slots: &[Slot]) -> bool {
         !self.slot_queues.is_empty() && slots.iter().any(|slot| self.slot_queues.contains_key(slot))
     }
 
-    /// Adds a command on one slot to a frame that is being filled, if that keeps the order: no command waits in the
-    /// slot queue, and those under way are in that frame. `route` finds the owner of a slot without a slot queue, and the command's
-    /// deadline. False: the command has to wait in its slot queue.
+    /// Adds a command on one slot directly to a frame that is still being filled, if that keeps the order. It does so if no
+    /// command waits in the slot queue, and all unfinished commands of the slot are in that same frame. Returns false if the
+    /// command has to [wait](Self::wait) instead.
+    ///
+    /// `route` is called only for a slot without a queue. It returns the slot's owner and the command's deadline.
     pub(crate) fn join(
         &mut self,
         slot: Slot,
@@ -187,7 +191,8 @@ impl<O: PartialEq> CommandOrder<O> {
         true
     }
 
-    /// Adds a command behind all earlier ones in its slot queues. One without slots has to be started by the caller.
+    /// Appends a command to the queues of all its slots. A command without slots is only counted, and the caller has to start
+    /// it.
     pub(crate) fn wait(&mut self, command: PendingCommand) -> Rc<PendingCommand> {
         self.len += 1;
         self.bytes += command.request.len();
@@ -202,26 +207,26 @@ impl<O: PartialEq> CommandOrder<O> {
         command
     }
 
-    /// Frees the memory that many commands took. Must be called only when there are none.
+    /// Frees the memory that a large number of slot queues has taken, if no command is waiting.
     pub(crate) fn rest(&mut self) {
         if self.len == 0 && self.slot_queues.capacity() > KEPT_QUEUES_MAX {
             *self = Self::default();
         }
     }
 
-    /// Whether the first command of a slot queue may be tried.
+    /// Returns whether at least one slot queue has a first command that can be tried.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Tries all commands that are ready: runs them, starts them, or adds them to a frame.
+    /// Tries all commands that are ready. Each of them is run, started as a task, added to a frame, or left for a retry.
     pub(crate) fn advance(&mut self, executor: &mut impl Executor<O>) {
         while let Some(slot) = self.ready.pop_front() {
             while self.try_first(slot, executor) {}
         }
     }
 
-    /// Tries the first command of a slot queue. True: it was answered, and the next one may be tried.
+    /// Tries the first command of a slot queue. Returns true if the command was answered, so that the next one can be tried.
     fn try_first(&mut self, slot: Slot, executor: &mut impl Executor<O>) -> bool {
         let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return false };
         if !matches!(slot_queue.state, SlotQueueState::Ready) {
@@ -287,7 +292,7 @@ impl<O: PartialEq> CommandOrder<O> {
         self.bytes -= command.request.len();
     }
 
-    /// Returns a frame that is still being filled and can take the command.
+    /// Returns a frame for this route that has not been sent and has room for the command. It creates a frame if there is none.
     fn open_frame(
         &mut self,
         route: Route<O>,
@@ -312,7 +317,7 @@ impl<O: PartialEq> CommandOrder<O> {
         id
     }
 
-    /// Moves commands from the front of a slot queue into a frame, as many as fit.
+    /// Moves as many commands as fit from the front of a slot queue into a frame.
     fn load(&mut self, slot: Slot, id: FrameId) {
         let (Some(slot_queue), Some(frame)) =
             (self.slot_queues.get_mut(&slot), &mut self.frames[id])
@@ -332,7 +337,8 @@ impl<O: PartialEq> CommandOrder<O> {
         slot_queue.state = SlotQueueState::Frame { id, commands };
     }
 
-    /// Returns the next frame to be sent, if there is one. The caller sends it.
+    /// Marks the oldest unsent frame as sent, and returns it for the caller to send. Returns `None` if there is no such frame,
+    /// or if too many frames are in flight.
     pub(crate) fn next_to_send(&mut self) -> Option<FrameId> {
         if self.in_flight >= FRAMES_IN_FLIGHT_MAX {
             return None;
@@ -343,25 +349,25 @@ impl<O: PartialEq> CommandOrder<O> {
         Some(id)
     }
 
-    /// Returns a frame that is not settled.
+    /// Returns the frame with this id, or `None` if all of its commands are settled.
     pub(crate) fn frame(&self, id: FrameId) -> Option<&ForwardFrame<O>> {
         self.frames.get(id)?.as_ref()
     }
 
-    /// Returns a command of a frame, if it is not settled.
+    /// Returns the command number `index` of a frame, or `None` if that command is already settled.
     pub(crate) fn unsettled(&self, id: FrameId, index: usize) -> Option<SentCommand> {
         self.frame(id)?.commands.get(index).copied().filter(|sent| !sent.settled)
     }
 
-    /// Returns the commands of a frame that are not settled, with their indices.
+    /// Returns the commands of a frame that are not settled, each with its index in the frame.
     pub(crate) fn all_unsettled(&self, id: FrameId) -> Vec<(usize, SentCommand)> {
         let commands = self.frame(id).map_or(&[][..], |frame| &frame.commands);
         commands.iter().copied().enumerate().filter(|(_, sent)| !sent.settled).collect()
     }
 
-    /// Returns the commands of a frame that are not settled, after its answer was lost, and whether each may be sent
-    /// again. Reads may run twice, but not on a slot of a write that may have run: a read that was sent before it could
-    /// see its value.
+    /// Returns the unsettled commands of a frame whose response was lost, each with its index and with whether it may simply be
+    /// sent again. A read may be sent again, unless the frame has a write on the same slot. That write may have run, and a
+    /// repeated read could then see a write that was sent after it.
     pub(crate) fn all_unknown(&self, id: FrameId) -> Vec<(usize, SentCommand, bool)> {
         let unsettled = self.all_unsettled(id);
         let writes = unsettled.iter().filter(|(_, sent)| sent.spec.is_write());
@@ -371,7 +377,7 @@ impl<O: PartialEq> CommandOrder<O> {
         unsettled.into_iter().map(judge).collect()
     }
 
-    /// Gives the commands of a frame, and of the frames that wait to be sent, more time: its owner works on them.
+    /// Extends the deadline of a frame whose owner is making progress. The frames that wait to be sent get the same extension.
     pub(crate) fn extend_frame(&mut self, id: FrameId, deadline: u64) {
         for &id in self.open.iter().chain([&id]) {
             let Some(Some(frame)) = self.frames.get_mut(id) else { continue };
@@ -379,7 +385,7 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Gives a command that was started more time, and those behind it.
+    /// Extends the deadline of a command that was started, and of all commands behind it in its slot queues.
     pub(crate) fn extend(&mut self, command: &PendingCommand, deadline: u64) {
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
@@ -388,7 +394,8 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Sets the outcome of one command of a frame. Only the first outcome counts.
+    /// Settles one command of a frame. A command that did not run goes back into its slot queue. Later calls for the same
+    /// command are ignored.
     pub(crate) fn settle(&mut self, id: FrameId, index: usize, settled: FrameOutcome) {
         let Some(frame) = self.frames.get_mut(id).and_then(Option::as_mut) else { return };
         let deadline = frame.deadline;
@@ -434,7 +441,7 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Lets a slot queue continue, none of whose commands is in a frame any more.
+    /// Lets a slot queue continue, now that none of the slot's commands is in a frame or a task. An empty queue is removed.
     fn free(&mut self, slot: Slot) {
         let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return };
         if slot_queue.queue.is_empty() {
@@ -453,7 +460,7 @@ impl<O: PartialEq> CommandOrder<O> {
         self.newly_stalled = true;
     }
 
-    /// Lets a command be tried again that was started and has not run.
+    /// Lets a command be tried again after its task has ended without running it.
     pub(crate) fn put_back(&mut self, command: &PendingCommand) {
         for slot in &command.slots {
             self.hold(*slot, SlotQueueState::Ready);
@@ -461,7 +468,7 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Ends a command that was started.
+    /// Removes a command whose task has ended from its slot queues, so that the commands behind it can continue.
     pub(crate) fn release(&mut self, command: &PendingCommand) {
         self.forget(command);
         for slot in &command.slots {
@@ -487,7 +494,7 @@ impl<O: PartialEq> CommandOrder<O> {
         std::mem::take(&mut self.newly_stalled)
     }
 
-    /// Marks all stalled slot queues as ready.
+    /// Marks all stalled slot queues as ready, so that their first commands are tried again.
     pub(crate) fn resume_stalled(&mut self) {
         for slot in std::mem::take(&mut self.stalled) {
             if let Some(slot_queue) = self.slot_queues.get_mut(&slot)

@@ -1,18 +1,18 @@
-//! The ordered reply queue of one connection: replies leave in the order of their requests, whenever they are ready.
+//! The reply queue of one connection. It sends replies in the order of their requests, in whatever order they become ready.
 
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-/// Memory that stays allocated while no reply waits, in bytes.
+/// An output buffer of up to this many bytes is kept for reuse. A larger one is handed over to the socket, or freed.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
-/// Memory that an idle connection keeps, in bytes.
+/// An idle connection keeps a buffer of at most this many bytes for replies that become ready out of order.
 const RESTING_BYTES_MAX: usize = 1024;
 const KEPT_SEGMENTS_MAX: usize = 32;
-/// Replies that were sent may take this much memory before the others are moved together, in bytes.
+/// The buffer of waiting replies is compacted when the replies that have already left it waste more than about this many bytes.
 const DEAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// The place of the reply to one request in the queue. Later requests have greater places.
+/// The place of one request's reply in the reply queue. A later request has a greater index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyIndex(u64);
 
@@ -24,17 +24,17 @@ impl ReplyIndex {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Segment {
-    /// Consecutive replies: their range in `bytes`.
+    /// One or more consecutive replies that are ready. They are stored at this range of [`ReplyQueue::bytes`].
     Ready { start: usize, end: usize },
-    /// A reply that is not ready.
+    /// The place of a reply that is not ready yet.
     Waiting,
-    /// A reply of which only a part was sent.
+    /// The place of a long reply whose beginning has been sent, and whose rest is not ready yet.
     Partial,
-    /// A reply that is not ready and that the client does not want.
+    /// The place of a reply that is not ready yet, and that will be discarded because of CLIENT REPLY.
     Unwanted,
 }
 
-/// The state of the queue at some moment: see [`ReplyQueue::silence`].
+/// The size of the reply queue before a request ran. [`ReplyQueue::silence`] uses it to discard that request's reply.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReplyMark {
     front_bytes: usize,
@@ -42,33 +42,35 @@ pub(crate) struct ReplyMark {
     places: u64,
 }
 
-/// Replies that wait for an earlier one.
+/// The replies of one connection that have not been moved to the socket yet.
 ///
-/// Invariants
-/// - `segments` is empty or begins with a reply that is not ready: ready ones before it are in `front`
-/// - places count segments: the first segment has the place `left`
+/// # Invariants
+///
+/// - `segments` is empty, or begins with a reply that is not ready. The ready replies before that one are in `front`.
+/// - A [`ReplyIndex`] counts segments. The first segment has the index `left`.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyQueue {
-    /// Replies that can be sent.
+    /// The replies that can be sent now, because no earlier reply is missing.
     front: BytesMut,
     segments: VecDeque<Segment>,
-    /// The number of segments that were removed.
+    /// The number of segments that have left the queue since the connection began.
     left: u64,
-    /// Replies that wait for an earlier one, in the order in which they became ready.
+    /// The replies that are ready but wait for an earlier reply, in the order in which they became ready.
     bytes: BytesMut,
-    /// Total length of the replies in `segments`.
+    /// The total length of the ready replies in `segments`, in bytes.
     ready_bytes: usize,
-    /// Total length of the replies that are [held](super::held_replies) for reserved places.
+    /// The total length of the [held](super::held_replies) replies, in bytes. They are stored elsewhere, but count towards the
+    /// same limit.
     held_bytes: usize,
 }
 
 impl ReplyQueue {
-    /// Whether no reply is queued, so that the next one may go straight to the output.
+    /// Returns whether the queue is empty, so that the next reply may be written straight to the socket's output buffer.
     pub(crate) fn is_empty(&self) -> bool {
         self.segments.is_empty() && self.front.is_empty()
     }
 
-    /// Returns the bytes of ready and held replies that have not been taken.
+    /// Returns the total length of the ready replies and the held replies, in bytes.
     pub(crate) fn ready_bytes(&self) -> usize {
         self.front.len() + self.ready_bytes + self.held_bytes
     }
@@ -77,44 +79,46 @@ impl ReplyQueue {
         self.held_bytes = bytes;
     }
 
-    /// Returns the place before which all replies are ready.
+    /// Returns the index of the first reply that is not ready. If all replies are ready, it is the index that the next reply
+    /// will get.
     pub(crate) fn first_missing(&self) -> ReplyIndex {
         ReplyIndex(self.left)
     }
 
-    /// Returns the place of the last reply that is not ready.
+    /// Returns the index of the last reply that is not ready, or `None` if all replies are ready.
     pub(crate) fn last_missing(&self) -> Option<ReplyIndex> {
         let index = self.segments.iter().rposition(|it| !matches!(it, Segment::Ready { .. }))?;
         Some(ReplyIndex(self.left + index as u64))
     }
 
-    /// Returns whether the next reply was sent [in part](Self::extend).
+    /// Returns whether the first reply in the queue has been sent [in part](Self::extend). Nothing else may be sent until it is
+    /// complete.
     pub(crate) fn has_partial_reply(&self) -> bool {
         self.segments.front() == Some(&Segment::Partial)
     }
 
-    /// Returns the bytes of memory that the queue takes.
+    /// Returns the memory that the queue's buffers take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.front.capacity() + self.bytes.capacity()
     }
 
-    /// Returns the bytes of replies that can be sent now.
+    /// Returns the total length of the replies that can be sent now, in bytes.
     pub(crate) fn front_bytes(&self) -> usize {
         self.front.len()
     }
 
-    /// Returns whether no earlier reply is missing before the one at `reply_index`.
+    /// Returns whether all replies before the one at `reply_index` are ready.
     pub(crate) fn is_next(&self, reply_index: ReplyIndex) -> bool {
         reply_index.0 == self.left
     }
 
-    /// Appends a ready reply.
+    /// Appends a reply that is ready to the end of the queue.
     #[cfg(test)]
     pub(crate) fn push(&mut self, reply: &[u8]) {
         self.push_with(|out| out.extend_from_slice(reply));
     }
 
-    /// Appends the reply that `write` writes. Does nothing when it writes nothing.
+    /// Appends the reply that the function `write` writes. If it writes nothing, the queue is unchanged.
     pub(crate) fn push_with<T>(&mut self, write: impl FnOnce(&mut BytesMut) -> T) -> T {
         if self.segments.is_empty() {
             return write(&mut self.front);
@@ -131,18 +135,19 @@ impl ReplyQueue {
         result
     }
 
-    /// Sends what `write` writes before the replies that are not ready. None of them may have been sent in part.
+    /// Sends the output of `write` ahead of all replies that are not ready. The caller ensures that none of those has been sent
+    /// in part.
     pub(crate) fn pass_with(&mut self, write: impl FnOnce(&mut BytesMut)) {
         write(&mut self.front);
     }
 
-    /// Reserves the place of a reply that comes later.
+    /// Reserves the next place in the queue for a reply that is not ready yet, and returns its index.
     pub(crate) fn reserve(&mut self) -> ReplyIndex {
         self.segments.push_back(Segment::Waiting);
         ReplyIndex(self.left + self.segments.len() as u64 - 1)
     }
 
-    /// Sets the reply of a reserved place.
+    /// Stores the reply for a place that was [reserved](Self::reserve).
     pub(crate) fn fill(&mut self, reply_index: ReplyIndex, reply: &[u8]) {
         let index =
             reply_index.0.checked_sub(self.left).and_then(|index| usize::try_from(index).ok());
@@ -163,7 +168,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Like [`fill`](Self::fill), but without a copy if the reply is the next to be sent.
+    /// Stores the reply for a reserved place, as [`fill`](Self::fill) does. It avoids a copy if the reply is the next one to be
+    /// sent.
     pub(crate) fn fill_owned(&mut self, reply_index: ReplyIndex, mut reply: BytesMut) {
         if self.is_next(reply_index)
             && self.front.is_empty()
@@ -174,8 +180,8 @@ impl ReplyQueue {
         self.fill(reply_index, &reply);
     }
 
-    /// Appends a part of the reply at `reply_index`, which must be the first in the queue; [`fill`](Self::fill) adds the
-    /// rest.
+    /// Sends a part of the reply at `reply_index`, which must be the first missing reply. [`fill`](Self::fill) later adds the
+    /// last part.
     pub(crate) fn extend(&mut self, reply_index: ReplyIndex, part: &[u8]) {
         debug_assert_eq!(reply_index.0, self.left, "nothing waits in front of it");
         if let Some(first @ (Segment::Waiting | Segment::Partial)) = self.segments.front_mut() {
@@ -184,7 +190,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Returns the present state of the queue.
+    /// Returns the current size of the queue, for a later call of [`silence`](Self::silence).
     pub(crate) fn mark(&self) -> ReplyMark {
         ReplyMark {
             front_bytes: self.front.len(),
@@ -193,7 +199,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Discards the one reply that was added, or reserved, since `mark`.
+    /// Discards the one reply that was added or reserved since `mark` was taken.
     pub(crate) fn silence(&mut self, mark: ReplyMark) {
         self.front.truncate(mark.front_bytes);
         let added = self.bytes.len() - mark.bytes;
@@ -208,7 +214,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Moves all replies that can be sent to the output.
+    /// Moves all replies that can be sent now to the socket's output buffer.
     pub(crate) fn drain_into(&mut self, output: &mut BytesMut) {
         if self.front.is_empty() {
             return;
@@ -224,7 +230,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Frees the memory that many or long replies took, when no reply waits.
+    /// Frees the memory that many or long replies have taken, if no reply is waiting.
     pub(crate) fn rest(&mut self) {
         if !self.segments.is_empty() {
             return;
@@ -240,7 +246,7 @@ impl ReplyQueue {
         self.left += segments as u64;
     }
 
-    /// Moves replies to the front that do not wait for an earlier one any more.
+    /// Moves the ready replies that no longer wait for an earlier reply to `front`.
     fn leave(&mut self) {
         let mut count = 0;
         for segment in &self.segments {
@@ -257,7 +263,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Removes the bytes of replies that were sent.
+    /// Copies the waiting replies into a new buffer, which frees the space of the replies that have left.
     fn compact(&mut self) {
         let mut kept = BytesMut::with_capacity(self.ready_bytes);
         for segment in &mut self.segments {

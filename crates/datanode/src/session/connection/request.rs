@@ -7,18 +7,18 @@ use bytes::BytesMut;
 
 use crate::exec::call::RequestHead;
 
-/// A request as it lies in the input.
+/// A parsed request. Its arguments are borrowed from the connection's input buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Request<'a> {
     pub(crate) spec: &'static Spec,
     pub(crate) args: Args<'a>,
-    /// The request's encoding, if it can be forwarded unchanged.
+    /// The request as the client has encoded it, if those bytes can be forwarded unchanged.
     pub(crate) encoded: Option<&'a [u8]>,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// When its batch began, in microseconds since the epoch.
+    /// The time at which the request's batch began, in microseconds since the Unix epoch.
     pub(crate) now_micros: u64,
-    /// Whether another node probably owns its first key.
+    /// True if another node owned the request's first key when the request was parsed. This is only a hint.
     pub(crate) is_remote: bool,
 }
 
@@ -27,7 +27,7 @@ impl Request<'_> {
         RequestHead { spec: self.spec, db: self.db, version: self.version }
     }
 
-    /// Returns the approximate length of the encoded request in bytes.
+    /// Returns the approximate length of the encoded request, in bytes.
     pub(crate) fn length(&self) -> usize {
         self.encoded.map_or_else(|| self.args.iter().map(<[u8]>::len).sum(), <[u8]>::len)
     }

@@ -1,5 +1,4 @@
-//! State that the loop of a connection shares with the links and tasks that finish its waiting commands. All on one
-//! thread.
+//! The state that a connection's loop shares with the tasks and peer links that finish its commands.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::rc::Rc;
@@ -36,11 +35,11 @@ use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 
-/// A long reply is sent in parts of this many bytes.
+/// A long reply is sent in parts of at least this many bytes.
 const PART_BYTES_MIN: usize = 256 * 1024;
-/// The most bytes of a long reply that may be unsent at a time.
+/// A command that sends its reply in parts waits while this many bytes of it are unsent.
 const PARTS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The connection is measured again when a command's memory has changed by this many bytes.
+/// The connection's memory is measured again when the memory of its barrier command changes by this many bytes at once.
 const BARRIER_BYTES_STEP: usize = 1024 * 1024;
 
 /// The state that the loop of a connection shares with the tasks and peer links that finish its commands.
@@ -125,20 +124,21 @@ impl ConnectionState {
         Peers::new(&self.node, &self.worker)
     }
 
-    /// Notes the number of a message that the client has published on this node.
+    /// Records the sequence number of a message that the client has published on this node. The number 0 stands for no message.
     pub(crate) fn note_published(&self, number: u64) {
         if number > 0 {
             self.published.set(self.published.get().max(number));
         }
     }
 
-    /// Notes that the client has closed its sending side. A blocking command is cancelled.
+    /// Records that the client has closed its sending side, and cancels its blocking command.
     pub(crate) fn hang_up(&self) {
         self.closing.has_hung_up.set(true);
         self.cancel_wait();
     }
 
-    /// Cancels the blocking command, before any other command of this thread can bring an element for it.
+    /// Cancels the client's blocking command, if it has one. This happens synchronously, so that no other command on this thread
+    /// can push an element for it first.
     pub(crate) fn cancel_wait(&self) {
         self.client.unblock(None);
         if let Some(wait) = self.blocking.remote_wait.take() {
@@ -151,14 +151,15 @@ impl ConnectionState {
         self.closing.has_hung_up.get()
     }
 
-    /// Returns whether the unfinished commands may still run when the client is gone. The data of a [pop](Spec::may_pop) would be
-    /// lost, and a write that waits for its slot might overwrite a later one of the same client on a new connection.
+    /// Returns whether the connection's unfinished commands may still run after the client is gone. A [pop](Spec::may_pop) may
+    /// not, because its data would be lost. A write that is stalled may not either, because it could overwrite a later write
+    /// that the same client sends on a new connection.
     pub(crate) fn may_outlive_client(&self) -> bool {
         let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
         !self.blocking.is_blocked.get() && (!is_unsafe || self.order.borrow().is_empty())
     }
 
-    /// Notes that the connection has ended.
+    /// Records that the connection has ended, and wakes the tasks that wait for that.
     pub(crate) fn abandon(&self) {
         self.cancel_wait();
         self.closing.is_abandoned.set(true);
@@ -170,8 +171,8 @@ impl ConnectionState {
         self.closing.is_abandoned.get()
     }
 
-    /// Lets the connection's loop run `work`, and returns the result; `None` if the connection has ended. Only for the
-    /// command that runs exclusively, so there is one such call at a time.
+    /// Lets the connection's loop run `work`, and returns the result. Returns `None` if the connection ends first. Only the
+    /// barrier command may call this, which ensures that there is at most one such call at a time.
     pub(crate) async fn on_connection<T: 'static>(
         &self,
         work: impl FnOnce(&mut Connection) -> T + 'static,
@@ -193,12 +194,13 @@ impl ConnectionState {
         }
     }
 
-    /// Whether no command waits or is under way.
+    /// Returns whether all earlier requests have finished: no command is queued or forwarded, no barrier runs, and no reply is
+    /// held.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting() == 0
     }
 
-    /// Returns the bytes of memory that waiting commands and replies take.
+    /// Returns the memory that the connection's unfinished commands and queued replies take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.order.borrow().bytes()
             + self.replies.borrow().memory_bytes()
@@ -206,7 +208,7 @@ impl ConnectionState {
             + self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
     }
 
-    /// Sets the memory of the barrier command, in bytes.
+    /// Records how much memory the barrier command uses, in bytes. It counts towards the limit for client buffers.
     pub(crate) fn set_barrier_bytes(&self, bytes: usize) {
         if bytes.abs_diff(self.barrier.bytes.replace(bytes)) >= BARRIER_BYTES_STEP {
             // The loop then measures the connection.
@@ -214,13 +216,13 @@ impl ConnectionState {
         }
     }
 
-    /// Adds memory of the barrier command, in bytes.
+    /// Adds `bytes` to the memory that is recorded for the barrier command.
     pub(crate) fn add_barrier_bytes(&self, bytes: usize) {
         self.set_barrier_bytes(self.barrier.bytes.get() + bytes);
     }
 
-    /// Sends a part of the reply to the barrier command, if it has become long, and waits until the
-    /// client has read enough. False: it is short, and stays in `part`.
+    /// Sends `part` as the next part of the barrier command's reply, and waits until the client has read enough. If `part` is
+    /// still short, it is left unchanged and false is returned.
     pub(crate) async fn send_part(&self, reply_index: ReplyIndex, part: &mut BytesMut) -> bool {
         if part.len() < PART_BYTES_MIN {
             return false;
@@ -234,8 +236,9 @@ impl ConnectionState {
         true
     }
 
-    /// Ends the connection inside the reply to the barrier command, after the parts that were [sent](Self::send_part). That reply is
-    /// never completed, so no later reply or message follows it, and no later request runs.
+    /// Closes the connection in the middle of the barrier command's reply, after the client has got the parts that were
+    /// [sent](Self::send_part). The reply is never completed, so no later reply or message follows it, and no later request
+    /// runs.
     pub(crate) async fn abort_reply(&self) -> ! {
         while self.owed_bytes() > 0 {
             self.output.progress.raised().await;
@@ -246,8 +249,8 @@ impl ConnectionState {
         std::future::pending().await
     }
 
-    /// Returns whether a queued command may add its reply at `reply_index`. Later replies do not count against the next one: the
-    /// client cannot read them before it.
+    /// Returns whether the client has few enough unread replies for the queued command at `reply_index` to run. For the first
+    /// missing reply, later replies do not count, because the client cannot read them before it.
     pub(crate) fn has_room_at(&self, reply_index: ReplyIndex) -> bool {
         let replies = self.replies.borrow();
         let ready = if replies.is_next(reply_index) {
@@ -259,7 +262,7 @@ impl ConnectionState {
         self.output.unsent_bytes.get() + ready <= limit
     }
 
-    /// Records a request of this connection whose reply is final.
+    /// Records a request of this connection in the statistics. It is called once per request, when the reply is final.
     #[inline]
     pub(crate) fn record(
         &self,
@@ -289,7 +292,7 @@ impl ConnectionState {
         }
     }
 
-    /// Records a queued command, and stores its reply unless the connection has ended.
+    /// Records a queued command in the statistics, and stores its reply. The reply is dropped if the connection has ended.
     pub(crate) fn answer(&self, command: &PendingCommand, report: &CallReport, reply: &[u8]) {
         self.record(command.head.spec, RequestArgs::Encoded(&command.request), report, reply);
         self.replies
@@ -297,13 +300,13 @@ impl ConnectionState {
             .fill(command.reply_index, if self.closing.is_abandoned.get() { &[] } else { reply });
     }
 
-    /// Returns the bytes of replies that the client could read now.
+    /// Returns the total length of the replies that the client could read now, in bytes.
     pub(crate) fn owed_bytes(&self) -> usize {
         self.output.unsent_bytes.get() + self.replies.borrow().front_bytes()
     }
 
-    /// Whether one more command may wait. The node's limit applies only while a command of this connection waits: that
-    /// one ends by its deadline and wakes the connection, so that it cannot wait for ever.
+    /// Returns whether one more command may be queued. The node-wide limit applies only while this connection already has a
+    /// queued command. That command ends by its deadline and then wakes the connection, so the connection cannot wait forever.
     pub(crate) fn has_room(
         &self,
         commands_max: usize,
@@ -320,19 +323,19 @@ impl ConnectionState {
             + self.held_count.get()
     }
 
-    /// Whether an earlier command on one of the slots is not finished.
+    /// Returns whether an earlier command of this connection on one of the slots has not finished.
     pub(crate) fn has_queued(&self, slots: &[Slot]) -> bool {
         self.order.borrow().is_busy(slots)
     }
 
-    /// Ends a command that was started.
+    /// Removes a command whose task has ended from its slot queues, and wakes the loop to start the commands behind it.
     pub(crate) fn release(&self, command: &PendingCommand) {
         self.order.borrow_mut().release(command);
         self.count();
         self.wake.raise();
     }
 
-    /// Updates the node's counters of waiting commands.
+    /// Brings this connection's share of the node's counters of waiting commands up to date.
     pub(crate) fn count(&self) {
         self.count_as((self.waiting() - self.held_count.get(), self.order.borrow().bytes()));
     }
@@ -344,7 +347,7 @@ impl ConnectionState {
         stats::adjust(&stats.waiting_bytes, before.1, now.1);
     }
 
-    /// Frees memory before the connection waits, when no command is under way.
+    /// Frees spare memory before the connection waits for its client, if all of its requests have finished.
     pub(crate) fn rest(&self) {
         if self.is_idle() {
             self.order.borrow_mut().rest();
@@ -352,7 +355,8 @@ impl ConnectionState {
         }
     }
 
-    /// Records a queued command that its owner has not answered, and replies with an error.
+    /// Ends a queued command with an error, and records it in the statistics. If an earlier attempt may have run, the error is
+    /// replaced by `-INDETERMINATE`.
     pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
         // No error may say that a command did not run if an earlier attempt may have.
         let unknown =
@@ -365,18 +369,18 @@ impl ConnectionState {
     }
 }
 
-/// Returns whether an error says that the command did not begin.
+/// Returns whether an error means that the command was refused before it began to run.
 pub(crate) fn is_rejection(error: &Error) -> bool {
     matches!(&*error.code(), "BUSY" | "CLUSTERDOWN" | "CROSSSLOT" | "MOVED" | "TRYAGAIN")
 }
 
-/// Returns an error as a reply.
+/// Encodes an error as a RESP reply.
 pub(crate) fn encode(error: &Error) -> BytesMut {
     Completion::error(error, CallReport::default()).reply
 }
 
 impl Drop for ConnectionState {
-    /// Removes the commands of a client that has gone away from the node's counters.
+    /// Subtracts the connection's unfinished commands from the node's counters of waiting commands.
     fn drop(&mut self) {
         self.count_as((0, 0));
     }

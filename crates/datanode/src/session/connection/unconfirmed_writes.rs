@@ -9,20 +9,22 @@ use smallvec::SmallVec;
 use super::request::Request;
 use crate::node::Node;
 
-/// The number of slots that a connection remembers one by one. Beyond it, all slots count as written.
+/// A connection remembers at most this many slots that it has written to. After writes to more slots, all slots count as
+/// written.
 const WRITTEN_SLOTS_MAX: usize = 8;
 
-/// The writes of a connection since WAIT or WAITAOF last found them on enough copies.
+/// The writes that a connection has sent since WAIT or WAITAOF last found all of its writes on enough copies.
 pub(crate) struct UnconfirmedWrites {
-    /// `None`: they may be in any slot.
+    /// The slots of the writes. `None` means that the writes may be in any slot.
     pub(crate) slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
-    /// The topology version at the first of them.
+    /// The version of the topology when the first of the writes was sent.
     pub(crate) since_version: u64,
-    /// Whether the command has found that they may be lost. It says so until the next write.
+    /// True if WAIT or WAITAOF has found that a failover may have lost the writes. It then reports 0 copies until the client
+    /// writes again.
     pub(crate) are_lost: bool,
 }
 
-/// The unconfirmed writes of a connection, if it has any.
+/// Holds the unconfirmed writes of a connection, or `None` if all of its writes are confirmed.
 pub(crate) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
 
 /// The writes of one connection that WAIT and WAITAOF still have to confirm.

@@ -1,6 +1,7 @@
-//! Runs a command with many or long keys of several slots in chunks, each under locks of its own.
+//! Runs a large command on several slots, such as an MGET of many keys, in chunks. The slots are locked separately for each
+//! chunk.
 //!
-//! No other request of the connection runs meanwhile. Other clients may see the command half done.
+//! The command is a barrier, so its own connection never sees it half done. Other clients may.
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -19,17 +20,21 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::util::time_slice::TimeSlice;
 
-/// Commands with up to this many keys run under the locks of all their slots at once.
+/// A command on several slots with more than this many keys runs in chunks. It is also the largest number of keys in a chunk.
 pub(crate) const KEYS_MAX: usize = 512;
-/// Requests with several keys and up to this many bytes run under the locks of all their slots at once.
+/// A command on several slots whose request is longer than this many bytes runs in chunks. It also limits the arguments in a
+/// chunk.
 pub(crate) const BYTES_MAX: usize = 1024 * 1024;
-/// Number of keys in the first chunk of a command that reads values, since their lengths are unknown.
+/// The first chunk of a command that reads values has this many keys. It is small because the lengths of the values are not
+/// known yet.
 const FIRST_KEYS: usize = 64;
-/// The target for the bytes of values in a chunk.
+/// The number of keys in a chunk is chosen so that their values take about this many bytes.
 const CHUNK_REPLY_BYTES: usize = 1024 * 1024;
-/// A reply is buffered up to this many bytes before any of it is sent, so that a failure can still replace it by an error.
+/// Up to this many bytes of a reply are buffered before any of it is sent, so that a failure can still replace the reply by an
+/// error.
 const BUFFERED_REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// It is also sent once it exceeds one part in this many of the limit for client buffers, which would disconnect its client.
+/// A reply is also sent once it is longer than the limit for client buffers divided by this number. Buffering more could get its
+/// client disconnected.
 const BUFFERED_REPLY_SHARE: usize = 8;
 
 /// Returns whether a request has to run in chunks: it is large, and its keys are in several slots.
@@ -41,7 +46,7 @@ pub(crate) fn is_needed(request: Request<'_>) -> bool {
         && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
-/// Runs a command in chunks.
+/// Starts a command that runs in chunks, as a barrier.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let split = SplitRequest { head: command.head, args: command.args.as_args() };
@@ -55,7 +60,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Runs a command with a single result for all keys.
+/// Runs a command that has one result for all of its keys, such as MSET or DEL, chunk by chunk.
 async fn write(
     shared: &ConnectionState,
     split: SplitRequest<'_>,
@@ -76,8 +81,9 @@ async fn write(
     Ok(())
 }
 
-/// Runs a command that replies with a value for each key, and sends them as the client reads them. If a chunk fails after the reply
-/// has begun, the connection is closed: clients would take an error inside the array for a value.
+/// Runs a command that returns a value for each key, such as MGET, and sends the values as fast as the client reads them. If a
+/// chunk fails after a part of the reply was sent, the connection is closed, because clients would take an error inside the
+/// array for a value.
 async fn read(
     shared: &ConnectionState,
     split: SplitRequest<'_>,
@@ -133,7 +139,8 @@ async fn read(
     Ok(())
 }
 
-/// Returns the next keys that fit under one lock, among those before `last`: at least one.
+/// Returns the keys of the chunk that begins at key `first`. The chunk ends before key `last` and stays within [`BYTES_MAX`],
+/// but has at least one key.
 fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> Range<usize> {
     let mut end = first + 1;
     let mut bytes = bytes_of(first);
@@ -147,7 +154,8 @@ fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> R
     first..end
 }
 
-/// Checks for a cluster port that all keys are in one slot, and that this node owns it.
+/// On a cluster port, checks that all keys are in one slot and that no other node owns that slot. On the other ports it accepts
+/// any keys.
 pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,

@@ -1,5 +1,5 @@
-//! Runs commands in one slot: here if this node owns it, else at the owner, until they are answered or their time is
-//! over.
+//! Runs the queued commands that have one slot. Such a command runs on this node if it owns the slot, and is forwarded to the
+//! owner otherwise. It is retried until it has a reply or its deadline has passed.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,8 +15,7 @@ use bytes::BytesMut;
 use super::{offload, split};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{Call, NotRun, outcome_unknown};
-use crate::exec::run;
-use crate::exec::stall;
+use crate::exec::{run, stall};
 use crate::info::server_view::cluster_host_and_port;
 use crate::node::Node;
 use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS, OVERLOADED};
@@ -32,9 +31,10 @@ use crate::state::stats;
 use crate::state::stats::CallReport;
 use crate::util::notify;
 
-/// Pause before an owner that could not be reached is tried again, unless the topology changes first, in milliseconds.
+/// The delay before an unreachable owner is tried again, in milliseconds. A change of the topology ends the delay early.
 const RETRY_PAUSE_MS: u64 = 20;
-/// How long a cluster client waits for a slot before it is redirected to the node that it may have come from (R11).
+/// A cluster client waits at most this many milliseconds for a slot that is about to arrive on this node. It is then redirected
+/// to the slot's previous owner, which may have sent it here (R11).
 const REDIRECT_DELAY_MS: u64 = 100;
 /// No further frame is sent to other nodes while the client has this many bytes of unread replies. The responses to frames that
 /// were already sent come on top of this limit.
@@ -52,11 +52,12 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
     shared.count();
 }
 
-/// Runs or sends commands that are ready, and starts the task that retries stalled ones.
+/// Tries the commands that are first in their slot queues. If a queue stalls, it starts or wakes the task that [retries](retry) it.
 fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order.borrow_mut();
     let mut executor = LocalExecutor { shared, started: Vec::new() };
     if order.is_ready() {
+        // The counter is read before the attempts, so that a change during an attempt causes a retry.
         shared.tried_at(change(&shared.node));
         order.advance(&mut executor);
     }
@@ -76,12 +77,12 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
 }
 
-/// The number of changes on this node so far.
+/// Returns the node's change counter, which rises whenever its slots or its topology change.
 fn change(node: &Node) -> u64 {
     *node.slots.changes().borrow()
 }
 
-/// Retries stalled slot queues after each change, and after a pause.
+/// Retries the stalled slot queues whenever the node's slots change, and when their delays end. It returns when no queue is stalled.
 async fn retry(shared: Rc<ConnectionState>) {
     let mut changes = shared.node.slots.changes();
     let mut tried_ms = clock::boot_millis();
@@ -105,11 +106,12 @@ async fn retry(shared: Rc<ConnectionState>) {
     shared.routing.is_retrying.set(false);
 }
 
-/// Returns when a stalled slot queue is to be retried even without a change, in boot milliseconds, but not before `soon`.
+/// Returns the time at which the stalled slot queues have to be retried even if nothing changes, in boot milliseconds. `soon` is the
+/// time for retrying an unreachable owner. Returns `None` if no queue is stalled.
 fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
-        // In time to renew the deadline.
+        // The attempt has to come early enough to renew the deadline.
         WaitReason::Unavailable => {
             deadline.min(soon + shared.node.settings.initial.forward_timeout_ms / 4)
         }
@@ -120,12 +122,12 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     tries.min()
 }
 
-/// Returns until when a command with this deadline waits for a slot that is promised to this node.
+/// Returns the time at which a command with this deadline stops waiting for a slot that is about to arrive, and is redirected.
 fn redirect_deadline(shared: &ConnectionState, deadline: u64) -> u64 {
     deadline.saturating_sub(shared.node.settings.initial.forward_timeout_ms) + REDIRECT_DELAY_MS
 }
 
-/// Runs waiting commands on this node.
+/// Tries the commands at the front of the slot queues on this node. It collects those that have to be started as tasks.
 struct LocalExecutor<'a> {
     shared: &'a Rc<ConnectionState>,
     started: Vec<Rc<PendingCommand>>,
@@ -150,7 +152,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         if !shared.has_room_at(command.reply_index)
             && node.topology.view().owner(slot) == Some(&node.topology.me())
         {
-            // Backpressure: tried again after a pause, for as long as the client needs.
+            // This is backpressure. The command is tried again after a delay, for as long as the client needs to read its replies.
             command.deadline.set(now + node.settings.initial.forward_timeout_ms);
             return AttemptOutcome::Stalled(WaitReason::Unreachable(
                 "earlier replies are unread".to_owned(),
@@ -194,7 +196,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             }
         };
         let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
-        // Renewed early enough that there is time left to ask a new owner.
+        // The deadline is renewed early, so that there is time left to ask a new owner.
         let is_due = now + timeout_ms / 2 >= deadline;
         // The slot may have reopened since the command was tried.
         let is_passing =
@@ -214,7 +216,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
     }
 }
 
-/// Returns the address for cluster clients of a slot's owner, if it is another node.
+/// Returns the address at which cluster clients reach the owner of a slot. Returns `None` if the slot has no owner, or if this
+/// node owns it.
 pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     let view = shared.node.topology.view();
     let me = shared.node.topology.me();
@@ -223,7 +226,8 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
-/// The error for a command that was not sent in time, because earlier ones were not answered.
+/// Returns the reason for a command whose deadline passed before it could be sent, because the owner had not answered earlier
+/// commands.
 fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
     let view = shared.node.topology.view();
     let reason = view.owner(slot).and_then(|owner| shared.node.network.unreachable.reason(owner));
@@ -231,13 +235,13 @@ fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
     WaitReason::Unreachable(reason.unwrap_or_else(silent))
 }
 
-/// Whether this node holds a complete export of the slot that the NameNode has not confirmed yet.
+/// Returns whether this node has imported a slot completely, and only waits for the NameNode to commit the migration.
 fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
     let guard = shared.node.slots.keyspace().lock(slot);
     matches!(guard.companion().state(), SlotState::Importing { sealed: true, .. })
 }
 
-/// Runs a waiting command on this node if possible, and stores its reply.
+/// Runs a queued command on this node and stores its reply, or returns why the command has not run.
 fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> Result<(), NotRun> {
     let mut parser = RequestParser::new(LIMITS);
     let mut out = BytesMut::new();
@@ -257,7 +261,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     Ok(())
 }
 
-/// Sends a frame to its owner.
+/// Sends a frame to the owner of its slots. If the link cannot take the frame, its commands go back into their slot queues.
 fn send(shared: &Rc<ConnectionState>, id: FrameId) {
     let sent = {
         let order = shared.order.borrow();
@@ -319,12 +323,14 @@ impl ResponseHandler for ConnectionState {
 }
 
 impl ConnectionState {
-    /// Notes for [`retry`] the number of changes at which slot queues were tried.
+    /// Records the node's change counter at an attempt that has stalled. The lowest value is kept, so that [`retry`] notices
+    /// every change since the oldest such attempt.
     fn tried_at(&self, change: u64) {
         self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
     }
 
-    /// Stores the replies of an answer, and puts back the commands that did not run.
+    /// Handles an owner's response to a frame. It stores the replies, and puts the commands that did not run back into their
+    /// slot queues.
     fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
         let mut order = self.order.borrow_mut();
         let mut replies = self.replies.borrow_mut();
@@ -350,7 +356,8 @@ impl ConnectionState {
                 }
                 ForwardResult::Deferred | ForwardResult::Again => FrameOutcome::Again,
                 ForwardResult::NotOwner => {
-                    // The number first, then the view: a change in between leads to one more try.
+                    // The change counter is read before the topology. A change between the two reads then causes one more
+                    // attempt, and is never missed.
                     self.tried_at(change(&self.node));
                     match order.frame(id).map(|frame| frame.topology) {
                         Some(topology) if topology == self.node.topology.view().version() => {
@@ -377,7 +384,7 @@ impl ConnectionState {
         }
     }
 
-    /// Puts back commands that did not run.
+    /// Puts the commands of a frame that could not be sent back into their slot queues. None of them has run.
     fn send_back(&self, id: FrameId, reason: &str) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
@@ -390,7 +397,8 @@ impl ConnectionState {
         }
     }
 
-    /// Handles the commands of a frame that may have run: they are retried after a failover, or fail.
+    /// Handles a frame whose response was lost, so that its commands may have run. Those that are safe to repeat are tried
+    /// again. The others are retried after a failover if that is possible, and fail otherwise.
     fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();

@@ -1,27 +1,27 @@
-//! Merges the replies to the parts of a split command.
+//! Merges the replies to the parts of a split command into the reply to the whole command.
 
 use std::ops::Range;
 
 use annulet_commands::{MergePolicy, Run};
 use annulet_resp::{Error, Reply};
 
-/// The merged replies so far.
+/// The result of a split command, merged from the replies to the parts that have finished so far.
 #[derive(Debug)]
 pub(crate) enum MergedReply {
     Sum(i64),
     Ok,
-    /// A transaction has not run, because a watched key has changed.
+    /// The command is a transaction that did not run, because a watched key has changed.
     Aborted,
-    /// The element of each key in the reply.
+    /// The reply is an array with one encoded element for each key.
     Values {
-        /// Index of the first key among all keys of the command.
+        /// The index that the key of `values[0]` has among all keys of the command.
         first: usize,
         values: Vec<Vec<u8>>,
     },
 }
 
 impl MergedReply {
-    /// Creates an empty result for these of the command's keys.
+    /// Creates the empty result for a range of the command's keys.
     pub(crate) fn new(run: &Run, keys: Range<usize>) -> Self {
         match run {
             Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
@@ -40,7 +40,7 @@ impl MergedReply {
         }
     }
 
-    /// Adds the reply to the part with these keys. An error reply becomes the reply to the whole command.
+    /// Adds the reply to the part that has these keys. If that reply is an error, the error is returned.
     pub(crate) fn add(&mut self, keys: &[usize], reply: &[u8]) -> Result<(), Error> {
         let unexpected = || Error::Other("ERR unexpected reply from another node".to_owned());
         let (line, rest) = split_line(reply).ok_or_else(unexpected)?;
@@ -70,14 +70,14 @@ impl MergedReply {
         Ok(())
     }
 
-    /// Adds the result for the next keys: a sum, or OK.
+    /// Adds the result of the next chunk of a command that returns a sum or OK.
     pub(crate) fn join(&mut self, next: &Self) {
         if let (Self::Sum(sum), Self::Sum(more)) = (self, next) {
             *sum += more;
         }
     }
 
-    /// Returns all values as they are encoded.
+    /// Returns the element of each key, still encoded in RESP.
     pub(crate) fn into_values(self) -> Vec<Vec<u8>> {
         match self {
             Self::Values { values, .. } => values,
@@ -85,7 +85,7 @@ impl MergedReply {
         }
     }
 
-    /// Returns all values as plain strings; a missing one is empty.
+    /// Returns the element of each key as a plain string. A null element becomes the empty string.
     fn strings(&self) -> Vec<Vec<u8>> {
         let Self::Values { values, .. } = self else { return Vec::new() };
         let string = |element: &Vec<u8>| {
@@ -95,13 +95,13 @@ impl MergedReply {
         values.iter().map(|element| string(element).unwrap_or_default()).collect()
     }
 
-    /// Returns the first values as plain strings; a missing one is empty.
+    /// Returns the elements of the first `N` keys as plain strings. A null or missing element becomes the empty string.
     pub(crate) fn into_strings<const N: usize>(self) -> [Vec<u8>; N] {
         let mut strings = self.strings().into_iter();
         std::array::from_fn(|_| strings.next().unwrap_or_default())
     }
 
-    /// Writes the whole reply.
+    /// Writes the merged result as a complete reply.
     pub(crate) fn write(&self, reply: &mut Reply<'_>) {
         if let Self::Values { values, .. } = self {
             reply.array(values.len());
@@ -109,7 +109,7 @@ impl MergedReply {
         self.write_rest(reply);
     }
 
-    /// Writes the reply without its header.
+    /// Writes the merged result without the header of its array, so that the results of several chunks can form one array.
     pub(crate) fn write_rest(&self, reply: &mut Reply<'_>) {
         match self {
             Self::Sum(sum) => reply.integer(*sum),
@@ -125,7 +125,7 @@ fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     Some((&reply[..end], &reply[end + 2..]))
 }
 
-/// Splits the first complete reply from the rest.
+/// Splits encoded RESP data into its first complete element and the bytes after that element.
 fn split_element(reply: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut end = 0;
     let mut left = 1_usize;

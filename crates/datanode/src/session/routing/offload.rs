@@ -1,4 +1,4 @@
-//! Offloads a slow command of a client. Later commands of the connection on the same slot wait for it.
+//! Runs a client's slow command on a background thread. The connection's later commands on the same slot wait for it.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use crate::peer::wire::parse_request;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::state::ConnectionState;
 
-/// Runs a command that is the first in the queue of its slot, or has no slot, and sets its reply.
+/// Starts a task that offloads a command and stores its reply. The command must be first in its slot queue, or have no slot.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
@@ -33,7 +33,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     });
 }
 
-/// Returns false if the command has not run.
+/// Offloads a command and stores its reply. Returns false if the command has not run and has to be tried again.
 async fn run(shared: &ConnectionState, command: &PendingCommand) -> bool {
     let work = async {
         // One at a time, so that one connection neither takes all threads nor doubles all its requests in memory.

@@ -1,4 +1,4 @@
-//! Groups keys or slots by owner.
+//! Groups keys or slots by the node that owns them.
 
 use std::rc::Rc;
 
@@ -10,14 +10,14 @@ use crate::peer::requests::Peers;
 use crate::session::connection::frame::Route;
 use crate::session::connection::state::ConnectionState;
 
-/// Items of this node, of other nodes, and those whose owner is unknown or out of reach.
+/// Keys or slots in three groups: those of this node, those of each other node, and those whose slot has no known owner.
 pub(crate) struct OwnerGroups<C> {
     pub(crate) local: C,
     pub(crate) remote: Vec<(Route<Rc<PeerLink>>, C)>,
     pub(crate) unreachable: C,
 }
 
-/// Groups items by the owners of their slots.
+/// Groups items by the owners of their slots, according to the current topology.
 pub(crate) fn by_owner<C: Default + Extend<I>, I>(
     shared: &ConnectionState,
     items: impl Iterator<Item = (Slot, I)>,

@@ -1,7 +1,8 @@
-//! A command with keys of several owners: split into one part per owner, run in parallel, merged into one reply.
+//! Runs a command whose keys have several owners. It is split into one part per owner, the parts run concurrently, and their
+//! replies are merged.
 //!
-//! Each owner runs its part atomically. So a command whose slots are all on one node is atomic, unless it is so large
-//! that it runs in chunks: see [`super::chunked`].
+//! Each owner runs its part atomically. A command whose slots are all on one node is therefore atomic, unless it is so large
+//! that it runs in [chunks](super::chunked).
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -15,10 +16,8 @@ use bytes::BytesMut;
 
 use super::merge::MergedReply;
 use super::owners::{OwnerGroups, by_owner};
-use crate::exec::call::outcome_unknown;
-use crate::exec::call::{NotRun, OwnedCall, RequestHead, slots_of};
-use crate::exec::run;
-use crate::exec::stall;
+use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
+use crate::exec::{run, stall};
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::{ForwardRequest, LIMITS, OVERLOADED};
 use crate::peer::{PeerLink, PeerResponse, PendingResponse, exchange};
@@ -32,10 +31,10 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 
-/// Indices among the keys of the command.
+/// Identifies some keys of a command, by their indices among all of its keys.
 type KeyIndices = Vec<usize>;
 
-/// Runs a command that holds all its slot queues, and sets its reply.
+/// Starts a task that runs a command on several slots and stores its reply. The command must be first in all of its slot queues.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
@@ -48,7 +47,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     });
 }
 
-/// A command that is being split.
+/// A request that can be split into parts, each with some of its keys.
 pub(crate) struct SplitRequest<'a> {
     pub(crate) head: RequestHead,
     pub(crate) args: Args<'a>,
@@ -81,7 +80,8 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     }
 }
 
-/// Runs the command for some of its keys, on all their owners concurrently. Adds the reports of the parts to `report`.
+/// Runs a command for a range of its keys, concurrently at all of their owners, and returns the merged result. The statistics of
+/// the parts are added to `report`.
 pub(crate) async fn run_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -91,7 +91,8 @@ pub(crate) async fn run_parts(
     run_parts_until(shared, split, keys, report, Retry::new(&shared.node), None).await
 }
 
-/// Runs a barrier command whose keys are in one slot, exactly once even if the owner [fails](crate::session::connection::failover).
+/// Runs a barrier command whose keys are all in one slot. The command runs exactly once, even if the owner
+/// [fails](crate::session::connection::failover).
 pub(crate) async fn run_in_one_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -145,16 +146,16 @@ async fn run_parts_until(
     }
 }
 
-/// The outcome of trying all remaining keys once.
+/// The outcome of one attempt to run a split command for all of its remaining keys.
 struct SplitAttempt {
-    /// The keys for which the command has not run.
+    /// The keys for which the command has not run yet.
     left: KeyIndices,
     wait_reason: WaitReason,
     replies: Vec<(KeyIndices, Completion)>,
 }
 
-/// Tries all remaining keys once, and waits for all owners. With `retry_as`, the reply's index, a write without an answer is left for
-/// a retry.
+/// Tries the command once for all keys in `todo`, and waits for all of their owners. `retry_as` is the index of the command's
+/// reply, if a write whose response is lost may be retried after a failover. Without it, such a write fails.
 async fn round(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -226,7 +227,7 @@ async fn round(
     Ok(SplitAttempt { left, wait_reason, replies })
 }
 
-/// Runs a command on this node, offloaded if necessary. `None` if it has not run.
+/// Runs a command on this node, on a background thread if it is slow. Returns `None` if the command has not run.
 pub(crate) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Option<Completion> {
     let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
     let node = &shared.node;
@@ -242,7 +243,8 @@ pub(crate) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Opti
     }
 }
 
-/// Sends a command to the owner of its slots. `ids` is empty unless it may be retried after a failover.
+/// Forwards one command to the owner of its slots. `ids` identifies the command for a retry after a failover, and is empty if
+/// there will be no such retry.
 pub(crate) fn send(
     shared: &ConnectionState,
     route: Route<Rc<PeerLink>>,
@@ -271,8 +273,8 @@ pub(crate) fn send(
 }
 
 impl SplitRequest<'_> {
-    /// Returns the error of the whole command when it has run for `ran` keys, and a part has failed with `error`. That error says
-    /// that nothing was changed, which may not be true of the whole command.
+    /// Returns the error for a command that has run for `ran` keys, and whose other keys have failed with `error`. A write that
+    /// has run in part gets `-INDETERMINATE`, because `error` would claim that nothing was changed.
     fn failure(&self, ran: usize, error: Error) -> Error {
         if ran == 0 || !self.head.spec.is_write() {
             return error;
@@ -283,7 +285,7 @@ impl SplitRequest<'_> {
         Error::Indeterminate { reason }
     }
 
-    /// Returns the command with only some of its keys.
+    /// Returns the arguments of the same command with only the given keys, and with their values if it has any.
     pub(crate) fn part(&self, keys: &[usize]) -> OwnedArgs {
         let args = self.args;
         let (first, step) = key_layout(self.head.spec.keys);
@@ -293,18 +295,18 @@ impl SplitRequest<'_> {
         std::iter::once(args.name()).chain(kept).collect()
     }
 
-    /// The number of keys.
+    /// Returns the number of keys in the request.
     pub(crate) fn keys(&self) -> usize {
         self.head.spec.keys.positions(self.args).len()
     }
 
-    /// The slot of a key.
+    /// Returns the slot of the key with this index.
     pub(crate) fn slot(&self, key: usize) -> Slot {
         let (first, step) = key_layout(self.head.spec.keys);
         self.head.db.slot_of(self.args.at(first + key * step))
     }
 
-    /// The length of a key and of its value in the request.
+    /// Returns the length of the key with this index, plus the length of its value if the request has one.
     pub(crate) fn key_bytes(&self, key: usize) -> usize {
         let (first, step) = key_layout(self.head.spec.keys);
         (first + key * step..first + (key + 1) * step).map(|at| self.args.at(at).len()).sum()

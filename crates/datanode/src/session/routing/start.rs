@@ -24,7 +24,8 @@ use crate::session::connection::state::ConnectionState;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::CallReport;
 
-/// Runs a command on keys at once if possible, else queues it for its slots.
+/// Runs a command with keys at once if this node can use its slots now, and if no earlier command of the connection waits for
+/// them. Otherwise it queues the command.
 #[inline(always)]
 pub(crate) fn run_or_queue(
     connection: &mut Connection,
@@ -76,7 +77,8 @@ pub(crate) fn run_or_queue(
     queue(&connection.shared, slots, request);
 }
 
-/// Runs a command whose reply has to wait for earlier ones. Returns false if it has not run.
+/// Runs a command at once, and queues its reply behind earlier replies that are not ready. Returns false if the command has not
+/// run.
 #[inline(never)]
 fn run_behind_replies(
     connection: &Connection,
@@ -107,7 +109,7 @@ fn run_behind_replies(
     has_run
 }
 
-/// Takes the reply that begins at `start` out of the output, and holds it until replicas have acknowledged its command.
+/// Removes the reply that begins at offset `start` from the socket's output buffer, and keeps it until its hold is released.
 #[inline(never)]
 fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usize) {
     // A write has checked the size of its reply before it changed anything.

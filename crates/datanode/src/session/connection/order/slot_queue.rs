@@ -1,4 +1,4 @@
-//! The commands of one connection that wait for one slot.
+//! The queue of one connection's commands that wait for the same slot.
 
 use std::collections::VecDeque;
 use std::hash::Hasher;
@@ -6,12 +6,12 @@ use std::rc::Rc;
 
 use super::{PendingCommand, SlotQueueState, WaitReason};
 
-/// The slot queue of a slot.
+/// The commands of one connection that wait for one slot, and the state of that slot's queue.
 pub(super) struct SlotQueue {
     pub(super) state: SlotQueueState,
-    /// Commands in the order of their places.
+    /// The waiting commands, in the order of their requests.
     pub(super) queue: VecDeque<Rc<PendingCommand>>,
-    /// Why a command that came back could not run.
+    /// The reason why the last attempt of the first command did not run, if there was such an attempt.
     pub(super) last: Option<WaitReason>,
 }
 
@@ -20,7 +20,7 @@ impl SlotQueue {
         Self { state, queue: VecDeque::new(), last: None }
     }
 
-    /// Gives all waiting commands at least this deadline.
+    /// Extends the deadline of each waiting command to at least `deadline`.
     pub(super) fn extend(&self, deadline: u64) {
         for command in &self.queue {
             command.deadline.set(command.deadline.get().max(deadline));
@@ -28,7 +28,7 @@ impl SlotQueue {
     }
 }
 
-/// Hashes the 14 bits of a slot. It need not resist chosen slots: there are only 16384 of them.
+/// A fast hasher for slot numbers. It need not resist chosen inputs, because there are only 16384 slots.
 #[derive(Default)]
 pub(super) struct SlotHasher(u64);
 
