@@ -48,9 +48,9 @@ annulet_net::settings! {
         announce: Option<String> = None, single_address;
         /// How long a new cluster waits after the first registration, in milliseconds, so that nodes that are started
         /// together share the slots from the beginning.
-        bootstrap_ms | formation_ms: u64 = Options::default().bootstrap_ms, duration(0);
+        bootstrap_ms: u64 = Options::default().bootstrap_ms, duration(0);
         /// A new cluster waits no longer when this many nodes have registered; 0: it waits the whole time.
-        bootstrap_nodes | formation_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
+        bootstrap_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
         /// How often members send heartbeats, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
         /// How long a DataNode may be silent before it is declared dead, in milliseconds. CONFIG SET on a DataNode overrides it.
@@ -76,7 +76,7 @@ annulet_net::settings! {
         /// How long a connection may stay open without proving the cluster secret, in milliseconds.
         auth_timeout_ms: u64 = 5000, duration(100);
         /// The largest number of connections: nodes, watchers and administrators together.
-        maxclients | connections_max: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
+        maxclients: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
     }
     internal {
         /// The cluster secret itself, instead of `secret_file`.

@@ -234,7 +234,7 @@ mod tests {
 
     #[test]
     fn flags_from_the_table_reach_the_settings_and_errors_name_them() {
-        let flags = "--maxmemory 2gb --clients-max 7 --slowlog-log-slower-than -1";
+        let flags = "--maxmemory 2gb --maxclients 7 --slowlog-log-slower-than -1";
         let Config { maxmemory, maxclients, slowlog_log_slower_than, .. } =
             settings_of(flags).expect("good");
         assert_eq!((maxmemory.as_str(), maxclients, slowlog_log_slower_than), ("2gb", 7, -1));

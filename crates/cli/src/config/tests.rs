@@ -54,22 +54,15 @@ fn flags_override_the_environment_which_overrides_the_file() {
 }
 
 #[test]
-fn old_keys_and_hyphens_name_the_same_settings() {
-    fn check<C: SettingsTable>(old: &str, new: &str, value: &str, shown: &str) {
-        for key in [old, new, &new.replace('-', "_")] {
-            let config: C = load(&format!("{key} = {value}"), &[], &[]).expect(key);
-            assert_eq!((C::setting(new).expect(new).get)(&config), shown, "{key}");
+fn aliases_and_hyphens_name_the_same_settings() {
+    let check = |alias: &str, name: &str, value: &str, shown: &str| {
+        for key in [alias, name, &name.replace('-', "_")] {
+            let config: Config = load(&format!("{key} = {value}"), &[], &[]).expect(key);
+            assert_eq!((Config::setting(name).expect(name).get)(&config), shown, "{key}");
         }
-    }
-    check::<Config>("clients_max", "maxclients", "7", "7");
-    check::<Config>("memory_max", "maxmemory", "500000000", "500000000");
-    check::<Config>("client_buffers_max", "maxmemory-clients", "'64mb'", "67108864");
-    check::<Config>("move_rate_max", "migration-rate-limit", "'2m'", "2000000");
-    check::<Config>("drain_open", "drain-allow-remote", "true", "yes");
-    check::<Config>("lua-time-limit", "busy-reply-threshold", "0", "0");
-    check::<NameNodeConfig>("formation_ms", "bootstrap-ms", "7", "7");
-    check::<NameNodeConfig>("formation_nodes", "bootstrap-nodes", "7", "7");
-    check::<NameNodeConfig>("connections_max", "maxclients", "7", "7");
+    };
+    check("lua-time-limit", "busy-reply-threshold", "0", "0");
+    check("auto_aof_rewrite_min_size", "compaction-min-size", "'2m'", "2000000");
 }
 
 #[test]
@@ -86,9 +79,12 @@ fn errors_name_the_file_the_key_and_what_to_do() {
         ("protected_mode = 1", "protected_mode: argument must be 'yes' or 'no'"),
         ("maxmemory = 'lots'", "maxmemory: argument must be a memory or percent value"),
         ("maxmemory_policy = 'x'", "maxmemory_policy: argument(s) must be one of"),
-        ("move_rate_max = 1", "move_rate_max: argument must be 0 or at least 1048576"),
+        (
+            "migration_rate_limit = 1",
+            "migration_rate_limit: argument must be 0 or at least 1048576",
+        ),
         ("requirepass = ''", "requirepass: the password is empty"),
-        ("clients_max = 1\nmaxclients = 2", "maxclients: clients_max is the same setting"),
+        ("io_threads = 1\nthreads = 2", "threads: io_threads is the same setting"),
     ] {
         assert!(error_of(text).starts_with(&format!("FILE: {error}")), "{}", error_of(text));
     }

@@ -145,7 +145,7 @@ fn without_the_namenode_nothing_changes_and_the_client_is_told_so() {
     assert_eq!(replies.next(), Some(Value::Simple("PONG".to_owned())));
     cluster.restart_namenode();
     cluster.settle();
-    assert_eq!(set(port, "move_rate_max", "10mb"), Value::ok());
+    assert_eq!(set(port, "migration_rate_limit", "10mb"), Value::ok());
     assert_eq!(get(port, "maxclients"), "10000", "what was refused does not come later");
     assert!(set(port + CLUSTER, "databases", "3").is_error());
 }

@@ -32,7 +32,7 @@ annulet_net::settings! {
         /// `host:port` of the telnet drain port, or "off"; by default the sharded port + 300, on loopback.
         drain_listen: Option<String> = None, string;
         /// Lets the drain port listen on addresses that other machines reach.
-        drain_allow_remote | drain_open: bool = false, boolean;
+        drain_allow_remote: bool = false, boolean;
         /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
         metrics_listen: Option<String> = None, string;
         /// `host` or `host:port` where others reach the sharded port; by default `listen`.
@@ -102,7 +102,7 @@ annulet_net::settings! {
         tls_allow_plaintext: bool = false, boolean;
 
         /// The largest number of client connections.
-        maxclients | clients_max: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
+        maxclients: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
         /// Seconds after which an idle client is closed; 0 = never.
         timeout: u32 = 0, integer::<u32>(0..=i32::MAX.into());
         /// Milliseconds after which commands on the slots of a running script get `-BUSY`; 0 = never.
@@ -120,7 +120,7 @@ annulet_net::settings! {
 
         /// Memory that entries and their tables may take: "2gb", "70%" of the memory that the process may use, "0" for
         /// no limit, or "auto" for 70 % of it, shared by the DataNodes of the machine.
-        maxmemory | memory_max: String = AUTO.into(), maxmemory;
+        maxmemory: String = AUTO.into(), maxmemory;
         /// The eviction policy of the sharded port, by its name in Redis.
         maxmemory_policy: String = "allkeys-lru".into(), policy;
         /// The eviction policy of the unsharded port, by its name in Redis.
@@ -129,11 +129,11 @@ annulet_net::settings! {
         maxmemory_samples: u32 = 16, integer::<u32>(1..=64);
         /// Bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
         /// the process may take, between 32 MiB and 1 GiB.
-        maxmemory_clients | client_buffers_max: u64 = 0, client_buffers;
+        maxmemory_clients: u64 = 0, client_buffers;
         /// Writes to a slot with fewer in-sync replicas get `-NOREPLICAS`; 0 = never.
         min_replicas_to_write | min_slaves_to_write: usize = 0, integer::<usize>(0..=i32::MAX.into());
         /// Limit for the outgoing migration streams of this node, in bytes a second; 0 = none.
-        migration_rate_limit | move_rate_max: u64 = 0, size::limit;
+        migration_rate_limit: u64 = 0, size::limit;
 
         /// The classes of keyspace events that are published, by Redis's letters.
         notify_keyspace_events: String = String::new(), event_classes;
