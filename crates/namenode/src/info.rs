@@ -91,16 +91,12 @@ const CLUSTER: &[ClusterRow] = &[
     ClusterRow::gauge("slots_assigned", |it| it.summary.progress.slots_assigned as u64)
         .exported("annulet_cluster_slots_assigned", "Slots that have an owner, of 16384"),
     ClusterRow::gauge("migrations_planned", |it| it.summary.progress.moves.planned as u64)
-        .alias("moves_planned")
         .exported("annulet_cluster_migrations_planned", "Slots waiting to migrate"),
     ClusterRow::gauge("migrations_in_progress", |it| it.summary.progress.moves.under_way as u64)
-        .alias("moves_under_way")
         .exported("annulet_cluster_migrations_in_progress", "Slots that are migrating"),
     ClusterRow::gauge("migrations_done", |it| it.summary.progress.moves.done as u64)
-        .alias("moves_done")
         .exported("annulet_cluster_migrations_done", "Slots migrated under the current plan"),
-    ClusterRow::gauge("migrations_total", |it| it.summary.progress.moves.total as u64)
-        .alias("moves_total"),
+    ClusterRow::gauge("migrations_total", |it| it.summary.progress.moves.total as u64),
     ClusterRow::gauge("unhealthy_nodes", |it| it.summary.progress.health.unhealthy_nodes as u64)
         .exported(
             "annulet_cluster_unhealthy_nodes",

@@ -12,8 +12,6 @@ pub use prometheus::{Exposition, Kind};
 #[derive(Debug)]
 pub struct Metric<S> {
     info: &'static str,
-    /// The former name in `INFO`; empty if there is none.
-    alias: &'static str,
     exported: Option<PrometheusExport>,
     read: MetricReader<S>,
 }
@@ -93,14 +91,8 @@ impl<S> Metric<S> {
         self
     }
 
-    /// Shows the metric in `INFO` under its former name too, for tools that read that one.
-    pub const fn alias(mut self, name: &'static str) -> Self {
-        self.alias = name;
-        self
-    }
-
     const fn new(info: &'static str, read: MetricReader<S>) -> Self {
-        Self { info, alias: "", exported: None, read }
+        Self { info, exported: None, read }
     }
 
     /// Returns the name of the metric's line in `INFO`; empty if it has none.
@@ -118,23 +110,18 @@ impl<S> Metric<S> {
 
     /// Appends the metric's line to the text of `INFO`. A counter shows what it has counted beyond `baseline`.
     pub fn write_line(&self, source: &S, baseline: u64, lines: &mut InfoWriter) {
-        for name in [self.info, self.alias] {
-            match self.read {
-                _ if name.is_empty() => {}
-                MetricReader::Counter(read) => {
-                    lines.line(name, read(source).saturating_sub(baseline))
-                }
-                MetricReader::Gauge(read) => lines.line(name, read(source)),
-                MetricReader::Difference(read) => lines.line(name, read(source)),
-                MetricReader::Fraction(decimals, read) => {
-                    lines.line(name, format_args!("{:.decimals$}", read(source)));
-                }
-                MetricReader::Seconds(read) => {
-                    lines.line(name, format_args!("{:.6}", read(source)))
-                }
-                MetricReader::Text(read) => lines.line(name, read(source)),
-                MetricReader::Fixed(value) => lines.line(name, value),
+        let name = self.info;
+        match self.read {
+            _ if name.is_empty() => {}
+            MetricReader::Counter(read) => lines.line(name, read(source).saturating_sub(baseline)),
+            MetricReader::Gauge(read) => lines.line(name, read(source)),
+            MetricReader::Difference(read) => lines.line(name, read(source)),
+            MetricReader::Fraction(decimals, read) => {
+                lines.line(name, format_args!("{:.decimals$}", read(source)));
             }
+            MetricReader::Seconds(read) => lines.line(name, format_args!("{:.6}", read(source))),
+            MetricReader::Text(read) => lines.line(name, read(source)),
+            MetricReader::Fixed(value) => lines.line(name, value),
         }
     }
 

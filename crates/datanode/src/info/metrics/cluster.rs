@@ -101,12 +101,10 @@ pub(super) const ANNULET: &[MetricRow] = &[
     MetricRow::counter("annulet_keys_received", |it| get(&it.node.stats.keys_received))
         .exported("annulet_keys_received_total", "Keys migrated from other nodes"),
     MetricRow::counter("annulet_migrations_aborted", |it| get(&it.node.stats.migrations_aborted))
-        .alias("annulet_moves_given_up")
         .exported("annulet_migrations_aborted_total", "Aborted migration batches"),
     MetricRow::counter("annulet_migration_slots_lost", |it| {
         get(&it.node.stats.migration_slots_lost)
     })
-    .alias("annulet_copies_missing")
     .exported(
         "annulet_migration_slots_lost_total",
         "Slots whose keys were lost in a migration; should be 0",
@@ -131,7 +129,6 @@ pub(super) const ANNULET: &[MetricRow] = &[
             "Slots waiting for the NameNode to commit or abort their migration",
         ),
     MetricRow::gauge("annulet_migration_log_bytes", migration_log_bytes)
-        .alias("annulet_move_log_bytes")
         .exported("annulet_migration_log_bytes", "Changes not yet sent to migration targets"),
     MetricRow::gauge("annulet_freeze_usec_p50", |it| it.node.stats.freezes.percentile(50.0)),
     MetricRow::gauge("annulet_freeze_usec_p99", |it| it.node.stats.freezes.percentile(99.0)),
@@ -152,7 +149,6 @@ pub(super) const ANNULET: &[MetricRow] = &[
     MetricRow::counter("annulet_peer_commands_received", |it| {
         get(&it.node.stats.peer_commands_received)
     })
-    .alias("annulet_served_for_others")
     .exported("annulet_peer_commands_received_total", "Commands received from peers"),
     MetricRow::gauge("annulet_tracking_bytes", |it| it.node.pubsub.broker.tracking_stats().bytes)
         .exported("annulet_tracking_bytes", "Memory of tracked keys and unsent invalidations"),

@@ -91,19 +91,6 @@ fn a_reset_lets_counters_begin_anew_in_info_and_for_prometheus_and_nothing_else(
 }
 
 #[test]
-fn former_field_names_are_aliases() {
-    let node = node();
-    add(&node.stats.migrations_aborted, 2);
-    let shown = || {
-        ["annulet_migrations_aborted", "annulet_moves_given_up"]
-            .map(|name| lines(&node)[name].clone())
-    };
-    assert_eq!(shown(), ["2", "2"]);
-    reset(&MetricsSnapshot::new(&node, Mode::Standalone, 7001));
-    assert_eq!(shown(), ["0", "0"]);
-}
-
-#[test]
 fn quantiles_are_labelled_as_by_redis_exporter() {
     let node = node();
     set_worker(0);
