@@ -60,12 +60,12 @@ impl Rebuild {
     }
 }
 
-/// What the highest reported topology shows of a member that another report has named.
+/// How a node appears in the highest reported topology, when another report has named the node as a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) enum ReportedDeparture {
-    /// The topology lacks the member.
+    /// The node is not in the reported topology.
     Left,
-    /// The member drains, and has no in-sync copy. It may have left before the others had synced the topology without it.
+    /// The node is draining, and has no in-sync copy. It may have left before the other nodes had synced its departure to disk.
     Draining,
 }
 

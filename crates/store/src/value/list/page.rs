@@ -49,7 +49,7 @@ impl Page {
         page
     }
 
-    /// Returns the bytes of the page if a list with no other page is small.
+    /// Returns the page's bytes if they fit the packed encoding.
     pub(super) fn packed(&self) -> Option<&[u8]> {
         match self {
             Page::Packed { bytes, .. } if bytes.len() <= SMALL_BYTES_MAX => Some(bytes),
