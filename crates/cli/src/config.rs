@@ -115,7 +115,7 @@ impl ConfigSource<'_> {
             if let Some(other) = seen.insert(setting.name(), self.spell(key)) {
                 return Err(self.error(key, &format!("{other} is the same setting; remove one")));
             }
-            (setting.set)(config, text).map_err(|reason| self.error(key, &reason))?;
+            (setting.set)(config, text).map_err(|error| self.error(key, &error.to_string()))?;
         }
         Ok(())
     }

@@ -9,7 +9,7 @@ use annulet_cluster::replication::{
 };
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::Secret;
-use annulet_net::settings::{boolean, duration, integer, path, string};
+use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
 
@@ -138,25 +138,27 @@ impl Config {
     }
 }
 
-fn etcd_addresses(text: &str) -> Result<String, String> {
+fn etcd_addresses(text: &str) -> Result<String, ValueError> {
     let expected =
         "expected HOST:PORT without http://, as in 127.0.0.1:2379, or several with commas";
-    parse_addresses(text).map_err(|_| expected.to_owned())
+    parse_addresses(text).map_err(|_| ValueError::Malformed(expected))
 }
 
-fn password(text: &str) -> Result<String, String> {
+fn password(text: &str) -> Result<String, ValueError> {
     match text.is_empty() {
-        true => Err("the password is empty; remove the setting if none is needed".to_owned()),
+        true => Err(ValueError::Malformed(
+            "the password is empty; remove the setting if none is needed",
+        )),
         false => Ok(text.to_owned()),
     }
 }
 
-fn single_address(text: &str) -> Result<String, String> {
+fn single_address(text: &str) -> Result<String, ValueError> {
     let address = parse_addresses(text).ok().filter(|it| !it.contains(','));
-    address.ok_or_else(|| "expected HOST:PORT".to_owned())
+    address.ok_or(ValueError::Malformed("expected HOST:PORT"))
 }
 
-fn node_timeout(text: &str) -> Result<u64, String> {
+fn node_timeout(text: &str) -> Result<u64, ValueError> {
     let (min, max) = NODE_TIMEOUTS_MS.into_inner();
     integer::<u64>(min.cast_signed()..=max.cast_signed())(text)
 }

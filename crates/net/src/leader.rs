@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use crate::Stream;
+use crate::settings::ValueError;
 use crate::tcp::{self, TcpStream};
 use crate::tls::{RESP_REFUSAL, TlsContext};
 
@@ -32,10 +33,12 @@ pub fn split(addresses: &str) -> impl Iterator<Item = &str> {
 ///
 /// # Errors
 /// When an entry is not `host:port`.
-pub fn parse_addresses(text: &str) -> Result<String, String> {
+pub fn parse_addresses(text: &str) -> Result<String, ValueError> {
     match split(text).all(is_host_and_port) {
         true => Ok(split(text).collect::<Vec<_>>().join(",")),
-        false => Err("expected HOST:PORT, as in 127.0.0.1:7000, or several with commas".to_owned()),
+        false => Err(ValueError::Malformed(
+            "expected HOST:PORT, as in 127.0.0.1:7000, or several with commas",
+        )),
     }
 }
 

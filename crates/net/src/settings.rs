@@ -3,8 +3,33 @@
 //! Every source (file, environment, flag, CONFIG SET) supplies a name and a text, so all of them accept the same names
 //! and values. Parsers word their errors as Redis does.
 
+use std::convert::Infallible;
+use std::error::Error;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
+
+/// The error of any setting's parser. Most parsers return a [`ValueError`].
+pub type ParserError = Box<dyn Error + Send + Sync>;
+
+/// Why a text is not a valid value of a setting. The message does not name the setting.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ValueError {
+    /// The text is neither `yes` nor `no`.
+    #[error("argument must be 'yes' or 'no'")]
+    NotBoolean,
+    /// The text is not an integer.
+    #[error("argument couldn't be parsed into an integer")]
+    NotInteger,
+    /// The integer is outside this range.
+    #[error("argument must be between {} and {} inclusive", .0.start(), .0.end())]
+    OutOfRange(RangeInclusive<i64>),
+    /// The text is none of these names, which are separated by commas.
+    #[error("argument(s) must be one of the following: {0}")]
+    NotOneOf(String),
+    /// The text lacks a form that only this setting has. The message describes that form.
+    #[error("{0}")]
+    Malformed(&'static str),
+}
 
 /// A configuration struct that [`settings!`](crate::settings!) has declared.
 pub trait SettingsTable: Default + 'static {
@@ -28,7 +53,7 @@ pub struct Setting<C> {
     /// Returns the value as CONFIG GET shows it; empty if the setting has none.
     pub get: fn(&C) -> String,
     /// Parses and stores a value. After an error the struct is unchanged.
-    pub set: fn(&mut C, &str) -> Result<(), String>,
+    pub set: fn(&mut C, &str) -> Result<(), ParserError>,
 }
 
 impl<C> Setting<C> {
@@ -41,7 +66,7 @@ impl<C> Setting<C> {
 /// Declares a configuration struct with its `Default` and its [`SettingsTable`].
 ///
 /// A row is `name | alias: Type = default, parser;`. The parser takes a `&str` and returns a `Result` of something that
-/// converts into the type. The fields under `internal` are no settings: only code sets them.
+/// converts into the type, with any error type. The fields under `internal` are no settings: only code sets them.
 #[macro_export]
 macro_rules! settings {
     (
@@ -75,7 +100,7 @@ macro_rules! settings {
                         names: [stringify!($name) $(, stringify!($alias))*].map(|name| name.replace('_', "-")).into(),
                         description: concat!($($row_doc),*).trim_start(),
                         get: |config| config.$name.to_text(),
-                        set: |config, text| $parse(text).map(|value| config.$name = value.into()),
+                        set: |config, text| $parse(text).map(|value| config.$name = value.into()).map_err(Into::into),
                     }),*]
                 });
                 &TABLE
@@ -120,37 +145,37 @@ impl<T: SettingValue> SettingValue for Option<T> {
 }
 
 /// Accepts any text.
-pub fn string(text: &str) -> Result<String, String> {
+pub fn string(text: &str) -> Result<String, Infallible> {
     Ok(text.to_owned())
 }
 
 /// Accepts any text as a path.
-pub fn path(text: &str) -> Result<PathBuf, String> {
+pub fn path(text: &str) -> Result<PathBuf, Infallible> {
     Ok(text.into())
 }
 
 /// Parses Redis's `yes` and `no`, and TOML's `true` and `false`, in any case.
-pub fn boolean(text: &str) -> Result<bool, String> {
+pub fn boolean(text: &str) -> Result<bool, ValueError> {
     match text.to_ascii_lowercase().as_str() {
         "yes" | "true" => Ok(true),
         "no" | "false" => Ok(false),
-        _ => Err("argument must be 'yes' or 'no'".to_owned()),
+        _ => Err(ValueError::NotBoolean),
     }
 }
 
 /// Returns a parser for the integers in `range`, all of which must fit `T`.
-pub fn integer<T: TryFrom<i64>>(range: RangeInclusive<i64>) -> impl Fn(&str) -> Result<T, String> {
+pub fn integer<T: TryFrom<i64>>(
+    range: RangeInclusive<i64>,
+) -> impl Fn(&str) -> Result<T, ValueError> {
     move |text| {
-        let number = annulet_resp::parse_integer(text.as_bytes())
-            .ok_or("argument couldn't be parsed into an integer")?;
-        T::try_from(number).ok().filter(|_| range.contains(&number)).ok_or_else(|| {
-            format!("argument must be between {} and {} inclusive", range.start(), range.end())
-        })
+        let number = annulet_resp::parse_integer(text.as_bytes()).ok_or(ValueError::NotInteger)?;
+        let value = T::try_from(number).ok().filter(|_| range.contains(&number));
+        value.ok_or_else(|| ValueError::OutOfRange(range.clone()))
     }
 }
 
 /// Returns a parser for a duration of at least `min`, in the unit of its setting. It is at most `u32::MAX`, so that
 /// deadlines do not overflow.
-pub fn duration(min: i64) -> impl Fn(&str) -> Result<u64, String> {
+pub fn duration(min: i64) -> impl Fn(&str) -> Result<u64, ValueError> {
     integer(min..=u32::MAX.into())
 }

@@ -27,7 +27,7 @@ use self::certificates::{PemFiles, RustlsConfigs};
 pub use self::error::TlsConfigError;
 use self::error::connection_error;
 pub(crate) use self::session::TlsSession;
-use crate::settings::SettingValue;
+use crate::settings::{SettingValue, ValueError};
 use crate::tcp::{self, TcpStream};
 use crate::{Stream, clock, reload};
 
@@ -89,12 +89,12 @@ pub enum ClientAuth {
 
 impl ClientAuth {
     /// Parses `no`, `optional` or `yes`, or a boolean of TOML.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, ValueError> {
         match crate::settings::boolean(text) {
             Ok(true) => Ok(Self::Required),
             Ok(false) => Ok(Self::No),
             Err(_) if text.eq_ignore_ascii_case("optional") => Ok(Self::Optional),
-            Err(_) => Err("argument(s) must be one of the following: no, yes, optional".to_owned()),
+            Err(_) => Err(ValueError::NotOneOf("no, yes, optional".to_owned())),
         }
     }
 }

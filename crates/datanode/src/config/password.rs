@@ -2,16 +2,17 @@
 
 use std::fmt;
 
-use annulet_net::settings::SettingValue;
+use annulet_net::settings::{SettingValue, ValueError};
 
 /// A password of `requirepass`. Its `Debug` output does not show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 
 impl Password {
-    pub(super) fn parse(text: &str) -> Result<Self, String> {
+    pub(super) fn parse(text: &str) -> Result<Self, ValueError> {
         if text.is_empty() {
-            return Err("the password is empty; remove the setting if clients need none".into());
+            let advice = "the password is empty; remove the setting if clients need none";
+            return Err(ValueError::Malformed(advice));
         }
         Ok(Self(text.to_owned()))
     }

@@ -19,6 +19,17 @@ const LIMIT_BYTES_MIN: u64 = 1024 * 1024;
 /// Longer numbers are refused, even if most digits are zeros.
 const DIGITS_MAX: usize = 127;
 
+/// Why a text is not a valid size. The messages are worded as in Redis.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SizeError {
+    #[error("argument must be a memory value")]
+    NotSize,
+    #[error("argument must be a memory or percent value")]
+    NotSizeOrPercent,
+    #[error("argument must be 0 or at least {LIMIT_BYTES_MIN}")]
+    TooSmall,
+}
+
 /// Parses a number of bytes; `None` if it is invalid or too large. Unlike in Redis, an empty text is invalid and not 0.
 fn memory(text: &str) -> Option<u64> {
     let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -39,31 +50,29 @@ pub(super) fn memory_or_percent(text: &str, whole: u64) -> Option<u64> {
     Some((u128::from(whole) * u128::from(percent) / 100) as u64)
 }
 
-/// Parses any size. The error is worded as in Redis.
-pub(super) fn bytes(text: &str) -> Result<u64, String> {
-    Ok(memory(text).ok_or("argument must be a memory value")?)
+/// Parses any size.
+pub(super) fn bytes(text: &str) -> Result<u64, SizeError> {
+    memory(text).ok_or(SizeError::NotSize)
 }
 
-/// Parses any size, or a percentage of `whole`. The error is worded as in Redis.
-pub(super) fn bytes_or_percent(text: &str, whole: u64) -> Result<u64, String> {
-    Ok(memory_or_percent(text, whole).ok_or("argument must be a memory or percent value")?)
+/// Parses any size, or a percentage of `whole`.
+pub(super) fn bytes_or_percent(text: &str, whole: u64) -> Result<u64, SizeError> {
+    memory_or_percent(text, whole).ok_or(SizeError::NotSizeOrPercent)
 }
 
-/// Parses a size of at least 1 MiB, or 0. The error is worded as in Redis.
-pub(super) fn limit(text: &str) -> Result<u64, String> {
+/// Parses a size of at least 1 MiB, or 0.
+pub(super) fn limit(text: &str) -> Result<u64, SizeError> {
     check_minimum(bytes(text)?)
 }
 
-/// Parses a size of at least 1 MiB, or a percentage of `whole`, or 0. The error is worded as in Redis.
-pub(super) fn limit_or_percent(text: &str, whole: u64) -> Result<u64, String> {
+/// Parses a size of at least 1 MiB, or a percentage of `whole`, or 0.
+pub(super) fn limit_or_percent(text: &str, whole: u64) -> Result<u64, SizeError> {
     check_minimum(bytes_or_percent(text, whole)?)
 }
 
-fn check_minimum(size: u64) -> Result<u64, String> {
+fn check_minimum(size: u64) -> Result<u64, SizeError> {
     match size {
-        1.. if size < LIMIT_BYTES_MIN => {
-            Err(format!("argument must be 0 or at least {LIMIT_BYTES_MIN}"))
-        }
+        1.. if size < LIMIT_BYTES_MIN => Err(SizeError::TooSmall),
         _ => Ok(size),
     }
 }

@@ -8,13 +8,15 @@ use std::path::PathBuf;
 use annulet_commands::EventClasses;
 use annulet_net::process;
 use annulet_net::secret::Secret;
-use annulet_net::settings::{boolean, duration, integer, path, string};
+use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
+use annulet_ring::{Incarnation, InvalidIncarnation};
 use annulet_store::SPILLED_VALUE_BYTES_MAX;
 
 use super::eviction_policy::EvictionPolicy;
 use super::fsync_policy::FsyncPolicy;
-use super::{AUTO, Password, size};
+use super::size::{self, SizeError};
+use super::{AUTO, Password};
 
 annulet_net::settings! {
     /// The settings of a DataNode. Values are checked when they are parsed, addresses by [`Config::resolve`].
@@ -188,36 +190,37 @@ impl Config {
     }
 }
 
-fn maxmemory(text: &str) -> Result<&str, String> {
+fn maxmemory(text: &str) -> Result<&str, SizeError> {
     if !text.eq_ignore_ascii_case(AUTO) {
         size::bytes_or_percent(text, process::memory_limit_bytes())?;
     }
     Ok(text)
 }
 
-fn client_buffers(text: &str) -> Result<u64, String> {
+fn client_buffers(text: &str) -> Result<u64, SizeError> {
     size::limit_or_percent(text, process::system_memory_bytes())
 }
 
-fn policy(text: &str) -> Result<&str, String> {
-    let unknown =
-        || format!("argument(s) must be one of the following: {}", EvictionPolicy::names());
+fn policy(text: &str) -> Result<&str, ValueError> {
+    let unknown = || ValueError::NotOneOf(EvictionPolicy::names());
     EvictionPolicy::parse(text).map(EvictionPolicy::name).ok_or_else(unknown)
 }
 
-fn fsync(text: &str) -> Result<&str, String> {
-    let unknown = "argument(s) must be one of the following: always, everysec, no";
-    Ok(FsyncPolicy::parse(text).ok_or(unknown)?.name())
+fn fsync(text: &str) -> Result<&str, ValueError> {
+    let unknown = || ValueError::NotOneOf("always, everysec, no".to_owned());
+    Ok(FsyncPolicy::parse(text).ok_or_else(unknown)?.name())
 }
 
-fn incarnation(text: &str) -> Result<String, String> {
-    let parsed = text.parse::<annulet_ring::Incarnation>().map(|_| text.to_owned());
-    parsed.map_err(|error| {
-        format!("{error}; the node prints it when it is refused for its data directory")
-    })
+/// The error for a value of `accept_data_loss` that is not an incarnation.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; the node prints it when it is refused for its data directory")]
+struct AcceptDataLossError(InvalidIncarnation);
+
+fn incarnation(text: &str) -> Result<String, AcceptDataLossError> {
+    text.parse::<Incarnation>().map(|_| text.to_owned()).map_err(AcceptDataLossError)
 }
 
-fn event_classes(text: &str) -> Result<String, String> {
-    let classes = EventClasses::parse(text);
-    Ok(classes.ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?.to_string())
+fn event_classes(text: &str) -> Result<String, ValueError> {
+    let invalid = ValueError::Malformed("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.");
+    Ok(EventClasses::parse(text).ok_or(invalid)?.to_string())
 }
