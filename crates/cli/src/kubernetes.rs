@@ -77,7 +77,9 @@ fn fetch_stateful_set(name: &str) -> Result<Option<Value>, String> {
     let url =
         format!("https://{host}:{port}/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
 
-    let roots = PemFile::read("Kubernetes CA", &directory.join("ca.crt"))?.certificates()?;
+    let roots = PemFile::read("Kubernetes CA", &directory.join("ca.crt"))
+        .and_then(|file| file.certificates())
+        .map_err(|error| error.to_string())?;
     let tls = TlsConfig::builder()
         .unversioned_rustls_crypto_provider(crypto_provider())
         .root_certs(RootCerts::from(roots.iter().map(|it| Certificate::from_der(it).to_owned())));

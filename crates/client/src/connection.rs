@@ -9,7 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use annulet_net::Stream;
-use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake, Secret};
+use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake, HandshakeError, Secret};
 use annulet_net::tls::TlsContext;
 use annulet_resp::write_request;
 use bytes::BytesMut;
@@ -174,8 +174,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// See [`CallError`]; a [`CallError::Server`] with the code `REFUSED` when one side does not know the secret. The
     /// connection is then unusable.
     pub async fn prove(&mut self, secret: &Secret) -> Result<(), CallError> {
-        let refused = |reason: String| {
-            CallError::Server(ServerError { code: "REFUSED".to_owned(), message: reason })
+        let refused = |reason: HandshakeError| {
+            CallError::Server(ServerError {
+                code: "REFUSED".to_owned(),
+                message: reason.to_string(),
+            })
         };
         let mut caller = ClientHandshake::new(secret.clone(), CLIENT_IDENTITY);
         let answer = self.call(&caller.challenge()).await?;

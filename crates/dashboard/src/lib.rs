@@ -17,7 +17,7 @@ mod tests;
 
 use std::io;
 
-use annulet_namenode::{Config, NameNode, StartError};
+use annulet_namenode::{Config, ConfigError, NameNode, StartError};
 use annulet_net::tcp::{self, ReservedPort};
 use annulet_net::{http, task};
 
@@ -42,9 +42,7 @@ impl Dashboard {
             return Ok(None);
         };
         if config.dashboard_password.is_none() && !tcp::is_loopback(&address)? {
-            return Err(StartError::Config(format!(
-                "dashboard_listen = {address:?} is not loopback and there is no password: any machine that reaches it could read key names; set dashboard_password (or ANNULET_NAMENODE__DASHBOARD_PASSWORD)"
-            )));
+            return Err(ConfigError::NoDashboardPassword(address).into());
         }
         let access = AccessPolicy::new(config.dashboard_password.as_deref());
         Ok(Some(Self { port: tcp::reserve(&address)?, address, access }))

@@ -1,5 +1,6 @@
 //! The settings of a NameNode. `config/namenode.toml` states every key with its default.
 
+use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -8,7 +9,7 @@ use annulet_cluster::replication::{
     NODE_TIMEOUTS_MS, REPLICAS_MAX, ReplicationMode, ReplicationPolicy,
 };
 use annulet_net::leader::parse_addresses;
-use annulet_net::secret::Secret;
+use annulet_net::secret::{Secret, SecretError};
 use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
@@ -86,6 +87,42 @@ annulet_net::settings! {
     }
 }
 
+/// A setting that cannot be used. The message says what to do.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The file with the cluster secret cannot be read, or the secret is too short.
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    /// The TLS settings or their files cannot be used, those for etcd included.
+    #[error(transparent)]
+    Tls(#[from] TlsConfigError),
+    /// The address in `listen` cannot be resolved.
+    #[error(transparent)]
+    UnresolvedListen(io::Error),
+    /// Other machines could reach this address of the NameNode without a cluster secret.
+    #[error(
+        "listen = {0:?} is not loopback and there is no cluster secret: any machine that reaches it could drain nodes and take slots; give all processes of the cluster the same secret_file (or ANNULET_SECRET)"
+    )]
+    NoSecret(String),
+    /// Other machines could reach this address of the dashboard without a password.
+    #[error(
+        "dashboard_listen = {0:?} is not loopback and there is no password: any machine that reaches it could read key names; set dashboard_password (or ANNULET_NAMENODE__DASHBOARD_PASSWORD)"
+    )]
+    NoDashboardPassword(String),
+    /// Only one of `etcd_user` and `etcd_password_file` is set.
+    #[error("set both etcd_user and etcd_password_file, or neither")]
+    IncompleteEtcdUser,
+    /// The file with the password for etcd cannot be read.
+    #[error("etcd_password_file = {0:?} cannot be read: {1}")]
+    UnreadableEtcdPassword(PathBuf, io::Error),
+    /// One of the three files that a client certificate for etcd needs is not set.
+    #[error("a client certificate needs etcd_cert_file, etcd_key_file and etcd_ca_cert_file")]
+    IncompleteEtcdCertificate,
+    /// The HTTP client cannot parse this file with the key for etcd.
+    #[error("{0:?} is not in PEM format")]
+    InvalidEtcdKey(PathBuf),
+}
+
 impl Config {
     /// Loads the certificates, if there are any.
     ///
@@ -98,18 +135,17 @@ impl Config {
     /// Returns the cluster secret, if there is one.
     ///
     /// # Errors
-    /// When the secret cannot be read, or other machines could reach the port without one. The text says what to do.
-    pub fn cluster_secret(&self) -> Result<Option<Secret>, String> {
+    /// When the secret cannot be read, or other machines could reach the port without one.
+    pub fn cluster_secret(&self) -> Result<Option<Secret>, ConfigError> {
         let secret = match (&self.secret, &self.secret_file) {
             (Some(secret), _) => Some(secret.clone()),
-            (None, Some(path)) => Some(Secret::from_file(path).map_err(|error| error.to_string())?),
+            (None, Some(path)) => Some(Secret::from_file(path)?),
             (None, None) => None,
         };
-        if secret.is_none() && !tcp::is_loopback(&self.listen).map_err(|error| error.to_string())? {
-            return Err(format!(
-                "listen = {:?} is not loopback and there is no cluster secret: any machine that reaches it could drain nodes and take slots; give all processes of the cluster the same secret_file (or ANNULET_SECRET)",
-                self.listen
-            ));
+        if secret.is_none()
+            && !tcp::is_loopback(&self.listen).map_err(ConfigError::UnresolvedListen)?
+        {
+            return Err(ConfigError::NoSecret(self.listen.clone()));
         }
         Ok(secret.or_else(|| self.password_secret.clone()))
     }
@@ -179,19 +215,20 @@ mod tests {
             ..Config::default()
         };
         for listen in ["127.0.0.1:7000", "[::1]:7000", "localhost:7000"] {
-            assert_eq!(config(listen, None).cluster_secret(), Ok(None), "{listen}");
+            assert_eq!(config(listen, None).cluster_secret().expect("loopback"), None, "{listen}");
         }
         for listen in ["0.0.0.0:7000", "[::]:7000", "192.0.2.1:7000"] {
-            let told = config(listen, None).cluster_secret().expect_err("refused");
+            let told = config(listen, None).cluster_secret().expect_err("refused").to_string();
             assert!(told.contains(listen) && told.contains("secret_file"), "{told}");
             assert!(config(listen, Some("0123456789abcdef")).cluster_secret().is_ok());
         }
         let password = Some(Secret::from_password("open"));
         let inner = Config { password_secret: password.clone(), ..config("[::1]:7000", None) };
-        assert_eq!(inner.cluster_secret(), Ok(password.clone()));
+        assert_eq!(inner.cluster_secret().expect("loopback"), password);
         let outer = Config { password_secret: password, ..config("[::]:7000", None) };
         assert!(outer.cluster_secret().is_err(), "a password is too weak there");
         let missing = Config { secret_file: Some("/nowhere/secret".into()), ..Config::default() };
-        assert!(missing.cluster_secret().expect_err("no file").contains("/nowhere/secret"));
+        let told = missing.cluster_secret().expect_err("no file").to_string();
+        assert!(told.contains("/nowhere/secret"), "{told}");
     }
 }

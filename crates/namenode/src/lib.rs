@@ -29,7 +29,7 @@ mod session;
 mod store;
 mod watcher;
 
-pub use config::Config;
+pub use config::{Config, ConfigError};
 pub use observer::Observer;
 pub use server::{NameNode, StartError};
 pub use store::{EtcdKeys, LogHead, MemoryStore, MetaStore, RedbStore, StoreError};

@@ -25,11 +25,11 @@ impl Observer {
         self.0.upgrade().and_then(|shared| shared.election()).unwrap_or_default().namenodes
     }
 
-    /// Returns the JSON document of `OVERVIEW`, or the text of its error reply; `None` if this NameNode does not lead.
-    pub async fn overview(&self) -> Option<Result<Bytes, String>> {
+    /// Returns the JSON document of `OVERVIEW`, or its error reply; `None` if this NameNode does not lead.
+    pub async fn overview(&self) -> Option<Result<Bytes, annulet_resp::Error>> {
         let shared = self.0.upgrade().filter(|shared| shared.leader().is_some())?;
         let (answer, document) = oneshot::channel();
         let query = LoopInput::StateQuery { what: StateQuery::Overview, answer };
-        Some(shared.ask(query, document).await.map_err(|error| error.to_string()))
+        Some(shared.ask(query, document).await)
     }
 }

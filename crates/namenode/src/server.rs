@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::election::{Election, ElectionState};
 use crate::etcd::Etcd;
 use crate::leader::{Leader, LeaderHandle};
-use crate::{Config, MetaStore, Observer, StoreError, info, session};
+use crate::{Config, ConfigError, MetaStore, Observer, StoreError, info, session};
 
 /// How long a refused client may take to read the error.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(50);
@@ -41,8 +41,8 @@ pub enum StartError {
     #[error(transparent)]
     Store(#[from] StoreError),
     /// A setting is invalid.
-    #[error("{0}")]
-    Config(String),
+    #[error(transparent)]
+    Config(#[from] ConfigError),
 }
 
 /// State that all sessions share.
@@ -260,8 +260,8 @@ struct Ports {
 
 impl Ports {
     fn open(config: &Config) -> Result<Self, StartError> {
-        let secret = config.cluster_secret().map_err(StartError::Config)?;
-        let tls = config.load_tls().map_err(|error| StartError::Config(error.to_string()))?;
+        let secret = config.cluster_secret()?;
+        let tls = config.load_tls().map_err(ConfigError::Tls)?;
         let listener = tcp::listen(&config.listen)?;
         let metrics = config.metrics_listen.as_deref().map(tcp::reserve).transpose()?;
         Ok(Self { listener, metrics, secret, tls })

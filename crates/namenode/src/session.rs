@@ -230,7 +230,7 @@ impl Session {
         Some(match heard {
             Ok(()) => SessionAction::Continue,
             Err(reason) => {
-                self.log_refusal(&reason);
+                self.log_refusal(&reason.to_string());
                 SessionAction::Close
             }
         })
@@ -408,7 +408,7 @@ impl Session {
             Ok(()) => SessionAction::ControlLink(registration),
             Err(reason) => {
                 self.log_refusal(&format!("{}: {reason}", registration.node));
-                self.refuse_node(Refusal::NoProof, reason)
+                self.refuse_node(Refusal::NoProof, reason.to_string())
             }
         }
     }

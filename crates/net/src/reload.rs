@@ -1,5 +1,6 @@
 //! The thread that reads files again, so that they can be replaced without a restart.
 
+use std::error::Error;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
@@ -7,12 +8,14 @@ use std::{io, thread};
 /// How often the files are read.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Starts the thread `name`, which calls `reload` every second until `state` is dropped. It logs an error unless the previous
-/// call had the same one.
-pub(crate) fn spawn<T: Send + Sync + 'static>(
+/// Starts the thread `name`, which calls `reload` every second until `state` is dropped.
+///
+/// An error is logged after the text `failure`, unless the previous call had the same error.
+pub(crate) fn spawn<T: Send + Sync + 'static, E: Error + PartialEq + Send + 'static>(
     name: &str,
+    failure: &'static str,
     state: &Arc<T>,
-    mut reload: impl FnMut(Arc<T>) -> Result<(), String> + Send + 'static,
+    mut reload: impl FnMut(Arc<T>) -> Result<(), E> + Send + 'static,
 ) -> io::Result<()> {
     let state = Arc::downgrade(state);
     let mut last = Ok(());
@@ -22,7 +25,7 @@ pub(crate) fn spawn<T: Send + Sync + 'static>(
         if let Err(error) = &outcome
             && outcome != last
         {
-            tracing::error!("{error}");
+            tracing::error!("{failure}: {error}");
         }
         last = outcome;
     };

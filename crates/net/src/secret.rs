@@ -78,11 +78,15 @@ impl fmt::Debug for SecretKey {
 }
 
 /// The error for a secret that cannot be used.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SecretError {
     /// The secret is too short.
+    #[error(
+        "the cluster secret is shorter than {SECRET_BYTES_MIN} bytes; make one with \"openssl rand -hex 32\""
+    )]
     Short,
     /// The file cannot be read.
+    #[error("secret_file = {path:?} cannot be read: {reason}")]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -90,22 +94,6 @@ pub enum SecretError {
         reason: String,
     },
 }
-
-impl fmt::Display for SecretError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Short => write!(
-                f,
-                "the cluster secret is shorter than {SECRET_BYTES_MIN} bytes; make one with \"openssl rand -hex 32\""
-            ),
-            Self::Unreadable { path, reason } => {
-                write!(f, "secret_file = {path:?} cannot be read: {reason}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for SecretError {}
 
 impl Secret {
     /// Creates a secret from its text; blanks and empty lines around each line are ignored.
@@ -154,9 +142,13 @@ impl Secret {
         if path.is_file() {
             let owned_path = path.to_owned();
             let reload = move |keys| reload_on_change(&Self(keys), &owned_path);
-            crate::reload::spawn("annulet-secret", &secret.0, reload).map_err(|error| {
-                SecretError::Unreadable { path: path.to_owned(), reason: error.to_string() }
-            })?;
+            let failure = "cannot reload the cluster secret, so the previous one stays in use";
+            crate::reload::spawn("annulet-secret", failure, &secret.0, reload).map_err(
+                |error| SecretError::Unreadable {
+                    path: path.to_owned(),
+                    reason: error.to_string(),
+                },
+            )?;
         }
         Ok(secret)
     }
@@ -192,10 +184,8 @@ impl Secret {
     }
 }
 
-fn reload_on_change(secret: &Secret, path: &Path) -> Result<(), String> {
-    let new = Secret::read(path).map_err(|error| {
-        format!("cannot reload the cluster secret, so the previous one stays in use: {error}")
-    })?;
+fn reload_on_change(secret: &Secret, path: &Path) -> Result<(), SecretError> {
+    let new = Secret::read(path)?;
     if new != *secret {
         *secret.0.lock().unwrap_or_else(PoisonError::into_inner) = new.keys();
         tracing::info!(lines = new.keys().len(), "reloaded the cluster secret");
@@ -305,6 +295,41 @@ fn is_nonce(word: &[u8]) -> bool {
     word.len() == 32 && word.iter().all(u8::is_ascii_hexdigit)
 }
 
+/// Why a handshake has failed. The message never contains the secret, so both sides may show it.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum HandshakeError {
+    /// The caller has not proved the secret.
+    #[error(
+        "this cluster has a secret and the caller has not authenticated; give it the same secret_file or ANNULET_SECRET"
+    )]
+    NoProof,
+    /// The caller has a secret, and the callee has none.
+    #[error(
+        "this side has no cluster secret and the caller has one; give both the same secret_file or ANNULET_SECRET"
+    )]
+    NoSecret,
+    /// The caller has another secret than the callee.
+    #[error("cluster secret mismatch; give both the same secret_file or ANNULET_SECRET")]
+    WrongSecret,
+    /// The caller acts under another identity than the one in its proof.
+    #[error("the caller authenticated as {proven:?} but claims to be {claimed:?}")]
+    WrongIdentity {
+        /// The identity in the proof.
+        proven: String,
+        /// The identity under which the caller acts.
+        claimed: String,
+    },
+    /// A frame of the other side is not what the handshake expects at this step.
+    #[error("{0}")]
+    UnexpectedFrame(&'static str),
+    /// The callee's proof is wrong.
+    #[error("the peer sent an invalid proof of the cluster secret")]
+    InvalidProof,
+    /// The callee has refused this side, and has sent this reason.
+    #[error("{0}")]
+    Refused(String),
+}
+
 /// The connecting side of the handshake.
 #[derive(Debug)]
 pub struct ClientHandshake {
@@ -329,7 +354,7 @@ impl ClientHandshake {
     ///
     /// # Errors
     /// When the other side refuses, or is no process of a cluster with a secret.
-    pub fn prove(&mut self, answer: &[&[u8]]) -> Result<[String; 3], String> {
+    pub fn prove(&mut self, answer: &[&[u8]]) -> Result<[String; 3], HandshakeError> {
         match answer {
             [b"CHALLENGE", theirs] if is_nonce(theirs) => {
                 self.nonces.callee = String::from_utf8_lossy(theirs).into_owned();
@@ -345,8 +370,8 @@ impl ClientHandshake {
     /// Checks the `answer` that proves that the other side knows the secret too.
     ///
     /// # Errors
-    /// Why it does not.
-    pub fn check(&self, answer: &[&[u8]]) -> Result<(), String> {
+    /// When the other side refuses, or its proof is wrong.
+    pub fn check(&self, answer: &[&[u8]]) -> Result<(), HandshakeError> {
         match answer {
             [b"PROVED", proof]
                 if self.secret.accepts(
@@ -358,18 +383,20 @@ impl ClientHandshake {
             {
                 Ok(())
             }
-            [b"PROVED", _] => {
-                Err("the peer sent an invalid proof of the cluster secret".to_owned())
-            }
+            [b"PROVED", _] => Err(HandshakeError::InvalidProof),
             _ => Err(refusal(answer)),
         }
     }
 }
 
-fn refusal(answer: &[&[u8]]) -> String {
+fn refusal(answer: &[&[u8]]) -> HandshakeError {
     match answer {
-        [b"REFUSED", reason] => String::from_utf8_lossy(reason).into_owned(),
-        _ => "unexpected handshake response; is the peer a process of this cluster?".to_owned(),
+        [b"REFUSED", reason] => {
+            HandshakeError::Refused(String::from_utf8_lossy(reason).into_owned())
+        }
+        _ => HandshakeError::UnexpectedFrame(
+            "unexpected handshake response; is the peer a process of this cluster?",
+        ),
     }
 }
 
@@ -381,12 +408,6 @@ pub struct ServerHandshake {
     /// The identity that the caller has proved.
     proven: Option<String>,
 }
-
-/// The reason for refusing a caller without a proof.
-pub const NO_PROOF: &str = "this cluster has a secret and the caller has not authenticated; give it the same secret_file or ANNULET_SECRET";
-const NO_SECRET: &str = "this side has no cluster secret and the caller has one; give both the same secret_file or ANNULET_SECRET";
-const WRONG_SECRET: &str =
-    "cluster secret mismatch; give both the same secret_file or ANNULET_SECRET";
 
 impl ServerHandshake {
     /// Creates a handshake for `secret`; without one it admits every caller.
@@ -408,9 +429,9 @@ impl ServerHandshake {
     ///
     /// # Errors
     /// When it is not the secret.
-    pub fn try_password(&mut self, password: &[u8]) -> Result<(), &'static str> {
+    pub fn try_password(&mut self, password: &[u8]) -> Result<(), HandshakeError> {
         match &self.secret {
-            Some(secret) if !secret.is(password) => Err(WRONG_SECRET),
+            Some(secret) if !secret.is(password) => Err(HandshakeError::WrongSecret),
             _ => {
                 self.proven = Some(CLIENT_IDENTITY.to_owned());
                 Ok(())
@@ -421,15 +442,16 @@ impl ServerHandshake {
     /// Checks that the caller may act as `identity`.
     ///
     /// # Errors
-    /// The reason, which both sides may show.
-    pub fn admit(&self, identity: &str) -> Result<(), String> {
+    /// When the caller has not proved this identity.
+    pub fn admit(&self, identity: &str) -> Result<(), HandshakeError> {
         match (&self.secret, &self.proven) {
             (None, _) => Ok(()),
             (Some(_), Some(proven)) if proven == identity => Ok(()),
-            (Some(_), Some(proven)) => {
-                Err(format!("the caller authenticated as {proven:?} but claims to be {identity:?}"))
-            }
-            (Some(_), None) => Err(NO_PROOF.to_owned()),
+            (Some(_), Some(proven)) => Err(HandshakeError::WrongIdentity {
+                proven: proven.clone(),
+                claimed: identity.to_owned(),
+            }),
+            (Some(_), None) => Err(HandshakeError::NoProof),
         }
     }
 
@@ -441,7 +463,7 @@ impl ServerHandshake {
         &mut self,
         args: Args<'_>,
         out: &mut BytesMut,
-    ) -> Option<Result<(), String>> {
+    ) -> Option<Result<(), HandshakeError>> {
         let answer = match args.name() {
             b"CHALLENGE" => self.challenged(args),
             b"PROVE" => self.proved(args),
@@ -453,18 +475,18 @@ impl ServerHandshake {
                 Ok(())
             }
             Err(reason) => {
-                write_request(out, [b"REFUSED".as_slice(), reason.as_bytes()]);
+                write_request(out, [b"REFUSED".as_slice(), reason.to_string().as_bytes()]);
                 Err(reason)
             }
         })
     }
 
-    fn challenged(&mut self, args: Args<'_>) -> Result<[String; 2], String> {
+    fn challenged(&mut self, args: Args<'_>) -> Result<[String; 2], HandshakeError> {
         let Some(theirs) = args.get(1).filter(|word| args.len() == 2 && is_nonce(word)) else {
-            return Err("CHALLENGE takes 32 hexadecimal digits".to_owned());
+            return Err(HandshakeError::UnexpectedFrame("CHALLENGE takes 32 hexadecimal digits"));
         };
         if self.secret.is_none() {
-            return Err(NO_SECRET.to_owned());
+            return Err(HandshakeError::NoSecret);
         }
         let caller = String::from_utf8_lossy(theirs).into_owned();
         let nonces = NoncePair { caller, callee: nonce() };
@@ -473,20 +495,21 @@ impl ServerHandshake {
         Ok(answer)
     }
 
-    fn proved(&mut self, args: Args<'_>) -> Result<[String; 2], String> {
+    fn proved(&mut self, args: Args<'_>) -> Result<[String; 2], HandshakeError> {
         // A nonce is valid for one try.
         let (Some(secret), Some(nonces)) = (&self.secret, self.nonces.take()) else {
-            return Err("PROVE without CHALLENGE".to_owned());
+            return Err(HandshakeError::UnexpectedFrame("PROVE without CHALLENGE"));
         };
         let identity = args.get(1).filter(|identity| identity.len() <= IDENTITY_BYTES_MAX);
         let (Some(identity), Some(proof), 3) = (identity, args.get(2), args.len()) else {
-            return Err("PROVE takes an identity and a proof".to_owned());
+            return Err(HandshakeError::UnexpectedFrame("PROVE takes an identity and a proof"));
         };
         let key = secret
             .keys()
             .into_iter()
             .find(|it| it.accepts(HandshakeRole::Caller, &nonces, identity, proof));
-        let answer = key.ok_or(WRONG_SECRET)?.proof(HandshakeRole::Callee, &nonces, identity);
+        let answer =
+            key.ok_or(HandshakeError::WrongSecret)?.proof(HandshakeRole::Callee, &nonces, identity);
         self.proven = Some(String::from_utf8_lossy(identity).into_owned());
         Ok(["PROVED".to_owned(), answer])
     }

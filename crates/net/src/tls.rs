@@ -112,12 +112,11 @@ impl SettingValue for ClientAuth {
 
 impl TlsOptions {
     /// Returns the name for which the certificate of the server at `address` ("host:port") must be valid.
-    fn name_of(&self, address: &str) -> Result<ServerName<'static>, String> {
+    fn name_of(&self, address: &str) -> Result<ServerName<'static>, TlsConfigError> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let name = self.server_name.as_deref().unwrap_or(host.trim_matches(['[', ']']));
-        ServerName::try_from(name.to_owned()).map_err(|_| {
-            format!("the TLS server name {name:?} is neither a DNS name nor an IP address")
-        })
+        ServerName::try_from(name.to_owned())
+            .map_err(|_| TlsConfigError::InvalidServerName(name.to_owned()))
     }
 }
 
@@ -146,7 +145,7 @@ impl TlsContext {
     /// # Errors
     /// When a file cannot be read or used.
     pub fn client(options: TlsOptions) -> Result<Self, TlsConfigError> {
-        Self::load(options, None).map_err(TlsConfigError)
+        Self::load(options, None)
     }
 
     /// Loads the files of a server. It has no TLS if no option asks for it.
@@ -158,19 +157,20 @@ impl TlsContext {
             return Ok(Self::default());
         }
         if [&options.cert_file, &options.key_file, &options.ca_cert_file].contains(&&None) {
-            let text = "a server with TLS needs all of --tls-cert-file, --tls-key-file and --tls-ca-cert-file";
-            return Err(TlsConfigError(text.to_owned()));
+            return Err(TlsConfigError::IncompleteServerFiles);
         }
-        Self::load(options, Some(server)).map_err(TlsConfigError)
+        Self::load(options, Some(server))
     }
 
-    fn load(options: TlsOptions, server: Option<TlsServerOptions>) -> Result<Self, String> {
+    fn load(options: TlsOptions, server: Option<TlsServerOptions>) -> Result<Self, TlsConfigError> {
         let files = PemFiles::read(&options)?;
         let configs = Mutex::new(Arc::new(files.verify_and_configure(&options, server.as_ref())?));
         let state =
             Arc::new(TlsState { options, server, configs, has_reload_failed: false.into() });
-        reload::spawn("annulet-tls", &state, reloader(files)).map_err(|error| {
-            format!("cannot start the thread that reloads certificates: {error}")
+        let failure = "cannot reload the TLS certificates, so the previous ones stay in use";
+        reload::spawn("annulet-tls", failure, &state, reloader(files)).map_err(|error| {
+            let reason = format!("cannot start the thread that reloads certificates: {error}");
+            TlsConfigError::Internal(reason)
         })?;
         Ok(Self(Some(state)))
     }
@@ -252,7 +252,7 @@ impl TlsContext {
 
 /// Returns a function that replaces the configurations if the files differ from those in use. Comparing their content also notices
 /// a swapped symbolic link. Rejected files are tried again, because a certificate may become valid later.
-fn reloader(mut in_use: PemFiles) -> impl FnMut(Arc<TlsState>) -> Result<(), String> {
+fn reloader(mut in_use: PemFiles) -> impl FnMut(Arc<TlsState>) -> Result<(), TlsConfigError> {
     let mut was_expired = false;
     move |state| {
         let reloaded = PemFiles::read(&state.options).and_then(|files| {
@@ -273,8 +273,6 @@ fn reloader(mut in_use: PemFiles) -> impl FnMut(Arc<TlsState>) -> Result<(), Str
             );
         }
         was_expired = is_expired;
-        reloaded.map_err(|error| {
-            format!("cannot reload the TLS certificates, so the previous ones stay in use: {error}")
-        })
+        reloaded
     }
 }

@@ -26,14 +26,14 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     let mut signals =
         StopSignals::listen(HangupAction::Ignore).map_err(|error| cannot_start(&error))?;
     // Checked first, so that a NameNode that cannot start leaves nothing on disk.
-    config.cluster_secret().map_err(CliError::Usage)?;
+    config.cluster_secret().map_err(|error| CliError::Usage(error.to_string()))?;
     config.load_tls().map_err(|error| CliError::Usage(error.to_string()))?;
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
     let dashboard = Dashboard::reserve(&config).map_err(start_error)?;
     let mut banner = banner(&config, &program());
     let (started, location) = match config.etcd {
         Some(_) => {
-            let etcd = Gateway::new(&config).map_err(CliError::Usage)?;
+            let etcd = Gateway::new(&config).map_err(|error| CliError::Usage(error.to_string()))?;
             if let Err(error) = RedbStore::mark_as_using_etcd(&config.data_dir) {
                 tracing::warn!(
                     "cannot write to {}: {error}; a start without --etcd would not be refused, and would make a second leader",
@@ -66,7 +66,7 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
 /// Returns the error for a NameNode or a dashboard that cannot start.
 pub(super) fn start_error(error: StartError) -> CliError {
     match error {
-        StartError::Config(reason) => CliError::Usage(reason),
+        StartError::Config(_) => CliError::Usage(error.to_string()),
         StartError::Listen(_) | StartError::Store(_) => {
             CliError::Failed(format!("cannot start: {error}"))
         }

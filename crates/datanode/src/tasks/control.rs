@@ -579,11 +579,14 @@ async fn prove(
     let broken = |error: std::io::Error| DisconnectReason::Broken(error.to_string());
     writer.send(caller.challenge().map(str::as_bytes)).await.map_err(broken)?;
     let answer = next(reader).await?;
-    let proof =
-        caller.prove(&answer.iter().collect::<Vec<_>>()).map_err(DisconnectReason::Refused)?;
+    let proof = caller
+        .prove(&answer.iter().collect::<Vec<_>>())
+        .map_err(|it| DisconnectReason::Refused(it.to_string()))?;
     writer.send(proof.each_ref().map(String::as_bytes)).await.map_err(broken)?;
     let answer = next(reader).await?;
-    caller.check(&answer.iter().collect::<Vec<_>>()).map_err(DisconnectReason::Refused)
+    caller
+        .check(&answer.iter().collect::<Vec<_>>())
+        .map_err(|it| DisconnectReason::Refused(it.to_string()))
 }
 
 async fn next(reader: &mut Reader) -> Result<Args<'_>, DisconnectReason> {

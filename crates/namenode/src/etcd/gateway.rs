@@ -17,7 +17,7 @@ use ureq::Agent;
 use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
 
 use super::{Compare, Etcd, EtcdError, KeyValue, LeaseId, Operation, Response, Transaction};
-use crate::Config;
+use crate::{Config, ConfigError};
 
 /// The longest response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
@@ -68,18 +68,17 @@ impl Gateway {
     /// Creates a client from the `etcd` settings. It connects at the first request.
     ///
     /// # Errors
-    /// When a file cannot be used, or the settings do not fit together. The text says what to do.
-    pub fn new(config: &Config) -> Result<Self, String> {
+    /// When a file cannot be used, or the settings do not fit together.
+    pub fn new(config: &Config) -> Result<Self, ConfigError> {
         let credentials = match (&config.etcd_user, &config.etcd_password_file) {
             (None, None) => None,
             (Some(name), Some(path)) => {
-                let password = std::fs::read(path).map_err(|error| {
-                    format!("etcd_password_file = {path:?} cannot be read: {error}")
-                })?;
+                let password = std::fs::read(path)
+                    .map_err(|error| ConfigError::UnreadableEtcdPassword(path.clone(), error))?;
                 let password = String::from_utf8_lossy(&password);
                 Some(json!({ "name": name, "password": password.trim_end_matches(['\r', '\n']) }))
             }
-            _ => return Err("set both etcd_user and etcd_password_file, or neither".to_owned()),
+            _ => return Err(ConfigError::IncompleteEtcdUser),
         };
         let tls = tls_config(config)?;
         let scheme = if tls.is_some() { "https" } else { "http" };
@@ -305,26 +304,22 @@ fn describe(endpoint: &str, failure: Failure) -> EtcdError {
 }
 
 /// Returns the TLS configuration, or `None` for clear text.
-fn tls_config(config: &Config) -> Result<Option<TlsConfig>, String> {
+fn tls_config(config: &Config) -> Result<Option<TlsConfig>, ConfigError> {
     let convert = |chain: &[CertificateDer<'_>]| -> Vec<Certificate<'static>> {
         chain.iter().map(|it| Certificate::from_der(it).to_owned()).collect()
     };
-    let client_cert =
-        match (&config.etcd_cert_file, &config.etcd_key_file) {
-            (None, None) => None,
-            (Some(cert_path), Some(key_path)) if config.etcd_ca_cert_file.is_some() => {
-                let key = PemFile::read("etcd key", key_path)?;
-                // The HTTP client would panic at a key that does not fit.
-                let chain = PemFile::read("etcd certificate", cert_path)?.with_key(&key)?.cert;
-                let key = PrivateKey::from_pem(key.bytes())
-                    .map_err(|_| format!("{key_path:?} is not in PEM format"))?;
-                Some(ClientCert::new_with_certs(&convert(&chain), key))
-            }
-            _ => return Err(
-                "a client certificate needs etcd_cert_file, etcd_key_file and etcd_ca_cert_file"
-                    .to_owned(),
-            ),
-        };
+    let client_cert = match (&config.etcd_cert_file, &config.etcd_key_file) {
+        (None, None) => None,
+        (Some(cert_path), Some(key_path)) if config.etcd_ca_cert_file.is_some() => {
+            let key = PemFile::read("etcd key", key_path)?;
+            // The HTTP client would panic at a key that does not fit.
+            let chain = PemFile::read("etcd certificate", cert_path)?.with_key(&key)?.cert;
+            let key = PrivateKey::from_pem(key.bytes())
+                .map_err(|_| ConfigError::InvalidEtcdKey(key_path.clone()))?;
+            Some(ClientCert::new_with_certs(&convert(&chain), key))
+        }
+        _ => return Err(ConfigError::IncompleteEtcdCertificate),
+    };
     let Some(path) = &config.etcd_ca_cert_file else { return Ok(None) };
     let roots =
         RootCerts::new_with_certs(&convert(&PemFile::read("etcd CA", path)?.certificates()?));

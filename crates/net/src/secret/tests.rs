@@ -14,7 +14,7 @@ fn secret(text: &str) -> Secret {
 fn handle_frame(
     handshake: &mut ServerHandshake,
     words: &[&str],
-) -> (Vec<Vec<u8>>, Result<(), String>) {
+) -> (Vec<Vec<u8>>, Result<(), HandshakeError>) {
     let mut out = BytesMut::new();
     let args = OwnedArgs::from_iter(words);
     let result =
@@ -29,7 +29,11 @@ fn words(answer: &[Vec<u8>]) -> Vec<&[u8]> {
 }
 
 /// Runs the whole handshake; returns the results of the caller and the callee.
-fn shake(caller: &str, callee: &str, identity: &str) -> (Result<(), String>, ServerHandshake) {
+fn shake(
+    caller: &str,
+    callee: &str,
+    identity: &str,
+) -> (Result<(), HandshakeError>, ServerHandshake) {
     let mut handshake = ServerHandshake::new(Some(secret(callee)));
     let mut caller = ClientHandshake::new(secret(caller), identity);
     let (answer, _) = handle_frame(&mut handshake, &caller.challenge());
@@ -57,9 +61,9 @@ fn two_who_know_the_secret_let_each_other_in_as_what_they_said() {
 #[test]
 fn another_secret_is_refused_and_both_sides_know_why() {
     let (checked, handshake) = shake("another secret of 32", TEXT, "client");
-    assert_eq!(checked, Err(WRONG_SECRET.to_owned()));
+    assert_eq!(checked, Err(HandshakeError::Refused(HandshakeError::WrongSecret.to_string())));
     assert!(!handshake.is_authenticated());
-    assert_eq!(handshake.admit("client"), Err(NO_PROOF.to_owned()));
+    assert_eq!(handshake.admit("client"), Err(HandshakeError::NoProof));
 }
 
 #[test]
@@ -95,7 +99,10 @@ fn a_side_without_a_secret_says_so() {
     assert_eq!(handshake.admit("anybody"), Ok(()));
     let mut caller = ClientHandshake::new(secret(TEXT), "client");
     let (answer, _) = handle_frame(&mut handshake, &caller.challenge());
-    assert_eq!(caller.prove(&words(&answer)), Err(NO_SECRET.to_owned()));
+    assert_eq!(
+        caller.prove(&words(&answer)),
+        Err(HandshakeError::Refused(HandshakeError::NoSecret.to_string()))
+    );
 }
 
 #[test]

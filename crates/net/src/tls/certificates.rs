@@ -14,7 +14,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
 use super::error::certificate_fault;
-use super::{ClientAuth, TlsOptions, TlsServerOptions};
+use super::{ClientAuth, TlsConfigError, TlsOptions, TlsServerOptions};
 
 /// The latest time that X.509 can express, in Unix seconds.
 const NOT_AFTER_S_MAX: u64 = 253_402_300_799;
@@ -55,8 +55,8 @@ pub(super) struct ServerConfigs {
 }
 
 impl PemFiles {
-    pub(super) fn read(options: &TlsOptions) -> Result<Self, String> {
-        let read = |what: &str, path: &Option<PathBuf>| {
+    pub(super) fn read(options: &TlsOptions) -> Result<Self, TlsConfigError> {
+        let read = |what: &'static str, path: &Option<PathBuf>| {
             path.as_deref().map(|path| PemFile::read(what, path)).transpose()
         };
         Ok(Self {
@@ -72,25 +72,21 @@ impl PemFiles {
         &self,
         options: &TlsOptions,
         server: Option<&TlsServerOptions>,
-    ) -> Result<RustlsConfigs, String> {
+    ) -> Result<RustlsConfigs, TlsConfigError> {
         let roots = Arc::new(self.roots()?);
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
                 .build()
-                .map_err(|_| "this system has no CA certificates; name a TLS CA file")?;
+                .map_err(|_| TlsConfigError::NoSystemRoots)?;
         let identity = match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => Some((&cert.path, Arc::new(cert.with_key(key)?))),
             (None, None) => None,
-            _ => {
-                return Err(
-                    "set both the TLS certificate file and the TLS key file, or neither".to_owned()
-                );
-            }
+            _ => return Err(TlsConfigError::IncompleteClientFiles),
         };
         let resolver = |key: &Arc<CertifiedKey>| Arc::new(SingleCertAndKey::from(Arc::clone(key)));
         let builder = ClientConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
-            .map_err(|error| error.to_string())?
+            .map_err(internal)?
             .with_webpki_verifier(Arc::clone(&verifier));
         let mut client = match &identity {
             Some((_, key)) => builder.with_client_cert_resolver(resolver(key)),
@@ -102,8 +98,7 @@ impl PemFiles {
             return Ok(RustlsConfigs { client, server: None });
         };
 
-        let rejected =
-            |error: Error| format!("the certificate in {path:?} {}", certificate_fault(&error));
+        let invalid = |fault| TlsConfigError::InvalidCertificate { path: path.clone(), fault };
         let leaf = &key.cert[0];
         let intermediates = &key.cert[1..];
         let is_name_known = server.address.is_some() || options.server_name.is_some();
@@ -120,7 +115,7 @@ impl PemFiles {
         };
         let mut not_after_s = UnixTime::now().as_secs();
         let mut expired_s = NOT_AFTER_S_MAX + 1;
-        verify_at(not_after_s).map_err(rejected)?;
+        verify_at(not_after_s).map_err(|error| invalid(certificate_fault(&error)))?;
         // A binary search covers the intermediate certificates too, and saves a second X.509 parser.
         while not_after_s + 1 < expired_s {
             match not_after_s.midpoint(expired_s) {
@@ -136,25 +131,23 @@ impl PemFiles {
                 ClientAuth::Optional => builder.allow_unauthenticated().build(),
                 ClientAuth::Required => builder.build(),
             };
-            let verifier = verifier.map_err(|error| error.to_string())?;
+            let verifier = verifier.map_err(internal)?;
             if auth != ClientAuth::No {
-                verifier.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(
-                    |error| {
-                        rejected(error)
-                            + "; with tls-auth-clients, nodes use it as a client certificate too"
-                    },
-                )?;
+                let note = "; with tls-auth-clients, nodes use it as a client certificate too";
+                verifier
+                    .verify_client_cert(leaf, intermediates, UnixTime::now())
+                    .map_err(|error| invalid(certificate_fault(&error) + note))?;
             }
             let mut config = ServerConfig::builder_with_provider(crypto_provider())
                 .with_safe_default_protocol_versions()
-                .map_err(|error| error.to_string())?
+                .map_err(internal)?
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(resolver(&key));
             // A resumed session would skip the check of the client's certificate. And a client that closes with unread tickets
             // resets the connection, which can destroy its last requests.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
-            Ok::<_, String>(Arc::new(config))
+            Ok::<_, TlsConfigError>(Arc::new(config))
         };
         let resp = server_config(server.client_auth)?;
         let http = server_config(server.client_auth.min(ClientAuth::Optional))?;
@@ -162,15 +155,16 @@ impl PemFiles {
     }
 
     /// Returns the trusted CAs: those of the CA file, or else those of the system.
-    fn roots(&self) -> Result<RootCertStore, String> {
+    fn roots(&self) -> Result<RootCertStore, TlsConfigError> {
         let mut roots = RootCertStore::empty();
         let Some(file) = &self.ca_cert else {
             roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
             return Ok(roots);
         };
         for certificate in file.certificates()? {
-            roots.add(certificate).map_err(|error| {
-                format!("a certificate in {:?} {}", file.path, certificate_fault(&error))
+            roots.add(certificate).map_err(|error| TlsConfigError::InvalidCaCertificate {
+                path: file.path.clone(),
+                fault: certificate_fault(&error),
             })?;
         }
         Ok(roots)
@@ -179,10 +173,14 @@ impl PemFiles {
 
 impl PemFile {
     /// Reads a file. An error calls it "the `what` file".
-    pub fn read(what: &str, path: &Path) -> Result<Self, String> {
+    pub fn read(what: &'static str, path: &Path) -> Result<Self, TlsConfigError> {
         match std::fs::read(path) {
             Ok(bytes) => Ok(Self { path: path.to_owned(), bytes }),
-            Err(error) => Err(format!("cannot read the {what} file {path:?}: {error}")),
+            Err(error) => Err(TlsConfigError::Unreadable {
+                what,
+                path: path.to_owned(),
+                reason: error.to_string(),
+            }),
         }
     }
 
@@ -192,25 +190,32 @@ impl PemFile {
     }
 
     /// Returns the certificates in this file: at least one.
-    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, String> {
+    pub fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
         let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&self.bytes).collect();
         let found = parsed.ok().filter(|it| !it.is_empty());
-        found.ok_or_else(|| {
-            format!("{:?} is incomplete, or has no certificate in PEM format", self.path)
-        })
+        found.ok_or_else(|| TlsConfigError::NoCertificate(self.path.clone()))
     }
 
     /// Returns the certificate chain in this file with its private key.
-    pub fn with_key(&self, key: &Self) -> Result<CertifiedKey, String> {
-        let cert_path = &self.path;
-        let key_path = &key.path;
+    pub fn with_key(&self, key: &Self) -> Result<CertifiedKey, TlsConfigError> {
+        let cert_path = self.path.clone();
+        let key_path = key.path.clone();
         // The parser's error could quote a part of the key.
-        let der = PrivateKeyDer::from_pem_slice(&key.bytes)
-            .map_err(|_| format!("{key_path:?} has no unencrypted private key in PEM format"))?;
-        CertifiedKey::from_der(self.certificates()?, der, &crypto_provider()).map_err(|error| match error {
-            Error::InconsistentKeys(_) => format!("the key in {key_path:?} does not match the first certificate in {cert_path:?}"),
-            Error::InvalidCertificate(_) => format!("the certificate in {cert_path:?} {}", certificate_fault(&error)),
-            _ => format!("the key in {key_path:?} is not supported; use RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"),
+        let Ok(der) = PrivateKeyDer::from_pem_slice(&key.bytes) else {
+            return Err(TlsConfigError::NoKey(key_path));
+        };
+        let certified = CertifiedKey::from_der(self.certificates()?, der, &crypto_provider());
+        certified.map_err(|error| match error {
+            Error::InconsistentKeys(_) => TlsConfigError::KeyMismatch { key_path, cert_path },
+            Error::InvalidCertificate(_) => TlsConfigError::InvalidCertificate {
+                path: cert_path,
+                fault: certificate_fault(&error),
+            },
+            _ => TlsConfigError::UnsupportedKey(key_path),
         })
     }
+}
+
+fn internal(error: impl std::error::Error) -> TlsConfigError {
+    TlsConfigError::Internal(error.to_string())
 }

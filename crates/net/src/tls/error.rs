@@ -1,20 +1,77 @@
 //! Errors of TLS, worded for operators.
 
-use std::{fmt, io};
+use std::io;
+use std::path::PathBuf;
 
 use rustls::{AlertDescription, CertificateError, Error};
 
 /// Why TLS settings or their files cannot be used. The text names the file and says what to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct TlsConfigError(pub(super) String);
-
-impl fmt::Display for TlsConfigError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TlsConfigError {
+    /// A server has some TLS settings, but not all three files.
+    #[error(
+        "a server with TLS needs all of --tls-cert-file, --tls-key-file and --tls-ca-cert-file"
+    )]
+    IncompleteServerFiles,
+    /// A client has a certificate without a key, or a key without a certificate.
+    #[error("set both the TLS certificate file and the TLS key file, or neither")]
+    IncompleteClientFiles,
+    /// No certificate can be valid for this server name.
+    #[error("the TLS server name {0:?} is neither a DNS name nor an IP address")]
+    InvalidServerName(String),
+    /// No CA file is set, and the system has no trusted CAs.
+    #[error("this system has no CA certificates; name a TLS CA file")]
+    NoSystemRoots,
+    /// A file cannot be read.
+    #[error("cannot read the {what} file {path:?}: {reason}")]
+    Unreadable {
+        /// What the file is for, such as "TLS key".
+        what: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        reason: String,
+    },
+    /// This file has no certificate.
+    #[error("{0:?} is incomplete, or has no certificate in PEM format")]
+    NoCertificate(PathBuf),
+    /// This file has no private key.
+    #[error("{0:?} has no unencrypted private key in PEM format")]
+    NoKey(PathBuf),
+    /// The key in this file has an algorithm or a size that is not supported.
+    #[error(
+        "the key in {0:?} is not supported; use RSA of 2048 to 4096 bits, P-256, P-384 or Ed25519"
+    )]
+    UnsupportedKey(PathBuf),
+    /// The private key belongs to another certificate.
+    #[error("the key in {key_path:?} does not match the first certificate in {cert_path:?}")]
+    KeyMismatch {
+        /// The file with the key.
+        key_path: PathBuf,
+        /// The file with the certificate.
+        cert_path: PathBuf,
+    },
+    /// A certificate in the CA file is invalid.
+    #[error("a certificate in {path:?} {fault}")]
+    InvalidCaCertificate {
+        /// The CA file.
+        path: PathBuf,
+        /// What is wrong, as the rest of the sentence.
+        fault: String,
+    },
+    /// The certificate of this side is invalid, or other nodes would reject it.
+    #[error("the certificate in {path:?} {fault}")]
+    InvalidCertificate {
+        /// The file with the certificate.
+        path: PathBuf,
+        /// What is wrong, as the rest of the sentence.
+        fault: String,
+    },
+    /// TLS cannot be set up for a reason other than the settings. For example, a thread cannot be started.
+    #[error("{0}")]
+    Internal(String),
 }
-
-impl std::error::Error for TlsConfigError {}
 
 /// Returns the error of a connection, with the kind `PermissionDenied`.
 pub(super) fn connection_error(error: Error) -> io::Error {

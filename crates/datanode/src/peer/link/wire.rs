@@ -124,7 +124,7 @@ impl PeerGreeting {
         handshake: &ServerHandshake,
     ) -> Option<String> {
         if let Err(reason) = handshake.admit(&self.identity()) {
-            return Some(reason);
+            return Some(reason.to_string());
         }
         if self.protocol != PROTOCOL_VERSION {
             return Some(format!(

@@ -1,6 +1,6 @@
 //! Tests that the frames of the peer link are decoded as they were encoded, and that malformed frames are refused.
 
-use annulet_net::secret::{NO_PROOF, Secret};
+use annulet_net::secret::{HandshakeError, Secret};
 use annulet_resp::{OwnedArgs, Progress, RequestParser};
 
 use super::*;
@@ -58,7 +58,7 @@ fn every_frame_reads_as_it_was_written() {
     assert_eq!(objection("c", None), "");
     assert!(objection("d", None).contains("cluster c"));
     let secret = Secret::new("0123456789abcdef").expect("a secret");
-    assert_eq!(objection("c", Some(secret)), NO_PROOF);
+    assert_eq!(objection("c", Some(secret)), HandshakeError::NoProof.to_string());
 }
 
 #[test]
