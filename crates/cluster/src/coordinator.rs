@@ -20,6 +20,7 @@
 //! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8);
 //! - a slot whose last copy is in a data directory waits for it (R19).
 
+mod admin_error;
 mod demotion;
 mod divergence;
 mod drain;
@@ -58,6 +59,7 @@ use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
+pub use admin_error::AdminError;
 pub use demotion::HealthTotals;
 pub use durable_state::{
     DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,

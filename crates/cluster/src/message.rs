@@ -17,7 +17,7 @@ pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
-pub use version::{PROTOCOL_VERSION, RELEASE, incompatibility_reason};
+pub use version::{IncompatibleRelease, PROTOCOL_VERSION, RELEASE, check_protocol};
 
 /// Identity of a cluster: 32 hexadecimal digits, drawn at random when it is created.
 pub type ClusterId = String;

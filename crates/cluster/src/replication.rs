@@ -30,6 +30,20 @@ pub const NODE_TIMEOUTS_MS: RangeInclusive<u64> = 1000..=3_600_000;
 /// The number of former members that a replica remembers, in order to fence them.
 const DEPARTED_MAX: usize = 256;
 
+/// The setting of a [`ReplicationPolicy`] that was given an invalid value. The messages are worded as in Redis.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum PolicyError {
+    /// The value of `replicas` is invalid.
+    #[error("argument must be between 0 and {REPLICAS_MAX} inclusive")]
+    Replicas,
+    /// The value of `replication` is invalid.
+    #[error("argument(s) must be one of the following: sync, async")]
+    Mode,
+    /// The value of `cluster-node-timeout` is invalid.
+    #[error("argument must be between {} and {} inclusive", NODE_TIMEOUTS_MS.start(), NODE_TIMEOUTS_MS.end())]
+    NodeTimeout,
+}
+
 /// When a write is acknowledged to its client.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -42,13 +56,13 @@ pub enum ReplicationMode {
 }
 
 impl FromStr for ReplicationMode {
-    type Err = String;
+    type Err = PolicyError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, PolicyError> {
         [Self::Sync, Self::Async]
             .into_iter()
             .find(|mode| text.eq_ignore_ascii_case(&mode.to_string()))
-            .ok_or_else(|| "argument(s) must be one of the following: sync, async".to_owned())
+            .ok_or(PolicyError::Mode)
     }
 }
 
@@ -86,21 +100,18 @@ impl ReplicationPolicy {
     /// Returns the policy with a new value of a setting. Other names than [`Self::SETTINGS`], and [`DEFAULT`], change nothing.
     ///
     /// # Errors
-    /// When the value is not valid, worded as in Redis.
-    pub fn with(self, name: &str, value: &str) -> Result<Self, String> {
+    /// When the value is not valid.
+    pub fn with(self, name: &str, value: &str) -> Result<Self, PolicyError> {
         Ok(match name {
             _ if value.eq_ignore_ascii_case(DEFAULT) => self,
             "replicas" => {
                 let replicas = value.parse().ok().filter(|count| *count <= REPLICAS_MAX);
-                let range = || format!("argument must be between 0 and {REPLICAS_MAX} inclusive");
-                Self { replicas: replicas.ok_or_else(range)?, ..self }
+                Self { replicas: replicas.ok_or(PolicyError::Replicas)?, ..self }
             }
             "replication" => Self { mode: value.parse()?, ..self },
             "cluster-node-timeout" => {
                 let timeout_ms = value.parse().ok().filter(|ms| NODE_TIMEOUTS_MS.contains(ms));
-                let (min, max) = NODE_TIMEOUTS_MS.into_inner();
-                let range = || format!("argument must be between {min} and {max} inclusive");
-                Self { node_timeout_ms: timeout_ms.ok_or_else(range)?, ..self }
+                Self { node_timeout_ms: timeout_ms.ok_or(PolicyError::NodeTimeout)?, ..self }
             }
             _ => self,
         })

@@ -46,6 +46,22 @@ pub fn watcher_line(user: &str, hash: &str) -> String {
 /// always [`DEFAULT`].
 pub const ACL_RECOVERED: &str = "acl-recovered";
 
+/// The limit that a change of the settings would exceed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum SettingsLimitError {
+    /// The function libraries would be too large.
+    #[error("the functions of a cluster take at most {FUNCTIONS_BYTES_MAX} bytes")]
+    Functions,
+    /// The users would be too large.
+    #[error("the users of a cluster take at most {USERS_BYTES_MAX} bytes")]
+    Users,
+    /// There would be too many settings, or they would be too large together.
+    #[error(
+        "a cluster has at most {SETTINGS_MAX} settings of {SETTINGS_BYTES_MAX} bytes together, its users included"
+    )]
+    Total,
+}
+
 /// Returns the length of a text with the escapes of JSON, in bytes.
 fn json_bytes(text: &str) -> usize {
     let escaped = |byte| match byte {
@@ -115,23 +131,23 @@ impl Settings {
     ///
     /// # Errors
     /// When there would be too many, or they would be too long; nothing is changed then.
-    pub fn set(&mut self, values: BTreeMap<String, String>, version: u64) -> Result<(), String> {
+    pub fn set(
+        &mut self,
+        values: BTreeMap<String, String>,
+        version: u64,
+    ) -> Result<(), SettingsLimitError> {
         let mut next = self.clone();
         next.0.extend(values.into_iter().map(|(name, value)| (name, Setting { value, version })));
         if next.get(FUNCTIONS).is_some_and(|text| text.len() > FUNCTIONS_BYTES_MAX) {
-            return Err(format!(
-                "the functions of a cluster take at most {FUNCTIONS_BYTES_MAX} bytes"
-            ));
+            return Err(SettingsLimitError::Functions);
         }
         if next.users_bytes() > USERS_BYTES_MAX.max(self.users_bytes()) {
-            return Err(format!("the users of a cluster take at most {USERS_BYTES_MAX} bytes"));
+            return Err(SettingsLimitError::Users);
         }
         let others = next.0.iter().filter(|(name, _)| *name != FUNCTIONS);
         let bytes: usize = others.map(|(name, it)| json_bytes(name) + json_bytes(&it.value)).sum();
         if next.0.len() > SETTINGS_MAX || bytes > SETTINGS_BYTES_MAX {
-            return Err(format!(
-                "a cluster has at most {SETTINGS_MAX} settings of {SETTINGS_BYTES_MAX} bytes together, its users included"
-            ));
+            return Err(SettingsLimitError::Total);
         }
         *self = next;
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_cluster::message::{Registration, ToNameNode, incompatibility_reason};
+use annulet_cluster::message::{IncompatibleRelease, Registration, ToNameNode, check_protocol};
 use annulet_resp::{Args, Error, Version, parse_integer};
 use annulet_ring::NodeId;
 
@@ -54,8 +54,8 @@ pub(crate) enum Command {
     Commands,
     /// `QUIT`.
     Quit,
-    /// `REGISTER json`: the connection becomes a control link. An error says why the node's release is incompatible.
-    Register(Result<Box<Registration>, String>),
+    /// `REGISTER json`: the connection becomes a control link, unless the node's release is incompatible.
+    Register(Result<Box<Registration>, IncompatibleRelease>),
 }
 
 /// The user `default` with the cluster secret, or a user of the DataNodes who may watch the topology.
@@ -295,8 +295,8 @@ fn parse_register(args: Args<'_>) -> Result<Command, Error> {
     if args.len() != 2 {
         return Err(Error::WrongArity { command: "register" });
     }
-    if let Some(reason) = incompatibility_reason(args.at(1)) {
-        return Ok(Command::Register(Err(reason)));
+    if let Err(error) = check_protocol(args.at(1)) {
+        return Ok(Command::Register(Err(error)));
     }
     match ToNameNode::decode(b"REGISTER", args.at(1)) {
         Ok(ToNameNode::Register(registration)) => Ok(Command::Register(Ok(Box::new(registration)))),

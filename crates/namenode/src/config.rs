@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
 use annulet_cluster::replication::{
-    NODE_TIMEOUTS_MS, REPLICAS_MAX, ReplicationMode, ReplicationPolicy,
+    NODE_TIMEOUTS_MS, PolicyError, REPLICAS_MAX, ReplicationMode, ReplicationPolicy,
 };
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::{Secret, SecretError};
@@ -199,7 +199,7 @@ fn node_timeout(text: &str) -> Result<u64, ValueError> {
     integer::<u64>(min.cast_signed()..=max.cast_signed())(text)
 }
 
-fn replication_mode(text: &str) -> Result<String, String> {
+fn replication_mode(text: &str) -> Result<String, PolicyError> {
     text.parse::<ReplicationMode>().map(|mode| mode.to_string())
 }
 

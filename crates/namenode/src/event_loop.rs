@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::coordinator::{
-    AdminReply, Coordinator, Decision, Effect, Event, LinkId, PROBE_TIMEOUT_MS, ProbeId,
-    ProbeOutcome, RebalancePlan, RequestId, Status,
+    AdminError, AdminReply, Coordinator, Decision, Effect, Event, LinkId, PROBE_TIMEOUT_MS,
+    ProbeId, ProbeOutcome, RebalancePlan, RequestId, Status,
 };
 use annulet_cluster::message::{Registration, ToNode};
 use annulet_cluster::mutant::{self, Mutant};
@@ -45,16 +45,16 @@ pub(crate) enum LoopInput {
     /// An event for the coordinator.
     Event(Event),
     /// Remove a failed node permanently.
-    Forget { id: NodeId, answer: oneshot::Sender<Result<usize, String>> },
+    Forget { id: NodeId, answer: oneshot::Sender<Result<usize, AdminError>> },
     /// Discard the stored users.
-    ResetUsers { answer: oneshot::Sender<Result<(), String>> },
+    ResetUsers { answer: oneshot::Sender<Result<(), AdminError>> },
     /// Drain a node.
-    Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), String>> },
+    Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), AdminError>> },
     /// Computes a new plan, or with `dry_run` only what it would move.
     Rebalance {
         weights: BTreeMap<NodeId, u32>,
         dry_run: bool,
-        answer: oneshot::Sender<Result<RebalancePlan, String>>,
+        answer: oneshot::Sender<Result<RebalancePlan, AdminError>>,
     },
     /// Asks whether the cluster is settled.
     Status { answer: oneshot::Sender<Status> },
@@ -78,10 +78,10 @@ pub(crate) enum StateQuery {
 /// The channel for the reply to an administrator's request.
 #[derive(Debug)]
 enum ReplySender {
-    Drain(oneshot::Sender<Result<(), String>>),
-    Forget(oneshot::Sender<Result<usize, String>>),
-    ResetUsers(oneshot::Sender<Result<(), String>>),
-    Rebalance(oneshot::Sender<Result<RebalancePlan, String>>),
+    Drain(oneshot::Sender<Result<(), AdminError>>),
+    Forget(oneshot::Sender<Result<usize, AdminError>>),
+    ResetUsers(oneshot::Sender<Result<(), AdminError>>),
+    Rebalance(oneshot::Sender<Result<RebalancePlan, AdminError>>),
     Status(oneshot::Sender<Status>),
 }
 

@@ -377,7 +377,8 @@ impl Session {
                 return SessionAction::Close;
             }
             Command::Register(Ok(registration)) => return self.register(registration),
-            Command::Register(Err(reason)) => {
+            Command::Register(Err(error)) => {
+                let reason = error.to_string();
                 self.log_refusal(&reason);
                 return self.refuse_node(Refusal::OtherProtocol, reason);
             }

@@ -2,7 +2,7 @@
 
 use annulet_ring::NodeId;
 
-use super::{AdminReply, Coordinator, DepartedNode, Effect, LinkId, Member, RequestId};
+use super::{AdminError, AdminReply, Coordinator, DepartedNode, Effect, LinkId, Member, RequestId};
 use crate::message::{MemberState, ToNode};
 
 impl Coordinator {
@@ -20,7 +20,7 @@ impl Coordinator {
 
     /// Handles a node's own request, which may be repeated.
     pub(super) fn leave(&mut self, link: LinkId, id: &NodeId, stay: bool) {
-        let refused = self.drain(id, stay).err();
+        let refused = self.drain(id, stay).err().map(|error| error.to_string());
         let finished =
             self.members.get(id).is_some_and(|member| member.info.state == MemberState::Drained);
         let evicts_bytes = if refused.is_none() { self.evicted_by_drain(id) } else { 0 };
@@ -31,23 +31,21 @@ impl Coordinator {
     }
 
     /// Starts a drain; `false` when it is in progress or finished already.
-    fn drain(&mut self, id: &NodeId, stay: bool) -> Result<bool, String> {
+    fn drain(&mut self, id: &NodeId, stay: bool) -> Result<bool, AdminError> {
         if let Some(reason) = self.pause_reason() {
-            return Err(reason);
+            return Err(AdminError::DecisionsPaused(reason));
         }
         self.end_demotion_for_drain(id);
         let others = self.members.iter().any(|(other, member)| other != id && member.has_share());
         let Some(member) = self.members.get_mut(id) else {
-            return Err(format!("there is no node {id}; \"annulet nodes\" lists them"));
+            return Err(AdminError::UnknownNode(id.clone()));
         };
         match member.info.state {
             MemberState::Draining | MemberState::Drained if member.stay == stay => {
                 return Ok(false);
             }
             MemberState::Joining | MemberState::Active if !others => {
-                return Err(format!(
-                    "{id} is the last DataNode: its keys would have nowhere to go; start another one first"
-                ));
+                return Err(AdminError::LastNode(id.clone()));
             }
             MemberState::Joining
             | MemberState::Active

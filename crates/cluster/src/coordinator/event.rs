@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulet_ring::{NodeId, NodeRef};
 
-use super::{Decision, RebalancePlan, Status};
+use super::{AdminError, Decision, RebalancePlan, Status};
 use crate::message::{Config, Registration, ToNameNode, ToNode};
 
 /// The number of a control link, assigned by the NameNode; never used twice.
@@ -149,13 +149,13 @@ pub enum Effect {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum AdminReply {
     /// The drain has begun, or the reason why it has not.
-    Drain(Result<(), String>),
+    Drain(Result<(), AdminError>),
     /// The number of slots that start empty, or the reason why the node stays a member.
-    Forget(Result<usize, String>),
+    Forget(Result<usize, AdminError>),
     /// The reason why the users stay, if they do.
-    ResetUsers(Result<(), String>),
+    ResetUsers(Result<(), AdminError>),
     /// What moves, or would move, or the reason why nothing does.
-    Rebalance(Result<RebalancePlan, String>),
+    Rebalance(Result<RebalancePlan, AdminError>),
     /// Whether the cluster is settled.
     Status(Status),
 }

@@ -7,7 +7,9 @@
 
 use annulet_ring::{NodeId, NodeRef, SLOT_COUNT, SlotSet, without_crashed};
 
-use super::{AdminReply, Coordinator, DepartedNode, Effect, Member, RequestId, SlotRecord};
+use super::{
+    AdminError, AdminReply, Coordinator, DepartedNode, Effect, Member, RequestId, SlotRecord,
+};
 use crate::mutant::{self, Mutant};
 
 /// How often the slots of a failed member are checked for a copy that has returned, in milliseconds.
@@ -152,22 +154,20 @@ impl Coordinator {
         let answer = if self.forget_survivor(id) {
             Ok(0)
         } else if !self.members.contains_key(id) {
-            Err(format!("there is no node {id}; \"annulet nodes\" lists them"))
+            Err(AdminError::UnknownNode(id.clone()))
         } else if let Some(slots) = self.forget_during_rebuild(id) {
             Ok(slots)
         } else if self.are_decisions_paused() {
             let starting =
                 || "the NameNode has just started and waits for its members; try again".to_owned();
-            Err(self.pause_reason().unwrap_or_else(starting))
+            Err(AdminError::DecisionsPaused(self.pause_reason().unwrap_or_else(starting)))
         } else if !self.is_lost(id)
             && self.members[id].failure_checked_ms.is_none()
             && !self.members[id].health.has_outage()
         {
-            Err(format!("{id} has not failed; \"annulet drain {id}\" removes it without a loss"))
+            Err(AdminError::NotFailed(id.clone()))
         } else if let Some(holder) = self.last_copy_holder() {
-            Err(format!(
-                "{holder} may have the last copy of some slots on its disk, and could erase it once {id} is forgotten; restart {holder} with the same data directory first, or stop it to give those keys up"
-            ))
+            Err(AdminError::LastCopyAtRisk { holder: holder.clone(), forgotten: id.clone() })
         } else {
             Ok(self.forget(id))
         };

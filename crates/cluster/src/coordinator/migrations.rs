@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeId, NodeRef, Slot, SlotSet};
+use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
 use super::fallback_replicas::FallbackSync;
 use super::plan::MigrationBatch;
@@ -14,6 +14,25 @@ use super::{
 };
 use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
+
+/// Why a request to commit a migration is void. The message continues a log line that names the migration.
+#[derive(Debug, thiserror::Error)]
+enum CommitError {
+    #[error("no such migration is in progress")]
+    UnknownAttempt,
+    #[error("its source is {0}")]
+    OtherSource(NodeRef),
+    #[error("its target is {0}")]
+    OtherTarget(NodeRef),
+    #[error("{0} is not a member")]
+    TargetLeft(NodeRef),
+    #[error("{0} has no link or does not answer")]
+    TargetUnreachable(NodeRef),
+    #[error("slot {slot} is at epoch {current}, not {named}, or not its own")]
+    SlotChanged { slot: Slot, current: Epoch, named: Epoch },
+    #[error("it names slots {named} instead of {planned}")]
+    OtherSlots { named: Box<SlotSet>, planned: Box<SlotSet> },
+}
 
 impl Coordinator {
     /// Starts as many batches as the limits of sources and targets allow.
@@ -196,39 +215,43 @@ impl Coordinator {
         attempt: AttemptId,
         target: &NodeRef,
         slots: &[SlotsAtEpoch],
-    ) -> Result<(), String> {
-        let batch = self.plan.under_way.get(&attempt).ok_or("no such migration is in progress")?;
+    ) -> Result<(), CommitError> {
+        let batch = self.plan.under_way.get(&attempt).ok_or(CommitError::UnknownAttempt)?;
         if batch.source != *sender {
-            return Err(format!("its source is {}", batch.source));
+            return Err(CommitError::OtherSource(batch.source.clone()));
         }
         let is_same = |node: &NodeRef| match mutant::is(Mutant::M12) {
             true => node.id == target.id,
             false => node == target,
         };
         if !is_same(&batch.target) {
-            return Err(format!("its target is {}", batch.target));
+            return Err(CommitError::OtherTarget(batch.target.clone()));
         }
         let member = self.members.get(&target.id).filter(|member| is_same(member.node()));
-        let member = member.ok_or_else(|| format!("{target} is not a member"))?;
+        let member = member.ok_or_else(|| CommitError::TargetLeft(target.clone()))?;
         // It may be dead, and its import lost, while the source still has everything.
         if !member.can_migrate() {
-            return Err(format!("{target} has no link or does not answer"));
+            return Err(CommitError::TargetUnreachable(target.clone()));
         }
         let mut named = SlotSet::new();
         for SlotsAtEpoch { slots, epoch } in slots {
             for slot in slots.iter() {
                 let record = self.slots.get(slot);
                 if record.owner.as_ref() != Some(sender) || record.epoch != *epoch {
-                    return Err(format!(
-                        "slot {slot} is at epoch {}, not {epoch}, or not its own",
-                        record.epoch
-                    ));
+                    return Err(CommitError::SlotChanged {
+                        slot,
+                        current: record.epoch,
+                        named: *epoch,
+                    });
                 }
             }
             named.union_with(slots);
         }
         if named != batch.slots {
-            return Err(format!("it names slots {named} instead of {}", batch.slots));
+            return Err(CommitError::OtherSlots {
+                named: named.into(),
+                planned: batch.slots.clone().into(),
+            });
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use annulet_ring::{NodeId, Ring, Slot, migrations};
 use serde::{Deserialize, Serialize};
 
 use super::plan::BootstrapState;
-use super::{AdminReply, Coordinator, Effect, RequestId, WEIGHT_MAX};
+use super::{AdminError, AdminReply, Coordinator, Effect, RequestId, WEIGHT_MAX};
 
 /// The migrations of a rebalance.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -58,21 +58,19 @@ impl Coordinator {
         &mut self,
         weights: &BTreeMap<NodeId, u32>,
         dry_run: bool,
-    ) -> Result<RebalancePlan, String> {
+    ) -> Result<RebalancePlan, AdminError> {
         if let Some(reason) = self.pause_reason() {
-            return Err(reason);
+            return Err(AdminError::DecisionsPaused(reason));
         }
         if self.bootstrap != BootstrapState::Done {
-            return Err("the cluster is still forming; every node gets its share then".to_owned());
+            return Err(AdminError::StillForming);
         }
         for (id, weight) in weights {
             if !self.members.contains_key(id) {
-                return Err(format!("there is no node {id}; \"annulet nodes\" lists them"));
+                return Err(AdminError::UnknownNode(id.clone()));
             }
             if !(1..=WEIGHT_MAX).contains(weight) {
-                return Err(format!(
-                    "a weight of {weight} is out of range; choose 1 to {WEIGHT_MAX}, 100 is usual"
-                ));
+                return Err(AdminError::InvalidWeight(*weight));
             }
         }
         let (ring, _) = self.place(weights);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{AdminReply, Coordinator, Effect, LinkId, RequestId};
+use super::{AdminError, AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
 use crate::settings::{
     ACL, ACL_WATCHERS, DEFAULT, FUNCTIONS, Settings, VERSION_CONFLICT, is_sensitive,
@@ -71,7 +71,7 @@ impl Coordinator {
                 {
                     None
                 }
-                None => self.change(settings).err(),
+                None => self.change(settings).err().map(|error| error.to_string()),
             };
             self.send(link, ToNode::Changed { number, refused });
         }
@@ -80,9 +80,10 @@ impl Coordinator {
     /// Makes every node return to the users of its own settings.
     pub(super) fn reset_users_requested(&mut self, request: RequestId) {
         let result = match self.pause_reason() {
-            Some(reason) => Err(reason),
+            Some(reason) => Err(AdminError::DecisionsPaused(reason)),
             None if self.are_decisions_paused() => {
-                Err("the NameNode has just started; try again in some seconds".to_owned())
+                let reason = "the NameNode has just started; try again in some seconds";
+                Err(AdminError::DecisionsPaused(reason.to_owned()))
             }
             None => self.change(
                 [ACL, ACL_WATCHERS].map(|name| (name.to_owned(), DEFAULT.to_owned())).into(),
@@ -91,7 +92,7 @@ impl Coordinator {
         self.then(Effect::AdminReply { request, answer: AdminReply::ResetUsers(result) });
     }
 
-    fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), String> {
+    fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), AdminError> {
         let text: Vec<_> = settings
             .iter()
             .map(|(name, value)| match is_sensitive(name) {

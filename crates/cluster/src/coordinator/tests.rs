@@ -298,7 +298,7 @@ impl TestCluster {
         }
     }
 
-    fn drain(&mut self, name: &str, stay: bool) -> Result<(), String> {
+    fn drain(&mut self, name: &str, stay: bool) -> Result<(), AdminError> {
         self.requests += 1;
         let request = RequestId(self.requests);
         self.step(Event::Drain { request, id: NodeId::new(name).unwrap(), stay });
@@ -312,7 +312,7 @@ impl TestCluster {
         &mut self,
         weights: &[(&str, u32)],
         dry_run: bool,
-    ) -> Result<RebalancePlan, String> {
+    ) -> Result<RebalancePlan, AdminError> {
         self.requests += 1;
         let request = RequestId(self.requests);
         let weight = |&(name, weight): &(&str, u32)| (NodeId::new(name).unwrap(), weight);

@@ -15,18 +15,31 @@ struct NodeVersion {
     release: String,
 }
 
-/// Returns why the node with this body of REGISTER is refused, if it speaks another version of the protocol. The rest of the body is not
-/// read, since it may have any shape then.
-pub fn incompatibility_reason(registration: &[u8]) -> Option<String> {
-    let NodeVersion { protocol, release } = serde_json::from_slice(registration).ok()?;
+/// The error for a node that speaks another version of the protocol than the NameNode.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "incompatible release: the node runs {release} with protocol {protocol}, and the NameNode {RELEASE} with protocol {PROTOCOL_VERSION}; {advice}"
+)]
+pub struct IncompatibleRelease {
+    release: String,
+    protocol: u32,
+    advice: &'static str,
+}
+
+/// Checks the protocol version in the body of a REGISTER. The rest of the body is not read, since another version may give it any shape.
+///
+/// # Errors
+/// When the body names another version. A body without a version passes this check, and fails when it is decoded.
+pub fn check_protocol(registration: &[u8]) -> Result<(), IncompatibleRelease> {
+    let Ok(NodeVersion { protocol, release }) = serde_json::from_slice(registration) else {
+        return Ok(());
+    };
     let advice = match protocol.cmp(&PROTOCOL_VERSION) {
-        std::cmp::Ordering::Equal => return None,
+        std::cmp::Ordering::Equal => return Ok(()),
         std::cmp::Ordering::Less => "upgrade the node",
         std::cmp::Ordering::Greater => "upgrade the NameNodes first, and skip no minor release",
     };
     // The caller may not have authenticated, and this text is logged.
-    let release: String = release.chars().filter(char::is_ascii_graphic).take(32).collect();
-    Some(format!(
-        "incompatible release: the node runs {release} with protocol {protocol}, and the NameNode {RELEASE} with protocol {PROTOCOL_VERSION}; {advice}"
-    ))
+    let release = release.chars().filter(char::is_ascii_graphic).take(32).collect();
+    Err(IncompatibleRelease { release, protocol, advice })
 }

@@ -215,9 +215,9 @@ impl ConfigChange {
                 if ReplicationPolicy::SETTINGS.contains(&name) {
                     let checked = match mode {
                         Mode::Cluster => Err(wrong_port.to_owned()),
-                        Mode::Standalone | Mode::Unsharded => {
-                            ReplicationPolicy::default().with(name, &text)
-                        }
+                        Mode::Standalone | Mode::Unsharded => ReplicationPolicy::default()
+                            .with(name, &text)
+                            .map_err(|it| it.to_string()),
                     };
                     checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
                     return Ok((name.to_owned(), text));
@@ -370,7 +370,7 @@ pub(crate) async fn change_cluster(
     let base_version = change.base_version;
     let settings = change.into_texts(node);
     // Limits are checked here first: larger values might exceed those of the link.
-    Settings::default().set(settings.clone(), 0).map_err(refused)?;
+    Settings::default().set(settings.clone(), 0).map_err(|it| refused(it.to_string()))?;
     let (guard, mut answered) = node.network.config_changes.begin();
     let message = ToNameNode::Change { number: guard.number, settings, base_version };
     let exchange = async {

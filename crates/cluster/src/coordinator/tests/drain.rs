@@ -73,7 +73,7 @@ fn a_drain_says_how_much_will_be_evicted_because_the_others_are_full() {
 #[test]
 fn the_last_node_is_not_drained_and_is_told_why() {
     let mut world = TestCluster::of(&["a"]);
-    let reason = world.drain("a", false).unwrap_err();
+    let reason = world.drain("a", false).unwrap_err().to_string();
     assert_eq!(
         reason,
         "a is the last DataNode: its keys would have nowhere to go; start another one first"
@@ -98,7 +98,9 @@ fn of_two_nodes_only_one_can_drain() {
 #[test]
 fn an_unknown_node_cannot_be_drained() {
     let mut world = TestCluster::of(&["a"]);
-    assert!(world.drain("nobody", false).unwrap_err().contains("there is no node nobody"));
+    assert!(
+        world.drain("nobody", false).unwrap_err().to_string().contains("there is no node nobody")
+    );
 }
 
 #[test]

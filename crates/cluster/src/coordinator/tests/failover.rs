@@ -6,7 +6,7 @@ use super::*;
 const THREE: [&str; 3] = ["a", "b", "c"];
 const FOUR: [&str; 4] = ["a", "b", "c", "d"];
 
-pub(super) fn forget(world: &mut TestCluster, name: &str) -> Result<usize, String> {
+pub(super) fn forget(world: &mut TestCluster, name: &str) -> Result<usize, AdminError> {
     let request = RequestId(0);
     world.step(Event::Forget { request, id: NodeId::new(name).unwrap() });
     match world.answers.remove(&request) {
@@ -159,8 +159,8 @@ fn slots_start_empty_when_all_their_holders_have_restarted() {
 #[test]
 fn slots_start_empty_when_all_their_holders_are_forgotten() {
     let (mut world, slots) = with_pair();
-    assert!(forget(&mut world, "a").unwrap_err().contains("has not failed"));
-    assert!(forget(&mut world, "x").unwrap_err().contains("there is no node"));
+    assert!(forget(&mut world, "a").unwrap_err().to_string().contains("has not failed"));
+    assert!(forget(&mut world, "x").unwrap_err().to_string().contains("there is no node"));
     world.kill("a");
     world.kill("b");
     world.run(2000);

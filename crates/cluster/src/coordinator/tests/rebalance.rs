@@ -82,11 +82,19 @@ fn what_is_under_way_is_part_of_the_answer() {
 #[test]
 fn what_makes_no_sense_is_refused_with_the_reason() {
     let mut world = TestCluster::new();
-    assert!(world.rebalance(&[], true).unwrap_err().contains("still forming"));
+    assert!(world.rebalance(&[], true).unwrap_err().to_string().contains("still forming"));
     world.start("a");
     world.settle();
-    assert!(world.rebalance(&[("x", 5)], true).unwrap_err().contains("there is no node x"));
+    assert!(
+        world.rebalance(&[("x", 5)], true).unwrap_err().to_string().contains("there is no node x")
+    );
     for weight in [0, WEIGHT_MAX + 1] {
-        assert!(world.rebalance(&[("a", weight)], false).unwrap_err().contains("out of range"));
+        assert!(
+            world
+                .rebalance(&[("a", weight)], false)
+                .unwrap_err()
+                .to_string()
+                .contains("out of range")
+        );
     }
 }

@@ -224,7 +224,7 @@ fn a_node_that_was_declared_dead_keeps_its_disk_while_the_other_copy_is_down() {
             assert_eq!(world.process("a").refusal(), Some(Refusal::DeclaredDead));
         } else {
             world.run(2000);
-            let error = forget(&mut world, "b").unwrap_err();
+            let error = forget(&mut world, "b").unwrap_err().to_string();
             assert!(error.contains("restart a"), "{error}");
             start(&mut world, "a", a);
             world.run(LONG_WAIT_MS);
