@@ -1,6 +1,7 @@
 //! Reads a directory: the snapshot files in parallel, then the log from the checkpoint of each slot on. Changes nothing.
 
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -61,6 +62,18 @@ pub struct TornTail {
     pub bytes: u64,
 }
 
+/// Why a record cannot be loaded although the checksum of its block is right.
+#[derive(Debug, thiserror::Error)]
+enum RecordError<E> {
+    #[error("a malformed record in the block")]
+    Malformed,
+    #[error("a slot out of sequence")]
+    OutOfSequence,
+    /// The caller of [`DataDirectory::load`] has refused the record.
+    #[error("{0}")]
+    Refused(E),
+}
+
 struct Loader<'a, F> {
     directory: &'a DataDirectory,
     progress: &'a LoadProgress,
@@ -74,10 +87,11 @@ impl DataDirectory {
     /// topologies; a topology may be older than the first one.
     ///
     /// # Errors
-    /// When a file cannot be read, is damaged or missing, or `apply` refuses a record with a reason.
-    pub fn load<F>(&self, progress: &LoadProgress, apply: F) -> Result<LogEnd, DiskError>
+    /// When a file cannot be read, is damaged or missing, or `apply` refuses a record. A refusal is reported as damage.
+    pub fn load<F, E>(&self, progress: &LoadProgress, apply: F) -> Result<LogEnd, DiskError>
     where
-        F: Fn(Record<'_>) -> Result<(), String> + Sync,
+        F: Fn(Record<'_>) -> Result<(), E> + Sync,
+        E: Display,
     {
         let usage = self.usage()?;
         let snapshots = self.snapshots()?;
@@ -134,7 +148,7 @@ impl DataDirectory {
     }
 }
 
-impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
+impl<F: Fn(Record<'_>) -> Result<(), E>, E: Display> Loader<'_, F> {
     fn reader(&self, path: &Path, position: u64) -> Result<BlockReader, DiskError> {
         File::open(path)
             .and_then(|file| BlockReader::new(file, self.directory.checksum_seed, position))
@@ -157,16 +171,16 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
             };
             self.for_each_record(header, payload, |record, _| match record {
                 _ if record.slot().is_some_and(|slot| slots.peek() != Some(&slot)) => {
-                    Err("a slot out of sequence".to_owned())
+                    Err(RecordError::OutOfSequence)
                 }
                 Record::Checkpoint { slot, position } => {
                     self.checkpoints[slot.index()].store(position, Relaxed);
                     slots.next();
                     Ok(())
                 }
-                _ => (self.apply)(record),
+                _ => (self.apply)(record).map_err(RecordError::Refused),
             })
-            .map_err(|reason| damaged(&reason))?;
+            .map_err(|error| damaged(&error.to_string()))?;
         }
         match reader.offset == reader.file_bytes {
             true => Ok(()),
@@ -195,9 +209,9 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
                         Some(slot) if position < self.checkpoints[slot.index()].load(Relaxed) => {
                             Ok(())
                         }
-                        Some(_) | None => (self.apply)(record),
+                        Some(_) | None => (self.apply)(record).map_err(RecordError::Refused),
                     })
-                    .map_err(|reason| damaged(&reason))?;
+                    .map_err(|error| damaged(&error.to_string()))?;
                 }
                 NextBlock::End => break None,
                 NextBlock::Invalid(reason) => {
@@ -229,12 +243,12 @@ impl<F: Fn(Record<'_>) -> Result<(), String>> Loader<'_, F> {
         &self,
         header: BlockHeader,
         payload: &[u8],
-        mut visit: impl FnMut(Record<'_>, u64) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut visit: impl FnMut(Record<'_>, u64) -> Result<(), RecordError<E>>,
+    ) -> Result<(), RecordError<E>> {
         let mut rest = ByteReader(payload);
         while !rest.0.is_empty() {
             let position = header.position + (payload.len() - rest.0.len()) as u64;
-            visit(Record::decode(&mut rest).ok_or("a malformed record in the block")?, position)?;
+            visit(Record::decode(&mut rest).ok_or(RecordError::Malformed)?, position)?;
         }
         self.progress.loaded_bytes.fetch_add((HEADER_BYTES + payload.len()) as u64, Relaxed);
         Ok(())

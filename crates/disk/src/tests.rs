@@ -90,7 +90,7 @@ fn load(path: &Path) -> Result<(Vec<u64>, LogEnd), DiskError> {
         if let Record::Changes { sequence, .. } = record {
             changes.lock().unwrap().push(sequence);
         }
-        Ok(())
+        Ok::<_, std::convert::Infallible>(())
     })?;
     Ok((changes.into_inner().unwrap(), end))
 }

@@ -43,7 +43,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let loaded = directory.load(&LoadProgress::default(), |record| {
         let Record::Changes { slot, effects, .. } = record else { return Ok(()) };
         slots.lock().unwrap().push(slot);
-        KEYSPACE.lock(slot).entries().apply(effects, ClockShift::NONE).map(drop).map_err(|error| error.to_string())
+        KEYSPACE.lock(slot).entries().apply(effects, ClockShift::NONE).map(drop)
     });
     std::fs::remove_dir_all(path).unwrap();
     let is_damaged = flipped != 0 || kind & 2 != 0;
