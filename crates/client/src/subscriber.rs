@@ -10,7 +10,7 @@ use tokio::time::Interval;
 use crate::node::{SILENT_TICKS_MAX, ticks};
 use crate::pool::DedicatedConnection;
 use crate::retry::RetryBudget;
-use crate::{Client, Command, Error, Message, Value};
+use crate::{CallError, Client, Command, Error, Message, Value};
 
 /// The most memory for messages that arrive ahead of a confirmation, in bytes. More end the connection.
 const BACKLOG_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -154,18 +154,18 @@ impl Subscriber {
                     self.link = Some(link);
                     return reply.into_result().map(drop);
                 }
-                Err(failure) => budget.back_off(failure).await?,
+                Err(failure) => budget.back_off(failure.to_string()).await?,
             }
         }
     }
 
-    /// Returns the next reply, and keeps the messages ahead of it. An error says why the connection must be dropped.
-    async fn confirmation(&mut self, link: &mut SubscriberLink) -> Result<Value, String> {
+    /// Returns the next reply, and keeps the messages ahead of it.
+    async fn confirmation(&mut self, link: &mut SubscriberLink) -> Result<Value, LinkError> {
         loop {
             let value = link.receive(false).await?;
             let Some(message) = value.as_message() else { return Ok(value) };
             if self.backlog_bytes >= BACKLOG_BYTES_MAX {
-                return Err("too many unread messages".to_owned());
+                return Err(LinkError::BacklogFull);
             }
             self.keep(SubscriberEvent::Message(message));
         }
@@ -199,6 +199,17 @@ impl fmt::Debug for Subscriber {
     }
 }
 
+/// Why the connection of a subscriber must be dropped.
+#[derive(Debug, thiserror::Error)]
+enum LinkError {
+    #[error(transparent)]
+    Broken(#[from] CallError),
+    #[error("{address} does not answer")]
+    Silent { address: String },
+    #[error("too many unread messages")]
+    BacklogFull,
+}
+
 /// One connection of a subscriber, checked with PING while it is quiet.
 struct SubscriberLink {
     dedicated: DedicatedConnection,
@@ -228,15 +239,15 @@ impl SubscriberLink {
         }
     }
 
-    /// Returns the next push or reply, except those to PING. An error says why the connection must be dropped. Cancel safe.
+    /// Returns the next push or reply, except those to PING. Cancel safe.
     ///
     /// `may_ping` must be false while a confirmation is outstanding, whose error would be taken for the reply to PING.
-    async fn receive(&mut self, may_ping: bool) -> Result<Value, String> {
+    async fn receive(&mut self, may_ping: bool) -> Result<Value, LinkError> {
         while self.silent_ticks <= SILENT_TICKS_MAX {
             tokio::select! {
                 biased;
                 value = self.dedicated.connection.receive() => {
-                    let value = value.map_err(|error| error.to_string())?;
+                    let value = value?;
                     self.silent_ticks = 0;
                     if matches!(value, Value::Push(_)) || !std::mem::take(&mut self.awaits_pong) {
                         return Ok(value);
@@ -250,7 +261,7 @@ impl SubscriberLink {
                 self.dedicated.connection.enqueue(Command::new("PING"));
             }
         }
-        Err(format!("{} does not answer", self.dedicated.address))
+        Err(LinkError::Silent { address: self.dedicated.address.to_string() })
     }
 }
 
