@@ -21,7 +21,9 @@ pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
 pub use annulet_resp::OwnedArgs;
 pub use annulet_scripting::{LogLevel, Sha1};
 pub use api::acl::script_user::{command_name, resolve_checked, with_permissions};
-pub use api::acl::{AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users};
+pub use api::acl::{
+    AclLineError, AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users,
+};
 pub use api::blocking::WakeCondition;
 pub use api::context::{CommandLimits, PromotionBudget, load_limit_bytes, load_too_large};
 pub use api::context::{

@@ -10,8 +10,10 @@ mod size;
 mod table;
 
 use std::net::{IpAddr, Ipv6Addr};
+use std::path::PathBuf;
 
 use annulet_cluster::message::Addresses;
+use annulet_commands::AclLineError;
 use annulet_disk::SPILL_FILE_BYTES_MIN;
 use annulet_net::secret::{Secret, SecretError};
 use annulet_ring::{InvalidNodeId, NodeId};
@@ -37,9 +39,22 @@ const PORT_OFF: &str = "off";
 /// A setting that cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The ACL file cannot be used; the text names it.
-    #[error("{0}")]
-    AclFile(String),
+    /// The ACL file cannot be read.
+    #[error("cannot read the ACL file {path:?}: {reason}")]
+    UnreadableAclFile {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        reason: String,
+    },
+    /// The ACL file has an invalid line.
+    #[error("{}:{line}", path.display())]
+    InvalidAclFile {
+        /// The file.
+        path: PathBuf,
+        /// The number of the line, and what is wrong with it.
+        line: AclLineError,
+    },
     /// The TLS settings or their files cannot be used.
     #[error(transparent)]
     Tls(#[from] annulet_net::tls::TlsConfigError),

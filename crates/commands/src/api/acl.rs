@@ -15,7 +15,7 @@ use annulet_resp::Error;
 pub use self::log::{AclLog, DenialContext};
 pub(crate) use self::selector::{COMMANDS_MAX, Selector};
 pub use self::user::User;
-pub use self::users::{DEFAULT_USER, Users};
+pub use self::users::{AclLineError, DEFAULT_USER, Users};
 
 /// The longest name of a key, a channel or a user that a [`Denial`] keeps, in bytes.
 const OBJECT_BYTES_MAX: usize = 255;

@@ -53,7 +53,7 @@ impl Acl {
     pub(crate) fn load(config: &Config) -> Result<Self, ConfigError> {
         let users = Users::new(config.requirepass.as_ref().map(|it| it.reveal().as_bytes()));
         match &config.aclfile {
-            Some(path) => read_file(&users, path).map(Self::new).map_err(ConfigError::AclFile),
+            Some(path) => read_file(&users, path).map(Self::new),
             None => Ok(Self::new(users)),
         }
     }
@@ -149,12 +149,14 @@ pub(crate) fn to_settings(users: &Users) -> BTreeMap<String, String> {
 }
 
 /// Returns the users of an ACL file, which replace `users`. Blocks.
-pub(crate) fn read_file(users: &Users, path: &Path) -> Result<Users, String> {
-    let text = std::fs::read(path)
-        .map_err(|error| format!("cannot read the ACL file {path:?}: {error}"))?;
+pub(crate) fn read_file(users: &Users, path: &Path) -> Result<Users, ConfigError> {
+    let text = std::fs::read(path).map_err(|error| ConfigError::UnreadableAclFile {
+        path: path.to_owned(),
+        reason: error.to_string(),
+    })?;
     users
         .replaced_by_file(&CommandTable, &text)
-        .map_err(|error| format!("{}:{error}", path.display()))
+        .map_err(|line| ConfigError::InvalidAclFile { path: path.to_owned(), line })
 }
 
 /// ACL SAVE has failed to write the file.

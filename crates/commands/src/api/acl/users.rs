@@ -11,6 +11,37 @@ pub const DEFAULT_USER: &str = "default";
 /// The longest description of a user in bytes. Each script of the user takes it along.
 const USER_BYTES_MAX: usize = 32 * 1024;
 
+/// Why a user cannot be created or changed. The message quotes no rule, which could be a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+enum UserError {
+    #[error("A line must begin with 'user' and a name")]
+    NotUserLine,
+    #[error("Usernames can't contain spaces or null characters")]
+    SeparatorInName,
+    #[error("Usernames must be UTF-8 and not empty")]
+    InvalidName,
+    #[error("Duplicate user '{0}' found")]
+    Duplicate(String),
+    #[error("{0}")]
+    InvalidRule(&'static str),
+    #[error("The rules of a user may take at most {USER_BYTES_MAX} bytes; use broader patterns")]
+    TooLarge,
+}
+
+impl From<UserError> for Error {
+    fn from(error: UserError) -> Self {
+        Self::Other(format!("ERR {error}"))
+    }
+}
+
+/// An invalid line of an ACL file. The message is `LINE: REASON`, and quotes no rule, which could be a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{number}: {reason}")]
+pub struct AclLineError {
+    number: usize,
+    reason: UserError,
+}
+
 /// The users at one moment.
 #[derive(Clone, Debug)]
 pub struct Users {
@@ -71,15 +102,14 @@ impl Users {
         name: &[u8],
         rules: &[&[u8]],
     ) -> Outcome {
-        let refused = |reason: String| Error::Other(format!("ERR {reason}"));
         // Checked first, too, because the time for the rules grows with the square of their number.
-        check_size(rules.iter().map(|rule| rule.len() + 1).sum()).map_err(refused)?;
+        check_size(rules.iter().map(|rule| rule.len() + 1).sum())?;
         let user = match self.get(name) {
             Some(user) => User::clone(user),
-            None => self.blank_user(name).map_err(refused)?,
+            None => self.blank_user(name)?,
         };
         let user = user.with_rules(table, rules.iter().copied())?;
-        check_size(user.describe().len()).map_err(refused)?;
+        check_size(user.describe().len())?;
         self.insert(user.into());
         Ok(())
     }
@@ -93,17 +123,22 @@ impl Users {
     /// Returns the users of an ACL file, which replace these. If it has no line for `default`, that user stays as it is.
     ///
     /// # Errors
-    /// `LINE: REASON` for the first wrong line. It quotes no rule, which could be a password.
-    pub fn replaced_by_file(&self, table: &dyn Dispatcher, text: &[u8]) -> Result<Self, String> {
+    /// The first invalid line.
+    pub fn replaced_by_file(
+        &self,
+        table: &dyn Dispatcher,
+        text: &[u8],
+    ) -> Result<Self, AclLineError> {
         let mut users = Self { by_name: BTreeMap::new(), ..*self };
         for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
             if matches!(line.trim_ascii(), [] | [b'#', ..]) {
                 continue;
             }
             let user =
-                self.parse_line(table, line).map_err(|reason| format!("{number}: {reason}"))?;
+                self.parse_line(table, line).map_err(|reason| AclLineError { number, reason })?;
             if users.by_name.contains_key(user.name()) {
-                return Err(format!("{number}: Duplicate user '{}' found", user.name()));
+                let reason = UserError::Duplicate(user.name().to_owned());
+                return Err(AclLineError { number, reason });
             }
             users.insert(user.into());
         }
@@ -142,23 +177,26 @@ impl Users {
         users
     }
 
-    fn parse_line(&self, table: &dyn Dispatcher, line: &[u8]) -> Result<User, String> {
+    fn parse_line(&self, table: &dyn Dispatcher, line: &[u8]) -> Result<User, UserError> {
         check_size(line.len())?;
         let mut words = line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         let (Some(b"user"), Some(name)) = (words.next(), words.next()) else {
-            return Err("A line must begin with 'user' and a name".to_owned());
+            return Err(UserError::NotUserLine);
         };
-        let user = self.blank_user(name)?.with_rules(table, words).map_err(|error| error.reason)?;
+        let user = self
+            .blank_user(name)?
+            .with_rules(table, words)
+            .map_err(|error| UserError::InvalidRule(error.reason))?;
         check_size(user.describe().len()).map(|()| user)
     }
 
     /// Returns a user without permissions. It continues the one that has this name, if there is one.
-    fn blank_user(&self, name: &[u8]) -> Result<User, String> {
+    fn blank_user(&self, name: &[u8]) -> Result<User, UserError> {
         if name.iter().copied().any(is_separator) {
-            return Err("Usernames can't contain spaces or null characters".to_owned());
+            return Err(UserError::SeparatorInName);
         }
         let text = std::str::from_utf8(name).ok().filter(|it| !it.is_empty());
-        let mut user = User::new(text.ok_or("Usernames must be UTF-8 and not empty")?);
+        let mut user = User::new(text.ok_or(UserError::InvalidName)?);
         // A deletion raises the version, so no earlier user of this name had it.
         user.incarnation = self.get(name).map_or(self.version, |it| it.incarnation);
         Ok(user)
@@ -170,11 +208,9 @@ impl Users {
     }
 }
 
-fn check_size(bytes: usize) -> Result<(), String> {
+fn check_size(bytes: usize) -> Result<(), UserError> {
     match bytes {
         ..=USER_BYTES_MAX => Ok(()),
-        _ => Err(format!(
-            "The rules of a user may take at most {USER_BYTES_MAX} bytes; use broader patterns"
-        )),
+        _ => Err(UserError::TooLarge),
     }
 }
