@@ -227,8 +227,8 @@ impl RunPlan {
         let latency_max = Duration::from_millis([1, 2, 5, 15][random.below(4) as usize]);
         let mut changes = Vec::new();
         let mut at = Duration::from_millis(300 + random.below(700));
-        let (mut nodes, mut leavers): (usize, Vec<usize>) =
-            (initial_nodes, (0..initial_nodes).collect());
+        let mut nodes = initial_nodes;
+        let mut leavers: Vec<usize> = (0..initial_nodes).collect();
         for _ in 0..1 + random.below(3) {
             // Both at the same time, or one after the other.
             if random.percent(60) {

@@ -20,7 +20,8 @@ pub(crate) fn install(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<()> {
     add(lua, &math, "min", |args| extremum(args, f64::lt))?;
     add_builder(lua, &library("table")?, "concat", state, concat)?;
     add_builder(lua, &string, "char", state, characters)?;
-    let (original, state): (Function, _) = (string.get("format")?, Rc::clone(state));
+    let original: Function = string.get("format")?;
+    let state = Rc::clone(state);
     add(lua, &string, "format", move |args| format(args, &state, &original))
 }
 

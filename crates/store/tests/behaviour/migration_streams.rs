@@ -22,7 +22,8 @@ fn work(entries: &mut Entries<'_>, number: u64) {
     let value = vec![b'v'; (number % 90) as usize];
     let fields: [&[u8]; 2] = [b"field", &value];
     stream.apply(StreamEdit::Add { id: id(number), fields: StreamFields::given(&fields) });
-    let (group, consumer): (&[u8], &[u8]) = (b"group", &[b'a' + (number % 3) as u8]);
+    let group: &[u8] = b"group";
+    let consumer: &[u8] = &[b'a' + (number % 3) as u8];
     let last_id = id(number.saturating_sub(1));
     stream.apply(StreamEdit::SetGroup { group, last_id, entries_read: Some(number) });
     let seen = UnixMillis(NOW.0 + number);

@@ -313,7 +313,8 @@ fn an_older_directory_does_not_replace_the_copies_of_a_replica_that_is_down() {
     start(&mut world, "a", older.clone());
     start(&mut world, "b", b);
     world.settle();
-    let (_, b) = (stop(&mut world, "a", 9), stop(&mut world, "b", 9));
+    stop(&mut world, "a", 9);
+    let b = stop(&mut world, "b", 9);
     world.hold_after(0);
     start(&mut world, "a", older);
     world.run(LONG_WAIT_MS);

@@ -173,8 +173,9 @@ impl CharClass {
                 [first, b'-', last, rest @ ..] => {
                     let first = *first as i8;
                     let last = *last as i8;
-                    let (first, last) = (first.min(last) as u8, first.max(last) as u8);
-                    let range = fold(first) as i8..=fold(last) as i8;
+                    let low = first.min(last) as u8;
+                    let high = first.max(last) as u8;
+                    let range = fold(low) as i8..=fold(high) as i8;
                     range.for_each(|byte| class.add(byte as u8));
                     rest
                 }

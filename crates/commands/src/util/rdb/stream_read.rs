@@ -153,8 +153,8 @@ fn group(
         pending.insert(id, StreamDelivery { id, time, count: reader.number()?.min(COUNT_MAX) });
     }
     for _ in 0..reader.count()? {
-        let (consumer, seen): (Cow<'_, [u8]>, _) =
-            (reader.string(limit)?, UnixMillis(reader.u64()?));
+        let consumer: Cow<'_, [u8]> = reader.string(limit)?;
+        let seen = UnixMillis(reader.u64()?);
         let active = if version >= 3 { reader.u64()? } else { seen.0 };
         let active = Some(active).filter(|active| *active != u64::MAX).map(UnixMillis);
         let group = &*group;

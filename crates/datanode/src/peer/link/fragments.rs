@@ -179,7 +179,8 @@ impl FrameAssembler {
             self.0.retain(|(known, _)| *known != id);
             return Some(None);
         }
-        let (left, fragment): (usize, _) = (number(args.get(2)?)?, args.get(3)?);
+        let left: usize = number(args.get(2)?)?;
+        let fragment = args.get(3)?;
         let at = match at {
             Some(at) => at,
             None if self.0.len() >= LONG_FRAMES_MAX => return None,

@@ -59,7 +59,8 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     let mut retry = Retry::new(&shared.node);
     retry.deadline = command.deadline.get();
     let merged = run_parts_until(shared, &split, 0..split.keys(), &report, retry, None).await;
-    let (mut report, mut out): (CallReport, _) = (report.into_inner(), BytesMut::new());
+    let mut report: CallReport = report.into_inner();
+    let mut out = BytesMut::new();
     match merged {
         Ok(merged) => merged.write(&mut Reply::new(&mut out, command.head.version)),
         Err(error) => {

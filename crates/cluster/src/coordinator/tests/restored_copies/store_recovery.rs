@@ -436,7 +436,8 @@ fn an_old_directory_that_names_an_unknown_member_does_not_make_a_rebuilt_store_s
     // They get no slots, since those wait for the first node.
     ["x", "y"].into_iter().for_each(|name| start(&mut world, name, empty()));
     world.run(LONG_WAIT_MS);
-    let (x, _) = (stop(&mut world, "x", 0), stop(&mut world, "y", 0));
+    let x = stop(&mut world, "x", 0);
+    stop(&mut world, "y", 0);
     world.lose_store();
     start(&mut world, "a", a);
     world.settle();
@@ -457,7 +458,8 @@ fn a_node_without_slots_that_has_joined_a_restored_backup_does_not_make_the_curr
     let a = world.process("a").view.clone();
     world.hold_after(0);
     ["x", "y"].into_iter().for_each(|name| start(&mut world, name, empty()));
-    let (x, _) = (stop(&mut world, "x", 0), stop(&mut world, "y", 0));
+    let x = stop(&mut world, "x", 0);
+    stop(&mut world, "y", 0);
     world.process("a").view = a;
     current.version = x.view.version();
     world.stored = current;
