@@ -10,6 +10,7 @@ mod names;
 mod paths;
 mod source;
 mod structure;
+mod style;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -84,6 +85,7 @@ fn check(files: &[File]) -> Vec<Finding> {
         if file.path.ends_with(".rs") {
             let source = Source::new(file);
             text::check_source(&source, &mut findings);
+            style::check_source(&source, &mut findings);
             imports::check_source(&source, &mut findings);
             names::check_rules(&source, &rules, &mut findings);
             command_names::check_source(&source, &mut findings);

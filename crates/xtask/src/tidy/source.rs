@@ -9,6 +9,8 @@ pub(crate) struct Source<'a> {
     pub(crate) file: &'a File,
     /// The code of the product: without comments, literals and `#[cfg(test)]` items.
     pub(crate) code: String,
+    /// The code without comments and literals, but with `#[cfg(test)]` items.
+    pub(crate) code_with_tests: String,
     /// The comments, including those of tests.
     pub(crate) comments: String,
     /// Number of lines of `#[cfg(test)]` items.
@@ -25,12 +27,13 @@ enum TokenClass {
 impl<'a> Source<'a> {
     pub(crate) fn new(file: &'a File) -> Self {
         let classes = classify(file.text.as_bytes());
-        let mut code = mask(&file.text, |at| classes[at] == TokenClass::Code);
+        let code_with_tests = mask(&file.text, |at| classes[at] == TokenClass::Code);
         let comments = mask(&file.text, |at| classes[at] == TokenClass::Comment);
-        let tests = test_items(&code);
-        let test_lines = tests.iter().map(|item| code[item.clone()].lines().count()).sum();
-        code = mask(&code, |at| !tests.iter().any(|item| item.contains(&at)));
-        Self { file, code, comments, test_lines }
+        let tests = test_items(&code_with_tests);
+        let test_lines =
+            tests.iter().map(|item| code_with_tests[item.clone()].lines().count()).sum();
+        let code = mask(&code_with_tests, |at| !tests.iter().any(|item| item.contains(&at)));
+        Self { file, code, code_with_tests, comments, test_lines }
     }
 
     /// Whether the whole file is test code, to which budgets and the import rules do not apply.
