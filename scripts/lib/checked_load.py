@@ -82,7 +82,7 @@ class CheckedLoad:
         """Reads every acknowledged write. Raises `Failed` if one is missing, was missing at some time, or has run twice."""
         connection, lost = connect(0), list(self._wrong_reads)
         for keys in self._batches():
-            lost += [key for key, value in zip(keys, connection.query("MGET", *keys)) if value != value_of(key)]
+            lost += [key for key, value in zip(keys, connection.query("MGET", *keys), strict=True) if value != value_of(key)]
         connection = connect(UNSHARDED_OFFSET)
         for writer, acknowledged in enumerate(map(set, self.lists)):
             connection.query("SELECT", writer)

@@ -73,7 +73,7 @@ class CacheLoad(threading.Thread):
         self._client.pipeline([["SET", f"cache:{key}", self._value(key)] for key in keys])
 
     def _read(self, keys):
-        for key, value in zip(keys, self._client.pipeline([["GET", f"cache:{key}"] for key in keys])):
+        for key, value in zip(keys, self._client.pipeline([["GET", f"cache:{key}"] for key in keys]), strict=True):
             if value != self._value(key):
                 raise Failed(f"cache:{key} holds {value and value[:16]!r} instead of version {self._versions[key]}")
 

@@ -26,5 +26,5 @@ def measure(processes, names, valkey, cluster):
                 process = applications.start(processes, applications.SOURCES / "speed" / PROGRAMS[name], processes.folder(), connect())
                 rates[place].append(float(applications.result(process, TIMEOUT_S)))
         for place in places:
-            ratio = statistics.median(rate / valkey for rate, valkey in zip(rates[place], rates["Valkey"]))
+            ratio = statistics.median(rate / valkey for rate, valkey in zip(rates[place], rates["Valkey"], strict=True))
             print(f"{name:8} {statistics.median(rates[place]):7.0f} jobs/s  {ratio:5.2f}  {place}", flush=True)

@@ -73,7 +73,7 @@ class StealTime:
         self._before = self._times()
 
     def percent(self):
-        stolen, total = (after - before for after, before in zip(self._times(), self._before))
+        stolen, total = (after - before for after, before in zip(self._times(), self._before, strict=True))
         return 100 * stolen / total if total else 0.0
 
     @staticmethod

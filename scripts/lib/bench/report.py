@@ -47,7 +47,7 @@ def as_text(table):
     widths = [max(len(row[column]) for row in table) for column in range(len(table[0]))]
     lines = []
     for row in table:
-        cells = [_padded(cell, width, left=column < 2) for column, (cell, width) in enumerate(zip(row, widths))]
+        cells = [_padded(cell, width, left=column < 2) for column, (cell, width) in enumerate(zip(row, widths, strict=True))]
         lines.append("  ".join(cells).rstrip())
     return "\n".join(lines)
 

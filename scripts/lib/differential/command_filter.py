@@ -1,4 +1,5 @@
 """Keeps back commands after which the two servers cannot be compared any more."""
+import itertools
 import re
 
 from . import nested_commands
@@ -74,7 +75,7 @@ def is_comparable(command, is_in_template, unsharded):
             # A key that is named twice has one event, and the rule for that does not see into a transaction.
             return False
         case [b"set" | b"msetex" | b"getex" | b"hgetex" | b"hsetex", *rest]:
-            options = list(zip(rest, rest[1:]))
+            options = list(itertools.pairwise(rest))
             return not any(
                 option == b"ex" and SOON_IN_SECONDS.fullmatch(number) or option == b"px" and SOON_IN_MILLIS.fullmatch(number)
                 for option, number in options

@@ -28,9 +28,9 @@ class ClientPair:
         """
         ours = pipeline(self.annulet[connection], commands)
         is_taken = [not reply.startswith(CROSS_SLOT) for reply in ours]
-        taken = [command for command, taken in zip(commands, is_taken) if taken]
+        taken = [command for command, taken in zip(commands, is_taken, strict=True) if taken]
         theirs = iter(pipeline(self.oracle[connection], taken))
-        return ours, [next(theirs) if taken else reply for reply, taken in zip(ours, is_taken)]
+        return ours, [next(theirs) if taken else reply for reply, taken in zip(ours, is_taken, strict=True)]
 
     def close(self):
         for connection in self.annulet + self.oracle:
@@ -87,7 +87,7 @@ class KnownDifferences:
     def summary(self):
         """How many replies were equal, and how many had which kind of reason to differ."""
         counts = dict.fromkeys((OPEN, OTHERS, DIFFERS), 0)
-        for rule, count in zip(self.rules, self.used):
+        for rule, count in zip(self.rules, self.used, strict=True):
             counts[rule.table] += count
         share = 1000 * counts[DIFFERS] / max(self.equal + sum(counts.values()), 1)
         return (
@@ -97,7 +97,7 @@ class KnownDifferences:
 
     def details(self):
         """A line for each rule, the most used first."""
-        for count, rule in sorted(zip(self.used, self.rules), key=lambda pair: -pair[0]):
+        for count, rule in sorted(zip(self.used, self.rules, strict=True), key=lambda pair: -pair[0]):
             if count:
                 yield f"{count} {rule.table}: {rule.why}"
         yield f"{self.used.count(0)} rules had nothing to explain"
@@ -150,7 +150,7 @@ def are_close(ours, theirs, within):
         return True
     elements = resp.items(ours), resp.items(theirs)
     if None not in elements:
-        return len(elements[0]) == len(elements[1]) and all(are_close(*pair, within) for pair in zip(*elements))
+        return len(elements[0]) == len(elements[1]) and all(are_close(*pair, within) for pair in zip(*elements, strict=True))
     if not (ours[:1] == theirs[:1] == b":"):
         return False
     ours, theirs = int(ours[1:]), int(theirs[1:])

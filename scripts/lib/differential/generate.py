@@ -29,7 +29,7 @@ class CommandGenerator:
         weights = {only: 1} if only else WEIGHTS
         pairs = [(template, weight) for group, weight in weights.items() for template in grammar.load(group, oracle_name)]
         pairs += [([command], OTHERS_WEIGHT) for command in others]
-        self.templates, self.weights = zip(*pairs)
+        self.templates, self.weights = zip(*pairs, strict=True)
         inside = [template[0] for group in INSIDE for template in grammar.load(group, oracle_name)]
         self.arguments = Arguments(self.random, inside, b"" if unsharded else b"{t}")
         self.begin()

@@ -20,7 +20,7 @@ class SubscriberPair(compare.ClientPair):
         ours, theirs = [], []
         for command in commands:
             super().exchange(connection, [command])
-            for (end, subscriber), events in zip(self.ends, (ours, theirs)):
+            for (end, subscriber), events in zip(self.ends, (ours, theirs), strict=True):
                 end.call(b"SET", LAST_KEY, b"")
                 found = list(events_until_last(subscriber))
                 events.append(b"*%d\r\n" % len(found) + b"".join(found))

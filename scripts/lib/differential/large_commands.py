@@ -66,7 +66,7 @@ def run(servers):
     commands = [[str(word).encode() for word in words] for group in (lists, sets, sorted_sets, hashes, streams, strings) for words in group()]
     theirs, found = replies(servers.oracle_port, commands), 0
     for port in servers.annulet_ports:
-        for command, our, their in zip(commands, replies(port, commands), theirs):
+        for command, our, their in zip(commands, replies(port, commands), theirs, strict=True):
             if our != their:
                 found += 1
                 print(f"{compare.shown_command(command[:4])} ({len(command)} words)")

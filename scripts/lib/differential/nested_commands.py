@@ -20,7 +20,7 @@ class ReplySplitter:
             queued = self.queued.pop(connection, [])
             replies = resp.items(ours), resp.items(theirs)
             if queued and None not in replies and len(queued) == len(replies[0]) == len(replies[1]):
-                return [(called(command), *pair) for command, *pair in zip(queued, *replies)]
+                return [(called(command), *pair) for command, *pair in zip(queued, *replies, strict=True)]
         return [(called(command), ours, theirs)]
 
 

@@ -63,7 +63,7 @@ class Probe:
         for key in self._keys:
             successes = [it.end for it in self._exchanges[key] if it.reply.outcome == OK and it.end < self._ended]
             times = [self._began, *successes, self._ended]
-            pauses += [later - earlier for earlier, later in zip(times, times[1:])]
+            pauses += [later - earlier for earlier, later in itertools.pairwise(times)]
         return max(pauses)
 
     def share_of_time_in_requests_over(self, seconds):

@@ -120,7 +120,7 @@ def late_write(experiment):
     writer.pipeline([["RPUSH", queue, "first", "second"] for queue in queues])
 
     with partition(experiment, cluster.network.around(owner.host), f"isolate {owner}"):
-        for consumer, queue in zip(consumers, queues):
+        for consumer, queue in zip(consumers, queues, strict=True):
             consumer.send([["BLPOP", queue, 0]])
         writer.pipeline([["INCR", counter] for counter in counters] + [["SET", register, "old"] for register in registers])
         writer.pipeline([["SET", register, "new"] for register in registers])

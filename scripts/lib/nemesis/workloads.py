@@ -97,7 +97,7 @@ class Client:
         else:
             values = [f"{value}.{index}" for index in range(PIPELINE_LENGTH)]
             exchanges = self._send(key, [["RPUSH", key.name, it] for it in values])
-            for it, exchange in zip(values, exchanges):
+            for it, exchange in zip(values, exchanges, strict=True):
                 self._record("append", key, "write", exchange, it, pipeline=value)
 
     def transfer(self):
@@ -298,7 +298,7 @@ class Load:
                 continue
             with contextlib.suppress(Failed, OSError), contextlib.closing(self.cluster.connect(node, database)) as connection:
                 exchanges = exchange_with(connection, [command for _, _, command, _ in reads])
-                for (workload, key, _, convert), (reply, start, end, port) in zip(reads, exchanges):
+                for (workload, key, _, convert), (reply, start, end, port) in zip(reads, exchanges, strict=True):
                     if reply.outcome == OK:
                         self.history.append(Operation(workload, key, "final", start, end, result=convert(reply.result), via=f"{node}:{port}"))
                         unread.remove((workload, key))

@@ -118,7 +118,7 @@ def writing(ports, next_commands):
 
 
 def pairs(words):
-    return dict(zip(words[::2], words[1::2]))
+    return dict(zip(words[::2], words[1::2], strict=True))
 
 
 def _stream(connection, key, is_exact):
@@ -167,7 +167,7 @@ def content(ports, is_exact=True):
 
 def _first_difference(one, other):
     if isinstance(one, (list, tuple)) and isinstance(other, (list, tuple)) and len(one) == len(other):
-        return next(_first_difference(*both) for both in zip(one, other) if both[0] != both[1])
+        return next(_first_difference(*both) for both in zip(one, other, strict=True) if both[0] != both[1])
     return f"{str(one)[:300]} against {str(other)[:300]}"
 
 

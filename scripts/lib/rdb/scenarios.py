@@ -151,7 +151,7 @@ def late_persist(setup):
 def cluster_import(setup):
     """All primaries of a Redis Cluster are followed, and their files restored together. Resharding stops an import."""
     nodes = [setup.redis("--cluster-enabled", "yes") for _ in range(3)]
-    for epoch, (node, slots) in enumerate(zip(nodes, [(0, 4999), (5000, 9999), (10000, 16383)]), 1):
+    for epoch, (node, slots) in enumerate(zip(nodes, [(0, 4999), (5000, 9999), (10000, 16383)], strict=True), 1):
         node.pipeline([["CLUSTER", "SET-CONFIG-EPOCH", epoch], ["CLUSTER", "ADDSLOTSRANGE", *slots]])
     for node in nodes:
         node.pipeline([["CLUSTER", "MEET", "127.0.0.1", other.port] for other in nodes])

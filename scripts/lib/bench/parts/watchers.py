@@ -57,7 +57,7 @@ def measure(bench, cluster, count, change):
     seconds = time.monotonic() - began
     # Both have done their part when the cluster has been settled for a moment.
     time.sleep(1)
-    cpu = [process.cpu_seconds() - before for process, before in zip((namenode, watchers), cpu_before)]
+    cpu = [process.cpu_seconds() - before for process, before in zip((namenode, watchers), cpu_before, strict=True)]
     watchers.wait(READY_S)
     heard = json.loads(watchers.output().splitlines()[-1])
     bench.processes.stop(watchers)

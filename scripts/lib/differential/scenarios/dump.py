@@ -72,7 +72,7 @@ def values(random):
 
 def pairs(reply):
     items = resp.items(reply) or []
-    return {resp.decode(name): value for name, value in zip(items[::2], items[1::2])}
+    return {resp.decode(name): value for name, value in zip(items[::2], items[1::2], strict=True)}
 
 
 def read_hash(client):

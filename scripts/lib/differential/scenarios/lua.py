@@ -65,7 +65,7 @@ def run(comparison, random):
     for template in CALLS + LOOPS:
         texts = sorted({expand(template, random) for _ in range(CALLS_EACH)})
         commands = [["EVAL", EVALUATE, 0, text] for text in texts]
-        for text, ours, theirs in zip(texts, comparison.ours[0].run(*commands), comparison.theirs[0].run(*commands)):
+        for text, ours, theirs in zip(texts, comparison.ours[0].run(*commands), comparison.theirs[0].run(*commands), strict=True):
             assert theirs[:1] == b"$", f"{text} is not Lua"
             comparison.expect(text, [ours], [theirs])
 
