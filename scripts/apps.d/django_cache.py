@@ -12,6 +12,8 @@ settings.configure(
 )
 django.setup()
 
+# These modules may be imported only when the settings are configured.
+# ruff: noqa: E402
 from django.core.cache import cache
 from django.http import JsonResponse
 from django.test import Client

@@ -114,7 +114,7 @@ def run(argv, cores=None, timeout_s=600, cwd=None):
     argv = list(map(str, argv))
     try:
         result = subprocess.run(argv, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_s,
-                                preexec_fn=_pin(cores))
+                                preexec_fn=_pin(cores), check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Failed(str(error)) from None
     if result.returncode != 0:

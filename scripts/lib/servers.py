@@ -80,7 +80,8 @@ def start_etcd(processes, *arguments):
     """Starts three members of etcd; returns the processes by client address."""
     members = {f"127.0.0.1:{port}": f"http://127.0.0.1:{port + 1}" for port in (free_port((0, 1)) for _ in range(3))}
     peers = ",".join(f"{client}={peer}" for client, peer in members.items())
-    return {client: processes.start([programs.etcd(), "--name", client, "--initial-cluster", peers, "--listen-client-urls", f"http://{client}",
+    return {client: processes.start([programs.etcd(), "--name", client, "--initial-cluster", peers,
+                                     "--listen-client-urls", f"http://{client}",
                                      "--advertise-client-urls", f"http://{client}", "--listen-peer-urls", peer,
                                      "--initial-advertise-peer-urls", peer, *arguments])
             for client, peer in members.items()}

@@ -12,7 +12,7 @@ from harness import HOST, UNSHARDED, changing
 URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{UNSHARDED}/0")
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 _JOB_BYTES = int(os.environ["JOB_BYTES"])
-JOB_SECONDS = float(os.environ.get("JOB_SECONDS", 0))
+JOB_SECONDS = float(os.environ.get("JOB_SECONDS", "0"))
 # A producer waits while so many more jobs are accepted than done.
 _BACKLOG_MAX = int(os.environ["BACKLOG_MAX"])
 _LINE_BYTES = 9

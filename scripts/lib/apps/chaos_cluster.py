@@ -74,7 +74,8 @@ class ChaosCluster(Cluster):
 
     def watch(self):
         """Starts `annulet watch`, which prints what `Client::watch` of the Rust client reports."""
-        watch = self._processes.start([self._annulet, "watch", "--namenode", self.address, "--tls-ca-cert-file", self._ca, "--user", "watcher"],
+        watch = self._processes.start([self._annulet, "watch", "--namenode", self.address, "--tls-ca-cert-file", self._ca,
+                                       "--user", "watcher"],
                                       env={"ANNULET_PASSWORD": self._passwords["watcher"]})
         self.processes.append(watch)
         return watch
@@ -83,7 +84,8 @@ class ChaosCluster(Cluster):
         """Starts `annulet drain`, and returns its process once the node is draining."""
         node = f"127.0.0.1:{port}"
         command = self._processes.start([self._annulet, "drain", node, "--namenode", self.address, *self._admin_flags])
-        command.wait_for("begin", lambda: (node, "active") not in [(row["id"], row["state"]) for row in json.loads(self.admin("nodes", "--json"))])
+        command.wait_for("begin",
+                         lambda: (node, "active") not in [(row["id"], row["state"]) for row in json.loads(self.admin("nodes", "--json"))])
         return command
 
     def remove(self, port):

@@ -74,10 +74,10 @@ class Bench:
         else:
             path = programs.installed(name, "redis-tools" if name == "redis-benchmark" else name)
         if name not in self.versions:
-            output = subprocess.run([path, "--version"], capture_output=True, text=True)
+            output = subprocess.run([path, "--version"], capture_output=True, text=True, check=False)
             self.versions[name] = (output.stdout + output.stderr).strip().splitlines()[0]
             if name == "annulet" and not self.annulet:
-                is_changed = subprocess.run(["git", "diff", "--quiet", "HEAD"], cwd=ROOT).returncode != 0
+                is_changed = subprocess.run(["git", "diff", "--quiet", "HEAD"], cwd=ROOT, check=False).returncode != 0
                 self.versions[name] += f" (commit {programs.commit()}{'+' * is_changed})"
         return path
 

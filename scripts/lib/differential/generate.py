@@ -7,7 +7,8 @@ from .arguments import Arguments
 # How often a template of a group has its turn, against one of another. Other groups run when they are asked for.
 WEIGHTS = {
     "strings": 1, "hashes": 1, "lists": 1, "sets": 1, "sorted_sets": 1, "lex_sets": 1, "streams": 1, "keys": 1,
-    "sort": 1, "keyspace": 0.5, "transactions": 0.7, "encodings": 0.1, "connections": 0.4, "server": 0.3, "unknown_commands": 0.1, "flushes": 0.02,
+    "sort": 1, "keyspace": 0.5, "transactions": 0.7, "encodings": 0.1, "connections": 0.4, "server": 0.3, "unknown_commands": 0.1,
+    "flushes": 0.02,
 }  # fmt: skip
 # That of commands without a template: see derived_templates.py.
 OTHERS_WEIGHT = 0.5

@@ -57,8 +57,9 @@ def sequence(words, closing):
         if word in OPENING:
             kind, end = OPENING[word]
             inside = sequence(words, end)
-            word = kind, alternatives(inside) if kind in (MAYBE, ONE) else inside[: inside.index("...")]
-        found.append(word)
+            found.append((kind, alternatives(inside) if kind in (MAYBE, ONE) else inside[: inside.index("...")]))
+        else:
+            found.append(word)
     return found
 
 

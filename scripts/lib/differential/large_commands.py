@@ -34,17 +34,21 @@ def sets():
 
 
 def sorted_sets():
-    yield from [["ZADD", "{a}z", *scores(30_000)], ["ZADD", "{a}z", "GT", "CH", *scores(30_000, 1)], ["ZMSCORE", "{a}z", *numbers(9000, "m")]]
+    yield from [["ZADD", "{a}z", *scores(30_000)], ["ZADD", "{a}z", "GT", "CH", *scores(30_000, 1)],
+                ["ZMSCORE", "{a}z", *numbers(9000, "m")]]
     yield from [["ZPOPMIN", "{a}z", 11_000], ["ZPOPMAX", "{a}z", 1], ["ZRANGESTORE", "{a}zz", "{a}z", 0, -1], ["ZCARD", "{a}zz"]]
-    yield from [["ZRANGESTORE", "{a}zz", "{a}z", 5, 4], ["EXISTS", "{a}zz"], ["ZREMRANGEBYSCORE", "{a}z", "-inf", 25_000], ["ZCARD", "{a}z"]]
+    yield from [["ZRANGESTORE", "{a}zz", "{a}z", 5, 4], ["EXISTS", "{a}zz"], ["ZREMRANGEBYSCORE", "{a}z", "-inf", 25_000],
+                ["ZCARD", "{a}z"]]
     yield from [["ZREMRANGEBYRANK", "{a}z", 0, -1], ["ZADD", "{a}z", 1, "a", *["nan", "b"] * 6000], ["EXISTS", "{a}z"]]
-    yield from [["GEOADD", "{a}g", *[word for at in range(3000) for word in (at / 100, at / 200, f"m{at}")]], ["GEOPOS", "{a}g", *numbers(6000, "m")]]
+    yield from [["GEOADD", "{a}g", *[word for at in range(3000) for word in (at / 100, at / 200, f"m{at}")]],
+                ["GEOPOS", "{a}g", *numbers(6000, "m")]]
     yield from [["GEORADIUS", "{a}g", 0, 0, 20_000, "km", "STORE", "{a}gg"], ["ZCARD", "{a}gg"], ["ZCARD", "{a}g"]]
 
 
 def hashes():
     fields = pairs(20_000, lambda number: f"f{number}", lambda number: number)
-    yield from [["HSET", "{a}h", *fields], ["HMGET", "{a}h", *numbers(12_000, "f")], ["HDEL", "{a}h", *numbers(15_000, "f")], ["HLEN", "{a}h"]]
+    yield from [["HSET", "{a}h", *fields], ["HMGET", "{a}h", *numbers(12_000, "f")], ["HDEL", "{a}h", *numbers(15_000, "f")],
+                ["HLEN", "{a}h"]]
     yield from [["SADD", "{a}h", *numbers(20_000)], ["ZADD", "{a}h", *scores(6000)], ["APPEND", "{a}h", "z" * 9_000_000]]
 
 
@@ -52,7 +56,8 @@ def streams():
     yield from (["XADD", "{a}x", entry, "f", entry] for entry in ids(3000))
     yield from [["XGROUP", "CREATE", "{a}x", "g", 0], ["XREADGROUP", "GROUP", "g", "c", "COUNT", 3000, "STREAMS", "{a}x", ">"]]
     yield from [["XCLAIM", "{a}x", "g", "d", 0, *ids(2900), "JUSTID"], ["XAUTOCLAIM", "{a}x", "g", "e", 0, 0, "COUNT", 2500, "JUSTID"]]
-    yield from [["XPENDING", "{a}x", "g"], ["XACK", "{a}x", "g", *ids(12_000)], ["XPENDING", "{a}x", "g"], ["XDEL", "{a}x", *ids(12_000)], ["XLEN", "{a}x"]]
+    yield from [["XPENDING", "{a}x", "g"], ["XACK", "{a}x", "g", *ids(12_000)], ["XPENDING", "{a}x", "g"], ["XDEL", "{a}x", *ids(12_000)],
+                ["XLEN", "{a}x"]]
 
 
 def strings():
@@ -63,7 +68,8 @@ def strings():
 
 def run(servers):
     """Sends every command once to each port of annulet and to the real server. Returns the number of different replies."""
-    commands = [[str(word).encode() for word in words] for group in (lists, sets, sorted_sets, hashes, streams, strings) for words in group()]
+    commands = [[str(word).encode() for word in words] for group in (lists, sets, sorted_sets, hashes, streams, strings)
+                for words in group()]
     theirs, found = replies(servers.oracle_port, commands), 0
     for port in servers.annulet_ports:
         for command, our, their in zip(commands, replies(port, commands), theirs, strict=True):

@@ -90,7 +90,8 @@ def slow_ones_in_one_packet(attack):
     with attack.client() as client:
         for key in (b"{packet}1", b"{packet}2"):
             attack.set(client, key, attack.random.randbytes(4000))
-        slow = attack.random.choice([(b"LCS", b"{packet}1", b"{packet}2", b"LEN"), (b"KEYS", b"*a*b*c*d"), (b"SCAN", b"0", b"COUNT", b"100000")])
+        slow = attack.random.choice([(b"LCS", b"{packet}1", b"{packet}2", b"LEN"), (b"KEYS", b"*a*b*c*d"),
+                                     (b"SCAN", b"0", b"COUNT", b"100000")])
         client.send_bytes(encode(slow) * 64)
         attack.finish(client)
 

@@ -244,8 +244,10 @@ class Runner:
         requests, longest, vanished = self.load_summary or (0, 0, 0)
         if not self.load_summary:
             self.fault("the checked load did not end", f"within {SETTLED_SECONDS_MAX} s")
-        print(f"hostile: {sum(self.attacks.values())} hostile turns: " + ", ".join(f"{name} {count}" for name, count in self.attacks.items()))
-        print(f"hostile: {requests} checked requests, the longest waited {longest * 1000:.0f} ms; {self.killed}, with {vanished} checked keys")
+        print(f"hostile: {sum(self.attacks.values())} hostile turns: "
+              + ", ".join(f"{name} {count}" for name, count in self.attacks.items()))
+        print(f"hostile: {requests} checked requests, the longest waited {longest * 1000:.0f} ms; "
+              f"{self.killed}, with {vanished} checked keys")
         print("hostile: peak memory: " + ", ".join(f"{name} {peak} MiB" for name, peak in self.peaks.items()))
         lock = "not reported by this binary" if self.longest_lock_us is None else f"{self.longest_lock_us} us"
         print(f"hostile: longest lock of a slot: {lock}")

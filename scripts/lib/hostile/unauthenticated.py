@@ -37,7 +37,8 @@ def wrong_passwords(attack):
 
 def half_sent_requests(attack):
     """Requests that promise more than they send, on many connections"""
-    heads = (b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$536870912\r\n", b"*1048576\r\n" + b"$1\r\na\r\n" * 1000, b"*2\r\n$16000\r\n", b"GET " + b"a" * 60_000)
+    heads = (b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$536870912\r\n", b"*1048576\r\n" + b"$1\r\na\r\n" * 1000, b"*2\r\n$16000\r\n",
+             b"GET " + b"a" * 60_000)
     held = []
     try:
         for _ in range(100):

@@ -73,7 +73,8 @@ class Append(CheckerTest):
 
     def test_wrong_orders(self):
         self.assert_finds("write out of order", self.write(0, "a", 2), self.write(1, "b", 1), final=["b", "a"])
-        self.assert_finds("pipeline out of order", self.write(0, "a", 2, pipeline="p"), self.write(0, "b", 1, pipeline="p"), final=["b", "a"])
+        self.assert_finds("pipeline out of order", self.write(0, "a", 2, pipeline="p"), self.write(0, "b", 1, pipeline="p"),
+                          final=["b", "a"])
 
     def test_wrong_reads(self):
         self.assert_finds("stale read", self.write(0, "a", 1), self.read(1, []), final=["a"])

@@ -197,7 +197,8 @@ class Client:
         outcome, result, error = exchange.reply
         result = convert(result) if outcome == OK else None
         via = f"{self._node}:{exchange.port}"
-        self._load.history.append(Operation(workload, key, kind, exchange.start, exchange.end, outcome, value, result, error, via, pipeline))
+        self._load.history.append(Operation(workload, key, kind, exchange.start, exchange.end, outcome, value, result, error, via,
+                                            pipeline))
 
     def _send(self, key, commands):
         """Sends a pipeline and returns an `Exchange` for each command. Raises `NotSent` if no connection can be opened."""
@@ -300,7 +301,8 @@ class Load:
                 exchanges = exchange_with(connection, [command for _, _, command, _ in reads])
                 for (workload, key, _, convert), (reply, start, end, port) in zip(reads, exchanges, strict=True):
                     if reply.outcome == OK:
-                        self.history.append(Operation(workload, key, "final", start, end, result=convert(reply.result), via=f"{node}:{port}"))
+                        self.history.append(Operation(workload, key, "final", start, end, result=convert(reply.result),
+                                                      via=f"{node}:{port}"))
                         unread.remove((workload, key))
 
     def _run_client(self, client, step):

@@ -387,7 +387,8 @@ def skipped_keys(setup):
     source.pipeline([command for key in "abc" for command in [["XADD", key, "1-1", "f", "v"], ["PEXPIREAT", key, 65 * 10**12]]])
     options = [source.url, "--keyspace", "unsharded", "--flush", "--skip-unsupported"]
     process = setup.follow(*options)
-    source.pipeline([["XADD", "a", "2-2", "f", "v"], ["XGROUP", "CREATE", "a", "g", 0], ["SADD", "names", "a"], ["DEL", "b"], ["SET", "b", 1]])
+    source.pipeline([["XADD", "a", "2-2", "f", "v"], ["XGROUP", "CREATE", "a", "g", 0], ["SADD", "names", "a"], ["DEL", "b"],
+                     ["SET", "b", 1]])
     if setup.server == "redis":
         source.query("VADD", "vectors", "VALUES", 2, 1, 2, "v")
     finish(process)
@@ -520,4 +521,5 @@ def large_data(setup):
 
 
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup]
-ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import, failover_during_backup, large_data]
+ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
+       failover_during_backup, large_data]

@@ -12,7 +12,8 @@ TEXT = """A cluster of a NameNode and two DataNodes, each a process; watchers su
 of its own. Then a node joins and leaves again. Delay counts from the moment at which a change is on the NameNode's
 disk to the moment at which a watcher has read it. `last watcher` is how long the slowest of them had to wait, for the
 median change; `worst` is the slowest watcher of the slowest change. All watchers live in one process, whose own
-slowness counts; the last two columns are the processor time of the NameNode and of that process per change. A watcher that is far behind is told the whole topology instead of each change: `documents`."""
+slowness counts; the last two columns are the processor time of the NameNode and of that process per change.
+A watcher that is far behind is told the whole topology instead of each change: `documents`."""
 COLUMNS = (Column("watchers", "watchers", "{:,.0f}"), Column("changes", "changes", "{:,.0f}"),
            Column("p50_ms", "p50, ms", "{:.2f}"), Column("p99_ms", "p99, ms", "{:.1f}"),
            Column("last_p50_ms", "last watcher, ms", "{:.1f}"), Column("max_ms", "worst, ms", "{:.1f}"),

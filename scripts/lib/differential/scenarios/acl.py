@@ -8,7 +8,8 @@ PERMISSIONS = """+@all allcommands -@all +@read +@write -@write -@dangerous +@st
     +client -client +client|setname -client|id +select|0 -select +object|encoding +publish -debug +psync -monitor
     ~* ~{a}* ~{a}s ~{a}[lh] %R~* %W~{a}* %R~{a}* %w~{a}? %RW~{a}n resetkeys resetkeys &* &news &n* resetchannels resetchannels""".split()
 FLAGS = ["on", "off", "nopass", ">one", ">two", "<one", "resetpass", "#" + "ab" * 32, "!" + "ab" * 32, "reset", "clearselectors", ""]
-WRONG = ["+nosuch", "+@nosuch", "-select|0", "+client|nosuch", "+config|get|x", "+get|", "%X~a", "%~a", "#ab", "(+get", "(on)", "~a b", "word"]
+WRONG = ["+nosuch", "+@nosuch", "-select|0", "+client|nosuch", "+config|get|x", "+get|", "%X~a", "%~a", "#ab", "(+get", "(on)", "~a b",
+         "word"]
 READS = ["GET @s", "STRLEN @s", "EXISTS @s @l", "MGET @s other{a}", "SET @s v GET", "LRANGE @l 0 1", "TYPE @h", "OBJECT ENCODING @n",
          "BITFIELD @s GET u8 0", "PUBLISH news x", "PUBLISH nope x", "PUBLISH other x"]
 ONLY_CHECKED = ["SELECT 0", "SELECT 1", "CLIENT ID", "CLIENT SETNAME x", "SUBSCRIBE news other", "PSUBSCRIBE n*", "PSUBSCRIBE ne*",
@@ -59,6 +60,7 @@ def run_as_user(client, requests):
 def lost_in_transaction(clients):
     admin, client = clients[:2]
     admin.run("FLUSHDB", "ACL SETUSER u on nopass ~* +@all")
-    replies = client.run("AUTH u any", "MULTI", "INCR {a}n", "SET {a}s 1", "ECHO x", ["EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "{a}s"])
+    replies = client.run("AUTH u any", "MULTI", "INCR {a}n", "SET {a}s 1", "ECHO x",
+                         ["EVAL", "return redis.call('SET', KEYS[1], 1)", 1, "{a}s"])
     admin.run("ACL SETUSER u -set -echo")
     return replies + client.run("EXEC", "GET {a}s", "AUTH default any", "ACL DELUSER u")

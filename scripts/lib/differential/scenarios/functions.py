@@ -12,7 +12,8 @@ FIELDS = ["description = 'a :\\n\\255'", "description = ''", "description = {}",
           "flags = {'allow-cross-slot-keys', 'no-cluster', 'allow-stale', 'allow-oom', 'no-writes'}"]
 PRELUDES = ["a = 1", "redis.a = 1", "redis = 1", "(", "return", "redis.call('PING')", "redis.setresp(3)", "redis.log(redis.LOG_DEBUG, 'a')",
             "redis.register_function('f', function() end)",
-            *(f"local a = {it}" for it in ("math", "string", "cjson", "pairs", "type", "_G", "KEYS", "('a'):rep(2)", "redis.REDIS_VERSION"))]
+            *(f"local a = {it}"
+              for it in ("math", "string", "cjson", "pairs", "type", "_G", "KEYS", "('a'):rep(2)", "redis.REDIS_VERSION"))]
 FLAGS = ["", "'no-writes'", "'allow-oom'", "'no-writes', 'allow-oom'"]
 REQUESTS = """
 FCALL F 0; FCALL f; FCALL f x; FCALL f -1; FCALL f 2 k; FCALL none 0; FUNCTION; FUNCTION NONE; FUNCTION KILL; FUNCTION KILL x

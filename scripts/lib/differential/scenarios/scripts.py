@@ -28,7 +28,8 @@ def run(comparison, _random):
         comparison.same(["EVAL", text, 1, key], ["EVAL_RO", text, 1, key], ["GET", key])
         comparison.same(["SCRIPT", "LOAD", text])
         if comparison.theirs[0].call("SCRIPT", "EXISTS", sha1(text)) == b"*1\r\n:0\r\n":
-            comparison.case(f"EVALSHA after a refused SCRIPT LOAD {text!r}", lambda clients: clients[0].run(["EVALSHA", sha1(text), 1, key]))
+            comparison.case(f"EVALSHA after a refused SCRIPT LOAD {text!r}",
+                            lambda clients: clients[0].run(["EVALSHA", sha1(text), 1, key]))
             continue
         comparison.same(["EVALSHA_RO", sha1(text), 1, key], "MULTI", ["EVALSHA", sha1(text), 1, key], ["GET", key], "EXEC")
     comparison.same("SET {k} 1")
