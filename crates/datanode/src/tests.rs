@@ -66,7 +66,8 @@ impl Member {
         let peer = tcp::listen("127.0.0.1:0");
         let client = client.expect("a port");
         let peer = peer.expect("a port");
-        let config = Config { listen: "127.0.0.1:1".to_owned(), ..config };
+        // The memory of other tests in this process must not count as the node's.
+        let config = Config { listen: "127.0.0.1:1".to_owned(), shares_process: true, ..config };
         let resolved = config.resolve().expect("settings");
         let addresses = resolved.announce.clone();
         let workers = Workers::start(1).expect("a thread");

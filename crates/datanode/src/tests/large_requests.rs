@@ -8,6 +8,24 @@ use super::*;
 /// More keys than may run under one lock, and not a multiple of that.
 const KEYS: usize = 3000;
 
+/// Runs the calling test in a new process, where no other test changes the resident memory. Returns false in that process.
+fn has_run_in_own_process() -> bool {
+    const MARKER: &str = "ANNULET_TEST_HAS_OWN_PROCESS";
+    if std::env::var_os(MARKER).is_some() {
+        return false;
+    }
+    // The test harness names each thread after its test.
+    let thread = std::thread::current();
+    let output = std::process::Command::new(std::env::current_exe().expect("the test binary"))
+        .args(["--exact", thread.name().expect("the name of the test")])
+        .env(MARKER, "1")
+        .output()
+        .expect("the test binary starts");
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert!(report.contains("ok. 1 passed"), "{report}{}", String::from_utf8_lossy(&output.stderr));
+    true
+}
+
 fn names() -> Vec<String> {
     (0..KEYS).map(|number| format!("key:{number}")).collect()
 }
@@ -60,6 +78,9 @@ async fn a_long_request_that_has_to_wait_for_its_turn_is_not_damaged() {
 
 #[tokio::test]
 async fn an_unread_reply_takes_little_memory_however_long_it_is() {
+    if has_run_in_own_process() {
+        return;
+    }
     let member = Member::new();
     let mut greedy = Wire::to(&member.client).await;
     let mut other = Wire::to(&member.client).await;
@@ -88,6 +109,9 @@ async fn an_unread_reply_takes_little_memory_however_long_it_is() {
 
 #[tokio::test]
 async fn a_message_takes_memory_once_however_many_clients_do_not_read_it() {
+    if has_run_in_own_process() {
+        return;
+    }
     let member = Member::new();
     let mut subscribers = Vec::new();
     for _ in 0..100 {

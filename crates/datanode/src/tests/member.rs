@@ -41,7 +41,7 @@ impl Member {
     pub(crate) fn new(number: u16, config: Config) -> (Member, TcpListener) {
         let peer = tcp::listen("127.0.0.1:0").expect("a port");
         let listen = format!("127.0.0.1:{}", 20_000 + number);
-        let config = Config { listen, ..config };
+        let config = Config { listen, shares_process: true, ..config };
         let mut resolved = config.resolve().expect("settings");
         resolved.announce.peer = peer.local_addr().expect("an address").to_string();
         let (control, said) = mpsc::channel(64);

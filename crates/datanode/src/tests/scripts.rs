@@ -120,11 +120,7 @@ async fn a_transaction_that_restarts_on_another_thread_takes_effect_once() {
 
 #[tokio::test]
 async fn a_script_is_rolled_back_at_every_limit_and_not_after_an_error_of_its_own() {
-    let member = Member::with(Config {
-        maxmemory: "8mb".to_owned(),
-        shares_process: true,
-        ..Config::default()
-    });
+    let member = Member::with(Config { maxmemory: "8mb".to_owned(), ..Config::default() });
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["MSET", "b", "old", "c", "old"])).await;
     client.receives(b"+OK\r\n").await;
