@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::{Decision, DurableState};
 use annulet_namenode::{Config, MemoryStore, MetaStore, NameNode, StoreError};
-use support::{Client, FakeNode, eventually, settled};
+use support::{Client, FakeNode, eventually, patient_config, settled};
 
 const ANY: &str = "127.0.0.1:0";
 
@@ -41,7 +41,7 @@ impl MetaStore for SlowDisk {
 async fn in_slow_write(bootstrap_ms: u64) -> (NameNode, FakeNode, Arc<AtomicUsize>) {
     let writes = Arc::new(AtomicUsize::new(0));
     let store = SlowDisk { store: MemoryStore::default(), writes: Arc::clone(&writes) };
-    let config = Config { listen: ANY.to_owned(), bootstrap_ms, ..Config::default() };
+    let config = Config { bootstrap_ms, ..patient_config() };
     let name_node = NameNode::start(config, Box::new(store)).await.unwrap();
     let first = start_node(&name_node, "a").await;
     eventually("the write has begun", async || writes.load(Ordering::SeqCst) == 1).await;

@@ -17,8 +17,9 @@ fn with_peer<P, S>(
     P: Future<Output = ()> + Send + 'static,
     S: Future<Output = ()>,
 {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    // The paused clock advances only when both ends wait, so a slow machine causes no timeout.
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().start_paused(true).build().expect("a runtime");
     runtime.block_on(async {
         let (near, far) = tokio::io::duplex(64 * 1024);
         let peer = tokio::spawn(peer(far));

@@ -58,8 +58,7 @@ async fn a_subscriber_leaves_a_silent_node_although_each_call_is_cancelled() {
         _ => send(format!("{SUBSCRIBED}$100000\r\n")),
     })
     .await;
-    let (_namenode, client) =
-        cluster_of(&[&node], options().silence(Duration::from_millis(100))).await;
+    let (_namenode, client) = cluster_of(&[&node], options().silence(Duration::from_secs(1))).await;
     let mut subscriber = client.subscriber();
     subscriber.subscribe(Subscription::Channel("a".into())).await.expect("confirmed");
     let event = loop {

@@ -46,15 +46,14 @@ async fn a_peer_that_never_answers_costs_the_time_out_and_then_its_connection() 
         _ => send("+OK\r\n"),
     });
     let node = node.await;
-    let (_namenode, client) =
-        cluster_of(&[&node], options().silence(Duration::from_millis(400))).await;
+    let (_namenode, client) = cluster_of(&[&node], options().silence(Duration::from_secs(2))).await;
     client.get("k").await.expect("the connection stands");
     let hasty = client.with_timeout(Duration::from_millis(100));
     let error = hasty.set("k", "1").await.expect_err("no answer");
     assert!(matches!(error, Error::TimedOut { sent: true, .. }), "{error}");
     assert!(error.to_string().contains(&format!("an answer of {}", node.address)), "{error}");
     let error = client.set("k", "2").await.expect_err("behind the one that hangs");
-    assert!(error.to_string().contains("it sent nothing for 400ms"), "{error}");
+    assert!(error.to_string().contains("it sent nothing for 2s"), "{error}");
     client.set("k", "3").await.expect("over a new connection");
 }
 

@@ -67,7 +67,7 @@ async fn a_split_write_of_which_one_part_may_have_run_says_so_whatever_became_of
     let namenode = FakeNameNode::start(&document).await;
     let client = options().connect([&namenode.address]).await.expect("a cluster");
     client.get(HIGH).await.expect("the connection stands");
-    let hasty = client.with_timeout(Duration::from_millis(400));
+    let hasty = client.with_timeout(Duration::from_secs(2));
     let error = hasty.mset([(LOW, "1"), (HIGH, "2")]).await.expect_err("neither is sure");
     assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
     assert!(error.may_have_run());

@@ -129,7 +129,7 @@ async fn a_long_command_does_not_wait_for_its_turn_when_another_node_owns_its_sl
 
 #[tokio::test]
 async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_it() {
-    let timeout_ms = 300;
+    let timeout_ms = 2000;
     let member =
         with_sets_and(Config { forward_timeout_ms: timeout_ms, ..Config::default() }).await;
     let mut client = Wire::to(&member.client).await;
@@ -145,7 +145,7 @@ async fn the_time_of_a_long_command_counts_neither_for_it_nor_for_those_behind_i
         assert!(assignment::slot_event(&member.node, slot, event));
     }
     drop(turns);
-    let reply = tokio::time::timeout(Duration::from_millis(timeout_ms / 3), client.0.readable());
+    let reply = tokio::time::timeout(Duration::from_millis(100), client.0.readable());
     assert!(reply.await.is_err(), "both wait for the slot");
     assert!(assignment::slot_event(&member.node, slot, SlotEvent::Cancel { attempt: ATTEMPT }));
     client.receives(format!(":{}\r\n:1\r\n", 2 * MEMBERS).as_bytes()).await;

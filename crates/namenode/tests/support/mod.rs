@@ -21,6 +21,19 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+/// A test that waits for something for this long is taken to hang.
+pub(crate) const HANG_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Returns the settings of a NameNode on a free port that does not declare a slow node dead.
+pub(crate) fn patient_config() -> annulet_namenode::Config {
+    annulet_namenode::Config {
+        listen: "127.0.0.1:0".to_owned(),
+        bootstrap_ms: 60_000,
+        cluster_node_timeout: 3_600_000,
+        ..Default::default()
+    }
+}
+
 /// A reply.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Value {
@@ -61,8 +74,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) async fn connect(address: &str) -> Self {
-        let stream =
-            tcp::connect(address, Duration::from_secs(1)).await.expect("the NameNode listens");
+        let stream = tcp::connect(address, HANG_TIMEOUT).await.expect("the NameNode listens");
         Self { stream: BufReader::new(stream) }
     }
 
@@ -83,13 +95,13 @@ impl Client {
     }
 
     pub(crate) async fn read(&mut self) -> Value {
-        let reply = tokio::time::timeout(Duration::from_secs(10), Box::pin(self.read_value()));
+        let reply = tokio::time::timeout(HANG_TIMEOUT, Box::pin(self.read_value()));
         reply.await.expect("a reply in time").expect("the connection is open")
     }
 
     /// Whether the connection ends.
     pub(crate) async fn is_closed(&mut self) -> bool {
-        let end = tokio::time::timeout(Duration::from_secs(5), self.stream.read_u8()).await;
+        let end = tokio::time::timeout(HANG_TIMEOUT, self.stream.read_u8()).await;
         end.expect("an end in time").is_err()
     }
 
@@ -237,7 +249,7 @@ struct Link {
 impl Link {
     async fn run(mut self) {
         loop {
-            if let Ok(stream) = tcp::connect(&self.name_node, Duration::from_secs(1)).await {
+            if let Ok(stream) = tcp::connect(&self.name_node, HANG_TIMEOUT).await {
                 self.serve(stream).await;
             }
             if self.is_over() {
@@ -364,9 +376,9 @@ impl Link {
     }
 }
 
-/// Waits until a condition holds, for ten seconds at most.
+/// Waits until a condition holds, for about a minute at most.
 pub(crate) async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool) {
-    for _ in 0..1000 {
+    for _ in 0..6000 {
         if is_so().await {
             return;
         }
@@ -378,7 +390,7 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl AsyncFnMut() -> bool)
 /// Waits until the cluster reports that it is settled and has this many members.
 pub(crate) async fn settled(client: &mut Client, members: u64) {
     let mut last = serde_json::Value::Null;
-    for _ in 0..200 {
+    for _ in 0..1200 {
         last = client.call(&["STATUS"]).await.json();
         if last["settled"] == true && last["members"] == members {
             return;

@@ -202,9 +202,9 @@ pub(crate) fn storing() -> impl Fn(&ReceivedRequest<'_>) -> FakeResponse + Send 
     }
 }
 
-/// Returns options with short timeouts.
+/// Returns options whose timeouts end only a test that hangs.
 pub(crate) fn options() -> Options {
-    Options::new().timeout(Duration::from_secs(20)).connect_timeout(Duration::from_secs(5))
+    Options::new().timeout(Duration::from_secs(20)).connect_timeout(Duration::from_secs(20))
 }
 
 /// Connects a client to these nodes, each with an equal range of slots, through a NameNode of their own.

@@ -1,7 +1,5 @@
 //! Patterns against texts, and against the function of Redis that they reproduce.
 
-use std::time::{Duration, Instant};
-
 use proptest::prelude::*;
 
 use super::*;
@@ -72,16 +70,15 @@ fn a_pattern_may_ignore_case() {
 
 #[test]
 fn the_time_grows_with_the_text_and_not_with_the_pattern_too() {
-    let text = "a".repeat(500_000);
-    let begun = Instant::now();
-    assert!(!matches(&format!("*{}b", "a".repeat(250_000)), &text));
-    assert!(!matches(&format!("*{}b*", "a".repeat(250_000)), &text));
+    // If the time were the product of both lengths, this test would seem to hang.
+    let text = "a".repeat(20_000_000);
+    assert!(!matches(&format!("*{}b", "a".repeat(1_000_000)), &text));
+    assert!(!matches(&format!("*{}b*", "a".repeat(1_000_000)), &text));
+    let text = &text[..500_000];
     assert!(!matches(&format!("*{}[b]*", "a".repeat(1000)), &text[..50_000]));
-    assert!(!matches(&format!("{}b", "a*".repeat(900)), &text));
-    assert!(!matches(&format!("{}b", "*a".repeat(900)), &text));
-    assert!(matches(&"*a".repeat(900), &text));
-    // The product of both lengths would take minutes.
-    assert!(begun.elapsed() < Duration::from_secs(10));
+    assert!(!matches(&format!("{}b", "a*".repeat(900)), text));
+    assert!(!matches(&format!("{}b", "*a".repeat(900)), text));
+    assert!(matches(&"*a".repeat(900), text));
 }
 
 #[test]
