@@ -37,6 +37,9 @@ use crate::message::{
 use crate::view::View;
 
 const TICK_MS: u64 = 50;
+const HEARTBEAT_MS: u64 = 200;
+/// A wait of this length ticks only with the heartbeats after its first second. A tick can visit all slots, which is slow.
+const LONG_SPAN_MS: u64 = 10_000;
 
 /// A DataNode: one process, which may have a link.
 #[derive(Debug)]
@@ -480,10 +483,13 @@ impl TestCluster {
     /// Lets time pass, with heartbeats and answers to probes.
     fn run(&mut self, span_ms: u64) {
         let end_ms = self.now_ms + span_ms;
+        let sparse_from_ms = if span_ms >= LONG_SPAN_MS { self.now_ms + 1000 } else { end_ms };
         while self.now_ms < end_ms {
             self.now_ms += TICK_MS;
-            if self.now_ms.is_multiple_of(200) {
+            if self.now_ms.is_multiple_of(HEARTBEAT_MS) {
                 self.heartbeats();
+            } else if (sparse_from_ms..end_ms).contains(&self.now_ms) {
+                continue;
             }
             self.step(Event::Tick);
             self.answer_probes();
