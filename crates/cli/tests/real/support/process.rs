@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::cluster::LONG_FORWARD_TIMEOUT;
 use super::wait;
 
 /// Lines of a process's log that are shown when a test fails.
@@ -172,9 +173,17 @@ impl Drop for ClosedOutputProcess {
     }
 }
 
-/// The variable with the path of the binary under test; `scripts/test` sets it to the release build, which needs a
-/// third of the processor time. Without it the binary of this build is tested, with its assertions.
+/// The variable with the path of the binary under test. Without it the binary of this build is tested.
 const BINARY: &str = "ANNULET_BIN";
+
+/// The settings of every process with [long timeouts](wait::has_long_timeouts). A killed process is still noticed at once.
+const LONG_TIMEOUTS: [(&str, &str); 5] = [
+    ("ANNULET_NAMENODE__CLUSTER_NODE_TIMEOUT", "30000"),
+    ("ANNULET_DATANODE__NAMENODE_TIMEOUT_MS", "30000"),
+    ("ANNULET_DATANODE__PEER_TIMEOUT_MS", "30000"),
+    ("ANNULET_DATANODE__REPLICA_TIMEOUT_MS", "30000"),
+    LONG_FORWARD_TIMEOUT,
+];
 
 /// Returns a command of the binary under test, without the settings in the developer's environment.
 pub(crate) fn annulet() -> Command {
@@ -186,6 +195,9 @@ pub(crate) fn annulet() -> Command {
         }
     }
     command.env("NO_COLOR", "1");
+    if wait::has_long_timeouts() {
+        command.envs(LONG_TIMEOUTS);
+    }
     command
 }
 
