@@ -1,4 +1,4 @@
-"""Tests of what can be wrong without a server; scripts/test runs them."""
+"""Tests of what can be wrong without a server; scripts/test --full runs them."""
 import collections
 import json
 import types

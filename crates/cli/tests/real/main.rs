@@ -2,6 +2,9 @@
 //!
 //! Each test starts a small cluster of its own, and its name states what the product guarantees. `scripts/test`
 //! installs the tools; a missing tool is an error.
+//!
+//! Plain `cargo test` leaves these tests out. `scripts/test` runs those that `scripts/test.d/selected-real-tests.txt` names,
+//! and `scripts/test --full` runs all. `cargo test --test real NAME` runs one.
 
 mod support;
 
