@@ -22,7 +22,7 @@ use std::{fmt, fs, io};
 use source::Source;
 
 /// Folders with files of the project; others (target, .git) are ignored.
-const FOLDERS: [&str; 6] = [".cargo", ".ci", "config", "crates", "docs", "scripts"];
+const FOLDERS: [&str; 7] = [".cargo", ".ci", ".github", "config", "crates", "docs", "scripts"];
 
 /// One file of the repository: its path from the root, with `/`, and its text.
 pub(crate) struct File {
