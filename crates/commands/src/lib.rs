@@ -25,7 +25,7 @@ pub use api::acl::{
     AclLineError, AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users,
 };
 pub use api::blocking::WakeCondition;
-pub use api::context::{CommandLimits, PromotionBudget, load_limit_bytes, load_too_large};
+pub use api::context::{CommandLimits, PromotionBudget, load_too_large};
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
 };

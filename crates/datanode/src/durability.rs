@@ -85,6 +85,7 @@ use self::persistence::Persistence;
 use self::replica::ReplicaState;
 use self::replication::Replication;
 use crate::config::Config;
+use crate::state::buffer_budget::BufferBudget;
 use crate::state::slots::{LocalSlots, SlotLock};
 use crate::state::topology::LocalTopology;
 use crate::util::sync;
@@ -130,15 +131,15 @@ impl ChangeSink for Durability {
 }
 
 impl Durability {
-    pub(crate) fn new(persistence: Option<Persistence>) -> Self {
+    pub(crate) fn new(persistence: Option<Persistence>, budget: Arc<BufferBudget>) -> Self {
         let log = persistence.as_ref().map(|it| Arc::clone(&it.log));
-        Self { persistence, ..Self::with_log(log) }
+        Self { persistence, ..Self::with_log(log, budget) }
     }
 
-    fn with_log(log: Option<Arc<LogQueue>>) -> Self {
+    fn with_log(log: Option<Arc<LogQueue>>, budget: Arc<BufferBudget>) -> Self {
         let gate = Arc::new(ReplyGate::new(log.as_ref().map(|it| Arc::clone(&it.positions))));
         Self {
-            replication: Replication::new(Arc::clone(&gate), log.clone()),
+            replication: Replication::new(Arc::clone(&gate), log.clone(), budget),
             gate,
             replica: ReplicaState::default(),
             dedup: DedupTable::default(),

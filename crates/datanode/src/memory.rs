@@ -1,6 +1,6 @@
 //! The memory limit of a node: what counts, what is evicted to keep it, and when a write is refused.
 //!
-//! Entries and their tables count. Requests, replies and scripts have limits of their own, and no key is evicted for them.
+//! Entries and their tables count. Requests, replies and scripts are limited by the [`BufferBudget`], and no key is evicted for them.
 //! A background thread keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
 //!
 //! A node that [spills](spill) evicts only when that frees no memory.
@@ -27,7 +27,9 @@ use annulet_commands::{CommandLimits, Mode};
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
 use annulet_ring::Slot;
-use annulet_store::{Db, DbKind, EvictionGoal, EvictionResult, EvictionRule, Evictor, UnixMillis};
+use annulet_store::{
+    Db, DbKind, DetachedEntries, EvictionGoal, EvictionResult, EvictionRule, Evictor, UnixMillis,
+};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -41,6 +43,7 @@ pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::durability::Durability;
 use crate::pubsub::PubSub;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
+use crate::state::buffer_budget::{AUTO_PERCENT, BufferBudget, BufferClass};
 use crate::state::clients::Clients;
 use crate::state::lifecycle::Lifecycle;
 use crate::state::settings::NodeSettings;
@@ -49,11 +52,9 @@ use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::state::stats::Stats;
 use crate::state::topology::LocalTopology;
-use crate::util::lazy_free::free_here;
+use crate::util::lazy_free::{LazyFree, free_here};
 use crate::util::notify;
 
-/// Percentage of the machine's memory that its DataNodes take together by default.
-const AUTO_PERCENT: u64 = 70;
 /// How often the background thread checks for free memory, if nothing wakes it before.
 const INTERVAL: Duration = Duration::from_millis(10);
 /// How often the background thread checks while the memory of the keys does not change.
@@ -81,6 +82,9 @@ pub(crate) struct Memory {
     max: AtomicU64,
     /// The bytes in use below which every write fits.
     ample_below: AtomicU64,
+    /// The limits for buffers, which follow from the memory that `max` leaves.
+    pub(crate) budget: Arc<BufferBudget>,
+    pub(crate) lazy_free: LazyFree,
     /// The limits that commands read.
     pub(crate) commands: CommandLimits,
     /// The eviction of each keyspace, by its [`DbKind`].
@@ -109,6 +113,7 @@ pub(crate) struct Memory {
 
 /// The other parts of a node that [`Memory`] works with.
 pub(crate) struct MemoryDependencies {
+    pub(crate) budget: Arc<BufferBudget>,
     pub(crate) settings: Arc<NodeSettings>,
     pub(crate) topology: Arc<LocalTopology>,
     pub(crate) slots: Arc<LocalSlots>,
@@ -143,11 +148,22 @@ impl KeyspaceEviction {
 impl Memory {
     /// Creates the limit that the settings name. "auto" means none until [`Self::set_limit`] has worked it out.
     pub(crate) fn new(dependencies: MemoryDependencies, spill: Option<Spill>) -> Self {
-        let MemoryDependencies { settings, topology, slots, clients, stats, durability, pubsub } =
-            dependencies;
+        let MemoryDependencies {
+            budget,
+            settings,
+            topology,
+            slots,
+            clients,
+            stats,
+            durability,
+            pubsub,
+        } = dependencies;
         let config = &settings.initial;
         let max = config.maxmemory_bytes().unwrap_or(0);
-        Self {
+        let maxmemory_clients = config.maxmemory_clients;
+        let memory = Self {
+            budget,
+            lazy_free: LazyFree::default(),
             max: AtomicU64::new(max),
             ample_below: AtomicU64::new(ample_below(max)),
             commands: CommandLimits::new(usable(max)),
@@ -169,7 +185,9 @@ impl Memory {
             stats,
             durability,
             pubsub,
-        }
+        };
+        memory.set_budget(process::memory_limit_bytes(), maxmemory_clients);
+        memory
     }
 
     /// Returns the limit in bytes; 0: none.
@@ -177,12 +195,19 @@ impl Memory {
         self.max.load(Relaxed)
     }
 
-    /// Returns the largest reply to a read in bytes: twice the limit.
+    /// Returns the largest reply to a read in bytes: twice the limit, if the buffer budget allows that.
     pub(crate) fn read_reply_bytes_max(&self) -> usize {
-        match self.max() as usize {
+        let bytes = match self.max() as usize {
             0 => REPLY_BYTES_MAX,
             max => max.saturating_mul(2).clamp(READ_REPLY_BYTES_MIN, REPLY_BYTES_MAX),
-        }
+        };
+        bytes.min(self.budget.command_bytes_max() as usize)
+    }
+
+    /// Frees what a command has removed, in the background if it is large. Must be called inside a runtime, with no slot locked.
+    #[cold]
+    pub(crate) fn free_large(&self, garbage: Vec<DetachedEntries>) {
+        self.lazy_free.free_large(garbage, self.budget.limit(BufferClass::LazyFree));
     }
 
     /// Wakes the background eviction, if it is idle.
@@ -226,24 +251,44 @@ impl Memory {
         self.slots.keyspace().track_frequency(kind, policy.is_lfu());
     }
 
-    /// Sets the limit to `maxmemory`. "auto" depends on the members that the node knows now, and stays when others start later.
+    /// Sets the limit to `maxmemory`, and the buffer budget to the memory that this leaves.
+    ///
+    /// With "auto" the DataNodes on this machine share its memory. That depends on the members that the node knows now, and stays
+    /// when others start later.
     pub(crate) fn set_limit(&self, config: &Config) {
-        self.set_max(config.maxmemory_bytes().unwrap_or_else(|| self.auto_max()));
+        let process_bytes = process::memory_limit_bytes();
+        let (max, node_bytes) = match config.maxmemory_bytes() {
+            Some(max) => (max, process_bytes),
+            // The memory of the machine is unknown.
+            None if process_bytes == u64::MAX => (0, process_bytes),
+            None => {
+                let nodes = self.nodes_on_this_machine();
+                (process_bytes / 100 * AUTO_PERCENT / nodes, process_bytes / nodes)
+            }
+        };
+        self.set_max(max);
+        self.set_budget(node_bytes, config.maxmemory_clients);
     }
 
-    /// Returns the limit in bytes that "auto" means: the node's share of the memory for all DataNodes that run on this machine
-    /// now. 0 if the memory of the machine is unknown.
-    fn auto_max(&self) -> u64 {
-        let limit = process::memory_limit_bytes();
-        if limit == u64::MAX {
-            return 0;
-        }
+    /// Derives the buffer budget from `node_bytes`, the memory that the node may use in all, and passes it on to commands and clients.
+    pub(crate) fn set_budget(&self, node_bytes: u64, maxmemory_clients: u64) {
+        let budget = &self.budget;
+        budget.set_memory(node_bytes, self.max());
+        self.commands.string_bytes_max.store(budget.request_bytes_max(), Relaxed);
+        self.commands.temporary_bytes_max.store(budget.command_bytes_max(), Relaxed);
+        self.clients.follow_budget(budget, maxmemory_clients);
+        // Commands that wait at a limit may fit under the new one.
+        self.slots.changed();
+    }
+
+    /// Returns the number of members on this machine, which is at least 1.
+    fn nodes_on_this_machine(&self) -> u64 {
         let host = |address: &str| address.rsplit_once(':').map(|(host, _)| host.to_owned());
         let here = host(&self.settings.resolved.announce.client);
         let view = self.topology.view();
         let neighbours =
             view.members().iter().filter(|member| host(&member.addresses.client) == here);
-        limit / 100 * AUTO_PERCENT / neighbours.count().max(1) as u64
+        neighbours.count().max(1) as u64
     }
 
     /// Returns how many more bytes fit before keys are evicted; `None`: there is no limit, or the policies evict nothing.

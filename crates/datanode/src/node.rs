@@ -21,7 +21,8 @@ use crate::memory::spill::Spill;
 use crate::memory::{Memory, MemoryDependencies};
 use crate::pubsub::PubSub;
 use crate::state::acl::Acl;
-use crate::state::clients::{self, Clients};
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
+use crate::state::clients::Clients;
 use crate::state::lifecycle::Lifecycle;
 use crate::state::migration::SharedMigrationState;
 use crate::state::network::Network;
@@ -75,16 +76,24 @@ impl Node {
         let settings = Arc::new(NodeSettings::new(config, resolved));
         let config = &settings.initial;
         let stats = Arc::new(Stats::new(workers.count()));
+        let budget = Arc::new(BufferBudget::new(workers.count()));
         let clients = Arc::new(Clients::new(
             config.maxclients,
             process::connections_max(),
-            clients::buffers_max(config.maxmemory_clients),
+            budget.limit(BufferClass::Clients) as usize,
         ));
         let slots = Arc::new(LocalSlots::default());
-        let durability = Arc::new(Durability::new(data_directory.map(Persistence::new)));
-        let pubsub = Arc::new(PubSub::new(durability.clone(), slots.clone(), topology.clone()));
+        let persistence = data_directory.map(|it| Persistence::new(it, budget.clone()));
+        let durability = Arc::new(Durability::new(persistence, budget.clone()));
+        let pubsub = Arc::new(PubSub::new(
+            durability.clone(),
+            slots.clone(),
+            topology.clone(),
+            budget.clone(),
+        ));
         let blocked = Arc::new(BlockedClients::default());
         let dependencies = MemoryDependencies {
+            budget,
             settings: settings.clone(),
             topology: topology.clone(),
             slots: slots.clone(),

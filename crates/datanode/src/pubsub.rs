@@ -16,6 +16,7 @@ use self::broker::PubSubBroker;
 use self::held_messages::HeldMessages;
 use self::key_events::KeyEvents;
 use crate::durability::Durability;
+use crate::state::buffer_budget::BufferBudget;
 use crate::state::slots::LocalSlots;
 use crate::state::topology::LocalTopology;
 use crate::util::sync;
@@ -30,6 +31,7 @@ pub(crate) struct PubSub {
     pub(crate) durability: Arc<Durability>,
     slots: Arc<LocalSlots>,
     topology: Arc<LocalTopology>,
+    budget: Arc<BufferBudget>,
 }
 
 impl PubSub {
@@ -37,14 +39,16 @@ impl PubSub {
         durability: Arc<Durability>,
         slots: Arc<LocalSlots>,
         topology: Arc<LocalTopology>,
+        budget: Arc<BufferBudget>,
     ) -> Self {
         Self {
-            broker: Arc::default(),
+            broker: Arc::new(PubSubBroker::new(Arc::clone(&budget))),
             key_events: KeyEvents::default(),
             held: HeldMessages::default(),
             durability,
             slots,
             topology,
+            budget,
         }
     }
 

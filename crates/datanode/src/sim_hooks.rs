@@ -14,7 +14,7 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::value::{Stream, StreamId};
 use annulet_store::{Db, SlotGuard, UnixMillis, Value};
 
-use crate::memory::spill::PINNED_BYTES_MAX;
+use crate::memory::spill;
 use crate::node::Node;
 use crate::state::stats;
 
@@ -234,12 +234,7 @@ impl NodeInspector {
             ("waiting commands", stats::get(&node.stats.waiting)),
             ("held replies", node.durability.gate.waiter_count() as u64),
             ("bytes of replication backlog", node.durability.replication.lag_bytes()),
-            (
-                "bytes of pinned values",
-                node.memory.spill.as_ref().map_or(0, |it| {
-                    u64::from(PINNED_BYTES_MAX) - it.pin_budget.available_permits() as u64
-                }),
-            ),
+            ("bytes of pinned values", spill::pinned_bytes(&node.memory)),
         ];
         leftovers.into_iter().filter(|(_, count)| *count > 0).collect()
     }

@@ -7,6 +7,7 @@
 //! replication, log, pub/sub, clients). No such lock is held across an `await`.
 
 pub(crate) mod acl;
+pub(crate) mod buffer_budget;
 pub(crate) mod clients;
 pub(crate) mod lifecycle;
 pub(crate) mod lock_time;

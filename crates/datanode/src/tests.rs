@@ -36,10 +36,10 @@ use crate::node::NodeResources;
 use crate::peer;
 use crate::reconfiguration::assignment;
 use crate::server::start::accept;
+use crate::state::buffer_budget::BufferClass;
 use crate::state::network::ControlLinkState;
 use crate::state::slots::paused::WritePause;
 use crate::state::stats;
-use crate::state::stats::WAITING_BYTES_MAX;
 use crate::state::workers::Workers;
 
 const ATTEMPT: AttemptId = AttemptId { generation: Generation(1), number: 1 };
@@ -143,7 +143,7 @@ impl Member {
 
     /// Fills the room for waiting commands, or frees it.
     fn crowd(&self, is_crowded: bool) {
-        let most = WAITING_BYTES_MAX as usize;
+        let most = BufferClass::WaitingCommands.ceiling_bytes() as usize;
         let (before, now) = if is_crowded { (0, most) } else { (most, 0) };
         stats::adjust(&self.node.stats.waiting_bytes, before, now);
     }

@@ -19,7 +19,7 @@ const SLACK_BYTES: usize = 32 << 20;
 /// Returns the error for a reply that would take too much memory.
 pub fn reply_too_large() -> Error {
     Error::Other(
-        "ERR the reply is larger than 512 MiB or than twice maxmemory; ask for less at a time"
+        "ERR the reply is larger than 512 MiB, twice maxmemory or buffer_command_max_bytes of INFO; ask for less at a time"
             .to_owned(),
     )
 }
@@ -32,6 +32,8 @@ pub struct Reply<'a> {
     version: Version,
     /// The length of `out` and of the attached values at which the reply reaches its limit.
     end: usize,
+    /// The length of `out` beyond which strings are left out.
+    slack_end: usize,
     /// Whether [`Reply::check_room`] has failed.
     has_overflowed: bool,
 }
@@ -40,7 +42,14 @@ impl<'a> Reply<'a> {
     /// Creates a reply that is appended to `out`.
     pub fn new(out: &'a mut BytesMut, version: Version) -> Self {
         let end = out.len() + REPLY_BYTES_MAX;
-        Self { out, attached: None, version, end, has_overflowed: false }
+        Self {
+            out,
+            attached: None,
+            version,
+            end,
+            slack_end: end + SLACK_BYTES,
+            has_overflowed: false,
+        }
     }
 
     /// Creates a reply whose large shared values may be attached to the output instead of being copied.
@@ -50,12 +59,20 @@ impl<'a> Reply<'a> {
         version: Version,
     ) -> Self {
         let end = out.len() + attached.bytes() + REPLY_BYTES_MAX;
-        Self { out, attached: Some(attached), version, end, has_overflowed: false }
+        Self {
+            out,
+            attached: Some(attached),
+            version,
+            end,
+            slack_end: end + SLACK_BYTES,
+            has_overflowed: false,
+        }
     }
 
     /// Lowers the limit of the reply to `bytes` more than what has been written.
     pub fn limit(&mut self, bytes: usize) {
         self.end = self.end.min(self.output_bytes().saturating_add(bytes));
+        self.slack_end = self.slack_end.min(self.end + SLACK_BYTES.min(bytes / 2));
     }
 
     /// Checks that the reply keeps its limit with `more_bytes` added. A command whose reply may be large calls this
@@ -154,7 +171,7 @@ impl<'a> Reply<'a> {
     /// replaced by an error.
     #[inline]
     pub fn is_too_long(&self) -> bool {
-        self.out.len() > self.end + SLACK_BYTES
+        self.out.len() > self.slack_end
     }
 
     /// Writes a shared string. A large one is attached to the output instead of being copied, if the output allows it.

@@ -104,6 +104,15 @@ impl Engine {
         Ok(Self { lua, state, scripts, run, cache, field_names, options, collected_bytes })
     }
 
+    /// Calls `act` while the limits for the memory and for the reply of a script are at most `bytes_max` each.
+    pub fn within(&mut self, bytes_max: usize, act: impl FnOnce(&mut Self)) {
+        let options = self.options;
+        self.options.memory_bytes_max = options.memory_bytes_max.min(bytes_max);
+        self.options.reply_bytes_max = options.reply_bytes_max.min(bytes_max);
+        act(self);
+        self.options = options;
+    }
+
     /// Compiles a script unless that was done before. `host` can stop that, and gets no commands.
     ///
     /// # Errors

@@ -28,7 +28,7 @@ use limits::DEFAULT_LIMITS;
 use nested::NestedState;
 use spill::LoadState;
 pub(crate) use spill::unreadable;
-pub use spill::{PromotionBudget, load_limit_bytes, load_too_large};
+pub use spill::{PromotionBudget, load_too_large};
 
 pub use nested::{NestedProgress, PubSubMessage, Supervisor};
 pub use slot::SlotContext;
@@ -125,6 +125,16 @@ impl<'a> Context<'a> {
     /// Returns the node's memory limit in bytes; 0: none.
     pub(crate) fn maxmemory(&self) -> u64 {
         self.limits.maxmemory.load(Relaxed)
+    }
+
+    /// Returns the length in bytes up to which the node lets a string grow.
+    pub(crate) fn string_bytes_max(&self) -> u64 {
+        self.limits.string_bytes_max.load(Relaxed)
+    }
+
+    /// Returns the temporary memory that the node allows one command, in bytes.
+    pub(crate) fn temporary_bytes_max(&self) -> u64 {
+        self.limits.temporary_bytes_max.load(Relaxed)
     }
 
     /// Returns the memory of the entries of all locked slots, in bytes.

@@ -17,8 +17,6 @@ use smallvec::SmallVec;
 
 /// A reply with more bytes than this is not recorded. A retry of its request is told that the outcome is unknown.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
-/// Memory of all records, above which those of the connections that have been idle the longest are dropped.
-const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// How long the records of an idle connection are kept, in milliseconds.
 const KEPT_MS: u64 = 60_000;
 /// A forwarded blocking command such as BLPOP is sent anew after this many milliseconds. So its retry after a failover is never older
@@ -151,7 +149,15 @@ impl DedupTable {
 
     /// Stores the deduplication record that came with a change record. The caller holds the lock of the slot. Returns `None` if the
     /// record is malformed.
-    pub(crate) fn insert(&self, slot: Slot, annotation: &[u8], now_ms: u64) -> Option<()> {
+    ///
+    /// While all records take more than `bytes_max`, those of the connections that have been idle the longest are dropped.
+    pub(crate) fn insert(
+        &self,
+        slot: Slot,
+        annotation: &[u8],
+        now_ms: u64,
+        bytes_max: u64,
+    ) -> Option<()> {
         let (header, reply) = annotation.split_first_chunk::<{ 8 * HEADER_WORDS }>()?;
         let words = header.as_chunks::<8>().0;
         let [origin, client, index, answered_below, sent_ms] =
@@ -173,11 +179,19 @@ impl DedupTable {
         (connection.sent_ms, connection.received_ms) = (connection.sent_ms.max(sent_ms), now_ms);
         *bytes += connection.bytes;
         let mut kept_ms = KEPT_MS;
-        while records.bytes > TABLE_BYTES_MAX {
+        while records.bytes as u64 > bytes_max {
             kept_ms /= 2;
-            records.drop_received_before((now_ms + 1).saturating_sub(kept_ms));
+            // The last round drops all records. Another thread may have added some after `now_ms`, under a higher limit.
+            let before_ms =
+                if kept_ms == 0 { u64::MAX } else { (now_ms + 1).saturating_sub(kept_ms) };
+            records.drop_received_before(before_ms);
         }
         Some(())
+    }
+
+    /// Returns the memory of all records, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.records.lock().bytes
     }
 
     /// Returns what has become of the first attempt of a request. This node must serve the slot, so that no further record arrives.
@@ -237,6 +251,7 @@ impl DedupRecords {
 mod tests {
     use super::*;
 
+    const TABLE_BYTES_MAX: usize = 32 * 1024 * 1024;
     const SLOT: Slot = Slot::FIRST;
     const SENT: SendTime = SendTime { topology: 5, boot_ms: 1000 };
 
@@ -253,7 +268,7 @@ mod tests {
     fn insert(table: &DedupTable, id: RequestId, reply: &[u8], now_ms: u64) {
         let request = DedupRequest { id, sent: SENT, ..DedupRequest::default() };
         request.encode_record(Some(reply), |parts| {
-            table.insert(SLOT, &parts.concat(), now_ms).unwrap()
+            table.insert(SLOT, &parts.concat(), now_ms, TABLE_BYTES_MAX as u64).unwrap()
         });
     }
 
@@ -284,6 +299,21 @@ mod tests {
 
         table.expire(KEPT_MS + 1, SENT.topology + 1, |_| false);
         assert_eq!(table.look_up(SLOT, id(1, 0), SENT), PriorOutcome::Unknown);
+    }
+
+    #[test]
+    fn a_lower_limit_makes_outcomes_unknown_and_never_lets_a_request_run_twice() {
+        let table = table();
+        // This record has a later time than the next one, as when another thread has added it.
+        insert(&table, id(1, 0), &[b'x'; 2000], 9);
+        let request = DedupRequest { id: id(2, 0), sent: SENT, ..DedupRequest::default() };
+        request.encode_record(Some(b":1\r\n"), |parts| {
+            table.insert(SLOT, &parts.concat(), 5, 1000).unwrap();
+        });
+        assert_eq!(table.bytes(), 0);
+        for client in [1, 2] {
+            assert_eq!(table.look_up(SLOT, id(client, 0), SENT), PriorOutcome::Unknown);
+        }
     }
 
     #[test]

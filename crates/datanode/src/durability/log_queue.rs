@@ -24,9 +24,7 @@ use tokio::sync::Notify;
 
 use super::positions::{DiskFault, LogPositions};
 use crate::config::fsync_policy::FsyncPolicy;
-
-/// Writes wait while this many bytes of the log are not synced. The log writer keeps those bytes in memory, in case a sync fails.
-const UNSYNCED_BYTES_MAX: u64 = 32 * 1024 * 1024;
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
 
 /// When this many bytes are queued, the log writer is woken even if no reply waits for them. Workers leave so large a batch to it.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
@@ -50,6 +48,8 @@ impl DiskFault {
 /// The queue of one node's log. Any thread appends; the log writer takes the records and reports its progress.
 #[derive(Debug)]
 pub(crate) struct LogQueue {
+    /// Limits the bytes that are not synced. The log writer keeps those bytes in memory, in case a sync fails.
+    budget: Arc<BufferBudget>,
     pending: Mutex<PendingRecords>,
     /// The log file, while the log writer is idle and lends it to the workers.
     inline: Mutex<Option<InlineWriter>>,
@@ -101,9 +101,17 @@ struct PendingRecords {
     changes: u64,
 }
 
+#[cfg(test)]
 impl Default for LogQueue {
     fn default() -> Self {
+        Self::new(Arc::default())
+    }
+}
+
+impl LogQueue {
+    pub(crate) fn new(budget: Arc<BufferBudget>) -> Self {
         Self {
+            budget,
             pending: Mutex::default(),
             inline: Mutex::default(),
             positions: Arc::new(LogPositions::new(SLOT_COUNT)),
@@ -308,10 +316,15 @@ impl LogQueue {
         self.error.lock().clone()
     }
 
+    /// Returns the unsynced bytes from which a sync begins with any policy. They are well below the limit at which writes wait.
+    pub(crate) fn sync_after_bytes(&self) -> u64 {
+        self.budget.limit(BufferClass::UnsyncedLog) / 4
+    }
+
     /// Returns whether writes have to wait for the log. When that ends, the log writer wakes the commands that wait.
     #[inline]
     pub(crate) fn has_backpressure(&self) -> bool {
-        self.unsynced_bytes() >= UNSYNCED_BYTES_MAX
+        self.unsynced_bytes() >= self.budget.limit(BufferClass::UnsyncedLog)
             || self.position() >= self.pause_position.load(SeqCst)
             || self.is_closing()
     }
@@ -461,6 +474,7 @@ impl LogQueue {
         self.progress.notify_waiters();
         // The position is read after the swap, so it is not below one for which a write was made to wait.
         has_changed
-            || synced > synced_before && self.position() - synced_before >= UNSYNCED_BYTES_MAX
+            || synced > synced_before
+                && self.position() - synced_before >= self.budget.limit(BufferClass::UnsyncedLog)
     }
 }

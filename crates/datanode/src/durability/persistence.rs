@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::log_queue::LogQueue;
+use crate::state::buffer_budget::BufferBudget;
 
 /// The data directory of a node, with the state that the log writer and the snapshot writer share.
 pub(crate) struct Persistence {
@@ -74,13 +75,13 @@ impl SnapshotStatus {
 }
 
 impl Persistence {
-    pub(crate) fn new(directory: DataDirectory) -> Self {
+    pub(crate) fn new(directory: DataDirectory, budget: Arc<BufferBudget>) -> Self {
         let status =
             SnapshotStatus { saved_at_s: clock::unix_millis() / 1000, ..SnapshotStatus::default() };
         Self {
             identity: Mutex::new(directory.initial_identity().cloned()),
             directory: Arc::new(directory),
-            log: Arc::default(),
+            log: Arc::new(LogQueue::new(budget)),
             load_progress: LoadProgress::default(),
             log_end: Mutex::default(),
             loaded_view: Mutex::default(),

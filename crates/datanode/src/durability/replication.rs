@@ -32,11 +32,14 @@ use self::stream::UnsentRecords;
 pub(crate) use self::stream::{RecordBatch, ReplicationStream};
 use super::gate::ReplyGate;
 use super::log_queue::LogQueue;
+use crate::state::buffer_budget::BufferBudget;
 use crate::state::slots::SlotLock;
 
 /// The replication streams from this node to the replicas of its slots.
 #[derive(Debug)]
 pub(crate) struct Replication {
+    /// Limits the backlogs of the streams.
+    budget: Arc<BufferBudget>,
     gate: Arc<ReplyGate>,
     /// The queue of the log, if the node has a data directory.
     log: Option<Arc<LogQueue>>,
@@ -99,8 +102,13 @@ pub(crate) enum ReplicaStall {
 }
 
 impl Replication {
-    pub(super) fn new(gate: Arc<ReplyGate>, log: Option<Arc<LogQueue>>) -> Self {
+    pub(super) fn new(
+        gate: Arc<ReplyGate>,
+        log: Option<Arc<LogQueue>>,
+        budget: Arc<BufferBudget>,
+    ) -> Self {
         Self {
+            budget,
             gate,
             log,
             is_sync: AtomicBool::new(false),
@@ -308,7 +316,11 @@ impl Replication {
         let stream =
             streams.iter().find(|it| it.replica == *replica).cloned().unwrap_or_else(|| {
                 *opened += 1;
-                let stream = Arc::new(ReplicationStream::new(replica.clone(), *opened));
+                let stream = Arc::new(ReplicationStream::new(
+                    replica.clone(),
+                    *opened,
+                    Arc::clone(&self.budget),
+                ));
                 // The gate learns of the stream before any other thread can find it.
                 self.gate.open_stream(&stream.offsets);
                 self.streams.store(Arc::new(streams.iter().chain([&stream]).cloned().collect()));

@@ -155,7 +155,7 @@ fn a_replaced_owner_that_goes_on_sending_closes_subscribers_only_until_the_promo
 
 #[test]
 fn the_loss_of_a_slot_fails_no_later_reply_of_the_slots_that_share_its_stream() {
-    let durability = Durability::new(None);
+    let durability = Durability::new(None, Arc::default());
     let streams = SLOTS.map(|slot| durability.replication.add_replica(slot, &node_ref(0)));
     let earlier = write_record(&durability, SLOTS[1]);
     durability.replication.revoke_tickets(SLOTS[0], |_| true);
@@ -167,7 +167,7 @@ fn the_loss_of_a_slot_fails_no_later_reply_of_the_slots_that_share_its_stream() 
 
 #[test]
 fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
-    let replication = Durability::new(None).replication;
+    let replication = Durability::new(None, Arc::default()).replication;
     let may_lose_in = |mode| {
         replication.set_policy(ReplicationPolicy {
             replicas: 1,
@@ -188,15 +188,18 @@ fn a_ticket_fails_without_a_yield_when_the_disk_has_failed() {
     let mut ticket = Ticket::default();
     ticket.wait_for_log(log.position());
     let context = Context::from_waker(std::task::Waker::noop());
-    let verdict =
-        Durability::with_log(Some(log)).poll(&ticket, &mut TicketWait::default(), &context);
+    let verdict = Durability::with_log(Some(log), Arc::default()).poll(
+        &ticket,
+        &mut TicketWait::default(),
+        &context,
+    );
     assert_eq!(verdict, Poll::Ready(Err(NotAcknowledged::DiskFailed)));
 }
 
 #[test]
 fn the_removal_of_a_replica_releases_no_reply_before_the_log_has_it() {
     let log = Arc::new(LogQueue::default());
-    let durability = Durability::with_log(Some(Arc::clone(&log)));
+    let durability = Durability::with_log(Some(Arc::clone(&log)), Arc::default());
     let stream = durability.replication.add_replica(SLOTS[0], &node_ref(0));
     let acknowledged = write_record(&durability, SLOTS[0]);
     acknowledge_all(&durability, &stream);
@@ -215,7 +218,7 @@ fn the_removal_of_a_replica_releases_no_reply_before_the_log_has_it() {
 #[test]
 fn a_reply_that_is_revoked_before_its_first_poll_fails_although_the_disk_hangs() {
     let log = Arc::new(LogQueue::default());
-    let durability = Durability::with_log(Some(Arc::clone(&log)));
+    let durability = Durability::with_log(Some(Arc::clone(&log)), Arc::default());
     log.reset(Slot::FIRST);
     let mut ticket = Ticket::revoked();
     ticket.wait_for_log(log.position());

@@ -34,7 +34,6 @@ use crate::memory::spill;
 use crate::node::Node;
 use crate::state::slots::paused::PauseMode;
 use crate::state::stats::{CallReport, Completion};
-use crate::util::lazy_free;
 
 /// How long a request waits here before its sender has to repeat it, in milliseconds: no timer needs to run for longer.
 pub(crate) const TURN_MS: u64 = 3_600_000;
@@ -391,7 +390,7 @@ fn try_serve(
     // Served by the caller's loop: `finish` would recurse, with this request locked.
     let deferred = invocation.deferred.take().unwrap_or_default();
     keys.extend(node.blocked.awaited(deferred.changes));
-    lazy_free::free_large(deferred.garbage);
+    node.memory.free_large(deferred.garbage);
     waiter.wake.notify_one();
     if let WaiterState::Offloaded = *state { QueueStep::Stop } else { QueueStep::Next }
 }

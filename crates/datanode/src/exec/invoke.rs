@@ -14,7 +14,6 @@ use crate::pubsub::pending_messages::PendingMessagesGuard;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats::CallReport;
-use crate::util::lazy_free;
 
 /// One attempt to run a command: where it runs, and what it leaves. Ends with [`finish`](Self::finish).
 pub(super) struct Invocation<'n> {
@@ -97,7 +96,7 @@ impl<'n> Invocation<'n> {
         self.publish_messages(&[]);
         if let Some(deferred) = self.deferred.take() {
             blocking::serve(self.node, deferred.changes);
-            lazy_free::free_large(deferred.garbage);
+            self.node.memory.free_large(deferred.garbage);
         }
     }
 

@@ -1,9 +1,7 @@
 //! Runs a command that needs spilled values. They are read on another thread while its slots serve other clients, and stay pinned
 //! until it has run.
 
-use annulet_commands::{
-    CommandTable, EXEC_PARTS, Flags, Spec, load_limit_bytes, resolve_checked, visit_requests,
-};
+use annulet_commands::{CommandTable, EXEC_PARTS, Flags, Spec, resolve_checked, visit_requests};
 use annulet_net::clock;
 use annulet_resp::{Args, Reply};
 use annulet_ring::Slot;
@@ -15,7 +13,7 @@ use super::call::{NotRun, OwnedCall};
 use super::invoke::Invocation;
 use super::run::run_any;
 use crate::gated::Gated;
-use crate::memory::spill::{self, PINNED_BYTES_MAX, Readmission};
+use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::state::stats::Completion;
 
@@ -25,8 +23,6 @@ const ATTEMPTS_MAX: usize = 256;
 const READ_AHEAD_BYTES_MAX: u64 = 16 * 1024 * 1024;
 /// The most declared keys that are looked up for that, which takes a worker some milliseconds.
 const READ_AHEAD_KEYS_MAX: usize = 32 * 1024;
-/// The most permits of one command. Larger commands run one at a time, and leave permits for small ones.
-const PERMITS_MAX: u32 = PINNED_BYTES_MAX / 4 * 3;
 
 /// The values that are pinned for one command, within the node's budget.
 #[derive(Default)]
@@ -50,7 +46,7 @@ impl<'n> PinnedValues<'n> {
         self.values.sort_unstable_by_key(SpilledValue::id);
         self.values.dedup_by_key(|value| value.id());
         let bytes = self.values.iter().map(SpilledValue::bytes).sum::<u64>();
-        let permits = bytes.min(PERMITS_MAX.into()) as u32;
+        let permits = spill::pin_permits(&node.memory, bytes);
         if needs_room {
             // Before further permits are taken, which reads can use meanwhile. The earlier permit stays, since its pins do.
             spill::until_room(&node.memory).await;
@@ -69,7 +65,8 @@ impl<'n> PinnedValues<'n> {
             spill::until_room(&node.memory).await;
         }
         if !self.values.is_empty() {
-            self.readmission.pinned_bytes = if needs_room { spill::pinned_bytes(spill) } else { 0 };
+            self.readmission.pinned_bytes =
+                if needs_room { spill::pinned_bytes(&node.memory) } else { 0 };
             // The earlier pins are dropped only now, so their values are not read again.
             self.pins = spill::pin(&node.memory, self.values.clone()).await;
         }
@@ -155,8 +152,8 @@ fn declared_values(node: &Node, call: &OwnedCall) -> Vec<SpilledValue> {
     let spec = call.head.spec;
     let db = call.head.db;
     let bytes_max = match spec.runs_other_commands() {
-        true => READ_AHEAD_BYTES_MAX,
-        false => load_limit_bytes(node.memory.max()),
+        true => READ_AHEAD_BYTES_MAX.min(node.memory.commands.load_bytes_max()),
+        false => node.memory.commands.load_bytes_max(),
     };
     let mut values = Vec::new();
     let mut bytes = 0;

@@ -25,13 +25,14 @@ use crate::state::stats::monitored_calls::MonitoredCalls;
 
 /// CPU time after which a script or a transaction leaves its worker, in microseconds.
 const WORKER_MICROS_MAX: u64 = 5_000;
-/// Scripts and transactions together may exceed `maxmemory` by an eighth, or by this many bytes if that is more.
+/// Scripts and transactions together may exceed `maxmemory` by an eighth, or by this many bytes if that is more. The buffer budget may
+/// allow less.
 const OVERSHOOT_BYTES_MIN: u64 = 128 * 1024 * 1024;
 /// Each may also take this multiple of the size of its request, which has a limit of its own.
 const OVERSHOOT_PER_REQUEST_BYTE: u64 = 4;
 /// Growth is checked in steps of this many bytes, so that a small script does not fail because of a large one.
 const GROWTH_STEP_BYTES: usize = 4 * 1024 * 1024;
-/// Most bytes of messages that a script or a transaction publishes.
+/// Most bytes of messages that a script or a transaction publishes. The buffer budget may allow less.
 const MESSAGES_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Longest message of `redis.log`, in bytes.
 const LOG_BYTES_MAX: usize = 1024;
@@ -85,6 +86,8 @@ pub(super) fn run(
         pending: RefCell::default(),
         functions: OnceCell::new(),
     };
+    // Other writes keep the highest limit: they cannot be rolled back, and their replies hold only what they have removed or read.
+    reply.limit(node.memory.budget.command_bytes_max() as usize);
     let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if let Some(fault) =
@@ -137,7 +140,9 @@ impl NodeSupervisor<'_> {
         );
         let allowed = max
             .saturating_sub(node.slots.keyspace().used_bytes())
-            .saturating_add((max / 8).max(OVERSHOOT_BYTES_MIN))
+            .saturating_add(
+                (max / 8).max(OVERSHOOT_BYTES_MIN).min(node.memory.budget.command_bytes_max()),
+            )
             .saturating_add(OVERSHOOT_PER_REQUEST_BYTE * self.request_bytes);
         if stats::get(&node.slots.busy.uncommitted_bytes) <= allowed {
             return Ok(());
@@ -203,9 +208,11 @@ impl Supervisor for NodeSupervisor<'_> {
         let mut pending = self.pending.borrow_mut();
         pending.messages_bytes +=
             size_of_val(&message) + message.channel.len() + message.text.len();
-        if pending.messages_bytes > MESSAGES_BYTES_MAX {
+        let bytes_max =
+            MESSAGES_BYTES_MAX.min(self.node.memory.budget.request_bytes_max() as usize);
+        if pending.messages_bytes > bytes_max {
             return Err(Error::Other(format!(
-                "ERR a script or a transaction publishes at most {MESSAGES_BYTES_MAX} bytes; it was rolled back"
+                "ERR a script or a transaction publishes at most {bytes_max} bytes; it was rolled back"
             )));
         }
         let receivers = self.node.pubsub.broker.receivers(&message);

@@ -4,6 +4,7 @@
 //! To add a metric, count it in a field of [`Stats`](crate::state::stats::Stats) and add a row to the section of `INFO`
 //! that it belongs to. Metrics with labels, such as those of each database, are written by `labels`.
 
+mod buffers;
 mod cluster;
 mod commands;
 mod endpoints;
@@ -65,7 +66,7 @@ impl InfoSection {
 }
 
 /// All sections, in the order in which INFO shows them.
-const SECTIONS: [InfoSection; 15] = [
+const SECTIONS: [InfoSection; 16] = [
     InfoSection::by_default("Server", server::SERVER),
     InfoSection::by_default("Clients", server::CLIENTS),
     InfoSection::by_default("Memory", memory::MEMORY),
@@ -79,6 +80,7 @@ const SECTIONS: [InfoSection; 15] = [
     InfoSection::labelled("Latencystats", commands::write_latencies).on_request(),
     InfoSection::by_default("Cluster", cluster::CLUSTER),
     InfoSection::by_default("Annulet", cluster::ANNULET),
+    InfoSection::by_default("Buffers", buffers::BUFFERS),
     InfoSection::by_default("Spill", spill::SPILL),
     InfoSection::labelled(KEYSPACE, labels::write_databases),
 ];

@@ -45,6 +45,7 @@ use self::search_window::{SearchWindow, UnspillableMemory};
 use self::write_credit::WriteCredit;
 use super::Memory;
 use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, request_bytes};
+use crate::state::buffer_budget::BufferClass;
 use crate::state::lifecycle::Lifecycle;
 use crate::state::stats;
 
@@ -66,8 +67,8 @@ const WRITE_ERROR_MS: u64 = 10_000;
 const BACKOFF_FACTOR: u64 = 9;
 /// Reads from the store at a time.
 const READER_THREADS_MAX: usize = 16;
-/// Bytes of values that all commands together have pinned. One larger command may exceed it.
-pub(crate) const PINNED_BYTES_MAX: u32 = 64 * 1024 * 1024;
+/// The permits for pinned values. Together they stand for the limit of that buffer class, whatever it is at the time.
+pub(crate) const PIN_PERMITS: u32 = BufferClass::PinnedValues.ceiling_bytes() as u32;
 /// Up to 1/16 above the limit, a migration, replica or load waits for one batch at most, writes get a credit, and a full disk does not
 /// keep the values of reads from returning to memory.
 const SOFT_OVERDRAFT_SHARE: u64 = 16;
@@ -178,7 +179,7 @@ impl Spill {
         Self {
             area: SpillArea::new(store.clone(), value_bytes_min),
             store,
-            pin_budget: Semaphore::new(PINNED_BYTES_MAX as usize),
+            pin_budget: Semaphore::new(PIN_PERMITS as usize),
             readers: Arc::new(Semaphore::new(READER_THREADS_MAX)),
             search: Mutex::new(search),
             flushing: Mutex::default(),
@@ -404,8 +405,17 @@ pub(crate) fn take_write_credit(memory: &Memory, request: Args<'_>) -> bool {
 }
 
 /// Returns the bytes that all commands together have pinned, or are about to.
-pub(crate) fn pinned_bytes(spill: &Spill) -> u32 {
-    PINNED_BYTES_MAX - spill.pin_budget.available_permits() as u32
+pub(crate) fn pinned_bytes(memory: &Memory) -> u64 {
+    let Some(spill) = &memory.spill else { return 0 };
+    let permits = u64::from(PIN_PERMITS) - spill.pin_budget.available_permits() as u64;
+    permits * memory.budget.limit(BufferClass::PinnedValues) / u64::from(PIN_PERMITS)
+}
+
+/// Returns the permits that a command needs to pin `bytes`. A command that exceeds the limit gets 3/4 of all permits. So such
+/// commands run one at a time, and leave permits for small ones.
+pub(crate) fn pin_permits(memory: &Memory, bytes: u64) -> u32 {
+    let limit = memory.budget.limit(BufferClass::PinnedValues);
+    (bytes.min(limit / 4 * 3) * u64::from(PIN_PERMITS) / limit) as u32
 }
 
 /// Lets a write that was admitted, and then had to be offloaded, go on without room. Otherwise it would pay for credit and read its
@@ -413,14 +423,14 @@ pub(crate) fn pinned_bytes(spill: &Spill) -> u32 {
 #[derive(Debug, Default, Clone, Copy)]
 pub(crate) struct Readmission {
     /// What all commands had pinned when the write got room for its values. Their loads may have moved that into the keyspace since.
-    pub(crate) pinned_bytes: u32,
+    pub(crate) pinned_bytes: u64,
 }
 
 impl Readmission {
     /// Returns whether memory is still low enough for the write.
     pub(crate) fn is_valid(self, memory: &Memory) -> bool {
         let max = memory.max();
-        let overdraft = max / SOFT_OVERDRAFT_SHARE + u64::from(self.pinned_bytes);
+        let overdraft = max / SOFT_OVERDRAFT_SHARE + self.pinned_bytes;
         memory.slots.keyspace().used_bytes() <= max.saturating_add(overdraft)
     }
 }

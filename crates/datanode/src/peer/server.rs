@@ -210,8 +210,8 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
             let frame = FrameHeader::new(&forward, deferred.origin());
             let budget_ms = forward.budget_ms;
-            let may_wait =
-                node.stats.has_room_to_wait() && deferred.frames.get() < WAITING_FRAMES_MAX;
+            let may_wait = node.stats.has_room_to_wait(&node.memory.budget)
+                && deferred.frames.get() < WAITING_FRAMES_MAX;
             let (pending, held) =
                 deferred.add_answer(frame, |out| frame.run(node, &forward, may_wait, out));
             if held.is_some() || !pending.is_empty() {

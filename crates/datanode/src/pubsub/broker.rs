@@ -34,6 +34,7 @@ pub(crate) use self::mailbox::Mailbox;
 use self::peer::{LEASE_MS, PubSubPeer};
 use self::table::{ChannelTable, MessageOrigin};
 use self::tracking::{INVALIDATE_CHANNEL, TrackingState};
+use crate::state::buffer_budget::BufferBudget;
 use crate::state::stats;
 use crate::util::notify;
 
@@ -46,6 +47,8 @@ const BACKPRESSURE_MS: u64 = 1000;
 #[derive(Debug, Default)]
 pub(crate) struct PubSubBroker {
     pub(crate) state: Mutex<PubSubState>,
+    /// Limits the queues for other nodes.
+    budget: Arc<BufferBudget>,
     /// Whether the queue for some node is full. Written while `state` is locked.
     is_full: AtomicBool,
     /// Whether some node is known to have a monitor. Written while `state` is locked.
@@ -133,6 +136,15 @@ impl PubSubState {
 }
 
 impl PubSubBroker {
+    pub(crate) fn new(budget: Arc<BufferBudget>) -> Self {
+        Self { budget, ..Self::default() }
+    }
+
+    /// Returns the bytes of the longest queue of messages for another node.
+    pub(crate) fn largest_queue_bytes(&self) -> usize {
+        self.state.lock().peers.values().map(PubSubPeer::queue_bytes).max().unwrap_or(0)
+    }
+
     /// Returns the number of subscriptions in the cluster that would get the message now.
     pub(crate) fn receivers(&self, PubSubMessage { kind, channel, .. }: &PubSubMessage) -> u64 {
         let state = self.state.lock();
@@ -346,7 +358,8 @@ impl PubSubBroker {
             state.peers.entry(node.clone()).or_insert_with(|| {
                 state.sequence += 1;
                 state.version += 1;
-                let mut peer = PubSubPeer::new(state.sequence, owed.contains(node));
+                let mut peer =
+                    PubSubPeer::new(state.sequence, owed.contains(node), Arc::clone(&self.budget));
                 peer.queue_snapshot(
                     state.subscribers.counts().chain(state.tracking.counts()),
                     state.version,

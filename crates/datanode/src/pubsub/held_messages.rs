@@ -17,9 +17,8 @@ use smallvec::SmallVec;
 use super::PubSub;
 use super::pending_messages::{PendingMessages, PendingMessagesGuard};
 use crate::pubsub::broker::Publication;
+use crate::state::buffer_budget::BufferClass;
 
-/// Bytes of held messages above which commands that may publish wait.
-const HELD_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Bytes of held messages above which those that wait for an unresponsive replica are discarded, so that other slots go on.
 const UNRESPONSIVE_BYTES_MAX: usize = 1024 * 1024;
 
@@ -66,7 +65,13 @@ impl PubSub {
     /// Returns whether commands that may publish have to wait. The node's `changes` say when that is over.
     #[inline]
     pub(crate) fn holds_too_many_messages(&self) -> bool {
-        self.held.bytes.load(SeqCst) >= HELD_BYTES_MAX
+        self.held_bytes() >= self.budget.limit(BufferClass::HeldMessages)
+    }
+
+    /// Returns the memory of the held messages, in bytes.
+    #[inline]
+    pub(crate) fn held_bytes(&self) -> u64 {
+        self.held.bytes.load(SeqCst) as u64
     }
 
     /// Returns a guard under which messages count as pending, whether or not they have subscribers.

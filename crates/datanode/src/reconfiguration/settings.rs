@@ -26,7 +26,7 @@ use tokio::time::timeout;
 use crate::config::Config;
 use crate::config::fsync_policy::FsyncPolicy;
 use crate::node::Node;
-use crate::state::{acl, clients};
+use crate::state::acl;
 
 /// How long a change may wait for the link to the NameNode.
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,9 +57,9 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
             |node, new| node.clients.set_max(new.maxclients.min(node.clients.ceiling()))
         }
         "maxmemory" => |node, new| node.memory.set_limit(new),
-        "maxmemory-clients" => |node, new| {
-            node.clients.set_buffer_bytes_max(clients::buffers_max(new.maxmemory_clients))
-        },
+        "maxmemory-clients" => {
+            |node, new| node.clients.follow_budget(&node.memory.budget, new.maxmemory_clients)
+        }
         "maxmemory-policy" => {
             |node, new| node.memory.set_policy(DbKind::Sharded, &new.maxmemory_policy)
         }

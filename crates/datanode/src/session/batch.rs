@@ -221,7 +221,12 @@ impl ConnectionLoop {
     fn after_batch(&mut self, end: BatchEnd, input: &mut BytesMut) -> bool {
         match end {
             BatchEnd::Batch => return !self.connection.session.closing,
-            BatchEnd::Input { missing_bytes } => self.missing_bytes = missing_bytes,
+            BatchEnd::Input { missing_bytes } => {
+                self.missing_bytes = missing_bytes;
+                if !input.is_empty() {
+                    self.limit_request(input.len() + missing_bytes);
+                }
+            }
             BatchEnd::Error(_) if self.connection.session.closing => {}
             BatchEnd::Error(ProtocolError::Foreign(foreign)) => self.refuse_connection(foreign),
             BatchEnd::Error(error) => {
@@ -238,6 +243,24 @@ impl ConnectionLoop {
             self.parser.set_apart(input);
         }
         false
+    }
+
+    /// Closes the connection with an error if the incomplete request is too large for the buffer budget. The request has at least
+    /// `bytes` beside those that the parser holds.
+    #[inline(never)]
+    fn limit_request(&mut self, bytes: usize) {
+        // An argument that is being read into a buffer of its own was checked when it began.
+        if self.connection.session.closing || self.parser.large().is_some() {
+            return;
+        }
+        let bytes_max = self.connection.shared.node.memory.budget.request_bytes_max();
+        if (bytes + self.parser.memory_bytes()) as u64 > bytes_max {
+            let text = format!(
+                "ERR the request is larger than {bytes_max} bytes. Send less at a time, give the node more memory, or lower 'maxmemory' to leave more for buffers"
+            );
+            self.dispatcher.reject(&mut self.connection, None, &Error::Other(text));
+            self.connection.session.closing = true;
+        }
     }
 
     /// Dispatches one request. Its reply is discarded if the client has turned replies off with CLIENT REPLY.

@@ -10,19 +10,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering}
 use std::task::Waker;
 
 use annulet_commands::{ClientSnapshot, Session};
-use annulet_net::{LogRateLimiter, clock, process, random};
+use annulet_net::{LogRateLimiter, clock, random};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub(crate) use self::output_limit_exemptions::BufferUsage;
 use self::unblock::BlockState;
+use super::buffer_budget::{BufferBudget, BufferClass};
 use super::stats;
 
-/// The buffers of all clients may take 1/16 of the memory limit of the process.
-const BUFFERS_SHARE: u64 = 16;
-/// Bounds of that share, in bytes.
-const BUFFERS_BYTES_MIN: u64 = 32 * 1024 * 1024;
-const BUFFERS_BYTES_MAX: u64 = 1024 * 1024 * 1024;
 /// A client that has not read its replies for this long is closed before others.
 const STUCK_MS: u64 = 500;
 /// How often all clients are examined while their buffers take too much.
@@ -38,14 +34,6 @@ static EVICTED: LogRateLimiter = LogRateLimiter::new();
 const MEMORY_SHARE: u64 = 4;
 /// The buffers of all clients that have not authenticated may take 1/8 of what all clients may.
 const UNAUTHENTICATED_SHARE: usize = 8;
-
-/// The limit in bytes for the buffers of all clients: `bytes`, or for 0 a share of what the process may take.
-pub(crate) fn buffers_max(bytes: u64) -> usize {
-    let share = || process::memory_limit_bytes() / BUFFERS_SHARE;
-    let bytes =
-        if bytes == 0 { share().clamp(BUFFERS_BYTES_MIN, BUFFERS_BYTES_MAX) } else { bytes };
-    bytes as usize
-}
 
 /// One connection as other threads see it: its session, and requests to close or wake it.
 #[derive(Debug)]
@@ -176,6 +164,8 @@ pub(crate) struct Clients {
     unauthenticated: BufferAccount,
     /// Bytes of the [protected](protected_replies) replies of all clients.
     protected_bytes: AtomicU64,
+    /// The share of the buffer budget for protected replies, in bytes.
+    protected_budget_bytes: AtomicUsize,
     /// Number of connections closed to free their buffers.
     evicted: AtomicU64,
     /// When all clients may be examined again because of the limit, in boot milliseconds.
@@ -240,6 +230,7 @@ impl Clients {
             authenticated: BufferAccount::new(buffers_max),
             unauthenticated: BufferAccount::new(buffers_max / UNAUTHENTICATED_SHARE),
             protected_bytes: AtomicU64::new(0),
+            protected_budget_bytes: AtomicUsize::new(usize::MAX),
             evicted: AtomicU64::new(0),
             next_check_ms: AtomicU64::new(0),
             large_request_bytes: AtomicUsize::new(0),
@@ -259,8 +250,15 @@ impl Clients {
         self.authenticated.bytes_max()
     }
 
-    /// Changes the limit for buffers. Clients above it are closed when buffers are measured next.
-    pub(crate) fn set_buffer_bytes_max(&self, buffers_max: usize) {
+    /// Takes the limits for buffers from the budget, unless the setting `maxmemory_clients` is above 0. Clients above a limit are
+    /// closed when buffers are measured next.
+    pub(crate) fn follow_budget(&self, budget: &BufferBudget, maxmemory_clients: u64) {
+        let (buffers_max, protected_max) = match maxmemory_clients {
+            0 => (budget.limit(BufferClass::Clients), budget.limit(BufferClass::ProtectedReplies)),
+            bytes => (bytes, u64::MAX),
+        };
+        let buffers_max = buffers_max as usize;
+        self.protected_budget_bytes.store(protected_max as usize, Ordering::Relaxed);
         self.authenticated.bytes_max.store(buffers_max, Ordering::Relaxed);
         self.unauthenticated
             .bytes_max

@@ -24,11 +24,8 @@ pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, ReadKeys, Timing};
 pub(crate) use self::slow_log::{SlowCall, SlowLog, may_be_password};
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::util::histogram::Histogram;
-
-/// Bytes of commands that may wait on this node for a slot or for another node. Above the limit, connections with
-/// waiting commands are not read, and commands that other nodes forward wait at those nodes.
-pub(crate) const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// A command that is always short exceeds this only when its thread had to wait for a processor.
 const SHORT_COMMAND_MICROS_MAX: u64 = 1000;
@@ -196,9 +193,9 @@ impl ConnectionCounters {
 }
 
 impl Stats {
-    /// Returns whether more commands may wait.
-    pub(crate) fn has_room_to_wait(&self) -> bool {
-        get(&self.waiting_bytes) < WAITING_BYTES_MAX
+    /// Returns whether more commands may wait on this node for a slot or for another node.
+    pub(crate) fn has_room_to_wait(&self, budget: &BufferBudget) -> bool {
+        get(&self.waiting_bytes) < budget.limit(BufferClass::WaitingCommands)
     }
 
     /// The number of commands from clients and from other nodes.

@@ -83,10 +83,10 @@ async fn writes_that_have_loaded_their_values_exceed_the_limit_by_a_sixteenth_an
         client.send(&request(&["SETRANGE", key, &(GROWTH_BYTES - 1).to_string(), "x"])).await;
     }
     let pinned = spill.area.bytes();
-    until("all values are pinned", || u64::from(pinned_bytes(spill)) == pinned).await;
+    until("all values are pinned", || pinned_bytes(&node.memory) == pinned).await;
     // One reader keeps the writes in order: only the last one was admitted with all values pinned.
     spill.readers.add_permits(1);
-    until("each write has run or waits", || pinned_bytes(spill) == 0).await;
+    until("each write has run or waits", || pinned_bytes(&node.memory) == 0).await;
 
     let used = node.slots.keyspace().used_bytes();
     let bound = max + max / 16 + pinned;

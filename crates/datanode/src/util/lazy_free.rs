@@ -1,5 +1,6 @@
 //! Frees what was taken out of slots without delaying requests: a million entries take some 50 ms.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -8,25 +9,32 @@ use annulet_store::DetachedEntries;
 
 /// Fewer bytes are freed at once: that takes no longer than to wake another thread.
 const LARGE_BYTES_MIN: u64 = 1024 * 1024;
-/// While more bytes than this wait to be freed, no further ones do.
-const WAITING_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-/// Bytes of the process that wait to be freed.
-static WAITING_BYTES: AtomicU64 = AtomicU64::new(0);
+/// Counts the large values of one node that wait to be freed.
+#[derive(Debug, Default)]
+pub(crate) struct LazyFree {
+    waiting_bytes: Arc<AtomicU64>,
+}
 
-/// Frees what a command has removed: in the background if it is large. Must be called inside a runtime, with no slot
-/// locked.
-#[cold]
-pub(crate) fn free_large(garbage: Vec<DetachedEntries>) {
-    let bytes = garbage.iter().map(DetachedEntries::bytes).sum();
-    if bytes < LARGE_BYTES_MIN || WAITING_BYTES.load(Relaxed) > WAITING_BYTES_MAX {
-        return drop(garbage);
+impl LazyFree {
+    /// Frees entries in the background if they are large, and at most `waiting_bytes_max` wait already. Otherwise frees them at once.
+    pub(crate) fn free_large(&self, garbage: Vec<DetachedEntries>, waiting_bytes_max: u64) {
+        let bytes = garbage.iter().map(DetachedEntries::bytes).sum();
+        if bytes < LARGE_BYTES_MIN || self.waiting_bytes() > waiting_bytes_max {
+            return drop(garbage);
+        }
+        let waiting_bytes = Arc::clone(&self.waiting_bytes);
+        waiting_bytes.fetch_add(bytes, Relaxed);
+        task::blocking(move || {
+            free_here(garbage);
+            waiting_bytes.fetch_sub(bytes, Relaxed);
+        });
     }
-    WAITING_BYTES.fetch_add(bytes, Relaxed);
-    task::blocking(move || {
-        free_here(garbage);
-        WAITING_BYTES.fetch_sub(bytes, Relaxed);
-    });
+
+    /// Returns the bytes that wait to be freed.
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        self.waiting_bytes.load(Relaxed)
+    }
 }
 
 /// Frees entries in the background. Must be called inside a runtime.

@@ -12,18 +12,10 @@ use super::Context;
 use crate::api::spec::{Outcome, Spec};
 use crate::api::value_condition::{set_compares_value, set_has_option};
 
-/// One command, script or transaction may load half of `maxmemory`, or this many bytes if that is more.
-const LOAD_LIMIT_BYTES_MIN: u64 = 64 * 1024 * 1024;
-
-/// Returns the bytes of spilled values that one request may load.
-pub fn load_limit_bytes(maxmemory: u64) -> u64 {
-    if maxmemory == 0 { u64::MAX } else { LOAD_LIMIT_BYTES_MIN.max(maxmemory / 2) }
-}
-
-/// Returns the error for a request that needs more than the [load limit](load_limit_bytes).
+/// Returns the error for a request that needs more than the [load limit](super::CommandLimits::load_bytes_max).
 pub fn load_too_large() -> Error {
     Error::Other(
-        "OOM the spilled values of the request exceed 64 MiB and half of maxmemory. Use fewer keys, or raise 'maxmemory'"
+        "OOM the spilled values of the request exceed 64 MiB and half of maxmemory, or buffer_command_max_bytes of INFO. Use fewer keys, or give the node more memory"
             .to_owned(),
     )
 }
@@ -205,7 +197,7 @@ impl Context<'_> {
     }
 
     fn count_loaded(&mut self, bytes: u64) -> Outcome {
-        let bytes_max = load_limit_bytes(self.maxmemory());
+        let bytes_max = self.limits.load_bytes_max();
         let state = self.load_state.get_or_insert_default();
         state.loaded_bytes += bytes;
         if state.is_refused && bytes > 0 {

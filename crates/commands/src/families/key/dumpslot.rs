@@ -32,6 +32,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 /// The old values that all dumps of a node keep may take this part of `maxmemory`, or [`DUMP_LIMIT_BYTES_MIN`] if that is more.
+/// The buffer budget may allow less.
 const MAXMEMORY_SHARE: u64 = 8;
 const DUMP_LIMIT_BYTES_MIN: u64 = 128 * 1024 * 1024;
 
@@ -44,7 +45,8 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let now = cx.now();
     let kind = cx.db().kind();
     let mut chunk = Vec::new();
-    let bytes_max = DUMP_LIMIT_BYTES_MIN.max(cx.maxmemory() / MAXMEMORY_SHARE);
+    let bytes_max =
+        DUMP_LIMIT_BYTES_MIN.max(cx.maxmemory() / MAXMEMORY_SHARE).min(cx.temporary_bytes_max());
     let spilled = cx.slot_of(args.at(1)).spilled_for_dump(cursor);
     let _pins = cx.pin(spilled)?;
     if let Some(error) = cx.slot_of(args.at(1)).unreadable_in_dump(cursor) {

@@ -181,14 +181,13 @@ fn to_list(
 ) -> Result<List, Error> {
     let bytes_max = match cx.maxmemory() {
         0 => cx.entry_bytes() + GROWTH_BYTES_MAX,
-        bytes => bytes,
+        bytes => bytes.min(cx.temporary_bytes_max()),
     };
     let mut list = List::default();
     for_each_value(cx, options, members, |value| {
         list.apply(ListEdit::PushBack(ByteStrings::Given(&[value.unwrap_or_default()])));
         if list.heap_bytes() > bytes_max {
-            let text =
-                "OOM the result of SORT is too large to store; use LIMIT, or raise 'maxmemory'";
+            let text = "OOM the result of SORT is too large to store; use LIMIT, or give the node more memory";
             return Err(Error::Other(text.to_owned()));
         }
         Ok(())

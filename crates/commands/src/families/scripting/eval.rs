@@ -258,6 +258,7 @@ pub(super) fn run_script(
     let start = reply.position();
     cx.nested()?.progress.is_in_script = true;
     let is_read_only = is_read_only || flags.no_writes;
+    let bytes_max = cx.temporary_bytes_max() as usize;
     let mut host = ScriptHost {
         cx,
         table,
@@ -269,7 +270,7 @@ pub(super) fn run_script(
         command_errors: BTreeSet::new(),
     };
     with_engine(|engine| {
-        engine.run(script, args, keys, &mut host, reply);
+        engine.within(bytes_max, |engine| engine.run(script, args, keys, &mut host, reply));
         Ok(())
     })?;
     script.note_run(supervisor.cpu_micros().saturating_sub(before_micros));

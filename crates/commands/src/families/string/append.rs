@@ -28,6 +28,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let suffix = args.at(2);
     let old = cx.string(key)?.map(<[u8]>::len);
     check_length(old.unwrap_or_default(), suffix.len())?;
+    check_growth(cx, old.unwrap_or_default(), old.unwrap_or_default() + suffix.len())?;
     let length = match old {
         None if args.shared(2).is_some() => {
             cx.put_arg(key, args, 2, Expiry::Never);
@@ -49,6 +50,17 @@ pub(super) fn check_length(length: usize, added: usize) -> Outcome {
         Some(length) if length <= STRING_BYTES_MAX => Ok(()),
         _ => Err(Error::StringTooLong),
     }
+}
+
+/// Refuses a string that would grow from `before` to `after` bytes, if that is more than the node's buffer budget allows.
+pub(super) fn check_growth(cx: &Context<'_>, before: usize, after: usize) -> Outcome {
+    let bytes_max = cx.string_bytes_max();
+    if after <= before || after as u64 <= bytes_max {
+        return Ok(());
+    }
+    Err(Error::Other(format!(
+        "ERR the string would be longer than {bytes_max} bytes. Use several keys, give the node more memory, or lower 'maxmemory' to leave more for buffers"
+    )))
 }
 
 #[cfg(test)]

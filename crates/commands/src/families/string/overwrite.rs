@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::append::check_length;
+use super::append::{check_growth, check_length};
 use crate::api::prelude::*;
 
 /// Shortest gap that is allocated as zeroed memory instead of written, in bytes.
@@ -19,6 +19,7 @@ pub(crate) fn overwrite(
 ) -> Result<usize, Error> {
     let length = cx.string(key)?.map_or(0, <[u8]>::len);
     check_length(offset, part.len())?;
+    check_growth(cx, length, offset + part.len())?;
     let cost = cx.string_write_cost(key, length, (offset + part.len()).saturating_sub(length));
     cx.budget(cost)?;
     // The old value is overwritten in place, and only the rest is appended: nothing else is copied.

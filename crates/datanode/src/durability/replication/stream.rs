@@ -11,9 +11,7 @@ use tokio::sync::Notify;
 
 use super::memory_pressure::ReplicaMemory;
 use crate::durability::positions::StreamOffsets;
-
-/// Writes to the slots of a stream wait while its replica has not acknowledged this many bytes.
-const BACKLOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
 
 /// The replication stream to one node. Any thread appends records. One task, the *sender*, sends them and receives the
 /// acknowledgements.
@@ -26,6 +24,8 @@ pub(crate) struct ReplicationStream {
     pub(crate) slots: Mutex<SlotSet>,
     /// The records that the sender has not taken yet.
     unsent: Mutex<UnsentRecords>,
+    /// Limits the bytes that the replica has not acknowledged. At the limit, writes to the slots of the stream wait.
+    budget: Arc<BufferBudget>,
     /// When the replica's lease ends, in boot milliseconds.
     lease_until_ms: AtomicU64,
     pub(crate) memory: ReplicaMemory,
@@ -95,12 +95,13 @@ impl RecordBatch {
 }
 
 impl ReplicationStream {
-    pub(super) fn new(replica: NodeRef, id: u64) -> Self {
+    pub(super) fn new(replica: NodeRef, id: u64, budget: Arc<BufferBudget>) -> Self {
         Self {
             replica,
             offsets: StreamOffsets::new(id),
             slots: Mutex::default(),
             unsent: Mutex::new(UnsentRecords::new(Vec::new())),
+            budget,
             lease_until_ms: AtomicU64::new(0),
             memory: ReplicaMemory::default(),
             is_unresponsive: AtomicBool::new(false),
@@ -162,7 +163,8 @@ impl ReplicationStream {
 
     /// Returns whether writes to the stream's slots have to wait, because the replica is too far behind or has no free memory.
     pub(crate) fn is_full(&self) -> bool {
-        self.backlog_bytes() >= BACKLOG_BYTES_MAX || self.memory.awaits_eviction()
+        self.backlog_bytes() >= self.budget.limit(BufferClass::ReplicationBacklog)
+            || self.memory.awaits_eviction()
     }
 
     /// Returns whether the replica has been silent for so long that replies fail instead of waiting for it.

@@ -22,22 +22,22 @@ use super::{FrameHeader, HeldAnswer, PendingRequests};
 use crate::node::Node;
 use crate::peer::link::fragments::FrameWriter;
 use crate::peer::link::wire::{AnswerFrame, ForwardStatus, ResultWriter};
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::state::stats::{self, CallReport};
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
 
-/// While a link has this many bytes of unsent answers, it reads no new frames and its waiting commands do not run.
-const OUTPUT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// A link may always have this many bytes of unsent answers, however little memory the node has.
 const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
 
 /// Returns whether `bytes` of unsent answers reach the limit of one link.
 ///
-/// All incoming links together may buffer as much as all clients together. Each link gets an equal share of that.
+/// All incoming links together may buffer as much as all clients together, within the buffer budget. Each link gets an equal share of that.
 pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
     bytes >= OUTPUT_BYTES_MIN && {
         let links = node.topology.view().members().len().saturating_sub(1) * node.workers.count();
-        bytes >= (node.clients.buffer_bytes_max() / links.max(1)).min(OUTPUT_BYTES_MAX)
+        let limit = node.memory.budget.limit(BufferClass::PeerAnswers) as usize;
+        bytes >= (node.clients.buffer_bytes_max() / links.max(1)).min(limit)
     }
 }
 
@@ -69,6 +69,8 @@ pub(crate) struct DeferredReplies {
     deposed: Option<watch::Receiver<()>>,
     /// Whether the connection has ended. Waiting commands do not run after that.
     closed: Cell<bool>,
+    /// Limits the unsent answers. At the limit, the link is not read and waiting requests do not run.
+    budget: Arc<BufferBudget>,
 }
 
 impl DeferredReplies {
@@ -76,6 +78,7 @@ impl DeferredReplies {
     pub(crate) fn new(caller: NodeRef, node: &Node) -> Self {
         Self {
             caller: Some(caller),
+            budget: Arc::clone(&node.memory.budget),
             deposed: Some(node.lifecycle.deposed.subscribe()),
             ..Self::default()
         }
@@ -87,7 +90,8 @@ impl DeferredReplies {
     }
 
     fn has_room(&self) -> bool {
-        self.unsent_bytes.get() + self.ready.borrow().len() < OUTPUT_BYTES_MAX
+        let bytes = self.unsent_bytes.get() + self.ready.borrow().len();
+        (bytes as u64) < self.budget.limit(BufferClass::PeerAnswers)
     }
 
     /// Records that the connection has ended, and wakes or cancels the tasks that still work for it.
@@ -402,6 +406,8 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use super::*;
+
+    const OUTPUT_BYTES_MAX: usize = BufferClass::PeerAnswers.ceiling_bytes() as usize;
 
     #[test]
     fn a_command_ends_when_nobody_waits_for_its_answer() {

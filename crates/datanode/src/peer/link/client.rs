@@ -23,6 +23,7 @@ use super::in_flight::InFlightRequests;
 use super::reachability;
 use super::wire::{AnswerFrame, ForwardResponse, LIMITS, LinkPurpose};
 use crate::node::Node;
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 use crate::util::parse::number;
@@ -38,8 +39,6 @@ const PROBE_AFTER_SHARE: u64 = 6;
 /// The sender waits this many milliseconds beyond the deadline of a request, so that an answer sent at the deadline can still
 /// arrive.
 const ANSWER_GRACE_MS: u64 = 250;
-/// A link refuses new requests while it has this many unsent bytes.
-const OUTPUT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// An answer to a request, or the reason why no answer will come.
 pub(crate) enum LinkResponse<'a> {
@@ -90,6 +89,8 @@ pub(crate) struct PeerLink {
     /// The link fails if the other node owes an answer and is silent for this many milliseconds. A connection can break without any
     /// error.
     timeout_ms: u64,
+    /// Limits the unsent bytes. At the limit, the link takes no more requests.
+    budget: Arc<BufferBudget>,
     state: RefCell<LinkState>,
     /// This signal wakes the task of the link when there is something to send.
     wake: Signal,
@@ -151,6 +152,7 @@ impl PeerLinks {
             from: me,
             to: member.node.clone(),
             timeout_ms: node.settings.initial.peer_timeout_ms,
+            budget: Arc::clone(&node.memory.budget),
             state: RefCell::new(LinkState {
                 clock: SenderClock::new(0, clock::boot_millis()),
                 ..LinkState::default()
@@ -223,7 +225,9 @@ impl PeerLink {
         if let Some(reason) = &state.broken {
             return Err(SendError::Broken(reason.clone()));
         }
-        if state.output.len() >= OUTPUT_BYTES_MAX || state.pending.is_full() {
+        if state.output.len() as u64 >= self.budget.limit(BufferClass::PeerRequests)
+            || state.pending.is_full()
+        {
             return Err(SendError::Full(self.to.id.clone()));
         }
         let now_ms = clock::boot_millis();

@@ -15,13 +15,12 @@ use super::batch::{
     SubscriptionDelta,
 };
 use super::table::ChannelTable;
+use crate::state::buffer_budget::{BufferBudget, BufferClass};
 
 /// How long a lease lasts, from when the batch was sent whose acknowledgement grants it.
 pub(crate) const LEASE_MS: u64 = 400;
-/// Bytes of queued messages for known subscribers, above which publishers wait.
-pub(crate) const QUEUE_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Bytes of queued messages above which a redirected invalidation drops them. It comes from a third node, which cannot be made to wait.
-const REDIRECT_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// A redirected invalidation drops a queue that has this many times its limit. It comes from a third node, which cannot be made to wait.
+const REDIRECT_LIMIT_FACTOR: usize = 16;
 /// Bytes of queued speculative messages, above which further ones are dropped. They never slow a publisher.
 const SPECULATIVE_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes by which queued changes may exceed two snapshots before they are replaced by one.
@@ -73,6 +72,8 @@ pub(crate) struct PubSubPeer {
     /// How long the batch in progress has been without an acknowledgement.
     pub(crate) silent_ms: u64,
 
+    /// Limits `wanted_bytes`. At the limit, publishers wait.
+    budget: Arc<BufferBudget>,
     messages: VecDeque<QueuedMessage>,
     /// Bytes of the queued messages for known subscribers, and of the speculative ones.
     wanted_bytes: usize,
@@ -133,8 +134,8 @@ fn invalidate_all_message() -> Arc<Publication> {
 
 impl PubSubPeer {
     /// Returns the state for a new member. `has_lost`: messages for it were dropped with an earlier state.
-    pub(crate) fn new(session: u64, has_lost: bool) -> Self {
-        Self { session, has_lost, ..Self::default() }
+    pub(crate) fn new(session: u64, has_lost: bool, budget: Arc<BufferBudget>) -> Self {
+        Self { session, has_lost, budget, ..Self::default() }
     }
 
     /// Queues a message if the peer may have subscribers for it. Returns the number of those that are known.
@@ -151,7 +152,9 @@ impl PubSubPeer {
         {
             return 0;
         }
-        if message.audience == DeliveryScope::Redirect && self.wanted_bytes > REDIRECT_BYTES_MAX {
+        if message.audience == DeliveryScope::Redirect
+            && self.wanted_bytes > REDIRECT_LIMIT_FACTOR * self.queue_bytes_max()
+        {
             self.drop_messages();
         }
         let message = Arc::clone(message);
@@ -261,7 +264,16 @@ impl PubSubPeer {
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.wanted_bytes > QUEUE_BYTES_MAX
+        self.wanted_bytes > self.queue_bytes_max()
+    }
+
+    /// Returns the bytes of the queued messages for known subscribers.
+    pub(super) fn queue_bytes(&self) -> usize {
+        self.wanted_bytes
+    }
+
+    fn queue_bytes_max(&self) -> usize {
+        self.budget.limit(BufferClass::PeerMessages) as usize
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

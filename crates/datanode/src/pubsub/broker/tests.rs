@@ -7,12 +7,14 @@ use annulet_ring::{Epoch, Incarnation, NodeId, Slot, SlotSet};
 use annulet_store::DbKind;
 use bytes::BytesMut;
 
-use super::peer::{QUEUE_BYTES_MAX, SILENCE_TIMEOUT_MS};
+use super::peer::SILENCE_TIMEOUT_MS;
 use super::tracking::{ChangedKey, TrackingLimits};
 use super::*;
 use crate::peer::wire::LIMITS;
+use crate::state::buffer_budget::BufferClass;
 use crate::tests::member::{Member, decision};
 
+const QUEUE_BYTES_MAX: usize = BufferClass::PeerMessages.ceiling_bytes() as usize;
 /// A time at which every lease has expired.
 const MUCH_LATER_MS: u64 = u64::MAX / 2;
 

@@ -185,9 +185,10 @@ impl TransactionState {
             Err(error) => return self.reject(connection, Some(request.spec), &error),
         };
         let bytes = queue.bytes + queued.memory_bytes();
-        if bytes > BYTES_MAX {
+        let bytes_max = BYTES_MAX.min(self.shared.node.memory.budget.request_bytes_max() as usize);
+        if bytes > bytes_max {
             let text = format!(
-                "ERR the commands of a transaction may take at most {BYTES_MAX} bytes of memory"
+                "ERR the commands of a transaction may take at most {bytes_max} bytes of memory; use smaller transactions"
             );
             return self.reject(connection, Some(request.spec), &Error::Other(text));
         }
@@ -265,6 +266,8 @@ async fn finish(
     let reply = &mut Reply::new(out, version);
     reply.array(queue.commands.len());
     let mut keyless_bytes = 0;
+    let keyless_bytes_max =
+        KEYLESS_REPLIES_BYTES_MAX.min(shared.node.memory.budget.command_bytes_max() as usize);
     for queued in queue.commands {
         match queued {
             QueuedCommand::Keys { .. } => reply.raw(&replies.next().unwrap_or_default()),
@@ -279,7 +282,7 @@ async fn finish(
                     // UNWATCH has no effect inside a transaction.
                     Run::Transaction(_) => Ok(BytesMut::from("+OK\r\n")),
                     Run::Keys(_) => Err(no_script()),
-                    _ if keyless_bytes > KEYLESS_REPLIES_BYTES_MAX => {
+                    _ if keyless_bytes > keyless_bytes_max => {
                         let text =
                             "ERR not run: the replies of the transaction take too much memory";
                         Err(Error::Other(text.to_owned()))

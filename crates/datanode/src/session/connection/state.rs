@@ -314,7 +314,8 @@ impl ConnectionState {
     ) -> bool {
         let bytes = self.order.borrow().bytes();
         self.waiting() < commands_max
-            && (bytes == 0 || bytes_fit(bytes) && self.node.stats.has_room_to_wait())
+            && (bytes == 0
+                || bytes_fit(bytes) && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
 
     fn waiting(&self) -> usize {

@@ -4,13 +4,14 @@
 //! replies have a higher limit of their own.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_net::clock;
 
 use super::{Client, ClientBuffers, Clients, STUCK_MS};
 use crate::state::stats;
 
-/// Protected replies, without the largest, may take this many times the limit for all buffers.
+/// Protected replies, without the largest, may take this many times the limit for all buffers, within the buffer budget.
 const LIMIT_FACTOR: usize = 4;
 /// The reply to a read loses its protection when the client has taken nothing of it for this long, in milliseconds.
 const STALLED_READ_MS: u64 = 5000;
@@ -29,6 +30,17 @@ pub(crate) struct BufferUsage {
 }
 
 impl Clients {
+    /// Returns the bytes of the protected replies of all clients.
+    pub(crate) fn protected_bytes(&self) -> u64 {
+        stats::get(&self.protected_bytes)
+    }
+
+    /// Returns the limit in bytes for all protected replies but the largest.
+    pub(crate) fn protected_bytes_max(&self) -> usize {
+        let bytes = self.buffer_bytes_max().saturating_mul(LIMIT_FACTOR);
+        bytes.min(self.protected_budget_bytes.load(Relaxed))
+    }
+
     /// Returns how many bytes of a connection are protected after a new measurement.
     pub(super) fn bytes_to_protect(&self, before: &ClientBuffers, usage: BufferUsage) -> usize {
         let limit = self.buffer_bytes_max();
@@ -43,7 +55,7 @@ impl Clients {
         let limit = self.buffer_bytes_max();
         while stats::get(&self.protected_bytes) > 0
             && self.buffer_bytes() > limit as u64
-            && let Some(client) = self.protected_victim(limit.saturating_mul(LIMIT_FACTOR))
+            && let Some(client) = self.protected_victim(self.protected_bytes_max())
             && self.evict_and_log(&client, limit)
         {}
     }

@@ -7,13 +7,12 @@ use annulet_ring::{Slot, SlotSet};
 
 use super::error::ExportError;
 use crate::node::Node;
+use crate::state::buffer_budget::BufferClass;
 use crate::state::lifecycle::DrainState;
 use crate::state::slots::paused::WritePause;
 
 /// Bytes that writes may add to a batch before it has sent anything.
 const BURST_BYTES: u64 = 4 * 1024 * 1024;
-/// Bytes in the logs of a batch above which writes wait. The store drops a log of twice this size.
-const LOG_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
 /// Pauses and resumes writes to the slots of one batch. Dropping it resumes all.
 pub(super) struct Backpressure<'a> {
@@ -58,7 +57,9 @@ impl<'a> Backpressure<'a> {
             }
             added_bytes += writes.added_bytes;
         }
-        let is_behind = added_bytes > BURST_BYTES + sent_bytes / 2 || log_bytes > LOG_BYTES_MAX;
+        // The store drops the log of a slot at twice the ceiling of this limit.
+        let log_bytes_max = node.memory.budget.limit(BufferClass::ExportBacklog);
+        let is_behind = added_bytes > BURST_BYTES + sent_bytes / 2 || log_bytes > log_bytes_max;
         let mean_bytes = added_bytes / self.slots.len().max(1) as u64;
         for writes in &mut self.slots {
             if writes.stays_paused || is_behind && writes.added_bytes >= mean_bytes {

@@ -25,8 +25,6 @@ const TICK: Duration = Duration::from_millis(100);
 const SYNC_DELAY_MS: u64 = 900;
 /// With `everysec`: replies wait while a record has been unsynced for this long, in milliseconds. That bounds the loss on a slow disk.
 const UNSYNCED_MS_MAX: u64 = 1_800;
-/// Bytes after which a sync begins with any policy, since they are kept in memory until then.
-const SYNC_AFTER_BYTES: u64 = 8 * 1024 * 1024;
 /// For how long after a step, or after the start of a sync that is still under way, other threads may write, in milliseconds.
 const INLINE_WINDOW_MS: u64 = 150;
 /// Bytes that other threads may write between two steps. Less than is preallocated.
@@ -184,7 +182,7 @@ impl Writer<'_> {
         if self.syncs.background.is_none()
             && self.syncs.begun < self.log.position()
             && (policy == FsyncPolicy::EverySecond && now_ms >= since_ms + SYNC_DELAY_MS
-                || self.log.position() - self.log.synced() >= SYNC_AFTER_BYTES
+                || self.log.position() - self.log.synced() >= self.queue.sync_after_bytes()
                 || self.queue.is_sync_requested_after(self.log.synced()))
         {
             let sync = self.log.begin_sync();

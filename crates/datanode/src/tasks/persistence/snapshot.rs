@@ -17,6 +17,7 @@ use super::error::PersistenceError;
 use super::log_writer::Rotation;
 use crate::durability::persistence::Persistence;
 use crate::node::Node;
+use crate::state::buffer_budget::BufferClass;
 use crate::state::lock_time::measured;
 use crate::state::slots::SlotLock;
 
@@ -32,8 +33,8 @@ const POLLS_UNTIL_WARNING: u64 = 2_000;
 const CHUNK_BYTES: usize = 128 * 1024;
 /// Bytes of log below which a nearly full disk is no reason for a compaction.
 const LOG_BYTES_MIN: u64 = 1024 * 1024;
-/// Bytes of changes that wait behind a large value of a slot, above which writes pause. The export would overflow at twice as many.
-const EXPORT_BACKLOG_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The most bytes by which a chunk grows while changes wait behind a large value of its slot.
+const CATCH_UP_BYTES_MAX: usize = 1024 * 1024;
 
 /// Writes a snapshot whenever one is requested or the log has grown, until the node stops.
 pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
@@ -251,7 +252,9 @@ impl Snapshot<'_> {
                 node,
                 match step {
                     SlotStep::More { backlog_bytes }
-                        if has_overflowed || backlog_bytes >= EXPORT_BACKLOG_BYTES_MAX =>
+                        if has_overflowed
+                            || backlog_bytes as u64
+                                >= node.memory.budget.limit(BufferClass::ExportBacklog) =>
                     {
                         0
                     }
@@ -309,7 +312,7 @@ impl Snapshot<'_> {
         let progress = match export_id {
             None => Ok(ExportProgress::UpToDate),
             Some(_) => entries.export_chunk(
-                CHUNK_BYTES + entries.log_bytes().min(EXPORT_BACKLOG_BYTES_MAX / 16),
+                CHUNK_BYTES + entries.log_bytes().min(CATCH_UP_BYTES_MAX),
                 &mut self.effects,
                 &mut self.spilled,
             ),

@@ -13,9 +13,9 @@ use crate::durability::replica::NO_SEQUENCE;
 use crate::durability::replication::record::{Attach, Changes, Record, RecordBody};
 use crate::node::Node;
 use crate::reconfiguration::assignment;
+use crate::state::buffer_budget::BufferClass;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::OffloadedCall;
-use crate::util::lazy_free;
 
 /// Effects of more bytes are applied on a background thread, with the slot checked out.
 const SHORT_EFFECTS_BYTES_MAX: usize = 512 * 1024;
@@ -115,7 +115,7 @@ impl Applier {
             RecordAction::Duplicate if ![NO_SEQUENCE, CHECKED_OUT].contains(&sequence) => {
                 // The tail of another replica has overtaken it, and may have begun after a record that changes nothing.
                 if changes.effects.is_empty() {
-                    node.durability.dedup.insert(slot, changes.annotation, self.now_ms);
+                    record_request(node, slot, changes.annotation, self.now_ms);
                 }
                 return Ok(());
             }
@@ -149,7 +149,7 @@ impl Applier {
             }
             applied
         };
-        let dedup = || node.durability.dedup.insert(slot, changes.annotation, self.now_ms);
+        let dedup = || record_request(node, slot, changes.annotation, self.now_ms);
         let is_valid = applied.is_ok() && (changes.annotation.is_empty() || dedup().is_some());
         if !is_valid {
             tracing::error!(%slot, "the replica has diverged from its owner, and is dropped");
@@ -160,10 +160,16 @@ impl Applier {
         if guard.has_garbage() {
             let garbage = guard.take_garbage();
             drop(guard);
-            lazy_free::free_large(garbage);
+            node.memory.free_large(garbage);
         }
         is_valid.then_some(()).ok_or(ApplyError::Diverged)
     }
+}
+
+/// Stores the deduplication record in the annotation of a change record. Returns `None` if it is malformed.
+fn record_request(node: &Node, slot: Slot, annotation: &[u8], now_ms: u64) -> Option<()> {
+    let bytes_max = node.memory.budget.limit(BufferClass::Deduplication);
+    node.durability.dedup.insert(slot, annotation, now_ms, bytes_max)
 }
 
 /// Begins to follow a new term of a slot.
@@ -186,7 +192,7 @@ fn begin_term(
         log.begin_term(slot, term, sequence);
     }
     drop(guard);
-    lazy_free::free_large(dropped.into_iter().collect());
+    node.memory.free_large(dropped.into_iter().collect());
     if was_owner && !effects.is_empty() {
         node.slots.changed();
         node.pubsub.release_messages();
