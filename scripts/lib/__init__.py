@@ -4,6 +4,8 @@ resp        the Redis protocol
 processes   starting programs, measuring them, and stopping them whatever happens
 programs    where annulet, Valkey, Redis and HAProxy come from
 servers     a cluster of annulet, and single servers
+cgroups     memory limits like those of a container
+fill        keys that make a node full
 browser     headless Chromium
 
 Each subpackage belongs to the script of its name.

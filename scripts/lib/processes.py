@@ -11,6 +11,7 @@ import subprocess
 import tempfile
 
 from . import Failed, wait_until
+from .cgroups import MemoryCgroup
 
 START_TIMEOUT_S = 120
 # How much of the output of a failed program is shown.
@@ -64,6 +65,7 @@ class Processes:
 
     def __enter__(self):
         self._running = []
+        self._cgroups = []
         self._scratch = tempfile.mkdtemp(prefix="annulet-")
         # `kill` and a closed terminal end in the same clean-up as Ctrl-C.
         self._handlers = {number: signal.signal(number, signal.default_int_handler) for number in STOP_SIGNALS}
@@ -74,6 +76,8 @@ class Processes:
         for number in STOP_SIGNALS:
             signal.signal(number, signal.SIG_IGN)
         self.stop_all()
+        for cgroup in self._cgroups:
+            cgroup.remove()
         shutil.rmtree(self._scratch, ignore_errors=True)
         for number, handler in self._handlers.items():
             signal.signal(number, handler)
@@ -81,6 +85,11 @@ class Processes:
     def folder(self):
         """A new empty folder."""
         return pathlib.Path(tempfile.mkdtemp(dir=self._scratch))
+
+    def cgroup(self, limit_bytes):
+        """A new `MemoryCgroup`, which is removed at the end."""
+        self._cgroups.append(MemoryCgroup(limit_bytes))
+        return self._cgroups[-1]
 
     def start(self, argv, port=None, **options):
         """Starts a `Process`; with a port, waits until it accepts connections there."""

@@ -16,11 +16,12 @@ class Cluster:
     """A NameNode and DataNodes with `threads` workers each, as separate processes.
 
     `nodes` has the DataNodes that were not drained, by sharded port, oldest first; `processes` has all that were started.
-    DataNodes get the variables of `env`, and run under the command `wrapper`.
+    DataNodes get the variables of `env`, and run under the command `wrapper`. With `container_bytes`, each has a cgroup with that memory limit.
     """
 
-    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1, namenode_flags=()):
+    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1, namenode_flags=(), container_bytes=None):
         self._processes, self._annulet, self._cores, self._env = processes, annulet, cores, env or {}
+        self._container_bytes = container_bytes
         port = free_port()
         self.address = f"127.0.0.1:{port}"
         self._datanode = [*wrapper, annulet, "datanode", "--namenode", self.address, "--threads", threads]
@@ -39,7 +40,8 @@ class Cluster:
     def start_node(self, port=None, env=None):
         """Starts a DataNode and returns its sharded port, which may not be open yet."""
         port = port or free_node_ports()[0]
-        argv = [*self._datanode, "--listen", f"127.0.0.1:{port}"]
+        container = self._processes.cgroup(self._container_bytes).wrapper if self._container_bytes else ()
+        argv = [*container, *self._datanode, "--listen", f"127.0.0.1:{port}"]
         self.nodes[port] = self._processes.start(argv, cores=self._cores, env={**self._env, **(env or {})})
         self.processes.append(self.nodes[port])
         return port

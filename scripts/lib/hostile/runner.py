@@ -7,7 +7,7 @@ import re
 import signal
 import time
 
-from .. import Failed, wait_until
+from .. import Failed, fill, wait_until
 from ..resp import SLOTS, Connection
 from ..servers import Cluster
 from . import attackers, checked_load
@@ -39,10 +39,16 @@ class Runner:
         os.environ.update(ANNULET_SECRET=SECRET, ANNULET_DATANODE__REQUIREPASS=PASSWORD.decode(),
                           ANNULET_DATANODE__MAXMEMORY=f"{options.memory_mib}mb")
         self.peak_max = options.memory_mib * 11 // 10 + EMPTY_NODE_MIB
+        if options.container_mib:
+            os.environ.update(fill.FULL_NODE_ENV)
+            self.peak_max = options.container_mib
 
     def run(self):
         """The exit code."""
-        self.cluster = Cluster(self.processes, self.options.annulet, NODES)
+        container_bytes = (self.options.container_mib or 0) << 20
+        self.cluster = Cluster(self.processes, self.options.annulet, NODES, container_bytes=container_bytes)
+        if container_bytes:
+            fill.fill(authenticate(Connection(port)) for port in self.cluster.nodes)
         self.members = {row["pid"]: row for row in self.ask_nodes()}
         self.pids = {process.pid: process for process in self.cluster.processes}
         self.shared = SharedState(NODES, self.options.wait_ms / 1000)
@@ -254,8 +260,9 @@ class Runner:
         for kind, (count, first) in self.faults.items():
             print(f"hostile: {count} x {kind}; first: {first}")
         kinds = "" if len(self.options.only) == len(attackers.KINDS) else f" --only {','.join(self.options.only)}"
+        container = f" --container-mib {self.options.container_mib}" if self.options.container_mib else ""
         print(f"hostile: {'FAILED' if self.faults else 'no fault'}; again: scripts/hostile --seed {self.options.seed} "
-              f"--seconds {self.options.seconds:.0f}{kinds}")
+              f"--seconds {self.options.seconds:.0f}{kinds}{container}")
         return 1 if self.faults else 0
 
 

@@ -19,12 +19,12 @@ FREEZER_SCRIPT = 'trap "" INT TERM HUP PIPE; fsfreeze --freeze "$0" || exit; ech
 class Disk:
     """An ext4 file system in an image file, mounted at the folder `path`."""
 
-    def __init__(self, path):
+    def __init__(self, path, image_bytes=IMAGE_BYTES):
         self._path = path
         self._image = path.with_suffix(".img")
         self._freezer = None
         with open(self._image, "wb") as image:
-            image.truncate(IMAGE_BYTES)
+            image.truncate(image_bytes)
         run([programs.installed("mkfs.ext4", "e2fsprogs"), "-q", "-E", "lazy_journal_init=1", self._image])
         try:
             self._mount()
@@ -53,8 +53,12 @@ class Disk:
             fcntl.ioctl(folder, EXT4_IOC_SHUTDOWN, struct.pack("I", EXT4_GOING_FLAGS_NOLOGFLUSH))
         finally:
             os.close(folder)
-        run(["umount", self._path])
+        self.unmount()
         self._mount()
+
+    def unmount(self):
+        """Unmounts the file system. No process may have a file open."""
+        run(["umount", self._path])
 
     def _mount(self):
         run(["mount", "--options", "loop,noinit_itable", self._image, self._path])

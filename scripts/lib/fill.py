@@ -1,0 +1,36 @@
+"""Fills DataNodes with keys that expire. Under the policy volatile-lru, a full node evicts only these keys."""
+import itertools
+
+from . import require
+
+BATCH_BYTES = 2 << 20
+TIME_TO_LIVE_S = 3600
+# The settings of such nodes. 70 % is what "auto" means for a node that has its container to itself.
+FULL_NODE_ENV = {"ANNULET_DATANODE__MAXMEMORY": "70%", "ANNULET_DATANODE__MAXMEMORY_POLICY": "volatile-lru"}
+_numbers = itertools.count()
+
+
+def set_requests(value_bytes, count):
+    """Encoded requests that set `count` new keys."""
+    rest = b"\r\n$%d\r\n%s\r\n$2\r\nEX\r\n$4\r\n%d\r\n" % (value_bytes, b"x" * value_bytes, TIME_TO_LIVE_S)
+    return b"".join([b"*5\r\n$3\r\nSET\r\n$15\r\nfill:%010d%s" % (next(_numbers), rest) for _ in range(count)])
+
+
+def write(connection, value_bytes, total_bytes):
+    """Sets new keys whose values take `total_bytes` together."""
+    count = max(1, BATCH_BYTES // value_bytes)
+    for _ in range(-(-total_bytes // (count * value_bytes))):
+        connection.socket.sendall(set_requests(value_bytes, count))
+        for _ in range(count):
+            reply = connection.file.readline()
+            require(reply == b"+OK\r\n", f"a SET of {value_bytes} bytes on port {connection.port} was answered {reply!r}")
+
+
+def fill(connections, value_bytes=10_000):
+    """Writes until the node of each connection is full."""
+    for connection in connections:
+        while True:
+            memory = connection.info("memory")
+            if int(memory["used_memory_dataset"]) > int(memory["maxmemory"]) * 0.93 or connection.info("stats")["evicted_keys"] != "0":
+                break
+            write(connection, value_bytes, 8 * BATCH_BYTES)
