@@ -219,3 +219,48 @@ async fn the_close_of_a_blocked_client_is_seen_behind_a_long_pipeline_while_buff
     other.send(&request(&["LLEN", "b"])).await;
     other.receives(b"+OK\r\n:1\r\n:1\r\n").await;
 }
+
+/// Returns a member whose buffer budget is the smallest, 16 MiB.
+fn member_in_a_small_container() -> Member {
+    let member = Member::new();
+    member.thaw();
+    member.node.memory.set_budget(64 << 20, 0);
+    member
+}
+
+#[tokio::test]
+async fn a_request_beyond_the_buffer_budget_is_refused_before_it_has_arrived() {
+    let member = member_in_a_small_container();
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["SET", "b", &"x".repeat(1_600_000)])).await;
+    client.receives(b"+OK\r\n").await;
+    client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1700000\r\n").await;
+    client.receives(b"-ERR the request is larger than 1677721 bytes.").await;
+}
+
+#[tokio::test]
+async fn commands_beyond_the_buffer_budget_fail_and_change_nothing() {
+    let member = member_in_a_small_container();
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["SETRANGE", "b", "999999", "x"])).await;
+    client.receives(b":1000000\r\n").await;
+    let too_long = "-ERR the string would be longer than 1677721 bytes.";
+    let large_reply =
+        "local b = redis.call('GET', KEYS[1]) redis.call('DEL', KEYS[1]) return {b, b, b, b}";
+    let large_string = "redis.call('DEL', KEYS[1]) return #string.rep('x', 4e6)";
+    let many_reads = [&["MGET"], &["b"; 1001][..]].concat();
+    let cases: [(&[&str], &str); 5] = [
+        (&["SETRANGE", "b", "1700000", "x"], too_long),
+        (&["APPEND", "b", &"x".repeat(700_000)], too_long),
+        (&many_reads, "-ERR the reply is larger"),
+        (&["EVAL", large_reply, "1", "b"], "-ERR "),
+        (&["EVAL", large_string, "1", "b"], "-ERR not enough memory"),
+    ];
+    for (words, error) in cases {
+        let mut refused = Wire::to(&member.client).await;
+        refused.send(&request(words)).await;
+        refused.receives(error.as_bytes()).await;
+        client.send(&request(&["STRLEN", "b"])).await;
+        client.receives(b":1000000\r\n").await;
+    }
+}
