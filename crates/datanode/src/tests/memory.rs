@@ -2,6 +2,7 @@
 
 use annulet_store::{Db, DbKind, UnixMillis};
 
+use super::member::until;
 use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
@@ -263,4 +264,21 @@ async fn commands_beyond_the_buffer_budget_fail_and_change_nothing() {
         client.send(&request(&["STRLEN", "b"])).await;
         client.receives(b":1000000\r\n").await;
     }
+}
+
+#[tokio::test]
+async fn the_waiting_commands_of_an_evicted_client_are_freed_at_once() {
+    // No timer retries the command during the test.
+    let member = Member::with(Config { forward_timeout_ms: 600_000, ..Config::default() });
+    let clients = &member.node.clients;
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["SET", "a", &"x".repeat(10_000)])).await;
+    member.waits(1).await;
+    clients.follow_budget(&member.node.memory.budget, 1000);
+    until("the client is evicted", || {
+        clients.keep_to_limit();
+        clients.evicted() == 1
+    })
+    .await;
+    member.waits(0).await;
 }

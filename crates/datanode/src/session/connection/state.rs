@@ -164,6 +164,7 @@ impl ConnectionState {
         self.cancel_wait();
         self.closing.is_abandoned.set(true);
         self.closing.abandoned.notify_waiters();
+        self.routing.stalled.raise();
     }
 
     /// Returns whether the connection has ended.

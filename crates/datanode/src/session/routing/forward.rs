@@ -86,9 +86,12 @@ fn change(node: &Node) -> u64 {
 async fn retry(shared: Rc<ConnectionState>) {
     let mut changes = shared.node.slots.changes();
     let mut tried_ms = clock::boot_millis();
+    let mut has_seen_end = false;
     while let Some(until) = next_try(&shared, tried_ms + RETRY_PAUSE_MS) {
         let now = *changes.borrow_and_update();
-        if now == shared.routing.tried_at_change.get() && clock::boot_millis() < until {
+        // The next try drops the commands of a connection that has ended. It must not be delayed: no limit counts their memory any more.
+        let has_just_ended = shared.is_abandoned() && !std::mem::replace(&mut has_seen_end, true);
+        if !has_just_ended && now == shared.routing.tried_at_change.get() && clock::boot_millis() < until {
             tokio::select! {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(notify::until(until)) => {}
