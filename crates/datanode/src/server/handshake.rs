@@ -246,7 +246,7 @@ fn answer(
     out: &mut BytesMut,
 ) -> Result<Option<PeerGreeting>, PeerPortError> {
     if let Some(heard) = handshake.handle_frame(args, out) {
-        return heard.map(|()| None).map_err(PeerPortError::Refused);
+        return heard.map(|()| None).map_err(|error| PeerPortError::Refused(error.to_string()));
     }
     if args.name() == b"PROBE" {
         answer_probe(node, out);

@@ -1,32 +1,24 @@
 //! Decides how a request runs: at once, in the queues of its slots, or as a barrier.
 
 use annulet_commands::{
-    CrossDbTransfer, DenialContext, Flags, Group, Mode, NodeCommand, Run, Session, Spec,
-    Transaction, exec_abort, with_permissions,
+    DenialContext, Flags, Group, NodeCommand, Run, Session, Spec, Transaction, with_permissions,
 };
-use annulet_resp::{Error, Reply, reply_too_large};
+use annulet_resp::Error;
 use annulet_ring::Slot;
-use annulet_store::UnixMillis;
-use smallvec::SmallVec;
 
 use super::commands::monitor::MonitorFeed;
 use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
 use super::commands::transaction::TransactionState;
 use super::commands::{
-    acl, blocking, client_pause, cross_db_move, info, keyless, local, monitor, persistence, scan,
-    scatter_gather, scripts, subscriptions, tracking, transaction, wait,
+    acl, blocking, client_pause, cross_db_move, keyless, local, monitor, scan, scatter_gather,
+    scripts, subscriptions, tracking, transaction,
 };
 use super::connection::Connection;
 use super::connection::request::{BatchFlow, Request};
 use super::routing::{chunked, start};
-use crate::exec::accounting::{RequestArgs, record};
-use crate::exec::call::{Call, slots_of};
-use crate::exec::run;
-use crate::gated::Hold;
+use crate::exec::call::slots_of;
 use crate::node::Node;
-use crate::state::slots::fence::NOT_FORWARDED;
-use crate::state::stats::CallReport;
 
 /// Dispatches the requests of one connection. It owns the state of the features that change how a request runs.
 #[derive(Default)]

@@ -5,6 +5,7 @@
 use std::io;
 use std::time::Duration;
 
+use annulet_net::secret::HandshakeError;
 use annulet_resp::ProtocolError;
 use annulet_ring::{NodeId, NodeRef};
 
@@ -23,7 +24,7 @@ pub(crate) enum ConnectError {
     TlsRequired,
     /// One of the two nodes has not proved that it knows the cluster secret.
     #[error("{0}")]
-    Secret(String),
+    Secret(HandshakeError),
     #[error("it closed the connection during the handshake")]
     Closed,
     #[error("malformed handshake")]

@@ -1,18 +1,12 @@
 //! Checks the permissions of a connection's user, and runs ACL LOAD and ACL SAVE.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
-use annulet_commands::{
-    AclFileAction, CommandTable, DenialContext, Flags, Spec, UnblockMode, User, with_permissions,
-};
+use annulet_commands::{AclFileAction, CommandTable, DenialContext, Flags, Spec};
 use annulet_net::task;
-use annulet_resp::{Args, Error, OwnedArgs};
+use annulet_resp::{Args, Error};
 
 use crate::node::Node;
 use crate::reconfiguration::settings::ConfigChange;
 use crate::session::connection::Connection;
-use crate::session::connection::request::Request;
 use crate::state::acl;
 
 /// Checks that the client has authenticated, and that its user may run a request. A denial is added to the ACL log with

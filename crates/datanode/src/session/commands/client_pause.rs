@@ -4,12 +4,11 @@
 //! each connection confirms that generation as soon as its earlier writes have finished. CLIENT PAUSE replies only when all
 //! connections have confirmed, so no write completes after that reply.
 
-use std::rc::Rc;
 use std::time::Duration;
 
 use annulet_cluster::settings::CLIENT_PAUSE;
 use annulet_commands::{
-    ClientPause, Flags, Mode, NodeCommand, PubSub, Run, ScriptSource, Spec, Transaction, is_fcall,
+    ClientPause, Flags, Mode, NodeCommand, Run, ScriptSource, Spec, Transaction, is_fcall,
 };
 use annulet_net::clock;
 use annulet_resp::{Args, Error};

@@ -1,10 +1,9 @@
 //! Runs INFO on the unsharded port. There its keyspace section lists all databases, so their owners are asked for the numbers of
 //! keys.
 
-use std::rc::Rc;
 use std::time::Duration;
 
-use annulet_commands::{Mode, Spec, is_info_section_wanted};
+use annulet_commands::{Mode, is_info_section_wanted};
 use annulet_net::clock;
 use annulet_resp::{Args, Reply, Version};
 use bytes::BytesMut;
@@ -14,8 +13,6 @@ use crate::info::metrics::{KEYSPACE, MetricsSnapshot};
 use crate::info::server_view::host_and_port;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::peer::requests::CountDatabases;
-use crate::session::barrier;
-use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 
 /// INFO waits at most this many milliseconds for other nodes, and then leaves their databases out. It does not fail, because

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{Mode, SaveAction, Spec};
+use annulet_commands::{Mode, SaveAction};
 use annulet_resp::{Error, Reply, Version};
 use bytes::BytesMut;
 

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_commands::{FunctionChange, KillOutcome, ScriptSource, Sha1, Spec, compile_script};
+use annulet_commands::{KillOutcome, ScriptSource, Sha1, Spec, compile_script};
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Error, Reply, Version};
 use bytes::BytesMut;
 
-use super::{functions, local};
+use super::local;
 use crate::node::Node;
 use crate::peer::scripts::{self, FlushScripts, KillScripts, ScriptText, StoreScript};
 use crate::session::connection::request::Request;

@@ -1,7 +1,6 @@
 //! Runs the pub/sub commands, and keeps the subscriptions of a connection.
 
 use std::collections::BTreeSet;
-use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_commands::{
@@ -12,11 +11,10 @@ use bytes::BytesMut;
 
 use crate::exec::call::slots_of;
 use crate::node::Node;
-use crate::pubsub::broker::{Mailbox, PubSubBroker};
+use crate::pubsub::broker::Mailbox;
 use crate::session::barrier;
 use crate::session::connection::Connection;
 use crate::session::connection::request::{BatchFlow, Request};
-use crate::session::connection::state::ConnectionState;
 use crate::state::clients::Client;
 use crate::util::time_slice::TimeSlice;
 

@@ -13,7 +13,6 @@ use std::time::Duration;
 
 use annulet_commands::{Flags, NodeCommand, Run, Session, Spec, TrackingOptions, Transaction};
 use annulet_resp::{Args, Reply, Version};
-use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::blocking;

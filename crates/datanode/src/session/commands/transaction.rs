@@ -7,28 +7,19 @@
 //! The commands without keys run on this node afterwards, and only if the request has run. A transaction that is aborted
 //! therefore has no effect.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use annulet_commands::{
-    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, FunctionChange, Group, Mode,
-    NodeCommand, PubSub, Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart,
-    check_in_transaction, check_nested_flushall, cross_database_error, exec_abort, is_fcall,
-    is_script_flush, no_script, resolve, with_permissions,
-};
-use annulet_resp::{Args, Error, OwnedArgs, Reply, Version, write_request};
-use annulet_ring::Slot;
+use annulet_commands::{Group, NodeCommand, Run, Spec, Transaction, exec_abort, no_script};
+use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
 use super::keyless::Placement;
 use super::transaction_queue::{PARTS, QueuedCommand, TransactionQueue, queued};
-use super::transaction_split::SplitCommand;
 use super::watch::WatchRegistration;
-use super::{info, keyless, monitor, scripts, watch};
+use super::{keyless, monitor, watch};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, slots_of};
 use crate::node::Node;
-use crate::peer::wire::parse_request;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::Connection;
@@ -38,7 +29,6 @@ use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split, start};
 use crate::state::stats::CallReport;
-use crate::state::stats::monitored_calls::MonitoredCall;
 
 /// The queued commands of a transaction may take at most this many bytes, because they have to fit into one frame between nodes.
 /// They also count towards `maxmemory-clients`.
@@ -185,7 +175,8 @@ impl TransactionState {
             Err(error) => return self.reject(connection, Some(request.spec), &error),
         };
         let bytes = queue.bytes + queued.memory_bytes();
-        let bytes_max = BYTES_MAX.min(self.shared.node.memory.budget.request_bytes_max() as usize);
+        let bytes_max =
+            BYTES_MAX.min(connection.shared.node.memory.budget.request_bytes_max() as usize);
         if bytes > bytes_max {
             let text = format!(
                 "ERR the commands of a transaction may take at most {bytes_max} bytes of memory; use smaller transactions"

@@ -1,34 +1,24 @@
 //! The commands that a client has queued since MULTI, and the single request that EXEC makes of them.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
 
 use annulet_commands::{
     CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, Flags, FunctionChange, Group, Mode,
-    NodeCommand, PubSub, Run, ScriptSource, Session, Sha1, Spec, Transaction, TransactionPart,
+    NodeCommand, PubSub, Run, ScriptSource, Session, Sha1, Spec, TransactionPart,
     check_in_transaction, check_nested_flushall, cross_database_error, exec_abort, is_fcall,
-    is_script_flush, no_script, resolve, with_permissions,
+    is_script_flush, resolve, with_permissions,
 };
-use annulet_resp::{Args, Error, OwnedArgs, Reply, Version, write_request};
+use annulet_resp::{Args, Error, OwnedArgs, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::transaction_split::SplitCommand;
 use super::watch::WatchRegistration;
-use crate::exec::accounting::RequestArgs;
-use crate::exec::call::{RequestHead, slots_of};
+use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::peer::wire::parse_request;
-use crate::session::barrier;
-use crate::session::barrier::BarrierCommand;
-use crate::session::connection::Connection;
-use crate::session::connection::request::{BatchFlow, Request};
+use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
-use crate::session::routing::merge::MergedReply;
-use crate::session::routing::split::SplitRequest;
-use crate::session::routing::{chunked, split, start};
-use crate::state::stats::CallReport;
-use crate::state::stats::monitored_calls::MonitoredCall;
 
 /// Each script of a transaction carries a copy of the user's permissions. All copies together may take at most this many bytes.
 const PERMISSIONS_BYTES_MAX: usize = 32 * 1024 * 1024;

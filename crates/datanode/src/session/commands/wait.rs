@@ -1,20 +1,12 @@
 //! Runs WAIT and WAITAOF. Both ask the nodes of the slots that the connection has written to how many copies of those writes
 //! exist.
 
-use std::cell::Cell;
-use std::rc::Rc;
-
-use annulet_commands::{Group, Run};
 use annulet_net::clock;
 use annulet_resp::{Args, Reply, Version};
-use annulet_ring::{NodeRef, Slot, SlotSet};
+use annulet_ring::{NodeRef, SlotSet};
 use bytes::BytesMut;
-use smallvec::SmallVec;
 
-use super::local;
 use crate::peer::requests::{CountReplicas, DiskRequest};
-use crate::session::barrier;
-use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::connection::unconfirmed_writes::WriteTracker;
 use crate::util::notify;

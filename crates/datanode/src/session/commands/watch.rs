@@ -4,7 +4,7 @@
 //! keeps a copy of each watcher. EXEC sends the copies along, and runs only if the owner still has all of those watchers.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 

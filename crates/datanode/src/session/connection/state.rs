@@ -1,16 +1,15 @@
 //! The state that a connection's loop shares with the tasks and peer links that finish its commands.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use annulet_cluster::view::View;
 use annulet_commands::{Mode, Spec};
-use annulet_resp::{Args, Error, Version, write_request};
+use annulet_resp::Error;
 use annulet_ring::Slot;
-use annulet_store::Db;
 use bytes::BytesMut;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::failover::InDoubtRequests;
 use super::features::{
@@ -24,7 +23,7 @@ use super::unconfirmed_writes::WriteTrackers;
 use super::{Connection, routes};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
-use crate::exec::call::{RequestHead, outcome_unknown};
+use crate::exec::call::outcome_unknown;
 use crate::gated::Executed;
 use crate::node::Node;
 use crate::peer::PeerLink;

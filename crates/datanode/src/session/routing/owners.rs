@@ -4,9 +4,7 @@ use std::rc::Rc;
 
 use annulet_ring::{NodeRef, Slot};
 
-use super::forward;
 use crate::peer::PeerLink;
-use crate::peer::requests::Peers;
 use crate::session::connection::frame::Route;
 use crate::session::connection::state::ConnectionState;
 

@@ -22,7 +22,6 @@ use crate::session::connection::order::PendingCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::state::slots::fence::NOT_FORWARDED;
-use crate::state::stats::CallReport;
 
 /// Runs a command with keys at once if this node can use its slots now, and if no earlier command of the connection waits for
 /// them. Otherwise it queues the command.
