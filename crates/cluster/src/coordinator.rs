@@ -58,32 +58,30 @@ use crate::message::{ClusterId, ToNameNode};
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
-
 pub use admin_error::AdminError;
 pub use demotion::HealthTotals;
+use demotion::RelapseHistory;
 pub use durable_state::{
     DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, EpochConflict, SlotRecord,
     StoreState, StoredMember, TopologyRank, record_departure,
 };
-pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
-pub use node_losses::{LossTotals, NodeLoss};
-pub use overview::{Overview, PendingMigration};
-pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
-pub use replicas::ReplicationStatus;
-pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};
-
-use demotion::RelapseHistory;
 use empty_store::Rebuild;
+pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 use failure_detector::PendingProbes;
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
+pub use node_losses::{LossTotals, NodeLoss};
+pub use overview::{Overview, PendingMigration};
 use plan::{BootstrapState, MigrationPlan};
+pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
 use refusals::RecentRefusals;
 use registration::IdTakeover;
+pub use replicas::ReplicationStatus;
 use settings::PendingSettingsChange;
 use slot_table::SlotTable;
 use stale_store::Startup;
 use status::PendingStatusRequest;
+pub use status::{DatabaseRow, DepartedRow, MigrationProgress, NodeRow, Status};
 use step_output::StepOutput;
 
 /// The largest number of members: the number of the ring's arcs grows with its square.

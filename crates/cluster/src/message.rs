@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
-
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
 pub use refusal::Refusal;

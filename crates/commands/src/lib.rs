@@ -20,6 +20,7 @@ mod util;
 pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
 pub use annulet_resp::OwnedArgs;
 pub use annulet_scripting::{LogLevel, Sha1};
+
 pub use api::acl::script_user::{command_name, resolve_checked, with_permissions};
 pub use api::acl::{
     AclLineError, AclLog, DEFAULT_USER, Denial, DenialContext, DenialReason, User, Users,

@@ -32,6 +32,5 @@ mod locked_slots;
 pub(crate) mod offload;
 pub(crate) mod run;
 pub(crate) mod scan;
-pub(crate) mod stall;
 mod supervisor;
 pub(crate) mod wait;

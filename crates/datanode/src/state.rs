@@ -16,6 +16,7 @@ pub(crate) mod network;
 pub(crate) mod scripts;
 pub(crate) mod settings;
 pub(crate) mod slots;
+pub(crate) mod stall;
 pub(crate) mod stats;
 pub(crate) mod topology;
 pub(crate) mod workers;

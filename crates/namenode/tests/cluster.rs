@@ -14,6 +14,7 @@ use annulet_cluster::message::{ToNameNode, ToNode};
 use annulet_namenode::{Config, MemoryStore, MetaStore, NameNode, RedbStore, StoreError};
 use annulet_ring::{SLOT_COUNT, SlotSet};
 use serde_json::Value as Json;
+
 use support::{Client, FakeNode, HANG_TIMEOUT, eventually, patient_config, settled};
 
 const ANY: &str = "127.0.0.1:0";

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::{Decision, DurableState};
 use annulet_namenode::{Config, MemoryStore, MetaStore, NameNode, StoreError};
+
 use support::{Client, FakeNode, eventually, patient_config, settled};
 
 const ANY: &str = "127.0.0.1:0";

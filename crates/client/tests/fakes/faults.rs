@@ -3,8 +3,9 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::support::{FakeNode, FakeResponse, cluster_of, options, send, storing};
 use annulet_client::{Error, ReplyError};
+
+use crate::support::{FakeNode, FakeResponse, cluster_of, options, send, storing};
 
 #[tokio::test]
 async fn a_read_whose_reply_broke_off_is_repeated() {

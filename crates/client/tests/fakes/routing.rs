@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use annulet_client::{Client, Error};
+
 use crate::support::namenode::{change, whole};
 use crate::support::{
     FakeNameNode, FakeNode, FakeResponse, cluster_of, options, send, storing, until, wire,
 };
-use annulet_client::{Client, Error};
 
 /// Keys in the lower and in the upper half of the slots.
 const LOW: &str = "a{b}";

@@ -21,17 +21,15 @@ use smallvec::SmallVec;
 use crate::api::events::EventCollector;
 use crate::api::expiry::Expiry;
 use crate::util::random::Random;
-
 pub(crate) use cost::Cost;
 pub use limits::CommandLimits;
 use limits::DEFAULT_LIMITS;
 use nested::NestedState;
+pub use nested::{NestedProgress, PubSubMessage, Supervisor};
+pub use slot::SlotContext;
 use spill::LoadState;
 pub(crate) use spill::unreadable;
 pub use spill::{PromotionBudget, load_too_large};
-
-pub use nested::{NestedProgress, PubSubMessage, Supervisor};
-pub use slot::SlotContext;
 
 /// The slots that a command may use, at one moment, in one database.
 ///

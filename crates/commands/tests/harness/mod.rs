@@ -2,6 +2,9 @@
 
 pub(crate) mod words;
 
+use std::cell::RefCell;
+use std::sync::Arc;
+
 use annulet_commands::{
     AclLog, ClientSnapshot, ClusterMember, ClusterTopology, CommandTable, Context, LatencyEvent,
     LatencyHistogram, Mode, Outcome, PartialResult, Run, ScanArgs, ScanPage, ScriptCache, Server,
@@ -12,8 +15,6 @@ use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
 use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
-use std::cell::RefCell;
-use std::sync::Arc;
 
 /// One client connected to one server that owns every slot.
 pub(crate) struct Harness {

@@ -1,6 +1,7 @@
 //! The admission step: the only way for a command to reach a slot.
 
 use annulet_cluster::slot::Access;
+use annulet_cluster::slot::SlotState;
 use annulet_commands::{EventClass, Flags, Group, exec_abort};
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
@@ -8,11 +9,14 @@ use annulet_ring::Slot;
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
 use crate::durability::positions::DiskFault;
+use crate::durability::replication::ReplicaStall;
 use crate::exec::invoke::Invocation;
 use crate::memory::spill::{self, SpillRoom};
 use crate::node::Node;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::busy_error;
+use crate::state::stall::Stall;
+use crate::state::stats;
 use crate::state::stats::CallReport;
 
 /// Why a command is not admitted.
@@ -30,7 +34,12 @@ pub(super) enum Refusal {
     Disk(DiskFault),
 }
 
-const UNAVAILABLE: Refusal = Refusal::NotRun(NotRun::Unavailable);
+/// Counts a stall, and returns the refusal for it.
+#[cold]
+fn stalled(node: &Node, stall: Stall) -> Refusal {
+    stats::add(&node.stats.stalls[stall as usize], 1);
+    Refusal::NotRun(NotRun::Stalled(stall))
+}
 
 impl Refusal {
     /// Writes the error reply if the refusal is final.
@@ -86,7 +95,9 @@ pub(super) fn admit<'n, T>(
         invocation.is_out_of_memory = make_room(invocation, call, slots)?;
     }
     if node.pubsub.is_publishing_paused() && may_publish(node, call) {
-        return lock_all(node, call, slots).and(Err(UNAVAILABLE));
+        // A reason that concerns the slots comes first: the command may belong to another node.
+        drop(lock_all(node, call, slots)?);
+        return Err(stalled(node, Stall::Subscribers));
     }
     let (mut one, mut many);
     let guards = if let [slot] = *slots {
@@ -113,15 +124,18 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
     }
     match guard.companion().access(is_write) {
         Access::NotOwner => Err(Refusal::NotRun(NotRun::NotOwner)),
-        Access::Wait => Err(UNAVAILABLE),
+        Access::Wait => match guard.companion().state() {
+            SlotState::Promoting { .. } => Err(stalled(node, Stall::Promotion)),
+            _ => Err(stalled(node, Stall::Migration)),
+        },
         Access::Run if guard.is_checked_out() => {
             // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
             node.slots.busy.await_slot(slot);
             let is_final = node.slots.busy.replies_busy(slot) && !call.is_blocked;
-            Err(if is_final { Refusal::BusyScript } else { UNAVAILABLE })
+            Err(if is_final { Refusal::BusyScript } else { stalled(node, Stall::Busy) })
         }
         Access::Run if node.slots.paused.delays(slot, is_write) && !call.is_blocked => {
-            Err(UNAVAILABLE)
+            Err(stalled(node, Stall::Paused))
         }
         Access::Run
             if guard.has_change_records()
@@ -131,7 +145,11 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         }
         Access::Run if is_write && node.durability.replication.lacks_replicas(slot) => {
             // A client that is blocked already goes on waiting.
-            Err(if call.is_blocked { UNAVAILABLE } else { Refusal::NoReplicas })
+            Err(if call.is_blocked {
+                stalled(node, Stall::TooFewReplicas)
+            } else {
+                Refusal::NoReplicas
+            })
         }
         Access::Run => Ok(()),
     }
@@ -151,16 +169,18 @@ fn check_log_and_replicas(
             Some(DiskFault::Full) if call.spec.runs_other_commands() => {}
             Some(fault) if !call.is_blocked => return Err(Refusal::Disk(fault)),
             // A client that is blocked already goes on waiting.
-            Some(_) => return Err(UNAVAILABLE),
-            None if log.has_backpressure() => return Err(UNAVAILABLE),
+            Some(_) => return Err(stalled(node, Stall::DiskFault)),
+            None if log.has_backpressure() => return Err(stalled(node, Stall::LogBacklog)),
             None => {}
         }
     }
-    match guard.is_replicated()
-        && node.durability.replication.stall_reason(guard.slot(), is_write).is_some()
-    {
-        true => Err(UNAVAILABLE),
-        false => Ok(()),
+    if !guard.is_replicated() {
+        return Ok(());
+    }
+    match node.durability.replication.stall_reason(guard.slot(), is_write) {
+        None => Ok(()),
+        Some(ReplicaStall::Backpressure) => Err(stalled(node, Stall::ReplicaBacklog)),
+        Some(ReplicaStall::Unresponsive) => Err(stalled(node, Stall::ReplicaUnresponsive)),
     }
 }
 
@@ -172,16 +192,19 @@ fn lock_all<'n>(
     slots: &[Slot],
 ) -> Result<Vec<SlotLock<'n>>, Refusal> {
     let mut guards = Vec::with_capacity(slots.len());
+    let mut first_stall = None;
     for &slot in slots {
         let guard = node.slots.keyspace().lock(slot);
         match check_slot(node, call, &guard) {
             Ok(()) => guards.push(guard),
             // A later slot may have another owner, and then waiting would not help.
-            Err(UNAVAILABLE) => {}
+            Err(stall @ Refusal::NotRun(NotRun::Stalled(_))) => {
+                _ = first_stall.get_or_insert(stall)
+            }
             Err(refusal) => return Err(refusal),
         }
     }
-    if guards.len() == slots.len() { Ok(guards) } else { Err(UNAVAILABLE) }
+    first_stall.map_or(Ok(guards), Err)
 }
 
 /// Evicts keys for a command, or makes it wait for the spiller. Returns whether the node is still full.
@@ -203,7 +226,7 @@ fn make_room(
             true
         }
         SpillRoom::Pending if spill::take_write_credit(&node.memory, call.args) => true,
-        SpillRoom::Pending => return Err(UNAVAILABLE),
+        SpillRoom::Pending => return Err(stalled(node, Stall::Spill)),
         SpillRoom::Exhausted => node.memory.evict_to_fit(call.db, Some(call.args)),
     };
     let is_full =

@@ -28,7 +28,6 @@ use super::locked_slots::LockedSlots;
 use super::offload;
 use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
-use crate::exec::stall;
 use crate::gated::{Gated, Hold};
 use crate::memory::spill;
 use crate::node::Node;
@@ -119,10 +118,8 @@ async fn wait_for_element(
                     false => continue,
                 }
             }
-            Err(Refusal::NotRun(NotRun::Unavailable))
-                if refuses_writes
-                    || stall::will_reopen(node, slot)
-                    || stall::is_open(node, slot) => {}
+            Err(Refusal::NotRun(NotRun::Stalled(stall)))
+                if refuses_writes || stall.ends_by_itself(node.network.has_namenode()) => {}
             Err(refusal) => {
                 let mut done = Completion::default();
                 let answered = refusal.answer(
@@ -158,12 +155,21 @@ async fn wait_for_element(
         && !is_orphaned(node, request)
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
-        if is_due && admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()).is_ok() {
-            (is_due, is_woken) = (false, false);
-            retry(node, &waiter);
+        let mut will_be_admitted = false;
+        if is_due {
+            match admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()) {
+                Ok(()) => {
+                    (is_due, is_woken) = (false, false);
+                    retry(node, &waiter);
+                }
+                Err(Refusal::NotRun(NotRun::Stalled(stall))) => {
+                    will_be_admitted = stall.ends_by_itself(node.network.has_namenode())
+                }
+                Err(_) => {}
+            }
         }
         // An element may have come in time, and backpressure has kept it from this request. A faulty disk's backpressure may never end.
-        let is_delayed = is_woken && stall::will_reopen(node, slot) && !has_disk_fault();
+        let is_delayed = is_woken && will_be_admitted && !has_disk_fault();
         tokio::select! {
             biased;
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use crate::durability::dedup::DedupRequest;
 use crate::state::slots::fence::NOT_FORWARDED;
+use crate::state::stall::Stall;
 
 /// Slots of a command, in ascending order without duplicates.
 pub(crate) type Slots = SmallVec<[Slot; 2]>;
@@ -59,8 +60,8 @@ pub(crate) struct OwnedCall {
 pub(crate) enum NotRun {
     /// Another node owns one of the slots.
     NotOwner,
-    /// A slot is migrating or busy, or there is backpressure: try again after a [change](crate::state::slots::LocalSlots::changes).
-    Unavailable,
+    /// The command has to wait for a slot of this node.
+    Stalled(Stall),
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,
 }

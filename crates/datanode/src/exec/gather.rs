@@ -15,6 +15,7 @@ use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invoke::Invocation;
 use crate::gated::failure_error;
 use crate::node::Node;
+use crate::state::stall::Stall;
 use crate::util::lazy_free::free;
 use crate::util::time_slice::TimeSlice;
 
@@ -28,8 +29,10 @@ const PROGRESS_INTERVAL_MS: u64 = 500;
 pub(crate) struct PartialGather {
     /// The slots on which the command ran.
     pub(crate) done: SlotSet,
-    /// Slots that are frozen or in doubt: it may run on them soon.
+    /// The slots of this node on which the command has to wait.
     pub(crate) closed: SlotSet,
+    /// Why the command has to wait on the last of those slots.
+    pub(crate) stall: Option<Stall>,
     /// The results from the slots in `done`.
     pub(crate) gather: PartialResult,
 }
@@ -98,6 +101,9 @@ pub(crate) async fn gather_local(
                 Err(refusal) => {
                     if refusal != Refusal::NotRun(NotRun::NotOwner) {
                         part.closed.insert(slot);
+                    }
+                    if let Refusal::NotRun(NotRun::Stalled(stall)) = refusal {
+                        part.stall = Some(stall);
                     }
                     // The slot is repeated from its beginning, here or at another owner.
                     part.gather.truncate(mark);

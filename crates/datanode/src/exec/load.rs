@@ -1,7 +1,7 @@
 //! Runs a command that needs spilled values. They are read on another thread while its slots serve other clients, and stay pinned
 //! until it has run.
 
-use annulet_commands::{CommandTable, EXEC_PARTS, Flags, Spec, resolve_checked, visit_requests};
+use annulet_commands::{CommandTable, Flags, Spec, resolve_checked, visit_requests};
 use annulet_net::clock;
 use annulet_resp::{Args, Reply};
 use annulet_ring::Slot;
@@ -15,6 +15,7 @@ use super::run::run_any;
 use crate::gated::Gated;
 use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
+use crate::state::stall::Stall;
 use crate::state::stats::Completion;
 
 /// A script or SORT finds its undeclared keys one by one, and starts over for each. After this many attempts it counts as slow.
@@ -115,7 +116,7 @@ pub(super) async fn run<'n>(
     let spec = call.head.spec;
     for attempt in 0..ATTEMPTS_MAX {
         if clock::boot_millis() >= deadline() {
-            return Err(NotRun::Unavailable);
+            return Err(NotRun::Stalled(Stall::Spill));
         }
         let mut reply = BytesMut::new();
         let mut invocation = Invocation::new(node);

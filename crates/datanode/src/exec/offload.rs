@@ -21,6 +21,7 @@ use crate::exec::locked_slots::LockedSlots;
 use crate::gated::Gated;
 use crate::node::Node;
 use crate::state::slots::busy::{OffloadedCall, busy_error};
+use crate::state::stall::Stall;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify;
 
@@ -63,7 +64,7 @@ pub(crate) async fn run(
         () = until_refused(node, &slots) => {
             // With slots, the caller tries again and admission gives the answer.
             let busy = || Completion::error(&busy_error(), CallReport::rejected());
-            return slots.is_empty().then(busy).ok_or(NotRun::Unavailable);
+            return slots.is_empty().then(busy).ok_or(NotRun::Stalled(Stall::Busy));
         }
     };
 
@@ -84,22 +85,24 @@ pub(crate) async fn run(
         let admitted = admit(&mut invocation, &call, &slots, |locked| {
             // Checked under the locks, so that a later command of the sender cannot have run before.
             if sender.is_closed() || clock::boot_millis() >= deadline {
-                return None;
+                return Err(Stall::Busy);
             }
             if reads_snapshot {
-                return Some(locked.snapshot(&call));
+                return Ok(locked.snapshot(&call));
             }
             // Also for a read: a frozen slot may change its owner at any moment.
             let is_open = locked.guards.iter().all(|guard| guard.companion().may_write());
-            is_open.then(|| node.slots.busy.check_out(&offloaded, locked.guards))
+            is_open
+                .then(|| node.slots.busy.check_out(&offloaded, locked.guards))
+                .ok_or(Stall::Migration)
         });
         let result = match admitted {
             Err(refusal) => refusal.answer(&mut invocation.report, &call, reply),
-            Ok(None) => Err(NotRun::Unavailable),
-            Ok(Some(mut snapshot)) if reads_snapshot => {
+            Ok(Err(stall)) => Err(NotRun::Stalled(stall)),
+            Ok(Ok(mut snapshot)) if reads_snapshot => {
                 invocation.invoke_unlocked(&call, &mut snapshot, reply)
             }
-            Ok(Some(slots)) => run_checked_out(&mut invocation, &call, &offloaded, slots, reply),
+            Ok(Ok(slots)) => run_checked_out(&mut invocation, &call, &offloaded, slots, reply),
         };
         let hold = invocation.finish();
         if let Some(mut queue) = queue {
@@ -110,9 +113,9 @@ pub(crate) async fn run(
             result.map(|()| Gated::new(Completion { reply: out, report: invocation.report }, hold));
         drop(sender.send((result, permit)));
     });
-    let result = result.await.map_or(Err(NotRun::Unavailable), |(result, _permit)| result);
+    let result = result.await.map_or(Err(NotRun::Stalled(Stall::Busy)), |(result, _permit)| result);
     drop(pinned);
-    if result == Err(NotRun::Unavailable) {
+    if matches!(result, Err(NotRun::Stalled(_))) {
         notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
     }
     Ok(result?.pass(&node.pubsub, spec.is_write()).await)

@@ -12,6 +12,7 @@ use crate::gated::Executed;
 use crate::memory::spill::Readmission;
 use crate::node::Node;
 use crate::state::lock_time::measured;
+use crate::state::stall::Stall;
 
 /// Size of an argument from which on it is copied before the slot is locked, if it has no buffer of its own.
 const LARGE_ARGUMENT_BYTES_MIN: usize = 64 * 1024;
@@ -133,9 +134,10 @@ pub(super) fn replay(
             Ok(Some(executed))
         }
         Err(Refusal::NotRun(reason)) => Err(reason),
-        Err(
-            Refusal::OutOfMemory | Refusal::BusyScript | Refusal::NoReplicas | Refusal::Disk(_),
-        ) => Err(NotRun::Unavailable),
+        // Admission refuses no blocked client for good. If it did, the retry would have to wait as such a client does.
+        Err(Refusal::OutOfMemory | Refusal::BusyScript) => Err(NotRun::Stalled(Stall::Busy)),
+        Err(Refusal::NoReplicas) => Err(NotRun::Stalled(Stall::TooFewReplicas)),
+        Err(Refusal::Disk(_)) => Err(NotRun::Stalled(Stall::DiskFault)),
     }
 }
 

@@ -66,7 +66,7 @@ impl InfoSection {
 }
 
 /// All sections, in the order in which INFO shows them.
-const SECTIONS: [InfoSection; 16] = [
+const SECTIONS: [InfoSection; 17] = [
     InfoSection::by_default("Server", server::SERVER),
     InfoSection::by_default("Clients", server::CLIENTS),
     InfoSection::by_default("Memory", memory::MEMORY),
@@ -78,6 +78,7 @@ const SECTIONS: [InfoSection; 16] = [
     InfoSection::labelled("Commandstats", commands::write_calls).on_request(),
     InfoSection::labelled("Errorstats", commands::write_errors),
     InfoSection::labelled("Latencystats", commands::write_latencies).on_request(),
+    InfoSection::labelled("Stallstats", commands::write_stalls).on_request(),
     InfoSection::by_default("Cluster", cluster::CLUSTER),
     InfoSection::by_default("Annulet", cluster::ANNULET),
     InfoSection::by_default("Buffers", buffers::BUFFERS),

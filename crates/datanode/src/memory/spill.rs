@@ -455,11 +455,6 @@ fn room(memory: &Memory, limit: fn(u64) -> u64) -> SpillRoom {
     SpillRoom::Pending
 }
 
-/// Returns whether writes may be waiting for the spiller.
-pub(crate) fn has_backpressure(memory: &Memory) -> bool {
-    is_active(memory) && exceeds(memory, high_watermark(memory.max()))
-}
-
 /// Returns whether the spiller cannot make room because the values to spill are in busy slots.
 pub(crate) fn is_blocked_by_busy_slots(memory: &Memory) -> bool {
     memory.spill.as_ref().is_some_and(|spill| {

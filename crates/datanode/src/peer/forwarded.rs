@@ -28,9 +28,9 @@ use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
-use crate::exec::stall;
 use crate::gated::{Executed, Hold};
 use crate::node::Node;
+use crate::state::stall::Stall;
 use crate::state::stats::Completion;
 
 /// When the replies in one answer reach this many bytes, the remaining commands do not run. The sender has to send them again.
@@ -44,8 +44,8 @@ const LONG_BYTES_MIN: usize = 64 * 1024;
 /// Why a forwarded command does not run now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeferReason {
-    /// The command waits here. Its slot is temporarily unavailable, or this node has not yet received the sender's topology.
-    Unavailable,
+    /// The command waits here for a stall to end. Without a stall, it waits until this node has the sender's topology.
+    Unavailable(Option<Stall>),
     /// The command is slow, so it waits here until it can run on another thread.
     NeedsOffload,
     /// The command is sent back, because this node does not own its slot.
@@ -71,7 +71,7 @@ impl DeferredSlots {
     pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
         let stops = self.0.iter().filter(|(slot, _)| slots.contains(slot));
         stops.map(|(_, reason)| *reason).max_by_key(|reason| {
-            !matches!(reason, DeferReason::Unavailable | DeferReason::NeedsOffload)
+            !matches!(reason, DeferReason::Unavailable(_) | DeferReason::NeedsOffload)
         })
     }
 
@@ -87,8 +87,8 @@ impl DeferredSlots {
 pub(crate) struct PendingRequests {
     /// The waiting commands in RESP, one after the other.
     requests: Vec<u8>,
-    /// The position of each waiting command in the original frame, in ascending order.
-    indices: Vec<u32>,
+    /// The position of each waiting command in the original frame, in ascending order, with the stall that it waits for.
+    indices: Vec<(u32, Option<Stall>)>,
     /// The first command that has to run on another thread. These are its range in `requests` and its index in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
     /// The acknowledgements and the deliveries of pub/sub messages that the replies of this pass have to wait for.
@@ -127,7 +127,11 @@ impl PendingRequests {
     /// Returns whether some command waits for a slot that will become available by itself. The frame may then wait beyond its
     /// deadline.
     pub(crate) fn may_extend_deadline(&self, node: &Node) -> bool {
-        self.deferred.0.iter().any(|(slot, _)| stall::will_reopen(node, *slot))
+        let has_namenode = node.network.has_namenode();
+        self.indices
+            .iter()
+            .filter_map(|(_, stall)| *stall)
+            .any(|it| it.ends_by_itself(has_namenode))
     }
 
     /// Returns whether some waiting command is slow, so that [`FrameHeader::run_offloaded`] has to run it on another thread.
@@ -207,7 +211,7 @@ impl FrameHeader {
             node,
             &pending.requests,
             &pending.ids,
-            pending.indices.iter().copied(),
+            pending.indices.iter().map(|(index, _)| *index),
             true,
             out,
         );
@@ -235,7 +239,7 @@ impl FrameHeader {
         };
         let slots = slots_of(head.spec, head.db, args.as_args());
         // Later requests of the frame may write.
-        let dedup = decode_id(&pending.ids, self.origin, pending.indices[place], self.count)
+        let dedup = decode_id(&pending.ids, self.origin, pending.indices[place].0, self.count)
             .map(|dedup| Box::new(DedupRequest { precedes_write: true, ..dedup }));
         let call = OwnedCall {
             dedup,
@@ -246,7 +250,7 @@ impl FrameHeader {
         let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
         // No other task has `pending`, so its positions are still valid. Later commands on these slots have waited in it meanwhile.
         pending.requests.drain(bytes);
-        Some((pending.indices.remove(place), done))
+        Some((pending.indices.remove(place).0, done))
     }
 
     /// Queues an answer that has the reply of only the command at `index`. A long reply is not copied.
@@ -267,7 +271,9 @@ impl FrameHeader {
     /// Appends an answer which says that the waiting commands did not run. The sender then routes them again.
     pub(crate) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
         let results = ResultWriter::begin(out, self.id, self.count);
-        pending.indices.iter().for_each(|&index| results.set(out, index, ForwardStatus::NotOwner));
+        for &(index, stall) in &pending.indices {
+            results.set(out, index, stall.map_or(ForwardStatus::NotOwner, ForwardStatus::Stalled));
+        }
     }
 
     /// Makes one pass over `requests`: runs the commands that can run, appends the answer, and returns the commands that wait.
@@ -346,12 +352,13 @@ impl FrameHeader {
                     }
                     Err(_) if !may_wait => DeferReason::Overloaded,
                     Err(NotRun::NeedsOffload) => DeferReason::NeedsOffload,
-                    Err(NotRun::NotOwner | NotRun::Unavailable) => DeferReason::Unavailable,
+                    Err(NotRun::NotOwner) => DeferReason::Unavailable(None),
+                    Err(NotRun::Stalled(stall)) => DeferReason::Unavailable(Some(stall)),
                 },
             };
             pending.deferred.add(&slots, reason);
             match reason {
-                DeferReason::Unavailable | DeferReason::NeedsOffload => {
+                DeferReason::Unavailable(_) | DeferReason::NeedsOffload => {
                     let start = pending.requests.len();
                     pending.requests.extend_from_slice(&requests[request.bytes.clone()]);
                     if reason == DeferReason::NeedsOffload {
@@ -359,7 +366,9 @@ impl FrameHeader {
                             .offloaded
                             .get_or_insert((start..pending.requests.len(), pending.indices.len()));
                     }
-                    pending.indices.push(index);
+                    let stall =
+                        if let DeferReason::Unavailable(stall) = reason { stall } else { None };
+                    pending.indices.push((index, stall));
                 }
                 DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
                 DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
@@ -368,7 +377,10 @@ impl FrameHeader {
         }
         // The slots of a malformed request are not known, so that no later one may run.
         indices.for_each(|index| results.set(out, index, ForwardStatus::Malformed));
-        debug_assert!(pending.indices.is_sorted(), "the waiting commands are out of order");
+        debug_assert!(
+            pending.indices.is_sorted_by_key(|(index, _)| *index),
+            "the waiting commands are out of order"
+        );
         if !pending.is_empty() {
             pending.ids = ids.to_vec();
         }

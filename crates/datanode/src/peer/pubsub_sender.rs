@@ -147,6 +147,7 @@ impl BatchSender {
             PeerResponse::Answer(parts) => Acknowledgement::decode(parts.first()?),
             PeerResponse::Reply(_)
             | PeerResponse::NotOwner
+            | PeerResponse::Stalled(_)
             | PeerResponse::Overloaded
             | PeerResponse::Unsent(_)
             | PeerResponse::Unknown { .. } => None,

@@ -40,8 +40,6 @@ use crate::util::notify;
 
 /// How long a node that starts waits for the subscription counts of the others.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long after a queue was full commands may still be waiting because of it, in milliseconds.
-const BACKPRESSURE_MS: u64 = 1000;
 
 /// The subscribers of one node, its replicas of the other nodes' subscription counts, and its queues for them.
 #[derive(Debug, Default)]
@@ -59,8 +57,6 @@ pub(crate) struct PubSubBroker {
     has_owned_slots: AtomicBool,
     /// See [`Self::last_invalidation`].
     last_invalidation: AtomicU64,
-    /// See [`Self::has_backpressure`]. In boot milliseconds.
-    backpressure_until_ms: AtomicU64,
     /// Changes when a batch has arrived, was acknowledged or is overdue, and when the members change.
     progress: watch::Sender<()>,
     /// Messages that were dropped, counted once for each node that had subscribers for them.
@@ -314,16 +310,10 @@ impl PubSubBroker {
         self.is_full.load(Relaxed)
     }
 
-    /// Returns whether a queue is full or was a moment ago. A command that waits meanwhile must not time out.
-    pub(crate) fn has_backpressure(&self) -> bool {
-        self.is_full() || clock::boot_millis() < self.backpressure_until_ms.load(Relaxed)
-    }
-
     /// Checks whether a queue is still full. Returns true if one was and none is: waiting commands have to be woken.
     pub(crate) fn update_backpressure(&self, state: &PubSubState) -> bool {
         let is_relieved = self.is_full() && !state.peers.values().any(PubSubPeer::is_full);
         if is_relieved {
-            self.backpressure_until_ms.store(clock::boot_millis() + BACKPRESSURE_MS, Relaxed);
             self.is_full.store(false, Relaxed);
         }
         self.progress.send_replace(());

@@ -4,16 +4,22 @@ use annulet_net::{Backoff, clock};
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
-use crate::exec::stall;
+use crate::exec::call::NotRun;
 use crate::node::Node;
-use crate::peer::wire::OVERLOADED;
+use crate::state::stall::Stall;
 use crate::util::notify;
 
 /// The reason why a command cannot run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WaitReason {
-    /// The slot is temporarily closed, on this node or at its owner. For example, it is frozen for a migration.
+    /// The slot belongs to this node, and the command has to wait for it.
+    Stalled(Stall),
+    /// The command was forwarded, and has waited at the slot's owner until its deadline.
+    StalledAtOwner(Stall),
+    /// The node that was asked does not serve the slot now. Usually the slot is changing its owner.
     Unavailable,
+    /// Too many commands are waiting at the slot's owner already.
+    Overloaded,
     /// A cluster client was redirected to this node, which will own the slot as soon as the NameNode has committed its
     /// migration.
     AwaitingCommit,
@@ -23,15 +29,30 @@ pub(crate) enum WaitReason {
     Unreachable(String),
 }
 
+impl From<NotRun> for WaitReason {
+    fn from(reason: NotRun) -> Self {
+        match reason {
+            NotRun::Stalled(stall) => Self::Stalled(stall),
+            NotRun::NotOwner | NotRun::NeedsOffload => Self::Unavailable,
+        }
+    }
+}
+
 impl WaitReason {
     /// Returns the error for a command that has waited for this reason until its deadline. The command has not run.
     pub(crate) fn error(&self, slot: Slot) -> Error {
         match self {
+            Self::Stalled(stall) | Self::StalledAtOwner(stall) => Error::TryAgain {
+                reason: format!("Slot {slot} {}; the command did not run", stall.description()),
+            },
             Self::Unavailable | Self::AwaitingCommit => Error::TryAgain {
                 reason: format!(
-                    "Slot {slot} is migrating, or waits for a replica; the command did not run"
+                    "Slot {slot} is changing its owner, or its owner cannot serve it now; the command did not run"
                 ),
             },
+            Self::Overloaded => {
+                Self::Unreachable("too many commands wait there".to_owned()).error(slot)
+            }
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
             Self::Unreachable(reason) => Error::TryAgain {
                 reason: format!(
@@ -78,21 +99,19 @@ impl<'a> Retry<'a> {
     /// # Errors
     /// Returns the error for the client when the deadline has passed.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
-        // This is checked before the wait, because the slot may have reopened when the wait ends.
-        let will_reopen = stall::will_reopen(self.node, slot);
         let pause = self.backoff.next_wait().min(notify::until(self.deadline));
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;
         if clock::boot_millis() < self.deadline {
             return Ok(());
         }
         let ends_by_itself = match reason {
-            WaitReason::Unavailable if will_reopen => true,
-            WaitReason::Unavailable => {
+            WaitReason::Stalled(stall) => stall.ends_by_itself(self.node.network.has_namenode()),
+            WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => {
                 self.remote_renewals += 1;
                 self.remote_renewals <= REMOTE_RENEWALS_MAX && self.node.network.has_namenode()
             }
-            WaitReason::Unreachable(reason) => reason == OVERLOADED,
-            WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
+            WaitReason::Overloaded => true,
+            WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         self.renew();
         if ends_by_itself { Ok(()) } else { Err(reason.error(slot)) }

@@ -24,6 +24,7 @@ pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, ReadKeys, Timing};
 pub(crate) use self::slow_log::{SlowCall, SlowLog, may_be_password};
+use super::stall::Stall;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::util::histogram::Histogram;
 
@@ -40,6 +41,8 @@ pub(crate) struct Stats {
     pub(crate) calls: CommandCounters,
     /// Error replies.
     pub(crate) errors: ErrorCounts,
+    /// For each [`Stall`], the number of attempts to run a command that it has delayed.
+    pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
@@ -174,6 +177,7 @@ impl Stats {
         *self.baseline() = counted;
         self.calls.reset();
         self.errors.reset();
+        self.stalls.iter().for_each(|count| count.store(0, Relaxed));
         self.lock_micros_max.store(0, Relaxed);
     }
 }

@@ -5,6 +5,8 @@ use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
 
 use super::MetricsSnapshot;
 use crate::node::Node;
+use crate::state::stall::Stall;
+use crate::state::stats;
 use crate::state::stats::CommandStats;
 
 /// Reads one metric of a command.
@@ -35,6 +37,16 @@ pub(super) fn write_calls(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
 pub(super) fn write_errors(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
     for (code, count) in snapshot.node.stats.errors.counts() {
         lines.line(&format!("errorstat_{code}"), format_args!("count={count}"));
+    }
+}
+
+/// Appends the lines of Stallstats.
+pub(super) fn write_stalls(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
+    for (stall, count) in Stall::ALL.into_iter().zip(&snapshot.node.stats.stalls) {
+        lines.line(
+            &format!("stallstat_{}", stall.name()),
+            format_args!("count={}", stats::get(count)),
+        );
     }
 }
 
@@ -102,6 +114,11 @@ pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposit
     exposition.family("redis_errors_total", Kind::Counter, "Error replies of a kind");
     for (code, count) in stats.errors.counts() {
         exposition.sample("redis_errors_total", &[("err", &code)], count as f64);
+    }
+    let name = "annulet_stalls_total";
+    exposition.family(name, Kind::Counter, "Attempts to run a command that had to wait, by cause");
+    for (stall, count) in Stall::ALL.into_iter().zip(&stats.stalls) {
+        exposition.sample(name, &[("cause", stall.name())], stats::get(count) as f64);
     }
     exposition.family("redis_slowlog_length", Kind::Gauge, "Entries of the slow log");
     exposition.sample("redis_slowlog_length", &[], stats.slow_log.len() as f64);

@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::client::{LinkResponse, PeerLink, ResponseHandler};
 use super::wire::ForwardResult;
+use crate::state::stall::Stall;
 use crate::state::stats::Completion;
 
 /// The final outcome of one request to another node.
@@ -17,6 +18,8 @@ pub(crate) enum PeerResponse {
     Reply(Completion),
     /// The command did not run, usually because the receiver does not own its slot.
     NotOwner,
+    /// The command did not run. It has waited at the owner until its deadline, for this reason.
+    Stalled(Stall),
     /// The request is answered. These are the bodies of its `ANSWER` frames, in order.
     Answer(Vec<Vec<u8>>),
     /// The request did not run, because it was never sent completely. The text explains that to a client.
@@ -82,6 +85,7 @@ impl ResponseHandler for ResponseCollector {
                     PeerResponse::Reply(Completion::decode(reply, report))
                 }
                 Some(ForwardResult::Deferred) => return false,
+                Some(ForwardResult::Stalled(stall)) => PeerResponse::Stalled(stall),
                 Some(ForwardResult::Overloaded) => PeerResponse::Overloaded,
                 Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
                 | None => PeerResponse::NotOwner,

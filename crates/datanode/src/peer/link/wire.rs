@@ -31,6 +31,7 @@ use annulet_ring::{Incarnation, NodeId, NodeRef};
 use annulet_store::Db;
 use bytes::BytesMut;
 
+use crate::state::stall::Stall;
 use crate::state::stats::CallReport;
 use crate::util::parse::number;
 
@@ -223,6 +224,8 @@ pub(crate) enum ForwardResult<'a> {
     Deferred,
     /// The command did not run. The receiver does not own its slot, or the slot was unavailable until the deadline.
     NotOwner,
+    /// The command did not run. It has waited at the owner until its deadline, for this reason.
+    Stalled(Stall),
     /// The command did not run, because earlier commands have used up the size or time limit of the answer. It can be sent again at
     /// once.
     Again,
@@ -231,9 +234,6 @@ pub(crate) enum ForwardResult<'a> {
     /// The command did not run, because the receiver cannot parse it or an earlier command of the frame.
     Malformed,
 }
-
-/// Error replies give this reason when the owner has answered with [`ForwardResult::Overloaded`].
-pub(crate) const OVERLOADED: &str = "too many commands wait there";
 
 /// The table of a `RES` frame has this many bytes for each command. They hold the length of its reply, or a code that says why
 /// there is none.
@@ -246,6 +246,8 @@ const NOT_OWNER: i32 = -1;
 const AGAIN: i32 = -2;
 const BAD: i32 = -3;
 const OVERLOADED_CODE: i32 = -4;
+/// The code of a command that has waited in vain is this number minus the number of its [`Stall`].
+const FIRST_STALL_CODE: i32 = -16;
 
 /// Writes a `RES` frame. The frame has a table with the outcome of each command, which is filled in while the replies are appended.
 #[derive(Debug)]
@@ -297,6 +299,7 @@ impl ResultWriter {
             ForwardStatus::Reply { length } => length as i32,
             ForwardStatus::ReplyWithReport { length } => length as i32 | HAS_REPORT,
             ForwardStatus::NotOwner => NOT_OWNER,
+            ForwardStatus::Stalled(stall) => FIRST_STALL_CODE - stall as i32,
             ForwardStatus::Again => AGAIN,
             ForwardStatus::Overloaded => OVERLOADED_CODE,
             ForwardStatus::Malformed => BAD,
@@ -317,6 +320,7 @@ pub(crate) enum ForwardStatus {
     Reply { length: usize },
     ReplyWithReport { length: usize },
     NotOwner,
+    Stalled(Stall),
     Again,
     Overloaded,
     Malformed,
@@ -349,6 +353,9 @@ impl<'a> ForwardResponse<'a> {
             DEFERRED => ForwardResult::Deferred,
             NOT_OWNER => ForwardResult::NotOwner,
             AGAIN => ForwardResult::Again,
+            ..=FIRST_STALL_CODE => Stall::ALL
+                .get(FIRST_STALL_CODE.abs_diff(cell) as usize)
+                .map_or(ForwardResult::Malformed, |stall| ForwardResult::Stalled(*stall)),
             OVERLOADED_CODE => ForwardResult::Overloaded,
             cell => {
                 let bytes = usize::try_from(cell & !HAS_REPORT)

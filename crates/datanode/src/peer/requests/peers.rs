@@ -222,7 +222,7 @@ impl<R: PeerRequest> PendingCall<R> {
             PeerResponse::Unsent(reason) => (Vec::new(), Err(AskError::Unsent(reason))),
             PeerResponse::Overloaded => (Vec::new(), Err(AskError::Expired)),
             PeerResponse::Reply(failed) => (Vec::new(), Err(AskError::Failed(failed.to_error()))),
-            PeerResponse::NotOwner => (Vec::new(), Err(unexpected())),
+            PeerResponse::NotOwner | PeerResponse::Stalled(_) => (Vec::new(), Err(unexpected())),
         };
         match parts.into_iter().map(|part| codec::decode(&part)).collect() {
             Some(parts) => (parts, outcome),

@@ -18,7 +18,7 @@ use crate::exec::blocking;
 use crate::exec::blocking::{CHECK_INTERVAL, TURN_MS, WaitOutcome};
 use crate::exec::call::{RequestHead, outcome_unknown, slots_of};
 use crate::peer::wire::blocking::{BlockRequest, decode_outcome};
-use crate::peer::{PeerLink, PeerResponse, exchange};
+use crate::peer::{PeerResponse, exchange};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::failover::InDoubtRequest;
@@ -26,7 +26,6 @@ use crate::session::connection::features::{BlockedCall, RemoteWait};
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
-use crate::session::routing::forward;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::util::notify::Cancellation;
 
@@ -268,6 +267,7 @@ async fn ask(
         PeerResponse::Unsent(_)
         | PeerResponse::Unknown { .. }
         | PeerResponse::NotOwner
+        | PeerResponse::Stalled(_)
         | PeerResponse::Overloaded
         | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
     }

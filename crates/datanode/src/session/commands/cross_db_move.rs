@@ -19,17 +19,15 @@ use bytes::BytesMut;
 use super::watch;
 use super::watch::WatchRegistration;
 use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown, slots_of};
-use crate::exec::stall;
 use crate::peer::PeerResponse;
 use crate::peer::requests::DiskRequest;
-use crate::peer::wire::OVERLOADED;
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
+use crate::session::routing::split;
 use crate::session::routing::split::SplitRequest;
-use crate::session::routing::{forward, split};
 
 /// MOVE gives up after this many attempts, if the key has changed during each of them.
 const TRIES_MAX: usize = 100;
@@ -56,8 +54,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                 None => match split::run_local(shared, OwnedCall::new(head, command.args.clone()))
                     .await
                 {
-                    Some(done) => break done,
-                    None => WaitReason::Unavailable,
+                    Ok(done) => break done,
+                    Err(reason) => reason.into(),
                 },
                 Some(route) => {
                     match split::send(shared, route, head, retry.deadline, args, &[])
@@ -66,7 +64,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                     {
                         PeerResponse::Reply(done) => break done,
                         PeerResponse::NotOwner | PeerResponse::Answer(_) => WaitReason::Unavailable,
-                        PeerResponse::Overloaded => WaitReason::Unreachable(OVERLOADED.to_owned()),
+                        PeerResponse::Overloaded => WaitReason::Overloaded,
+                        PeerResponse::Stalled(stall) => WaitReason::StalledAtOwner(stall),
                         PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
                         PeerResponse::Unknown { reason, .. } => {
                             return Err(outcome_unknown(head.spec, &reason));
@@ -74,8 +73,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                     }
                 }
             };
-            let slot = slots.iter().find(|slot| stall::will_reopen(&shared.node, **slot));
-            retry.wait(*slot.unwrap_or(&slots[0]), &reason).await?;
+            retry.wait(slots[0], &reason).await?;
         };
         command.report.replace(done.report);
         *out = done.reply;

@@ -76,9 +76,15 @@ async fn scan_at_owner(
     let Some(cursor) = scanned.next else { return Ok(WaitReason::Unavailable) };
     let view = shared.node.topology.view();
     if view.owner(cursor.slot()) == Some(&shared.node.topology.me()) {
-        scan_local(&shared.node, &command.head.call(command.args.as_args()), scan, last, scanned)
-            .await?;
-        return Ok(WaitReason::Unavailable);
+        let obstacle = scan_local(
+            &shared.node,
+            &command.head.call(command.args.as_args()),
+            scan,
+            last,
+            scanned,
+        )
+        .await?;
+        return Ok(obstacle.map_or(WaitReason::Unavailable, WaitReason::from));
     }
     let Some(owner) = view.owner_member(cursor.slot()) else { return Ok(WaitReason::NoOwner) };
     let rest = scanned.rest(scan, command.args.as_args());
@@ -107,9 +113,12 @@ async fn scan_for_cluster_client(
 ) -> Result<WaitReason, Error> {
     let node = &shared.node;
     let call = command.head.call(command.args.as_args());
-    while scan_local(node, &call, scan, Slot::LAST, scanned).await? == Some(NotRun::NotOwner)
+    while let Some(obstacle) = scan_local(node, &call, scan, Slot::LAST, scanned).await?
         && let Some(cursor) = scanned.next
     {
+        if obstacle != NotRun::NotOwner {
+            return Ok(obstacle.into());
+        }
         if let Some(last) = end_of_migrated(node, cursor.slot()) {
             return scan_at_owner(shared, command, scan, last, scanned).await;
         }

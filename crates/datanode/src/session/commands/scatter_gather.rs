@@ -17,6 +17,7 @@ use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
+use crate::state::stall::Stall;
 use crate::util::time_slice::TimeSlice;
 
 /// While a long reply is written, the task checks after this many items whether it should send a part or yield.
@@ -26,6 +27,8 @@ const ITEMS_PER_STEP: usize = 1024;
 struct GatherProgress {
     todo: SlotSet,
     total: PartialResult,
+    /// Why the command had to wait for a slot of this node in the latest round.
+    stall: Option<Stall>,
 }
 
 /// Starts a command on all slots as a barrier.
@@ -66,17 +69,23 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
     if let Run::Slots { check, .. } = command.head.spec.run {
         check(command.args.as_args())?;
     }
-    let mut rounds = GatherProgress { todo: slots_of(&command.head), total: PartialResult::new() };
+    let mut rounds =
+        GatherProgress { todo: slots_of(&command.head), total: PartialResult::new(), stall: None };
     let mut retry = Retry::new(&shared.node);
     loop {
         let left = rounds.todo.len();
-        let mut reason = WaitReason::Unavailable;
+        let mut has_reached_all = true;
         if shared.mode == Mode::Cluster {
             // Cluster clients ask every node themselves.
             rounds.todo = gather(shared, command, &rounds.todo.clone(), &mut rounds).await?;
-        } else if !round(shared, command, &mut rounds).await? {
-            reason = WaitReason::NoOwner;
+        } else {
+            has_reached_all = round(shared, command, &mut rounds).await?;
         }
+        let stall = rounds.stall.take();
+        let reason = match has_reached_all {
+            true => stall.map_or(WaitReason::Unavailable, WaitReason::Stalled),
+            false => WaitReason::NoOwner,
+        };
         let Some(slot) = rounds.todo.iter().next() else { return Ok(rounds.total) };
         if rounds.todo.len() < left {
             retry.renew();
@@ -165,6 +174,7 @@ async fn gather(
         shared.set_barrier_bytes(rounds.total.items_bytes());
         rounds.todo.difference_with(&part.done);
         closed.union_with(&part.closed);
+        rounds.stall = part.stall.or(rounds.stall);
     };
     let rest = gather_local(&shared.node, &head.call(args), slots, &mut take).await;
     take(rest.map_err(|error| partial_failure(&head, error))?);

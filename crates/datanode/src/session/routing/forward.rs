@@ -2,10 +2,8 @@
 //! owner otherwise. It is retried until it has a reply or its deadline has passed.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use annulet_cluster::slot::SlotState;
-use annulet_cluster::view::View;
 use annulet_commands::Mode;
 use annulet_net::clock;
 use annulet_resp::{Error, Progress, RequestParser};
@@ -15,13 +13,12 @@ use bytes::BytesMut;
 use super::{offload, split};
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{Call, NotRun, outcome_unknown};
-use crate::exec::{run, stall};
+use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
 use crate::node::Node;
-use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS, OVERLOADED};
-use crate::peer::{LinkResponse, PeerLink, PeerLinks, ResponseHandler};
+use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS};
+use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
 use crate::session::connection::failover::InDoubtRequest;
-use crate::session::connection::frame::Route;
 use crate::session::connection::order::{
     AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand,
 };
@@ -91,7 +88,10 @@ async fn retry(shared: Rc<ConnectionState>) {
         let now = *changes.borrow_and_update();
         // The next try drops the commands of a connection that has ended. It must not be delayed: no limit counts their memory any more.
         let has_just_ended = shared.is_abandoned() && !std::mem::replace(&mut has_seen_end, true);
-        if !has_just_ended && now == shared.routing.tried_at_change.get() && clock::boot_millis() < until {
+        if !has_just_ended
+            && now == shared.routing.tried_at_change.get()
+            && clock::boot_millis() < until
+        {
             tokio::select! {
                 _ = changes.changed() => {}
                 () = tokio::time::sleep(notify::until(until)) => {}
@@ -115,12 +115,12 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
         // The attempt has to come early enough to renew the deadline.
-        WaitReason::Unavailable => {
+        WaitReason::Stalled(_) | WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => {
             deadline.min(soon + shared.node.settings.initial.forward_timeout_ms / 4)
         }
         WaitReason::NoOwner => deadline,
         WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
-        WaitReason::Unreachable(_) => deadline.min(soon),
+        WaitReason::Overloaded | WaitReason::Unreachable(_) => deadline.min(soon),
     });
     tries.min()
 }
@@ -174,7 +174,16 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         let wait_reason = match (run_local(shared, slot, command), shared.mode) {
             (Ok(()), _) => return AttemptOutcome::Settled,
             (Err(NotRun::NeedsOffload), _) => return AttemptOutcome::NeedsOffload,
-            (Err(NotRun::Unavailable), _) => WaitReason::Unavailable,
+            (Err(NotRun::Stalled(stall)), _) => {
+                let timeout_ms = node.settings.initial.forward_timeout_ms;
+                // The deadline is renewed early enough that there is time left to ask a new owner.
+                if now + timeout_ms / 2 >= deadline
+                    && stall.ends_by_itself(node.network.has_namenode())
+                {
+                    command.deadline.set(now + timeout_ms);
+                }
+                WaitReason::Stalled(stall)
+            }
             // The owner has redirected the client here, and this node has not received that configuration yet.
             (Err(NotRun::NotOwner), Mode::Cluster)
                 if is_about_to_be_ours(shared, slot)
@@ -198,15 +207,6 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 }
             }
         };
-        let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
-        // The deadline is renewed early, so that there is time left to ask a new owner.
-        let is_due = now + timeout_ms / 2 >= deadline;
-        // The slot may have reopened since the command was tried.
-        let is_passing =
-            || stall::will_reopen(&shared.node, slot) || stall::is_open(&shared.node, slot);
-        if is_due && wait_reason == WaitReason::Unavailable && is_passing() {
-            command.deadline.set(now + timeout_ms);
-        }
         if now < command.deadline.get() {
             return AttemptOutcome::Stalled(wait_reason);
         }
@@ -250,7 +250,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     let mut out = BytesMut::new();
     let Ok(Progress::Request { .. }) = parser.parse(&command.request) else {
         debug_assert!(false, "only requests that were understood wait");
-        return Err(NotRun::Unavailable);
+        return Err(NotRun::NotOwner);
     };
     let dedup = shared.local_retry(command.reply_index);
     let call = Call {
@@ -358,13 +358,16 @@ impl ConnectionState {
                     FrameOutcome::Answered
                 }
                 ForwardResult::Deferred | ForwardResult::Again => FrameOutcome::Again,
-                ForwardResult::NotOwner => {
+                ForwardResult::NotOwner | ForwardResult::Stalled(_) => {
                     // The change counter is read before the topology. A change between the two reads then causes one more
                     // attempt, and is never missed.
                     self.tried_at(change(&self.node));
                     match order.frame(id).map(|frame| frame.topology) {
                         Some(topology) if topology == self.node.topology.view().version() => {
-                            FrameOutcome::Stalled(WaitReason::Unavailable)
+                            FrameOutcome::Stalled(match result {
+                                ForwardResult::Stalled(stall) => WaitReason::StalledAtOwner(stall),
+                                _ => WaitReason::Unavailable,
+                            })
                         }
                         Some(_) | None => FrameOutcome::Again,
                     }
@@ -376,11 +379,11 @@ impl ConnectionState {
                             // Backpressure: the owner is up, and the commands that wait there end.
                             let timeout_ms = self.node.settings.initial.forward_timeout_ms;
                             order.extend_frame(id, clock::boot_millis() + timeout_ms);
-                            OVERLOADED
+                            WaitReason::Overloaded
                         }
-                        _ => "it does not know the command",
+                        _ => WaitReason::Unreachable("it does not know the command".to_owned()),
                     };
-                    FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()))
+                    FrameOutcome::Stalled(reason)
                 }
             };
             order.settle(id, index, settled);

@@ -17,9 +17,9 @@ use bytes::BytesMut;
 use super::merge::MergedReply;
 use super::owners::{OwnerGroups, by_owner};
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
-use crate::exec::{run, stall};
+use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
-use crate::peer::wire::{ForwardRequest, LIMITS, OVERLOADED};
+use crate::peer::wire::{ForwardRequest, LIMITS};
 use crate::peer::{PeerLink, PeerResponse, PendingResponse, exchange};
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::failover::InDoubtRequest;
@@ -119,7 +119,7 @@ async fn run_parts_until(
             retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;
             continue;
         }
-        let SplitAttempt { left, wait_reason, replies } =
+        let SplitAttempt { left, waiting_key, wait_reason, replies } =
             round(shared, split, &todo, retry.deadline, retry_as).await?;
         todo = left;
         // The error reply of an owner, such as `-OOM`.
@@ -135,13 +135,7 @@ async fn run_parts_until(
         let Some(&first) = todo.first() else { return Ok(merged) };
         let outcome = match refusal {
             Some(error) => Err(error),
-            None => {
-                let reopening = todo
-                    .iter()
-                    .map(|key| split.slot(*key))
-                    .find(|slot| stall::will_reopen(&shared.node, *slot));
-                retry.wait(reopening.unwrap_or(split.slot(first)), &wait_reason).await
-            }
+            None => retry.wait(split.slot(waiting_key.unwrap_or(first)), &wait_reason).await,
         };
         outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
     }
@@ -151,6 +145,8 @@ async fn run_parts_until(
 struct SplitAttempt {
     /// The keys for which the command has not run yet.
     left: KeyIndices,
+    /// A key in `left` to which `wait_reason` applies.
+    waiting_key: Option<usize>,
     wait_reason: WaitReason,
     replies: Vec<(KeyIndices, Completion)>,
 }
@@ -191,10 +187,10 @@ async fn round(
         )
         .await
         {
-            Some(reply) => replies.push((local, reply)),
-            None => {
+            Ok(reply) => replies.push((local, reply)),
+            Err(reason) => {
                 left.extend(local);
-                wait_reason = WaitReason::Unavailable;
+                wait_reason = reason.into();
             }
         }
     }
@@ -215,9 +211,13 @@ async fn round(
                 shared.note_in_doubt(index, InDoubtRequest { spec, slot, owner, sent, reason });
                 left.extend(keys);
             }
+            PeerResponse::Stalled(stall) => {
+                left.extend(keys);
+                wait_reason = WaitReason::StalledAtOwner(stall);
+            }
             PeerResponse::Overloaded => {
                 left.extend(keys);
-                wait_reason = WaitReason::Unreachable(OVERLOADED.to_owned());
+                wait_reason = WaitReason::Overloaded;
             }
             PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
                 left.extend(keys);
@@ -225,11 +225,16 @@ async fn round(
             }
         }
     }
-    Ok(SplitAttempt { left, wait_reason, replies })
+    // The keys and their reason were added together.
+    let waiting_key = left.last().copied();
+    Ok(SplitAttempt { left, waiting_key, wait_reason, replies })
 }
 
-/// Runs a command on this node, on a background thread if it is slow. Returns `None` if the command has not run.
-pub(crate) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Option<Completion> {
+/// Runs a command on this node, on a background thread if it is slow.
+pub(crate) async fn run_local(
+    shared: &ConnectionState,
+    call: OwnedCall,
+) -> Result<Completion, NotRun> {
     let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
     let node = &shared.node;
     let head = call.head;
@@ -237,10 +242,10 @@ pub(crate) async fn run_local(shared: &ConnectionState, call: OwnedCall) -> Opti
     let slots = slots_of(head.spec, head.db, call.args.as_args());
     match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
         Ok(executed) => {
-            Some(executed.with_reply(reply).pass(&node.pubsub, head.spec.is_write()).await)
+            Ok(executed.with_reply(reply).pass(&node.pubsub, head.spec.is_write()).await)
         }
-        Err(NotRun::NeedsOffload) => fetch_and_offload(node, call, slots, || u64::MAX).await.ok(),
-        Err(NotRun::NotOwner | NotRun::Unavailable) => None,
+        Err(NotRun::NeedsOffload) => fetch_and_offload(node, call, slots, || u64::MAX).await,
+        Err(reason) => Err(reason),
     }
 }
 

@@ -152,7 +152,8 @@ impl World {
         for (index, number) in frame.commands {
             let known = self.commands[number];
             let slots = slots(&[known.slot]);
-            let closed = if may_wait { DeferReason::Unavailable } else { DeferReason::Overloaded };
+            let closed =
+                if may_wait { DeferReason::Unavailable(None) } else { DeferReason::Overloaded };
             let hindrance = stopped.before(&slots).or_else(|| match self.access(node, known) {
                 Access::Run => None,
                 Access::Wait => Some(closed),
@@ -164,7 +165,7 @@ impl World {
                 Some(hindrance) => {
                     stopped.add(&slots, hindrance);
                     match hindrance {
-                        DeferReason::Unavailable => rest.push((index, number)),
+                        DeferReason::Unavailable(_) => rest.push((index, number)),
                         _ => verdicts.push((index, None)),
                     }
                 }
