@@ -5,8 +5,6 @@ use super::source::{Source, closing, words};
 
 /// Crates that are programs. They only print their errors, so a `String` is enough.
 const PROGRAM_CRATES: [&str; 3] = ["cli", "sim", "xtask"];
-/// Library crates whose `String` errors have not been replaced by types yet.
-const CRATES_WITH_STRING_ERRORS_LEFT: [&str; 1] = ["datanode"];
 /// The beginning of the paths of the model check, which is compiled only for tests.
 const MODEL_CHECK: &str = "crates/cluster/src/model";
 
@@ -28,10 +26,9 @@ pub(crate) fn check_source(source: &Source<'_>, findings: &mut Vec<Finding>) {
 /// Returns whether a file is product code of a library crate.
 fn needs_typed_errors(source: &Source<'_>) -> bool {
     let path = &source.file.path;
-    let mut exempt = PROGRAM_CRATES.iter().chain(&CRATES_WITH_STRING_ERRORS_LEFT);
     !source.is_test()
         && !path.starts_with(MODEL_CHECK)
-        && !exempt.any(|name| path.starts_with(&format!("crates/{name}/")))
+        && !PROGRAM_CRATES.iter().any(|name| path.starts_with(&format!("crates/{name}/")))
 }
 
 /// Returns the offsets of `Result<_, String>`, also when it is written as `Ok::<_, String>` or `Err::<_, String>`.
