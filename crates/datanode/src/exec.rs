@@ -33,4 +33,5 @@ pub(crate) mod offload;
 pub(crate) mod run;
 pub(crate) mod scan;
 mod supervisor;
+mod unblock;
 pub(crate) mod wait;

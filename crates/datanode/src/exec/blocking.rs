@@ -7,7 +7,6 @@
 //! A request waits as long as this node owns the slot. Then the node of the client sends it again with its original time
 //! of arrival, to the node that owns the slot by then.
 
-use std::collections::VecDeque;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,17 +15,17 @@ use annulet_commands::{BlockingSpec, Run};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply};
 use annulet_ring::Slot;
-use annulet_store::{KeyChange, SpilledValue};
-use bytes::BytesMut;
+use annulet_store::SpilledValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::admission::{Refusal, admit};
-use super::call::{Call, NotRun, OwnedCall, RequestHead, Slots};
+use super::call::{NotRun, OwnedCall, Slots, is_null};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::offload;
-use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
+use super::unblock::{Attempt, call_of, head_of, is_orphaned, retry, run, serve_keys};
+use crate::blocked_clients::{BlockedRequest, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::memory::spill;
@@ -271,155 +270,6 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
     Arrival::Enqueued(waiter)
 }
 
-/// The outcome of running a blocking request once.
-enum Attempt {
-    Served(Completion),
-    /// The request has found no element.
-    Waiting,
-    /// The request is too slow for a worker, and has had no effect.
-    Offloaded,
-}
-
-/// Runs a request once, unless it has waited and nothing has come for it.
-fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) -> Attempt {
-    let call = call_of(request);
-    let mut reply = BytesMut::new();
-    if request.has_waited
-        && (request.cancellation.is_cancelled()
-            || !call.spec.ends_wait(&mut locked.context(&call), call.args))
-    {
-        return Attempt::Waiting;
-    }
-    match locked.run(&call, &mut Reply::new(&mut reply, request.version)) {
-        Ok(()) if is_null(&reply) => Attempt::Waiting,
-        Ok(()) => Attempt::Served(Completion {
-            reply,
-            report: std::mem::take(&mut locked.invocation.report),
-        }),
-        Err(_) => {
-            // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
-            let node = locked.invocation.node;
-            let slot = locked.guards[0].slot();
-            node.slots.pause(slot, PauseMode::All);
-            node.blocked.begin_offload(slot);
-            Attempt::Offloaded
-        }
-    }
-}
-
-/// Serves the requests that are blocked on keys that have changed. No slot may be locked.
-#[inline(never)]
-pub(super) fn serve(node: &Node, changes: Vec<KeyChange>) {
-    serve_keys(node, node.blocked.awaited(changes).into());
-}
-
-/// Tries a request, after those that arrived earlier if it would take an element from them.
-fn retry(node: &Node, waiter: &Waiter) {
-    let mut keys = VecDeque::new();
-    if waiter.request.spec.takes_awaited() {
-        keys.extend(waiter.request.keys());
-    } else if !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
-        try_serve(node, waiter, None, &mut keys);
-    }
-    serve_keys(node, keys);
-}
-
-fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
-    while let Some(key) = keys.pop_front() {
-        let mut last = None;
-        let mut step = QueueStep::Next;
-        // Checked after each request too, which may have been offloaded.
-        while !node.blocked.defer(&key)
-            && step != QueueStep::Stop
-            && let Some(waiter) = node.blocked.next(&key, last)
-        {
-            last = Some(waiter.request.since);
-            match step {
-                QueueStep::Next => step = try_serve(node, &waiter, Some(&key), &mut keys),
-                _ => waiter.wake.notify_one(),
-            }
-        }
-    }
-}
-
-/// How to go on in the queue of a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum QueueStep {
-    /// Try the next request.
-    Next,
-    /// Nothing is left for later requests.
-    Stop,
-    /// The slot is unavailable: the tasks of all requests try again when that has changed.
-    WakeAll,
-}
-
-/// Tries to serve a request in the queue of `key`. Adds the keys that it changes to `keys`.
-fn try_serve(
-    node: &Node,
-    waiter: &Waiter,
-    key: Option<&DbKey>,
-    keys: &mut VecDeque<DbKey>,
-) -> QueueStep {
-    let mut state = waiter.state.lock();
-    let call = call_of(&waiter.request);
-    match *state {
-        WaiterState::Waiting if !is_orphaned(node, &waiter.request) => {}
-        WaiterState::Offloaded => return QueueStep::Stop,
-        _ => return QueueStep::Next,
-    }
-    let mut invocation = Invocation::new(node);
-    let mut attempt = Attempt::Waiting;
-    let tried = admit(&mut invocation, &call, &[waiter.slot], |locked| {
-        // Offloads begin under this lock, so another thread may have begun one since the caller has checked.
-        if key.is_some_and(|key| node.blocked.defer(key)) {
-            return false;
-        }
-        attempt = run(locked, &waiter.request);
-        key.is_some_and(|(_, key)| locked.context(&call).exists(key))
-    });
-    let Ok(has_more) = tried else {
-        waiter.wake.notify_one();
-        return QueueStep::WakeAll;
-    };
-    // The state has been locked throughout, so no other thread has seen it between the run and this line.
-    *state = match attempt {
-        Attempt::Served(done) => {
-            WaiterState::Served(Gated::new(done, std::mem::take(&mut invocation.hold)))
-        }
-        Attempt::Waiting => WaiterState::Waiting,
-        Attempt::Offloaded => WaiterState::Offloaded,
-    };
-    if let WaiterState::Waiting = *state {
-        // Reading as a consumer changes a stream, but gives the other requests nothing new.
-        return if has_more { QueueStep::Next } else { QueueStep::Stop };
-    }
-    // Served by the caller's loop: `finish` would recurse, with this request locked.
-    let deferred = invocation.deferred.take().unwrap_or_default();
-    keys.extend(node.blocked.awaited(deferred.changes));
-    node.memory.free_large(deferred.garbage);
-    waiter.wake.notify_one();
-    if let WaiterState::Offloaded = *state { QueueStep::Stop } else { QueueStep::Next }
-}
-
-fn head_of(request: &BlockedRequest) -> RequestHead {
-    RequestHead { spec: request.spec, db: request.db, version: request.version }
-}
-
-fn call_of(request: &BlockedRequest) -> Call<'_> {
-    Call {
-        is_blocked: request.has_waited,
-        dedup: request.dedup.as_ref(),
-        tracker_id: request.tracker_id,
-        routed_by: request.routed_by,
-        ..head_of(request).call(request.args.as_args())
-    }
-}
-
-/// Returns whether a reply says that a blocking command has found nothing.
-pub(super) fn is_null(reply: &[u8]) -> bool {
-    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
-}
-
 /// Returns whether a forwarded request was sent before the slot got its newest replica, which could not answer a retry of it. Such a
 /// request is sent anew.
 fn predates_replica(node: &Node, slot: Slot, request: &BlockedRequest) -> bool {
@@ -427,11 +277,6 @@ fn predates_replica(node: &Node, slot: Slot, request: &BlockedRequest) -> bool {
     request.origin.is_some()
         && node.durability.replication.is_gating()
         && sent_at < node.durability.replication.attached_at(slot)
-}
-
-/// Returns whether the node of the client has left the cluster, was declared dead, or is out of service.
-fn is_orphaned(node: &Node, request: &BlockedRequest) -> bool {
-    request.origin.as_ref().is_some_and(|origin| !node.topology.view().is_in_service(origin))
 }
 
 /// Removes a request from the queues when its wait ends, also if its task is dropped.

@@ -138,3 +138,8 @@ pub(crate) fn outcome_unknown(spec: &Spec, reason: &str) -> Error {
         }
     }
 }
+
+/// Returns whether a reply says that a blocking command has found nothing.
+pub(super) fn is_null(reply: &[u8]) -> bool {
+    matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
+}

@@ -5,7 +5,7 @@ use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
 use super::call::{Call, NotRun};
-use super::{blocking, supervisor};
+use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
@@ -95,7 +95,7 @@ impl<'n> Invocation<'n> {
         // Those of a read from a snapshot are left.
         self.publish_messages(&[]);
         if let Some(deferred) = self.deferred.take() {
-            blocking::serve(self.node, deferred.changes);
+            unblock::serve(self.node, deferred.changes);
             self.node.memory.free_large(deferred.garbage);
         }
     }

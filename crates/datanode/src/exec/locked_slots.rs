@@ -5,8 +5,7 @@ use annulet_resp::Reply;
 use annulet_store::{OwnedEntries, SlotGuard};
 use bytes::BytesMut;
 
-use super::blocking::is_null;
-use super::call::{Call, NotRun, outcome_unknown};
+use super::call::{Call, NotRun, is_null, outcome_unknown};
 use super::invoke::Invocation;
 use crate::durability::dedup::PriorOutcome;
 use crate::state::slots::SlotLock;
