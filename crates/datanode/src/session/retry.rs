@@ -63,9 +63,9 @@ impl WaitReason {
     }
 }
 
-/// A command's deadline is renewed at most this many times while its slot is closed on another node. The limit is needed because
-/// that node may be cut off from the NameNode, which this node cannot see.
-const REMOTE_RENEWALS_MAX: u32 = 12;
+/// A command gets a new deadline this many times if its slot is closed for a reason that may not end by itself, and this node has a
+/// link to the NameNode. The NameNode usually resolves such a case, but the slot's owner may be cut off from it.
+const RENEWALS_MAX: u32 = 12;
 /// The first delay between two attempts, in milliseconds. Later delays grow up to [`PAUSE_MAX_MS`].
 const PAUSE_FIRST_MS: u64 = 5;
 const PAUSE_MAX_MS: u64 = 100;
@@ -79,14 +79,14 @@ pub(crate) struct Retry<'a> {
     /// The time at which the command fails, in boot milliseconds. It is renewed while the cause of the wait is known to end by
     /// itself.
     pub(super) deadline: u64,
-    remote_renewals: u32,
+    renewals: u32,
 }
 
 impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
         let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self { node, changes: node.slots.changes(), backoff, deadline, remote_renewals: 0 }
+        Self { node, changes: node.slots.changes(), backoff, deadline, renewals: 0 }
     }
 
     /// Restarts the command's timeout, because the command has made progress.
@@ -105,10 +105,14 @@ impl<'a> Retry<'a> {
             return Ok(());
         }
         let ends_by_itself = match reason {
-            WaitReason::Stalled(stall) => stall.ends_by_itself(self.node.network.has_namenode()),
-            WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => {
-                self.remote_renewals += 1;
-                self.remote_renewals <= REMOTE_RENEWALS_MAX && self.node.network.has_namenode()
+            WaitReason::Stalled(stall)
+                if stall.ends_by_itself(self.node.network.has_namenode()) =>
+            {
+                true
+            }
+            WaitReason::Stalled(_) | WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => {
+                self.renewals += 1;
+                self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
             WaitReason::Overloaded => true,
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
