@@ -289,7 +289,7 @@ fn every_mutant_of_the_gate_is_found() {
         (Mutant::M20, "a reply waits"),
         (Mutant::M22, "R7"),
         (Mutant::M23, "a reply waits"),
-        (Mutant::M24, "R7"),
+        (Mutant::M24, "a reply waits"),
         (Mutant::M25, "a reply waits"),
         (Mutant::M26, "a reply waits"),
     ];
