@@ -34,11 +34,17 @@ pub(super) enum Refusal {
     Disk(DiskFault),
 }
 
-/// Counts a stall, and returns the refusal for it.
-#[cold]
-fn stalled(node: &Node, stall: Stall) -> Refusal {
-    stats::add(&node.stats.stalls[stall as usize], 1);
+fn stalled(stall: Stall) -> Refusal {
     Refusal::NotRun(NotRun::Stalled(stall))
+}
+
+/// Counts a refusal in the metrics if it is a stall, and returns it.
+#[cold]
+fn counted(node: &Node, refusal: Refusal) -> Refusal {
+    if let Refusal::NotRun(NotRun::Stalled(stall)) = refusal {
+        stats::add(&node.stats.stalls[stall as usize], 1);
+    }
+    refusal
 }
 
 impl Refusal {
@@ -92,20 +98,21 @@ pub(super) fn admit<'n, T>(
         && (!node.memory.is_below_limit(call.db, Some(call.args))
             || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind()))
     {
-        invocation.is_out_of_memory = make_room(invocation, call, slots)?;
+        invocation.is_out_of_memory =
+            make_room(invocation, call, slots).map_err(|it| counted(node, it))?;
     }
     if node.pubsub.is_publishing_paused() && may_publish(node, call) {
         // A reason that concerns the slots comes first: the command may belong to another node.
-        drop(lock_all(node, call, slots)?);
-        return Err(stalled(node, Stall::Subscribers));
+        let refusal = lock_all(node, call, slots).err().unwrap_or(stalled(Stall::Subscribers));
+        return Err(counted(node, refusal));
     }
     let (mut one, mut many);
     let guards = if let [slot] = *slots {
         one = node.slots.keyspace().lock(slot);
-        check_slot(node, call, &one)?;
+        check_slot(node, call, &one).map_err(|it| counted(node, it))?;
         std::slice::from_mut(&mut one)
     } else {
-        many = lock_all(node, call, slots)?;
+        many = lock_all(node, call, slots).map_err(|it| counted(node, it))?;
         &mut many[..]
     };
     let mut locked = LockedSlots { guards, invocation };
@@ -125,17 +132,17 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
     match guard.companion().access(is_write) {
         Access::NotOwner => Err(Refusal::NotRun(NotRun::NotOwner)),
         Access::Wait => match guard.companion().state() {
-            SlotState::Promoting { .. } => Err(stalled(node, Stall::Promotion)),
-            _ => Err(stalled(node, Stall::Migration)),
+            SlotState::Promoting { .. } => Err(stalled(Stall::Promotion)),
+            _ => Err(stalled(Stall::Migration)),
         },
         Access::Run if guard.is_checked_out() => {
             // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
             node.slots.busy.await_slot(slot);
             let is_final = node.slots.busy.replies_busy(slot) && !call.is_blocked;
-            Err(if is_final { Refusal::BusyScript } else { stalled(node, Stall::Busy) })
+            Err(if is_final { Refusal::BusyScript } else { stalled(Stall::Busy) })
         }
         Access::Run if node.slots.paused.delays(slot, is_write) && !call.is_blocked => {
-            Err(stalled(node, Stall::Paused))
+            Err(stalled(Stall::Paused))
         }
         Access::Run
             if guard.has_change_records()
@@ -145,11 +152,7 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
         }
         Access::Run if is_write && node.durability.replication.lacks_replicas(slot) => {
             // A client that is blocked already goes on waiting.
-            Err(if call.is_blocked {
-                stalled(node, Stall::TooFewReplicas)
-            } else {
-                Refusal::NoReplicas
-            })
+            Err(if call.is_blocked { stalled(Stall::TooFewReplicas) } else { Refusal::NoReplicas })
         }
         Access::Run => Ok(()),
     }
@@ -169,8 +172,8 @@ fn check_log_and_replicas(
             Some(DiskFault::Full) if call.spec.runs_other_commands() => {}
             Some(fault) if !call.is_blocked => return Err(Refusal::Disk(fault)),
             // A client that is blocked already goes on waiting.
-            Some(_) => return Err(stalled(node, Stall::DiskFault)),
-            None if log.has_backpressure() => return Err(stalled(node, Stall::LogBacklog)),
+            Some(_) => return Err(stalled(Stall::DiskFault)),
+            None if log.has_backpressure() => return Err(stalled(Stall::LogBacklog)),
             None => {}
         }
     }
@@ -179,8 +182,8 @@ fn check_log_and_replicas(
     }
     match node.durability.replication.stall_reason(guard.slot(), is_write) {
         None => Ok(()),
-        Some(ReplicaStall::Backpressure) => Err(stalled(node, Stall::ReplicaBacklog)),
-        Some(ReplicaStall::Unresponsive) => Err(stalled(node, Stall::ReplicaUnresponsive)),
+        Some(ReplicaStall::Backpressure) => Err(stalled(Stall::ReplicaBacklog)),
+        Some(ReplicaStall::Unresponsive) => Err(stalled(Stall::ReplicaUnresponsive)),
     }
 }
 
@@ -226,7 +229,7 @@ fn make_room(
             true
         }
         SpillRoom::Pending if spill::take_write_credit(&node.memory, call.args) => true,
-        SpillRoom::Pending => return Err(stalled(node, Stall::Spill)),
+        SpillRoom::Pending => return Err(stalled(Stall::Spill)),
         SpillRoom::Exhausted => node.memory.evict_to_fit(call.db, Some(call.args)),
     };
     let is_full =
