@@ -5,6 +5,7 @@
 
 pub mod firewall;
 pub mod thread;
+pub mod trap;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -109,6 +110,7 @@ pub fn begin(seed: u64) {
     DRIFTING.with_borrow_mut(BTreeMap::clear);
     PAUSED.with_borrow_mut(BTreeMap::clear);
     firewall::clear();
+    trap::clear();
     crate::fs::sim::remove_disks();
     OUTSIDE.set(Random::new(seed, u64::MAX));
     NOW.set(Duration::ZERO);

@@ -9,8 +9,8 @@ use std::task::{Context, Poll, Waker, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::sim;
 use crate::sim::firewall::{self, Flow};
+use crate::sim::{self, trap};
 
 pub(super) use turmoil::net::lookup_host;
 
@@ -137,6 +137,10 @@ impl TcpStream {
 
     /// Passes a write through the firewall. A sender whose packets are dropped does not learn that its peer has closed.
     fn sent(&self, bytes: &[u8], written: io::Result<usize>) -> io::Result<usize> {
+        trap::check_open(self.outbound)?;
+        if let Ok(count) = written {
+            trap::inspect(self.outbound, bytes, count);
+        }
         let is_late = self.outbound.send();
         match written {
             Err(error) if is_late && error.kind() == io::ErrorKind::BrokenPipe => {
@@ -146,10 +150,12 @@ impl TcpStream {
         }
     }
 
-    /// Is ready when the process runs and no inbound bytes wait for a retransmission.
-    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<()> {
+    /// Is ready when the process runs and no inbound bytes are held by a trap or wait for a retransmission.
+    fn poll_readable(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let inbound = self.outbound.reversed();
         ready!(sim::poll_running(cx));
-        self.outbound.reversed().poll_delivered(cx)
+        ready!(trap::poll_released(inbound, cx));
+        inbound.poll_delivered(cx).map(|()| trap::check_open(inbound))
     }
 
     /// Writes as much as fits of the first part that is not empty. The caller has to repeat the call for the rest.
@@ -182,7 +188,7 @@ impl TcpStream {
     /// When the connection is broken.
     pub async fn peek(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         std::future::poll_fn(|cx| {
-            ready!(self.poll_readable(cx));
+            ready!(self.poll_readable(cx))?;
             self.stream.poll_peek(cx, &mut ReadBuf::new(bytes))
         })
         .await
@@ -202,7 +208,7 @@ impl AsyncRead for TcpStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        ready!(self.poll_readable(cx));
+        ready!(self.poll_readable(cx))?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
