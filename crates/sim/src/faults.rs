@@ -4,6 +4,8 @@ mod gray;
 mod kind;
 mod migrations;
 mod outage;
+#[cfg(test)]
+mod scripted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | `run` | one seed from the first registration to the last check |
 //! | `plan` | derives a run from its seed: latencies, replicas, joins, drains, faults |
+//! | `scenario` | tests that follow a script instead of a plan |
 //! | `world` | the hosts with their software, and the state that they share with the run |
 //! | `disk` | the NameNode's store, and the history of its decisions |
 //! | `etcd` | the etcd of runs with two NameNodes |
@@ -30,6 +31,8 @@ mod plan;
 mod raw_client;
 mod report;
 mod run;
+#[cfg(test)]
+mod scenario;
 pub mod trace;
 mod workload;
 mod world;

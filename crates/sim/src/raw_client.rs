@@ -1,7 +1,7 @@
 //! A minimal client that is independent of the library: it sends pipelines over one connection and checks every byte.
 
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, io};
 
 use annulet_net::tcp::{self, TcpStream};
 use bytes::{Buf, BytesMut};
@@ -14,7 +14,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1000);
 /// Timeout for a reply: a server answers within 5 s.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The reply of a server.
+/// The reply of a server. The maps and sets of RESP3 become arrays, and its verbatim strings become bulk strings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RawReply {
     Simple(String),
@@ -23,6 +23,7 @@ pub(crate) enum RawReply {
     Null,
     Bulk(Vec<u8>),
     Array(Vec<RawReply>),
+    Push(Vec<RawReply>),
 }
 
 /// One connection.
@@ -57,19 +58,26 @@ impl RawClient {
 
     /// Returns the next reply.
     pub(crate) async fn receive(&mut self) -> Result<RawReply, String> {
-        let answer = async {
-            loop {
-                if let Some((answer, length)) = parse(&self.input)? {
-                    self.input.advance(length);
-                    return Ok(answer);
-                }
-                let read = self.stream.read_buf(&mut self.input).await;
-                if read.map_err(|error| error.to_string())? == 0 {
-                    return Err("closed".to_owned());
-                }
+        let answer = tokio::time::timeout(REPLY_TIMEOUT, self.receive_without_timeout()).await;
+        answer.map_err(|_| "no reply".to_owned())?.map_err(|error| error.to_string())
+    }
+
+    /// Returns the next reply, however long it takes. Dropping the future loses no bytes.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` when the server has closed the connection, and `InvalidData` for bytes that are not RESP.
+    pub(crate) async fn receive_without_timeout(&mut self) -> io::Result<RawReply> {
+        loop {
+            let parsed = parse(&self.input);
+            let parsed = parsed.map_err(|it| io::Error::new(io::ErrorKind::InvalidData, it))?;
+            if let Some((answer, length)) = parsed {
+                self.input.advance(length);
+                return Ok(answer);
             }
-        };
-        tokio::time::timeout(REPLY_TIMEOUT, answer).await.map_err(|_| "no reply".to_owned())?
+            if self.stream.read_buf(&mut self.input).await? == 0 {
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "closed"));
+            }
+        }
     }
 
     /// Sends one request and returns its reply.
@@ -86,7 +94,7 @@ impl RawReply {
             Self::Bulk(bytes) => Some(String::from_utf8_lossy(bytes).into_owned()),
             Self::Array(elements) => elements.iter().map(Self::text).collect(),
             Self::Null => Some(String::new()),
-            Self::Simple(_) | Self::Error(_) | Self::Integer(_) => None,
+            Self::Simple(_) | Self::Error(_) | Self::Integer(_) | Self::Push(_) => None,
         }
     }
 
@@ -99,7 +107,7 @@ impl RawReply {
             Self::Null => Outcome::Done(Reply::Null),
             Self::Bulk(bytes) => Outcome::Done(Reply::Bytes(bytes)),
             Self::Simple(text) => Outcome::Done(Reply::Bytes(text.into_bytes())),
-            Self::Array(_) => Outcome::Unknown("an array".to_owned()),
+            Self::Array(_) | Self::Push(_) => Outcome::Unknown("an array".to_owned()),
         }
     }
 }
@@ -112,6 +120,7 @@ impl fmt::Display for RawReply {
             Self::Integer(number) => write!(f, "{number}"),
             Self::Null => f.write_str("null"),
             Self::Bulk(bytes) => write!(f, "{:?}", String::from_utf8_lossy(bytes)),
+            Self::Push(elements) => write!(f, "push {}", Self::Array(elements.clone())),
             Self::Array(elements) => {
                 let elements: Vec<String> = elements.iter().map(Self::to_string).collect();
                 write!(f, "[{}]", elements.join(", "))
@@ -131,7 +140,7 @@ fn parse(input: &[u8]) -> Result<Option<(RawReply, usize)>, String> {
         b'-' => RawReply::Error(line),
         b':' => RawReply::Integer(number()?),
         b'_' => RawReply::Null,
-        b'$' => {
+        b'$' | b'=' => {
             let Ok(length) = usize::try_from(number()?) else {
                 return Ok(Some((RawReply::Null, start)));
             };
@@ -142,15 +151,17 @@ fn parse(input: &[u8]) -> Result<Option<(RawReply, usize)>, String> {
             return Ok(Some((RawReply::Bulk(bulk), start + length + 2)));
         }
         b'*' if line == "-1" => RawReply::Null,
-        b'*' => {
+        kind @ (b'*' | b'~' | b'%' | b'>') => {
+            let count = if kind == b'%' { 2 * number()? } else { number()? };
             let mut elements = Vec::new();
             let mut at = start;
-            for _ in 0..number()? {
+            for _ in 0..count {
                 let Some((element, length)) = parse(&input[at..])? else { return Ok(None) };
                 elements.push(element);
                 at += length;
             }
-            return Ok(Some((RawReply::Array(elements), at)));
+            let list = if kind == b'>' { RawReply::Push } else { RawReply::Array };
+            return Ok(Some((list(elements), at)));
         }
         other => return Err(format!("a reply that begins with {:?}", char::from(other))),
     };

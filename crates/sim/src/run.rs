@@ -67,10 +67,8 @@ fn watch_panics() {
 
 /// Runs one seed to its end or to the first violation.
 pub fn run(seed: u64, options: &RunOptions) -> Report {
-    sim::begin(seed);
-    watch_panics();
     let outcome = panic::catch_unwind(AssertUnwindSafe(|| {
-        let mut run = Simulation::new(seed, options);
+        let mut run = Simulation::new(seed, RunPlan::new(seed, options));
         run.whole();
         run.report()
     }));
@@ -81,22 +79,25 @@ pub fn run(seed: u64, options: &RunOptions) -> Report {
     })
 }
 
-struct Simulation<'a> {
-    sim: Sim<'a>,
-    world: Rc<SimCluster>,
+/// The hosts of a run with their checkers. A seed drives it by its plan, and a scenario by its script.
+pub(crate) struct Simulation<'a> {
+    pub(crate) sim: Sim<'a>,
+    pub(crate) world: Rc<SimCluster>,
     plan: RunPlan,
-    checks: Checkers,
-    faults: FaultInjector,
+    pub(crate) checks: Checkers,
+    pub(crate) faults: FaultInjector,
     /// DataNodes that have been started.
-    nodes: Vec<usize>,
+    pub(crate) nodes: Vec<usize>,
     /// Hosts whose software has ended by itself, with the time of its restart.
     restarts: Vec<(Duration, String)>,
     clients: u32,
 }
 
 impl Simulation<'_> {
-    fn new(seed: u64, options: &RunOptions) -> Self {
-        let plan = RunPlan::new(seed, options);
+    /// Begins a run on this thread. It has no hosts yet.
+    pub(crate) fn new(seed: u64, plan: RunPlan) -> Self {
+        sim::begin(seed);
+        watch_panics();
         tracing::info!(seed, ?plan, "the run");
         let sim = Builder::new()
             .rng_seed(seed)
@@ -120,7 +121,8 @@ impl Simulation<'_> {
         }
     }
 
-    fn whole(&mut self) {
+    /// Starts the NameNodes and the first DataNodes, and runs until their ports are open. False after a violation.
+    pub(crate) fn form_cluster(&mut self) -> bool {
         for &host in self.world.namenodes() {
             let world = Rc::clone(&self.world);
             self.sim.host(host.name, move || world::namenode(Rc::clone(&world), host));
@@ -128,7 +130,11 @@ impl Simulation<'_> {
         for index in 0..self.plan.initial_nodes {
             self.start_node(index);
         }
-        if !self.until(FORMATION_MAX, "I25: the cluster has formed", Self::is_formed) {
+        self.until(FORMATION_MAX, "I25: the cluster has formed", Self::is_formed)
+    }
+
+    fn whole(&mut self) {
+        if !self.form_cluster() {
             return;
         }
         if self.plan.single_fault.is_some() {
@@ -161,9 +167,13 @@ impl Simulation<'_> {
             !firewall::has_late_bytes()
         });
         self.settle();
-        if self.world.disk.content().is_known_stale() {
-            return;
+        if !self.world.disk.content().is_known_stale() {
+            self.check_clients();
         }
+    }
+
+    /// Stops the clients of a settled cluster, and compares their histories with its content.
+    pub(crate) fn check_clients(&mut self) {
         self.world.settled.set(Some(self.sim.elapsed()));
         self.world.stop.set(true);
         self.until(CLIENTS_END_MAX, "I25: every client call has returned", |run| {
@@ -227,13 +237,15 @@ impl Simulation<'_> {
         }
     }
 
-    fn start_node(&mut self, index: usize) {
+    /// Starts a DataNode on a new host.
+    pub(crate) fn start_node(&mut self, index: usize) {
         let world = Rc::clone(&self.world);
         self.sim.host(node_name(index), move || world::datanode(Rc::clone(&world), index));
         self.nodes.push(index);
     }
 
-    fn client<F>(&mut self, work: impl FnOnce(Rc<SimCluster>, u32) -> F)
+    /// Starts a client on a new host.
+    pub(crate) fn client<F>(&mut self, work: impl FnOnce(Rc<SimCluster>, u32) -> F)
     where
         F: Future<Output = turmoil::Result> + 'static,
     {
@@ -249,7 +261,7 @@ impl Simulation<'_> {
 
     /// Runs one step of the simulation and the checkers. False: the run is over, or there was a violation, after which
     /// further checks are meaningless.
-    fn step(&mut self) -> bool {
+    pub(crate) fn step(&mut self) -> bool {
         let stepped = self.sim.step();
         if let Err(error) = &stepped {
             self.checks.violated(format!("the simulation: {error}"));

@@ -3,7 +3,9 @@
 use std::fmt;
 
 use annulet_net::sim;
+use tracing::Subscriber;
 use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 use tracing_subscriber::layer::SubscriberExt as _;
@@ -20,10 +22,18 @@ impl FormatTime for VirtualTimeFormat {
 
 /// Writes the events of a run to standard output, selected by `filter` ("info", "annulet_datanode=debug").
 pub fn start(filter: &Targets) {
+    subscriber(filter, std::io::stdout).init();
+}
+
+/// Returns a subscriber that formats the events that `filter` selects, and gives the lines to `writer`.
+pub(crate) fn subscriber<W>(filter: &Targets, writer: W) -> impl Subscriber + use<W>
+where
+    W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
+{
     let lines = tracing_subscriber::fmt::layer()
         .with_timer(VirtualTimeFormat)
         .with_ansi(false)
-        .with_writer(std::io::stdout);
+        .with_writer(writer);
     let filter = filter.clone().with_target("turmoil", LevelFilter::WARN);
-    tracing_subscriber::registry().with(lines).with(filter).init();
+    tracing_subscriber::registry().with(lines).with(filter)
 }

@@ -12,6 +12,7 @@ use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
 use annulet_net::fs::sim::with_disk;
+use annulet_net::settings::SettingsTable;
 use annulet_net::sim::{self, Random};
 use annulet_ring::NodeRef;
 use tokio::task::LocalSet;
@@ -31,7 +32,7 @@ const SKEW_MS_MAX: u64 = 3_600_000;
 /// The stream of random numbers from which errors of wall clocks are drawn.
 const SKEW_STREAM: u64 = 0x5e_c0de;
 /// The hosts of the NameNodes. The second exists only in runs with etcd.
-const NAMENODES: [NameNodeHost; 2] =
+pub(crate) const NAMENODES: [NameNodeHost; 2] =
     [NameNodeHost { number: 1, name: "n" }, NameNodeHost { number: 2, name: "m" }];
 /// Number of the first DataNode's host.
 const NODE_HOST_FIRST: u32 = 10;
@@ -82,6 +83,10 @@ pub(crate) struct SimCluster {
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
     pub(crate) initial_nodes: usize,
+    /// The DataNodes to which the clients of the workloads connect.
+    pub(crate) entry_nodes: RefCell<Vec<usize>>,
+    /// The names and values of the settings that a scenario gives to the processes of a host.
+    pub(crate) settings: RefCell<BTreeMap<u32, Vec<(&'static str, &'static str)>>>,
     /// Whether clients should finish.
     pub(crate) stop: Cell<bool>,
     /// Keys that are not changed any more, with the time since when.
@@ -163,6 +168,8 @@ impl SimCluster {
             durability: RefCell::default(),
             processes: RefCell::default(),
             initial_nodes,
+            entry_nodes: RefCell::new((0..initial_nodes).collect()),
+            settings: RefCell::default(),
             stop: Cell::new(false),
             stable_since: RefCell::default(),
             listings: RefCell::default(),
@@ -180,6 +187,20 @@ impl SimCluster {
         sim::boot(self.seed, host, name, process.boot, self.skew_ms(host));
         with_disk(host, |disk| disk.restart());
         tracing::info!(host, boot = process.boot, "a process starts");
+    }
+
+    /// Applies the [settings](Self::settings) of a host to the configuration of its process.
+    fn configure<C: SettingsTable>(&self, host: u32, config: &mut C) {
+        for (name, value) in self.settings.borrow().get(&host).into_iter().flatten() {
+            let setting = C::setting(name).unwrap_or_else(|| panic!("there is no setting {name}"));
+            (setting.set)(config, value).unwrap_or_else(|error| panic!("{name} {value}: {error}"));
+        }
+    }
+
+    /// Chooses one of the [entry nodes](Self::entry_nodes).
+    pub(crate) fn choose_entry_node(&self, random: &mut Random) -> usize {
+        let nodes = self.entry_nodes.borrow();
+        nodes[random.below(nodes.len() as u64) as usize]
     }
 
     /// Returns the error of a host's wall clock, in milliseconds.
@@ -249,7 +270,7 @@ pub(crate) fn node_host(index: usize) -> u32 {
 /// Runs the software of a NameNode's host.
 pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmoil::Result {
     world.boot(host.number, host.name);
-    let config = annulet_namenode::Config {
+    let mut config = annulet_namenode::Config {
         listen: "0.0.0.0:7000".to_owned(),
         announce: Some(host.address()),
         etcd_prefix: etcd::PREFIX.to_owned(),
@@ -260,6 +281,7 @@ pub(crate) async fn namenode(world: Rc<SimCluster>, host: NameNodeHost) -> turmo
         replication: world.replication.mode.to_string(),
         ..annulet_namenode::Config::default()
     };
+    world.configure(host.number, &mut config);
     let started = match world.etcd.clone() {
         Some(etcd) => NameNode::start_on_etcd(&config, Arc::new(etcd)),
         None => NameNode::start(config, Box::new(world.disk.clone())).await,
@@ -312,6 +334,7 @@ async fn serve(
         config.spill_dir = Some("spill".into());
         (config.spill_max, config.spill_min_value_size, config.spill_eagerly) = (1 << 30, 0, true);
     }
+    world.configure(node_host(index), &mut config);
     let node = DataNode::start(config, Workers::start(WORKERS)?)?;
     world.change(node_host(index), |process| process.inspector = Some(node.inspector()));
     tokio::task::spawn_local(check::watch_leases(Rc::clone(world), node.inspector()));

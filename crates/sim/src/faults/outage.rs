@@ -89,7 +89,7 @@ impl FaultInjector {
     }
 
     /// Kills a DataNode if it runs. A power loss also affects the files of one that does not.
-    fn stop_node(
+    pub(super) fn stop_node(
         &mut self,
         sim: &mut Sim<'_>,
         world: &SimCluster,

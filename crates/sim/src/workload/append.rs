@@ -44,7 +44,7 @@ pub(crate) async fn by_pipeline(
     let mut random = Random::new(world.seed, u64::from(host));
     let mut count = 0;
     while !world.stop.get() {
-        let node = node_name(random.below(world.initial_nodes as u64) as usize);
+        let node = node_name(world.choose_entry_node(&mut random));
         match RawClient::connect(&format!("{node}:7001")).await {
             Ok(mut wire) => {
                 // Some pipelines on one connection, then on another.

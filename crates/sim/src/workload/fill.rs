@@ -19,7 +19,7 @@ pub(crate) async fn fill(world: Rc<SimCluster>, host: u32, slot_bytes: u64) -> t
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
     let count = slot_bytes * SLOT_COUNT as u64 / VALUE_BYTES;
-    let node = node_name(random.below(world.initial_nodes as u64) as usize);
+    let node = node_name(world.choose_entry_node(&mut random));
     let Ok(mut wire) = RawClient::connect(&format!("{node}:7001")).await else { return Ok(()) };
     let value = "x".repeat(VALUE_BYTES as usize);
     let keys: Vec<u64> = (0..count).collect();

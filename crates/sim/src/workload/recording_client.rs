@@ -13,12 +13,12 @@ pub(super) struct RecordingClient<'a> {
 }
 
 impl<'a> RecordingClient<'a> {
-    /// Connects to one of the cluster's first nodes.
+    /// Connects to one of the entry nodes.
     pub(super) async fn connect(
         world: &'a SimCluster,
         random: &mut Random,
     ) -> Result<Self, String> {
-        let node = node_name(random.below(world.initial_nodes as u64) as usize);
+        let node = node_name(world.choose_entry_node(random));
         Ok(Self { world, wire: RawClient::connect(&format!("{node}:7001")).await? })
     }
 

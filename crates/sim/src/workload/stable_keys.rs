@@ -58,7 +58,7 @@ async fn scan_keyspace(world: &SimCluster, random: &mut Random) {
     let mut cursor = "0".to_owned();
     loop {
         // A cursor is valid on every sharded port.
-        let node = node_name(random.below(world.initial_nodes as u64) as usize);
+        let node = node_name(world.choose_entry_node(random));
         let Ok(mut wire) = RawClient::connect(&format!("{node}:7001")).await else {
             if world.stop.get() {
                 return;
@@ -133,7 +133,7 @@ fn check(world: &SimCluster, began: Duration, seen: &BTreeMap<String, u32>) {
 
 /// I23: records the keys that the cluster port of one node lists, for the checks at the end.
 async fn list(world: &SimCluster, random: &mut Random) {
-    let index = random.below(world.initial_nodes as u64) as usize;
+    let index = world.choose_entry_node(random);
     let Ok(mut wire) = RawClient::connect(&format!("{}:7101", node_name(index))).await else {
         return;
     };

@@ -1,0 +1,37 @@
+//! The scenarios. The name of each states what the product guarantees.
+
+mod acl;
+mod blocking;
+mod client_pause;
+mod crash;
+mod drain;
+mod failover;
+mod forwarding;
+mod functions;
+mod health;
+mod join;
+mod migration_faults;
+mod monitor;
+mod namenode_outage;
+mod notifications;
+mod persistence;
+mod pubsub;
+mod replicas;
+mod scan;
+mod scripts;
+mod tracking;
+mod transactions;
+mod wait;
+
+use std::time::Duration;
+
+use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
+
+use super::cluster;
+use super::connection::{Connection, Port};
+use super::keys::{self, assert_holds, assert_key_count, fill};
+use super::load::Load;
+use super::node::{NAMENODE, Node, key_in};
+use super::reply::{NIL, Reply, error, ok, push};
+use super::runner::{now, run_for, wait_until};
+use super::trap::{HeldFrame, Trap};

@@ -1,0 +1,123 @@
+//! A node without replicas dies without notice.
+
+use super::*;
+
+/// Lets a node fail under load, and checks that other nodes serve its slots, empty, within two seconds.
+#[track_caller]
+fn assert_slots_are_served_again(fail: fn(Node)) {
+    let [a, victim, c] = cluster::start();
+    let (lost, kept): (Vec<_>, Vec<_>) =
+        fill(a, 3000).into_iter().partition(|key| cluster::owner(key) == victim);
+    assert!(lost.len() > 800, "{}", lost.len());
+    let load = Load::start(&[a, c]);
+    let failed = now();
+    fail(victim);
+    for node in [a, c] {
+        let replies = node.connect().call_all(lost.iter().map(|key| ["GET", key]));
+        replies.iter().for_each(|reply| reply.is(NIL));
+    }
+    for node in [a, c] {
+        keys::set_all(node, Port::Sharded, &lost);
+    }
+    assert!(now() - failed < Duration::from_secs(2), "served again after {:?}", now() - failed);
+
+    if victim.is_running() {
+        victim.kill();
+    }
+    assert!(load.finish_after_crash() > 0);
+    cluster::assert_fair();
+    assert_holds(a, &lost);
+    assert_holds(a, &kept);
+}
+
+#[test]
+fn keys_of_a_killed_node_are_served_again_within_two_seconds_and_nothing_stale_is_read() {
+    assert_slots_are_served_again(Node::kill);
+}
+
+#[test]
+fn keys_of_a_silent_node_are_served_again_within_two_seconds_and_nothing_stale_is_read() {
+    assert_slots_are_served_again(Node::isolate);
+}
+
+#[test]
+fn two_nodes_die_at_once_and_the_rest_serves_every_slot() {
+    let [a, b, c, d] = cluster::start();
+    let keys = [a, b, c, d].map(Node::key);
+    a.kill();
+    c.kill();
+    cluster::settle();
+    cluster::assert_fair();
+    keys::set_all(b, Port::Sharded, &keys);
+}
+
+/// Returns the incarnation of a node, as the NameNode lists it.
+#[track_caller]
+fn incarnation(node: Node) -> String {
+    let rows = NAMENODE.call("NODES").json();
+    let rows: Vec<_> =
+        rows.as_array().into_iter().flatten().filter(|it| it["id"] == node.id()).collect();
+    assert_eq!(rows.len(), 1, "{rows:?}");
+    rows[0]["incarnation"].to_string()
+}
+
+#[test]
+fn a_node_that_starts_again_at_once_is_a_new_incarnation_and_empty() {
+    let [a, b, c] = cluster::start();
+    let keys = fill(a, 3000);
+    let kept: Vec<String> = keys.iter().filter(|key| cluster::owner(key) != b).cloned().collect();
+    let before = incarnation(b);
+    b.restart();
+    cluster::settle();
+    assert_ne!(incarnation(b), before);
+    cluster::assert_fair();
+    assert_key_count(kept.len());
+    assert_holds(b, &kept);
+    for node in [a, b, c] {
+        keys::set_all(node, Port::Sharded, &keys);
+    }
+}
+
+#[test]
+fn a_node_that_stands_still_too_long_is_replaced_and_starts_over_empty_when_it_wakes() {
+    let [a, b, paused] = cluster::start();
+    let keys = fill(a, 1000);
+    let before = incarnation(paused);
+    paused.pause();
+    paused.wait_until_removed();
+    // A write that is forwarded before this node has the new topology would be indeterminate.
+    a.call("DBSIZE").succeeds();
+    a.connect().call_all(keys.iter().map(|key| ["SET", key, "newer"])).iter().for_each(Reply::ok);
+    paused.resume();
+    cluster::settle();
+    cluster::assert_fair();
+    assert_ne!(incarnation(paused), before);
+    assert_key_count(1000);
+    for mut client in [a, b, paused].map(Node::connect) {
+        client.call_all(keys.iter().map(|key| ["GET", key])).iter().for_each(|it| it.is("newer"));
+    }
+}
+
+#[test]
+fn keys_that_are_on_their_way_to_a_node_that_crashes_are_where_they_were() {
+    cluster::start::<3>();
+    let owner_of =
+        |database| cluster::owners()[Slot::of_database(database).expect("a slot").index()];
+    let source = owner_of(0).expect("an owner");
+    let target = owner_of(1).expect("an owner");
+    assert_ne!(source, target);
+    let keys = keys::numbered(100);
+    keys::set_all(source, Port::Unsharded, &keys);
+    let mut client = source.connect_to(Port::Unsharded);
+    // The target dies when it has stored a key, and before the source knows that.
+    let trap = Trap::set_after(25, target, source, "RES");
+    client.send_all(keys.iter().map(|key| ["MOVE", key, "1"]));
+    let frame = trap.wait();
+    target.kill();
+    frame.cut();
+    let replies: Vec<Reply> = keys.iter().map(|_| client.read()).collect();
+    assert!(replies.iter().any(|reply| reply.error_code().is_some()));
+    for (key, reply) in keys.iter().zip(replies) {
+        client.call(["EXISTS", key]).is(i64::from(reply.error_code().is_some()));
+    }
+}

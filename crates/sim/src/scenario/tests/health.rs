@@ -1,0 +1,48 @@
+//! A node sends heartbeats and still cannot serve, or stalls again and again.
+
+use super::*;
+
+#[test]
+fn a_node_that_stalls_again_and_again_loses_its_slots_without_errors_and_gets_them_back() {
+    const STALL: Duration = Duration::from_millis(400);
+    let [victim, b, c] = cluster::with().replicas(1).start();
+    let keys = fill(victim, 3000);
+    let load = Load::start(&[b, c]);
+    wait_until("the node has no slots", || {
+        victim.pause_for(STALL);
+        run_for(STALL / 2);
+        victim.slot_count() == 0
+    });
+    NAMENODE.call("STATUS").contains("is demoted because it stalls again and again");
+    assert_eq!(NAMENODE.info("demoted_nodes"), 1);
+    assert_eq!(victim.info("annulet_healthy"), 0);
+
+    victim.wait_for_info("annulet_healthy", 1);
+    load.finish_unnoticed();
+    cluster::assert_fair();
+    assert_holds(victim, &keys);
+}
+
+#[test]
+fn the_replicas_of_an_owner_whose_disk_hangs_take_over_within_10_seconds() {
+    let [victim, b, _] = cluster::with().replicas(1).data_dirs().setting("fsync", "always").start();
+    let keys = fill(victim, 1000);
+    let key = &victim.key();
+    let began = now();
+    victim.hang_disk(Duration::from_secs(20));
+    wait_until("a write is acknowledged", || b.call(["SET", key, "v"]).value == ok());
+    assert!(now() - began < Duration::from_secs(10), "{:?}", now() - began);
+    assert_ne!(cluster::owner(key), victim);
+    assert_holds(b, &keys);
+}
+
+#[test]
+fn the_node_timeout_is_a_setting_of_the_whole_cluster() {
+    let [a, b] = cluster::with().namenode_setting("cluster-node-timeout", "15000").start();
+    b.call("CONFIG GET cluster-node-timeout").item(1).is("15000");
+    a.call("CONFIG SET cluster-node-timeout 10").fails("ERR");
+    cluster::config_set("cluster-node-timeout", "5000");
+    b.call("CONFIG GET cluster-node-timeout").item(1).is("5000");
+    b.pause_for(Duration::from_secs(3));
+    assert_eq!(cluster::members(), [a, b]);
+}

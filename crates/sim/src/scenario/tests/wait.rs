@@ -1,0 +1,89 @@
+//! WAIT counts only the replicas that have the writes of its connection.
+
+use super::*;
+
+#[test]
+fn wait_and_min_replicas_to_write_count_the_replicas_that_have_the_writes() {
+    let [a, b] = cluster::with().replicas(1).start();
+    cluster::config_set("replication", "async");
+    cluster::settle();
+    let near = &a.key();
+    let far = &b.key();
+    let mut client = a.connect();
+    for key in [near, far] {
+        client.call(["SET", key, "1"]).ok();
+        client.call("WAIT 1 0").is(1);
+    }
+    client.call(["SET", near, "2"]).ok();
+    client.call("WAIT 2 200").is(1);
+
+    cluster::config_set("min-replicas-to-write", "1");
+    b.pause();
+    client.call(["SET", near, "3"]).ok();
+    client.call("WAIT 1 50").is(0);
+    b.kill();
+    let refusal = error("NOREPLICAS Not enough good replicas to write.");
+    wait_until("writes are refused", || client.call(["SET", near, "4"]).value == refusal);
+    client.call(["GET", far]).is("1");
+    assert_eq!(cluster::status()["replication"]["under_replicated_slots"], SLOT_COUNT);
+
+    cluster::join();
+    cluster::settle();
+    client.call(["SET", near, "5"]).ok();
+}
+
+#[test]
+fn wait_never_confirms_a_write_that_an_async_failover_may_have_lost() {
+    let [owner, b, _] = cluster::with().replicas(1).async_replication().start();
+    let key = &owner.key();
+    let mut client = b.connect();
+    client.call(["SET", key, "v"]).ok();
+    owner.kill();
+    cluster::settle();
+    for _ in 0..2 {
+        client.call("WAIT 1 0").is(0);
+    }
+    client.call(["SET", key, "again"]).ok();
+    client.call("WAIT 1 0").is(1);
+}
+
+#[test]
+fn a_write_that_wait_has_confirmed_after_a_partition_survives_its_owner() {
+    let [owner, replica] = cluster::with().replicas(1).async_replication().start();
+    let key = &owner.key();
+    let mut client = owner.connect();
+    owner.partition_from(replica);
+    client.call(["SET", key, "v"]).ok();
+    client.call("WAIT 1 500").is(0);
+    client.send("WAIT 1 0");
+    cluster::heal();
+    client.read().is(1);
+    owner.kill();
+    replica.call(["GET", key]).is("v");
+}
+
+#[test]
+fn a_wait_in_progress_does_not_confirm_a_write_that_dies_with_its_owner() {
+    let [owner, _, _] = cluster::with().replicas(1).async_replication().start();
+    let key = &owner.key();
+    let replica = cluster::replica(key);
+    let entry = cluster::nodes().into_iter().find(|it| ![owner, replica].contains(it));
+    let mut client = entry.expect("a third node").connect();
+    owner.partition_from(replica);
+    client.call(["SET", key, "lost"]).ok();
+    client.send("WAIT 1 10000");
+    run_for(Duration::from_millis(100));
+    owner.kill();
+    client.read().is(0);
+    client.call(["GET", key]).is(NIL);
+}
+
+#[test]
+fn wait_confirms_a_write_whose_slot_has_migrated_since() {
+    let [owner, b, _] = cluster::with().replicas(1).async_replication().start();
+    let key = &owner.key();
+    let mut client = b.connect();
+    client.call(["SET", key, "v"]).ok();
+    owner.drain();
+    client.call("WAIT 1 0").is(1);
+}
