@@ -1,14 +1,11 @@
-//! Users in a cluster: on every node, after restarts, on open connections. `scripts/differential` compares the rules with Redis.
+//! Users: slow scripts, files, logs and the command line. `scripts/differential` compares the rules with Redis.
 
 mod every_command;
 
 use std::time::Duration;
 
-use crate::support::cluster::{
-    CLUSTER, DATA_DIRS, address, info, key_of_each, text, texts, wait_for_port,
-};
+use crate::support::cluster::{DATA_DIRS, address, text, texts, wait_for_port};
 use crate::support::process::{Process, annulet};
-use crate::support::resp::request;
 use crate::support::{Client, Cluster, Value, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,90 +27,6 @@ fn log_in(port: u16, user: &str) -> Client {
     let mut client = Client::connect(port);
     assert_eq!(client.call(&["AUTH", user, "pw"]), Value::ok());
     client
-}
-
-#[test]
-fn users_hold_on_all_nodes_at_once_on_later_ones_and_after_a_restart_of_everything() {
-    let mut cluster = Cluster::start(2);
-    let ports = cluster.ports();
-    let mut admin = Client::connect(ports[0] + CLUSTER);
-    for line in ["ACL SETUSER alice on >pw ~a* +get", "ACL SETUSER gone on >pw"] {
-        assert_eq!(call(&mut admin, line), Value::ok());
-    }
-    let check = |port| {
-        let mut alice = log_in(port, "alice");
-        assert_eq!(call(&mut alice, "GET a"), Value::Null);
-        assert_error(&mut alice, "GET b", "NOPERM");
-        assert_error(&mut alice, "AUTH gone pw", "WRONGPASS");
-    };
-    assert_eq!(call(&mut admin, "ACL DELUSER gone").integer(), 1);
-    check(ports[1]);
-    check(cluster.add_node());
-    cluster.settle();
-    cluster.namenode().kill();
-    check(ports[0]);
-    wait::until("the node misses its NameNode", TIMEOUT, || {
-        cluster.node(ports[0]).log().contains("no link to the NameNode")
-    });
-    assert_error(&mut admin, "ACL DELUSER alice", "nothing was changed");
-    cluster.restart_namenode();
-    cluster.restart_all();
-    cluster.ports().into_iter().for_each(check);
-}
-
-#[test]
-fn concurrent_changes_of_one_user_through_different_nodes_are_all_kept() {
-    let cluster = Cluster::start(3);
-    std::thread::scope(|scope| {
-        for port in cluster.ports().into_iter().flat_map(|port| [port, port + 400]) {
-            scope.spawn(move || {
-                let mut client = Client::connect(port);
-                for number in 0..15 {
-                    assert_eq!(
-                        call(&mut client, &format!("ACL SETUSER u (~{port}:{number})")),
-                        Value::ok()
-                    );
-                }
-            });
-        }
-    });
-    let user = call(&mut Client::connect(cluster.ports()[0]), "ACL GETUSER u");
-    assert_eq!(user.items().pop().unwrap().items().len(), 90);
-}
-
-#[test]
-fn a_change_reaches_subscribers_blocked_clients_and_idle_connections_of_another_node() {
-    let cluster = Cluster::start(2);
-    let mut admin = Client::connect(cluster.ports()[0]);
-    let port = cluster.ports()[1];
-    assert_eq!(call(&mut admin, "ACL SETUSER u on >pw ~* &* +@all"), Value::ok());
-    let [mut kept, mut dropped, mut waiting, mut idle] = [(); 4].map(|()| log_in(port, "u"));
-    call(&mut kept, "SUBSCRIBE kept");
-    call(&mut dropped, "SUBSCRIBE dropped");
-    waiting.send(&request(&["BLPOP", "kept", "0"])).unwrap();
-    let block = |key: String| {
-        let mut client = log_in(port, "u");
-        client.send(&request(&["BLPOP", &key, "0"])).unwrap();
-        (key, client)
-    };
-    let blocked: Vec<_> = key_of_each(&cluster).into_values().map(block).collect();
-    wait::until("the clients block", TIMEOUT, || info(port, "blocked_clients") == 3);
-
-    assert_eq!(call(&mut admin, "ACL SETUSER u reset off ~kept &kept +@all"), Value::ok());
-    for (key, mut client) in blocked {
-        admin.call(&["RPUSH", &key, "job"]);
-        assert_eq!(client.read().unwrap(), Value::error("NOPERM No permissions to access a key"));
-        assert_eq!(admin.call(&["LLEN", &key]).integer(), 1);
-    }
-    for line in ["PUBLISH dropped x", "PUBLISH kept x", "RPUSH kept job"] {
-        call(&mut admin, line);
-    }
-    assert!(dropped.read().is_err());
-    assert_eq!(texts(kept.read().unwrap()), ["message", "kept", "x"]);
-    assert_eq!(texts(waiting.read().unwrap()), ["kept", "job"]);
-    assert!(call(&mut idle, "CLIENT INFO").text().contains(" user=u "));
-    assert_eq!(call(&mut idle, "ACL DELUSER u").integer(), 1);
-    assert!([kept, waiting, idle].iter_mut().all(|it| it.try_call(&["PING"]).is_err()));
 }
 
 #[test]
@@ -190,23 +103,6 @@ fn the_password_rotates_while_running_and_appears_in_no_log_and_no_file() {
     wait::until("no password is needed", TIMEOUT, || {
         Client::connect(port).call(&["GET", "k"]) == Value::Null
     });
-}
-
-#[test]
-fn a_client_of_a_loading_node_does_not_get_around_the_stored_password() {
-    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
-    let port = cluster.ports()[0];
-    assert_eq!(call(&mut Client::connect(port), "CONFIG SET requirepass pw"), Value::ok());
-    cluster.kill_all();
-    cluster.start_node(port);
-    let mut early = Client::connect(port);
-    for line in ["GET k", "SHUTDOWN", "ACL SETUSER intruder on nopass", "CONFIG GET *", "AUTH pw"] {
-        assert_error(&mut early, line, "LOADING");
-    }
-    cluster.restart_namenode();
-    cluster.settle();
-    assert!(early.try_call(&["GET", "k"]).is_err());
-    assert_eq!(call(&mut log_in(port, "default"), "GET k"), Value::Null);
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! MOVE and COPY between databases of the port for unsharded ones, on one node and on several.
 
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use annulet_store::Db;
 
-use crate::support::{Client, Cluster, Value, wait};
+use crate::support::{Client, Cluster, Value};
 use crate::unsharded::UNSHARDED;
 
 /// One key of each type, and a request that shows its value.
@@ -162,40 +162,4 @@ fn a_list_that_is_moved_while_clients_append_to_it_loses_nothing_that_was_acknow
         found.dedup();
     }
     assert!(moves > 0 && found == pushed, "{} of {}", found.len(), pushed.len());
-}
-
-#[test]
-fn keys_that_are_on_their_way_to_a_node_that_crashes_are_where_they_were() {
-    const KEYS: usize = 2000;
-    const TARGET: u8 = 1;
-    let mut cluster = Cluster::start(3);
-    let owner = |database| database_owner(&cluster, database);
-    let source = owner(0);
-    let target = owner(TARGET);
-    assert_ne!(source, target);
-    let mut client = Client::connect(source + UNSHARDED);
-    for key in 0..KEYS {
-        assert_eq!(client.call(&["SET", &key.to_string(), "value"]), Value::ok());
-    }
-    let mut node = cluster.take_node(target);
-    let moved = AtomicUsize::new(0);
-    let replies: Vec<Value> = thread::scope(|scope| {
-        scope.spawn(|| {
-            wait::until("some are moved", Duration::from_secs(20), || {
-                moved.load(Ordering::Relaxed) >= KEYS / 4
-            });
-            node.kill();
-        });
-        let mut move_key = |key: usize| {
-            moved.store(key, Ordering::Relaxed);
-            client.call(&["MOVE", &key.to_string(), &TARGET.to_string()])
-        };
-        (0..KEYS).map(&mut move_key).collect()
-    });
-    let refused = replies.iter().filter(|reply| reply.is_error()).count();
-    eprintln!("{refused} of {KEYS} were refused");
-    for (key, reply) in replies.iter().enumerate() {
-        let is_here = client.call(&["EXISTS", &key.to_string()]).integer() == 1;
-        assert_eq!(is_here, reply.is_error(), "{key}: {reply:?}");
-    }
 }

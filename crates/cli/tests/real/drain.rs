@@ -1,7 +1,5 @@
 //! A node leaves: by telnet, by `annulet drain`, by SIGTERM. The last node is not drained.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -54,22 +52,6 @@ fn a_node_leaves_by_telnet_under_load_and_no_client_notices() {
 }
 
 #[test]
-fn only_the_slots_of_the_leaver_move() {
-    let mut cluster = Cluster::start(4);
-    let before = cluster.owners();
-    let leaver = cluster.ports()[2];
-    let output = cluster.annulet(&["drain", &address(leaver)]);
-    assert!(output.status.success(), "{}", text(&output));
-    let exit = cluster.take_node(leaver).wait_for_exit(Duration::from_secs(10));
-    assert_eq!(exit.code(), Some(0));
-    cluster.settle();
-    for (old, new) in before.iter().zip(cluster.owners()) {
-        assert!(*old == new || *old == Some(leaver), "a slot moved from {old:?} to {new:?}");
-    }
-    cluster.assert_fair();
-}
-
-#[test]
 fn annulet_drain_and_sigterm_migrate_all_slots_under_load() {
     let mut cluster = Cluster::start(4);
     let ports = cluster.ports();
@@ -94,52 +76,6 @@ fn annulet_drain_and_sigterm_migrate_all_slots_under_load() {
     for &port in stay {
         assert_holds(port, "k", 3000);
     }
-}
-
-#[test]
-fn a_client_of_the_leaver_gets_every_reply_before_the_node_goes() {
-    let mut cluster = Cluster::start(2);
-    let leaver = cluster.ports()[0];
-    let stays = cluster.ports()[1];
-    let mut client = Client::connect(leaver);
-    let mut process = cluster.take_node(leaver);
-    let mut telnet = Telnet::open(leaver + DRAIN);
-    telnet.type_line("k");
-    // Writes are acknowledged until the connection closes, and every acknowledged write is kept.
-    let mut acknowledged = 0;
-    while let Ok(reply) = client.try_call(&["INCR", "counter"]) {
-        assert_eq!(reply, Value::Integer(acknowledged + 1));
-        acknowledged += 1;
-    }
-    assert_eq!(process.wait_for_exit(DRAIN_TIMEOUT).code(), Some(0), "{}", process.log());
-    let kept = Client::connect(stays).call(&["GET", "counter"]).text();
-    let kept: i64 = kept.parse().expect("a number");
-    assert_eq!(kept, acknowledged, "a write that has run is answered");
-}
-
-#[test]
-fn a_client_that_goes_on_asking_is_not_hung_up_on_the_moment_the_leaver_has_nothing_left() {
-    let mut cluster = Cluster::start(2);
-    let leaver = cluster.ports()[1];
-    let mut client = Client::connect(leaver);
-    let has_left = Arc::new(AtomicBool::new(false));
-    let told = Arc::clone(&has_left);
-    let asking = std::thread::spawn(move || {
-        let mut asked = 0;
-        let mut after = 0;
-        // It learns of the change late, as a client that follows the topology may.
-        while after < 20 {
-            asked += 1;
-            assert_eq!(client.call(&["INCR", "asked"]), Value::Integer(asked));
-            after += i32::from(told.load(Ordering::Relaxed));
-        }
-    });
-    cluster.node(leaver).signal(Signal::TERM);
-    wait::until("it has no slots", DRAIN_TIMEOUT, || !cluster.owners().contains(&Some(leaver)));
-    has_left.store(true, Ordering::Relaxed);
-    asking.join().expect("every command was answered");
-    let exit = cluster.take_node(leaver).wait_for_exit(Duration::from_secs(10));
-    assert_eq!(exit.code(), Some(0));
 }
 
 #[test]

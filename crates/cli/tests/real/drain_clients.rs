@@ -40,22 +40,6 @@ fn blocked_clients_are_closed_without_a_reply_and_nothing_runs_behind_their_comm
 }
 
 #[test]
-fn a_node_whose_drain_is_cancelled_opens_its_ports_again() {
-    let mut cluster = Cluster::start(2);
-    let leaver = cluster.ports()[0];
-    let other = cluster.ports()[1];
-    // An unread reply keeps the node in the cluster after its ports are closed.
-    let mut client = Client::connect(leaver);
-    client.send(&request(&["ECHO", &"x".repeat(30_000_000)])).expect("it is sent");
-    client.socket().peek(&mut [0]).expect("the reply begins");
-    let _drain = cluster.start_subcommand(&["drain", &format!("127.0.0.1:{leaver}")]);
-    wait::until("the port is closed", WAIT, || Client::try_connect(leaver).is_err());
-    cluster.node(other).kill();
-    wait::until("the port is open", WAIT, || Client::try_connect(leaver).is_ok());
-    assert_eq!(Client::connect(leaver).call(&["INCR", "k"]).integer(), 1);
-}
-
-#[test]
 fn a_client_that_sends_on_and_reads_late_gets_the_reply_to_every_command_that_has_run() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();

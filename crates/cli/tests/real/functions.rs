@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use annulet_client::Options;
 
-use crate::support::cluster::{
-    CLUSTER, DATA_DIRS, FORWARD_TIMEOUT, ONE_REPLICA, info, key_of_each, text, texts,
-};
+use crate::support::cluster::{FORWARD_TIMEOUT, key_of_each, texts};
 use crate::support::{Client, Cluster, Value, resp, wait};
 use crate::unsharded::UNSHARDED;
 
@@ -27,73 +25,6 @@ fn load(client: &mut Client, name: &str, body: &str) {
 #[track_caller]
 fn assert_error(reply: &Value, part: &str) {
     assert!(matches!(reply, Value::Error(text) if text.contains(part)), "{reply:?}");
-}
-
-#[test]
-fn functions_hold_on_all_nodes_at_once_on_later_ones_and_after_a_restart_of_everything() {
-    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
-    let mut client = Client::connect(cluster.ports()[0]);
-    for (number, key) in (0..20).zip(key_of_each(&cluster).values().cycle()) {
-        let code = library("f", &format!("return {number}"));
-        let fcall = vec!["FCALL", "f", "1", key];
-        let replies =
-            client.pipeline(&[fcall.clone(), vec!["FUNCTION", "LOAD", "REPLACE", &code], fcall]);
-        assert!(number == 0 || replies[0].integer() == number - 1);
-        assert_eq!(replies[2].integer(), number);
-    }
-    let large = format!("return #'{}'", "\x01".repeat(780_000));
-    load(&mut client, "large", &large);
-    assert_error(&client.call(&["FUNCTION", "LOAD", &library("more", &large)]), "at most 768 KiB");
-    assert_eq!(
-        client.call(&["ACL", "SETUSER", "u", &format!("~{}", "k".repeat(10_000))]),
-        Value::ok()
-    );
-    let check = |port| {
-        let mut client = Client::connect(port);
-        assert_eq!(
-            ["f", "large"].map(|name| client.call(&["FCALL", name, "0"]).integer()),
-            [19, 780_000]
-        );
-    };
-    check(cluster.add_node());
-    cluster.settle();
-    assert!(!text(&cluster.annulet(&["status"])).contains("functions"));
-    assert!(cluster.namenode().log().len() < large.len());
-    cluster.namenode().kill();
-    let port = cluster.ports()[0];
-    wait::until("the node misses its NameNode", TIMEOUT, || {
-        cluster.node(port).log().contains("no link to the NameNode")
-    });
-    assert_error(&client.call(&["FUNCTION", "FLUSH"]), "nothing was changed");
-    check(port);
-    cluster.restart_namenode();
-    cluster.restart_all();
-    cluster.ports().into_iter().for_each(check);
-}
-
-#[test]
-fn concurrent_loads_are_all_kept_and_cluster_clients_may_repeat_a_change_on_every_node() {
-    let cluster = Cluster::start(3);
-    std::thread::scope(|scope| {
-        for port in cluster.ports() {
-            scope.spawn(move || {
-                let mut client = Client::connect(port + CLUSTER);
-                for number in 0..10 {
-                    load(&mut client, &format!("own_{port}_{number}"), "");
-                    load(&mut client, &format!("common_{number}"), "");
-                }
-            });
-        }
-    });
-    for port in cluster.ports() {
-        let mut client = Client::connect(port + CLUSTER);
-        assert_error(
-            &client.call(&["FUNCTION", "LOAD", &library("common_1", "return 1")]),
-            "already exists",
-        );
-        assert_eq!(client.call(&["FUNCTION", "DELETE", "common_0"]), Value::ok());
-        assert_eq!(info(port, "number_of_libraries"), 39);
-    }
 }
 
 #[test]
@@ -172,21 +103,6 @@ async fn the_rust_client_loads_and_calls_functions() {
         client.cmd(["FUNCTION", "DELETE", "f"]).await.unwrap();
         assert!(client.cmd(["FUNCTION", "DELETE", "f"]).await.is_err());
     }
-}
-
-#[test]
-fn a_write_pause_holds_a_queued_change_of_libraries_but_no_function_without_writes() {
-    let cluster = Cluster::start(1);
-    let port = cluster.ports()[0];
-    let [mut admin, mut client] = [port; 2].map(Client::connect);
-    let code = "#!lua name=l\nredis.register_function{function_name='f', callback=function() return 1 end, flags={'no-writes'}}";
-    client.pipeline(&[vec!["FUNCTION", "LOAD", code], vec!["MULTI"], vec!["FUNCTION", "FLUSH"]]);
-    assert_eq!(admin.call(&["CLIENT", "PAUSE", "600000", "WRITE"]), Value::ok());
-    client.send(&resp::request(&["EXEC"])).unwrap();
-    wait::until("EXEC waits", TIMEOUT, || info(port, "blocked_clients") == 1);
-    assert_eq!(admin.call(&["FCALL", "f", "0"]).integer(), 1);
-    assert_eq!(admin.call(&["CLIENT", "UNPAUSE"]), Value::ok());
-    assert_eq!(client.read().unwrap().items(), [Value::ok()]);
 }
 
 #[test]

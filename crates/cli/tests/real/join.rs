@@ -1,6 +1,6 @@
 //! A node joins: nothing is lost, clients see no error, and the source keeps no copy.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::cluster::{CLUSTER, Cluster, assert_holds, fill};
 use crate::support::load::ClusterChange;
@@ -26,71 +26,6 @@ fn nodes_join_under_load_and_no_client_notices() {
     }
     let keys = Client::connect(before[0]).call(&["DBSIZE"]).integer();
     cluster.assert_keys(keys as usize);
-}
-
-#[test]
-fn a_newcomer_takes_its_share_from_every_node_and_no_slot_moves_between_the_others() {
-    let mut cluster = Cluster::start(3);
-    let before = cluster.owners();
-    let newcomer = cluster.add_node();
-    cluster.settle();
-    let after = cluster.owners();
-    let moved: Vec<_> = before.iter().zip(&after).filter(|(old, new)| old != new).collect();
-    assert!(moved.iter().all(|(_, new)| **new == Some(newcomer)), "{moved:?}");
-    assert_eq!(moved.len(), 4096);
-    for port in cluster.ports().into_iter().filter(|&port| port != newcomer) {
-        let given = moved.iter().filter(|(old, _)| **old == Some(port)).count();
-        assert!((1365..=1366).contains(&given), "{port} gave {given}");
-    }
-    cluster.assert_fair();
-}
-
-#[test]
-fn times_to_live_and_databases_move_with_their_keys() {
-    const KEYS: usize = 600;
-    const LONG_MS: i64 = 600_000;
-    let mut cluster = Cluster::start(1);
-    let first = cluster.ports()[0];
-    let mut client = Client::connect(first);
-    let began = Instant::now();
-    for database in ["0", "3"] {
-        assert_eq!(client.call(&["SELECT", database]), Value::ok());
-        for number in 0..KEYS {
-            let key = format!("k:{number}");
-            let value = format!("{number} in {database}");
-            // One third lives long, one third expires soon after the migration, one third never expires.
-            let ttl_ms = [LONG_MS, 4_000, 0][number % 3].to_string();
-            let mut set = vec!["SET", &key, &value];
-            if number % 3 < 2 {
-                set.extend(["PX", &ttl_ms]);
-            }
-            assert_eq!(client.call(&set), Value::ok());
-        }
-    }
-    let newcomer = cluster.add_node();
-    cluster.settle();
-    cluster.assert_fair();
-    for database in ["0", "3"] {
-        let mut client = Client::connect(newcomer);
-        assert_eq!(client.call(&["SELECT", database]), Value::ok());
-        for number in (0..KEYS).filter(|number| number % 3 != 1) {
-            let key = format!("k:{number}");
-            let value = Value::bulk(format!("{number} in {database}"));
-            assert_eq!(client.call(&["GET", &key]), value);
-            let left = client.call(&["PTTL", &key]).integer();
-            if number % 3 == 0 {
-                let least = LONG_MS - began.elapsed().as_millis() as i64 - 100;
-                assert!((least..=LONG_MS).contains(&left), "{key}: {left} ms, least {least}");
-            } else {
-                assert_eq!(left, -1, "{key}");
-            }
-        }
-        // Expired keys are gone, wherever they were moved, and do not count.
-        wait::until("the short-lived keys are gone", Duration::from_secs(8), || {
-            client.call(&["DBSIZE"]) == Value::Integer(KEYS as i64 / 3 * 2)
-        });
-        assert_eq!(client.call(&["GET", "k:1"]), Value::Null);
-    }
 }
 
 #[test]

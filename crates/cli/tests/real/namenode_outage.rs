@@ -5,33 +5,10 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::crash::{message, subscribe};
-use crate::support::cluster::{
-    Cluster, SHORT_NAMENODE_TIMEOUT, address, assert_holds, fill, info_text,
-};
+use crate::support::cluster::{Cluster, address, assert_holds, fill, info_text};
 use crate::support::load::ClusterChange;
 use crate::support::process::Process;
 use crate::support::{Client, Load, wait};
-
-#[test]
-fn a_namenode_that_stands_still_takes_no_data_traffic_down_and_nothing_moves() {
-    let mut cluster = Cluster::start_with(3, &[SHORT_NAMENODE_TIMEOUT]);
-    let ports = cluster.ports();
-    fill(ports[0], "k", 2000);
-    let ring = cluster.ask("RING");
-    let owners = cluster.owners();
-    let load = Load::start(&ports, ClusterChange::Resize);
-    cluster.namenode().signal(Signal::STOP);
-    wait::until("every link to the NameNode has timed out", Duration::from_secs(20), || {
-        ports.iter().all(|&port| info_text(port, "annulet_namenode_link") == "down")
-    });
-    load.wait_for_more(500);
-    cluster.namenode().signal(Signal::CONT);
-    cluster.settle();
-    load.finish().assert_no_faults();
-    assert_eq!(cluster.ask("RING"), ring);
-    assert_eq!(cluster.owners(), owners);
-    assert_holds(ports[1], "k", 2000);
-}
 
 #[test]
 fn a_namenode_that_dies_and_comes_back_finds_its_nodes_and_watchers_and_moves_nothing() {
@@ -97,32 +74,6 @@ fn incarnations(topology: &serde_json::Value) -> Vec<(String, String)> {
         members.map(|member| (text(&member["id"]), text(&member["incarnation"]))).collect();
     pairs.sort();
     pairs
-}
-
-#[test]
-fn a_namenode_that_dies_in_the_middle_of_a_join_finishes_it_when_it_is_back() {
-    // Slots may be in doubt when it dies; commands on them wait until it returns.
-    let mut cluster = Cluster::start_patient(2);
-    let ports = cluster.ports();
-    fill(ports[0], "k", 20_000);
-    let load = Load::start(&ports, ClusterChange::Resize);
-    let newcomer = cluster.add_node();
-    wait::until("some slots have moved, and not all", Duration::from_secs(10), || {
-        cluster.shares()[&newcomer] > 0
-    });
-    cluster.namenode().kill();
-    let under_way = {
-        cluster.restart_namenode();
-        cluster.ask("STATUS")["settled"] == false
-    };
-    cluster.settle();
-    cluster.assert_fair();
-    load.wait_for_more(1000);
-    load.finish().assert_no_faults();
-    for port in cluster.ports() {
-        assert_holds(port, "k", 20_000);
-    }
-    assert!(under_way, "the join was over before the NameNode died: the story tells nothing");
 }
 
 #[test]

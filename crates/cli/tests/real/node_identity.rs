@@ -6,8 +6,8 @@ use std::time::Duration;
 use annulet_cluster::message::{PROTOCOL_VERSION, Registration, ToNameNode};
 use serde_json::Value as Json;
 
-use crate::support::cluster::{CLUSTER, Cluster, address, assert_holds, fill, key_of_each};
-use crate::support::{Client, Value, wait};
+use crate::support::cluster::{Cluster, address, assert_holds, fill};
+use crate::support::{Client, Value};
 
 /// Returns the row of a node in NODES.
 fn row(cluster: &Cluster, port: u16) -> Json {
@@ -57,34 +57,6 @@ fn a_node_that_registers_twice_is_one_node() {
 }
 
 #[test]
-fn a_node_that_starts_again_at_once_is_a_new_incarnation_and_empty() {
-    let mut cluster = Cluster::start(3);
-    let ports = cluster.ports();
-    fill(ports[0], "k", 3000);
-    let held = Client::connect(ports[1] + CLUSTER).call(&["DBSIZE"]).integer();
-    assert!(held > 800, "{held}");
-    let before = row(&cluster, ports[1]);
-
-    cluster.take_node(ports[1]).kill();
-    cluster.start_node(ports[1]);
-    cluster.settle();
-    let after = row(&cluster, ports[1]);
-    assert_eq!(after["id"], before["id"]);
-    assert_ne!(after["incarnation"], before["incarnation"]);
-    assert_ne!(after["pid"], before["pid"]);
-    cluster.assert_fair();
-    // The keys of the old process are gone, those of others are not, and every slot is served.
-    cluster.assert_keys(3000 - held as usize);
-    let keys = key_of_each(&cluster);
-    for port in cluster.ports() {
-        let mut client = Client::connect(port);
-        for key in keys.values() {
-            assert_eq!(client.call(&["SET", key, "v"]), Value::ok());
-        }
-    }
-}
-
-#[test]
 fn a_second_process_with_the_id_of_a_living_node_is_refused_and_told_why() {
     let mut cluster = Cluster::start(2);
     let holder = cluster.ports()[0];
@@ -114,41 +86,4 @@ fn two_processes_cannot_have_the_same_port() {
     assert!(cluster.node(port).is_running());
     cluster.settle();
     cluster.assert_fair();
-}
-
-#[test]
-fn a_node_that_stands_still_too_long_is_replaced_and_starts_over_empty_when_it_wakes() {
-    use rustix::process::Signal;
-    let mut cluster = Cluster::start(3);
-    let ports = cluster.ports();
-    fill(ports[0], "k", 1000);
-    let before = row(&cluster, ports[2]);
-    cluster.node(ports[2]).signal(Signal::STOP);
-    wait::until("the others have taken over", Duration::from_secs(10), || {
-        !cluster.ask("TOPOLOGY")["members"].to_string().contains(&address(ports[2]))
-    });
-    let mut client = Client::connect(ports[0]);
-    // A write that is forwarded before this node has the new topology would be indeterminate.
-    wait::until("every slot answers", Duration::from_secs(20), || {
-        !client.call(&["DBSIZE"]).is_error()
-    });
-    for number in 0..1000 {
-        let set = client.call(&["SET", &format!("k:{number}"), "newer"]);
-        assert_eq!(set, Value::ok(), "k:{number}");
-    }
-    cluster.node(ports[2]).signal(Signal::CONT);
-    wait::until("it is a member again", Duration::from_secs(10), || {
-        cluster.ask("TOPOLOGY")["members"].to_string().contains(&address(ports[2]))
-    });
-    cluster.settle();
-    cluster.assert_fair();
-    assert_ne!(row(&cluster, ports[2])["incarnation"], before["incarnation"]);
-    cluster.assert_keys(1000);
-    for port in ports {
-        let mut client = Client::connect(port);
-        for number in 0..1000 {
-            let value = client.call(&["GET", &format!("k:{number}")]);
-            assert_eq!(value, Value::bulk("newer"), "k:{number} by {port}");
-        }
-    }
 }

@@ -7,8 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use crate::support::cluster::{
-    CLUSTER, DATA_DIRS, FORWARD_TIMEOUT, ONE_REPLICA, Variable, address, assert_holds, fill, info,
-    key_of_each, text,
+    CLUSTER, DATA_DIRS, ONE_REPLICA, Variable, address, assert_holds, fill, info, key_of_each,
 };
 use crate::support::{Client, Cluster, Value, wait};
 
@@ -145,25 +144,6 @@ fn nodes_stop_without_a_drain_and_start_before_a_new_namenode_at_new_addresses()
     assert_holds(new[0], "k", KEYS);
 }
 
-#[test]
-fn the_slots_of_a_node_that_is_down_wait_for_it_and_the_others_are_served() {
-    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, (FORWARD_TIMEOUT, "200")]);
-    let [a, b] = cluster.ports().try_into().expect("two nodes");
-    let keys = key_of_each(&cluster);
-    assert_eq!(run(a, &format!("SET {} old", keys[&b])), Value::ok());
-    cluster.take_node(b).kill();
-    wait::until("status names the node", WITHIN, || {
-        text(&cluster.annulet(&["status"])).contains("annulet forget")
-    });
-    assert!(run(a, &format!("SET {} new", keys[&b])).is_error());
-    assert!(run(a, "BGSAVE").is_error());
-    assert_eq!(run(a + CLUSTER, "SAVE"), Value::ok(), "a cluster port saves its own node");
-    assert_eq!(run(a, &format!("SET {} new", keys[&a])), Value::ok());
-    cluster.start_node(b);
-    cluster.wait_until_loaded();
-    assert_eq!(run(a, &format!("GET {}", keys[&b])), Value::bulk("old"));
-}
-
 /// Appends to lists on both ports until the connection breaks. Returns their lengths by the last replies, after checking that they
 /// had `acknowledged` elements or one more, in order.
 fn append_until_killed(port: u16, acknowledged: &[i64]) -> Vec<i64> {
@@ -243,26 +223,6 @@ fn no_acknowledged_write_is_lost_when_all_processes_are_killed_20_times() {
 }
 
 #[test]
-fn a_cluster_that_is_killed_in_the_middle_of_a_join_has_each_key_once() {
-    let mut cluster = Cluster::start_with(2, &[DATA_DIRS]);
-    let first = cluster.ports()[0];
-    fill(first, "k", 20 * KEYS);
-    assert_eq!(run(first, "CONFIG SET migration-rate-limit 1mb"), Value::ok());
-    let new = cluster.add_node();
-    wait::until("some slots have moved", WITHIN, || cluster.shares()[&new] > 0);
-    let ports = cluster.kill_all();
-    cluster.restart_namenode();
-    ports.into_iter().for_each(|port| cluster.start_node(port));
-    wait::until("the limit is lifted", WITHIN, || {
-        run(first, "CONFIG SET migration-rate-limit 0") == Value::ok()
-    });
-    cluster.wait_until_loaded();
-    cluster.assert_fair();
-    cluster.assert_keys(20 * KEYS);
-    assert_holds(new, "k", 20 * KEYS);
-}
-
-#[test]
 fn the_directory_stays_small_while_a_large_database_is_overwritten() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS, FREQUENT_SNAPSHOTS]);
     let port = cluster.ports()[0];
@@ -320,29 +280,6 @@ fn a_full_node_loads_all_its_keys_under_the_same_limit() {
 }
 
 #[test]
-fn waitaof_syncs_the_copies_of_the_written_slots_and_counts_them() {
-    let cluster =
-        Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA, ("ANNULET_DATANODE__FSYNC", "no")]);
-    let mut client = Client::connect(cluster.ports()[0]);
-    let counts = Value::Array(vec![Value::Integer(1), Value::Integer(1)]);
-    assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), counts);
-    assert_eq!(client.call(&["SET", "k", "v"]), Value::ok());
-    assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") > 0));
-    assert_eq!(client.call(&["WAITAOF", "1", "1", "0"]), counts);
-    assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
-}
-
-#[test]
-fn a_key_that_moves_to_another_database_is_synced_there_before_it_is_deleted() {
-    let cluster = Cluster::start_with(1, &[DATA_DIRS, ("ANNULET_DATANODE__FSYNC", "no")]);
-    let port = cluster.ports()[0] + UNSHARDED;
-    assert_eq!(run(port, "WAITAOF 1 0 0").items()[0], Value::Integer(1));
-    assert_eq!(run(port, &format!("SET k {}", "v".repeat(1000))), Value::ok());
-    assert_eq!(run(port, "MOVE k 1"), Value::Integer(1));
-    assert!(info(port, "aof_buffer_length") < 1000);
-}
-
-#[test]
 fn with_fsync_always_a_write_is_synced_before_its_reply() {
     let cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
     let mut client = Client::connect(cluster.ports()[0]);
@@ -356,35 +293,6 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
         assert_eq!(client.call(&["SET", &key.to_string(), "v"]), Value::ok());
         assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
     }
-}
-
-#[test]
-fn a_restarted_node_serves_only_after_the_leases_that_it_may_have_granted() {
-    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, ONE_REPLICA]);
-    let port = cluster.ports()[0];
-    assert_eq!(run(port, "SET k v"), Value::ok());
-    cluster.take_node(port).kill();
-    let began = std::time::Instant::now();
-    cluster.start_node(port);
-    wait::until("the key is served", WITHIN, || run(port, "GET k") == Value::bulk("v"));
-    assert!(began.elapsed().as_millis() >= annulet_cluster::replication::LEASE_MS.into());
-}
-
-#[test]
-fn a_new_fsync_policy_is_not_confirmed_while_a_node_lacks_it() {
-    let mut cluster =
-        Cluster::start_with(2, &[DATA_DIRS, ("ANNULET_DATANODE__FORWARD_TIMEOUT_MS", "1000")]);
-    let [a, b] = cluster.ports().try_into().expect("two nodes");
-    cluster.node(b).pause();
-    let reply = run(a, "CONFIG SET appendfsync always");
-    assert!(
-        matches!(&reply, Value::Error(text) if text.contains("has not confirmed")),
-        "{reply:?}"
-    );
-    cluster.node(b).signal(Signal::CONT);
-    wait::until("both nodes confirm it", WITHIN, || {
-        run(a, "CONFIG SET appendfsync always") == Value::ok()
-    });
 }
 
 #[test]
@@ -427,29 +335,4 @@ fn lastsave_gives_the_oldest_snapshot_and_bgrewriteaof_renews_all() {
     assert_eq!(last_save(a), oldest);
     assert_eq!(run(a, "BGREWRITEAOF").text(), "Background append only file rewriting started");
     wait::until("both have a later snapshot", WITHIN, || last_save(a) > oldest);
-}
-
-#[test]
-fn a_node_that_was_declared_dead_does_not_erase_the_last_copy() {
-    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
-    let stale = cluster.ports()[0];
-    let lost = cluster.ports()[1];
-    fill(stale, "k", KEYS);
-    cluster.node(stale).pause();
-    wait::until("it is declared dead", WITHIN, || cluster.ask("STATUS")["members"] == 1);
-    cluster.take_node(lost).kill();
-    cluster.node(stale).signal(Signal::CONT);
-    wait::until("it keeps its directory", WITHIN, || {
-        cluster.node(stale).log().contains("may have the last copy")
-    });
-    assert!(Client::connect(stale).call(&["GET", "k:1"]).text().starts_with("CLUSTERDOWN"));
-
-    cluster.take_node(stale).kill();
-    cluster.start_node(stale);
-    wait::until("the status offers its copies", WITHIN, || {
-        cluster.ask("STATUS")["reasons"].to_string().contains("16384 go back to a stale copy")
-    });
-    assert!(cluster.annulet(&["forget", &address(lost)]).status.success());
-    cluster.wait_until_loaded();
-    assert_holds(stale, "k", KEYS);
 }

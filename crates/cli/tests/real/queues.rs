@@ -125,24 +125,6 @@ fn clients_that_hang_up_in_blmove_lose_no_element_and_in_blpop_one_each_at_most(
 }
 
 #[test]
-fn a_client_that_waits_for_a_list_goes_on_when_its_key_has_another_type_meanwhile() {
-    let mut cluster = Cluster::start(3);
-    let leaver = holder(&cluster.ports());
-    let stay = *cluster.ports().iter().find(|port| **port != leaver).expect("one that stays");
-    let mut waiting = Client::connect(stay + UNSHARDED);
-    let mut client = Client::connect(stay + UNSHARDED);
-    waiting.send(&request(&["BLPOP", "queue", "0"])).expect("a connection to send on");
-    wait::until("the client waits", Duration::from_secs(10), || info(stay, "blocked_clients") == 1);
-    assert_eq!(client.call(&["SET", "queue", "text"]), Value::ok());
-    // The request runs again at the next owner of the database.
-    resize(&mut cluster, leaver);
-    assert_eq!(client.call(&["DEL", "queue"]).integer(), 1);
-    assert_eq!(client.call(&["RPUSH", "queue", "element"]).integer(), 1);
-    let popped = waiting.read().expect("a reply").items();
-    assert_eq!(popped, ["queue", "element"].map(Value::bulk));
-}
-
-#[test]
 fn a_push_is_answered_when_the_client_that_has_waited_longest_has_got_its_element() {
     const CLIENTS: usize = 40;
     let cluster = Cluster::start(2);

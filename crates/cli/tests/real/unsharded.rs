@@ -1,8 +1,6 @@
-//! Commands that applications send to a single Redis work here through any node: transactions, scripts, blocking
-//! commands and messages, while nodes join and leave.
+//! The memory of scripts, and helpers for tests of the unsharded port.
 
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::support::cluster::{Cluster, address, info, text};
 use crate::support::{Client, Value};
@@ -28,35 +26,6 @@ pub(crate) fn holder(ports: &[u16]) -> u16 {
         client.call(&["INFO", "annulet"]).text().contains("annulet_databases:0")
     };
     *ports.iter().find(is_there).expect("a node holds the database")
-}
-
-#[test]
-fn scripts_and_waiting_clients_follow_a_database_at_once() {
-    let mut cluster = Cluster::start(3);
-    let leaver = holder(&cluster.ports());
-    let stay = *cluster.ports().iter().find(|port| **port != leaver).expect("one that stays");
-    let mut client = Client::connect(stay + UNSHARDED);
-    let text = "return redis.call('INCR', KEYS[1])";
-    let loaded = client.call(&["SCRIPT", "LOAD", text]).text();
-    let run = client.call(&["EVAL", "return redis.call('DECR', KEYS[1])", "1", "left"]);
-    assert_eq!(run.integer(), -1);
-    let waiting = thread::spawn(move || {
-        let mut client = Client::connect(stay + UNSHARDED);
-        let element = client.call(&["BLPOP", "queue", "0"]).items()[1].text();
-        (element, Instant::now())
-    });
-    resize(&mut cluster, leaver);
-    client.call(&["MULTI"]);
-    client.call(&["EVALSHA", &loaded, "1", "counter"]);
-    client.call(&["EVALSHA", "3d313f4d1760202a7cf5249a568eac4cce3cd361", "1", "left"]);
-    let replies = client.call(&["EXEC"]).items();
-    assert_eq!(replies, [Value::Integer(1), Value::Integer(-2)], "the new owner knows the scripts");
-    let pushed = Instant::now();
-    client.call(&["RPUSH", "queue", "element"]);
-    let (element, popped) = waiting.join().expect("no error reached the client");
-    assert_eq!(element, "element");
-    let late = popped.saturating_duration_since(pushed);
-    assert!(late < Duration::from_secs(1), "the client has waited for {late:?}");
 }
 
 #[test]

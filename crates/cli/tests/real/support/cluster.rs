@@ -27,11 +27,6 @@ pub(crate) type Variable = (&'static str, &'static str);
 pub(crate) const FORWARD_TIMEOUT: &str = "ANNULET_DATANODE__FORWARD_TIMEOUT_MS";
 /// Commands wait nearly as long as the tests' client does.
 pub(crate) const LONG_FORWARD_TIMEOUT: Variable = (FORWARD_TIMEOUT, "25000");
-/// A timeout for links to peers that adds no flakiness: a node that stalls for so long is declared dead anyway.
-pub(crate) const SHORT_PEER_TIMEOUT: Variable = ("ANNULET_DATANODE__PEER_TIMEOUT_MS", "1500");
-/// A timeout for the link to the NameNode that is just longer than heartbeats and probes take together.
-pub(crate) const SHORT_NAMENODE_TIMEOUT: Variable =
-    ("ANNULET_DATANODE__NAMENODE_TIMEOUT_MS", "1800");
 /// Each slot has one replica, or two.
 pub(crate) const ONE_REPLICA: Variable = ("ANNULET_NAMENODE__REPLICAS", "1");
 pub(crate) const TWO_REPLICAS: Variable = ("ANNULET_NAMENODE__REPLICAS", "2");

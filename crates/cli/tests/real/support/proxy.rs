@@ -34,8 +34,6 @@ pub(crate) enum FrameAction {
     Cut,
     /// The frame is forwarded, and the connection is closed before there can be an answer.
     ForwardAndCut,
-    /// From this frame on nothing is forwarded, in either direction, and neither side gets notice.
-    Swallow,
 }
 
 /// Gets the bytes that arrived together with the frame.
@@ -196,7 +194,7 @@ fn pump(
                 capture.extend_from_slice(&bytes[..count]);
             }
             let then = strike(&state, way, &mut tail, &bytes[..count]);
-            if matches!(then, FrameAction::Swallow | FrameAction::ForwardAndCut) {
+            if then == FrameAction::ForwardAndCut {
                 // Before the frame is forwarded, since its answer must not pass.
                 is_dead.store(true, Ordering::Release);
             }
