@@ -394,7 +394,7 @@ pub(crate) async fn change_cluster(
         Some(Some(reason)) if reason == VERSION_CONFLICT => Ok(ChangeOutcome::Conflict),
         Some(Some(reason)) => Err(refused(reason)),
         None => {
-            let reason = "the NameNode did not answer; CONFIG GET or ACL LIST shows the current value, and the same change may be sent again";
+            let reason = "the NameNode did not answer; CONFIG GET, ACL LIST or FUNCTION LIST shows the current value, and the same change may be sent again";
             Err(Error::Indeterminate { reason: reason.to_owned() })
         }
     }
