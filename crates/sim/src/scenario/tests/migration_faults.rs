@@ -164,6 +164,7 @@ fn a_command_at_a_slot_in_doubt_is_told_to_try_again_when_its_time_is_over_and_h
     for client in &mut clients {
         let reply = client.read();
         reply.fails("TRYAGAIN");
+        reply.fails_with("is migrating, and its owner waits for the NameNode");
         reply.fails_with("did not run");
     }
     NAMENODE.resume();

@@ -85,6 +85,28 @@ fn subscribe_to_set_events(node: Node) -> Connection {
 }
 
 #[test]
+fn an_unresponsive_replica_is_named_in_the_error_through_any_node_and_is_counted() {
+    let nodes: [Node; 3] = cluster::with().replicas(1).start();
+    let owner = nodes[0];
+    let key = &owner.key();
+    let replica = cluster::replica(key);
+    let bystander = *nodes.iter().find(|it| ![owner, replica].contains(it)).expect("a third node");
+    NAMENODE.pause();
+    replica.pause();
+    owner.call(["SET", key, "v"]).fails("INDETERMINATE");
+    for node in [owner, bystander] {
+        node.call(["GET", key]).fails_with("has a replica that does not answer");
+    }
+    let stalls = owner.call("INFO stallstats").text();
+    assert!(!stalls.contains("stallstat_replica_unresponsive:count=0"), "{stalls}");
+    assert!(
+        stalls.contains("stallstat_replica_unresponsive:")
+            && stalls.contains("stallstat_spill:count=0"),
+        "{stalls}"
+    );
+}
+
+#[test]
 fn the_event_of_a_write_arrives_when_an_unresponsive_replica_returns() {
     let [owner, replica] = cluster::with().replicas(1).start();
     let key = &owner.key();
