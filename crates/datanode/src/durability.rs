@@ -90,26 +90,27 @@ use crate::state::slots::{LocalSlots, SlotLock};
 use crate::state::topology::LocalTopology;
 use crate::util::sync;
 
-/// The replication, the data directory and the reply gate of one node.
+/// The parts of a node that keep acknowledged writes from being lost: replication, the log on disk, and the reply gate. The gate
+/// delays each reply until the replicas and the log have the writes that the reply depends on.
 pub(crate) struct Durability {
     pub(crate) gate: Arc<ReplyGate>,
-    /// The streams from this node to the replicas of its slots.
+    /// The replication streams, which send the writes of this node's slots to their replicas.
     pub(crate) replication: Replication,
-    /// What this node keeps as the replica of other owners.
+    /// The state that this node keeps as a replica of other nodes' slots.
     pub(crate) replica: ReplicaState,
-    /// The ids and replies of recent forwarded writes, for retries after a failover.
+    /// The ids and replies of recent forwarded writes, so that a retry after a failover does not run a write twice.
     pub(crate) dedup: DedupTable,
     /// The data directory, if there is one.
     pub(crate) persistence: Option<Persistence>,
-    /// The queue of the log, if there is a data directory.
+    /// The queue of records for the log file, or `None` if this node has no data directory.
     log: Option<Arc<LogQueue>>,
 }
 
-/// What a task remembers between two calls of [`Durability::poll_queue`].
+/// The state that a task keeps between calls of [`Durability::poll_queue`], while its replies wait for the replicas or the log.
 #[derive(Debug, Default)]
 pub(crate) struct TicketWait {
     registration: GateRegistration,
-    /// How often the task has yielded before a write of the log.
+    /// How often the task has yielded before it writes the log. Yielding lets other tasks add their records to the same write.
     yields: u8,
 }
 
@@ -148,13 +149,16 @@ impl Durability {
         }
     }
 
-    /// Returns the queue of the log, if the node has a data directory.
+    /// Returns the queue of records for the log file, or `None` if this node has no data directory.
     #[inline]
     pub(crate) fn log(&self) -> Option<&LogQueue> {
         self.log.as_deref()
     }
 
-    /// Seals the changes of a locked slot, and makes a command's ticket wait for the slot's latest record.
+    /// Passes the new changes of a locked slot to the log and the replicas, which is called sealing. Then adds the slot's latest
+    /// record to `ticket`, the list of records that must be acknowledged before the command's reply is sent.
+    ///
+    /// `has_sealed` is true if the command has already sealed changes itself. `is_write` is true if it may write, even if it did not.
     ///
     /// `has_sealed` says that the command has sealed a record itself. `is_write` says that it may write, whether or not it did.
     pub(crate) fn add_to_ticket(
@@ -174,7 +178,8 @@ impl Durability {
         }
     }
 
-    /// Checks a ticket, and has the log written if the ticket waits for it. If the ticket is pending, the task is woken later.
+    /// Checks whether the replicas and the log have acknowledged the records that `ticket` names, and starts a write of the log if
+    /// needed. If the result is pending, the task is woken later.
     fn poll(&self, ticket: &Ticket, wait: &mut TicketWait, context: &Context<'_>) -> Verdict {
         // A task registers only after its flush. So the records that it has waited for before are on their way already.
         if let Some(log) =
@@ -185,7 +190,10 @@ impl Durability {
         self.gate.poll(ticket, &mut wait.registration, context)
     }
 
-    /// Polls the tickets of a queue of replies. `all` is their merged ticket. Returns ready when the `first` reply can be answered.
+    /// Polls a queue of replies that wait for the replicas or the log. Returns ready when the first reply can be sent or has failed.
+    ///
+    /// `first` names the records that the first reply depends on, and `all` those of the whole queue. Unless a reply fails, this waits
+    /// for `all`, so that the task is woken only once.
     ///
     /// Usually that is when all tickets have passed, so that the task is woken once for the whole queue.
     pub(crate) fn poll_queue(
@@ -202,7 +210,8 @@ impl Durability {
         self.gate.poll(first, &mut wait.registration, context).map(drop)
     }
 
-    /// Waits until a ticket has passed or failed. Cancel safe.
+    /// Waits until the replicas and the log have acknowledged the records that `ticket` names. Returns an error if they fail to do so.
+    /// Cancel safe.
     pub(crate) async fn wait(&self, ticket: &Ticket) -> Result<(), NotAcknowledged> {
         let mut wait = TicketWait::default();
         match self.gate.check(ticket) {
@@ -211,7 +220,8 @@ impl Durability {
         }
     }
 
-    /// Waits until what has just been read of a slot may be shown to a client. Locks the slot.
+    /// Waits until data that was just read from a slot may be shown to a client, because the replicas and the log have the slot's
+    /// latest write. Locks the slot briefly.
     pub(crate) async fn confirm_read(
         &self,
         slots: &LocalSlots,
@@ -237,13 +247,15 @@ impl Durability {
         }
     }
 
-    /// Returns the [latest known topology](Self::latest_known_view). If a configuration is being applied, this waits for it first.
+    /// Returns the [latest known topology](Self::latest_known_view). If another thread is applying a topology change from the
+    /// NameNode, this first blocks until that thread has finished.
     pub(crate) fn view_after_pending_config(&self, topology: &LocalTopology) -> Arc<View> {
         let _not_during_one = topology.configuring.lock();
         self.latest_known_view(topology)
     }
 
-    /// Returns what the NameNode has to know of the data directory, if there is one. Locks each slot.
+    /// Returns a report for the NameNode about this node's data directory, including the slots that were restored from it. Returns
+    /// `None` if there is no directory, or it has no identity file yet. Locks each slot in turn.
     pub(crate) fn disk_report(&self, slots: &LocalSlots, config: &Config) -> Option<DiskReport> {
         let persistence = self.persistence.as_ref()?;
         let identity = persistence.identity.lock().clone()?;

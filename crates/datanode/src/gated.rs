@@ -12,16 +12,19 @@ use annulet_resp::Error;
 use crate::pubsub::PubSub;
 use crate::state::stats::{CallReport, Completion};
 
-/// Stands for the number of a command's last message while that message is still held, and so has no number.
+/// A placeholder for the sequence number of a command's last Pub/Sub message. A message gets its number only when it is sent, and it
+/// may first have to wait until the replicas and the log have the command's writes.
 pub(crate) const PUBLISHED_LATER: u64 = u64::MAX;
 
-/// What has to happen before the reply to a command may be sent. The default waits for nothing.
+/// The conditions for sending a command's reply: the replicas and the log must have the writes that the reply depends on, and the
+/// command's Pub/Sub messages must have reached all nodes. The default value has no conditions.
 #[must_use = "the reply must not be sent before this hold is released"]
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct Hold {
-    /// What the replicas and the log have to acknowledge.
+    /// The records that the replicas and the log must acknowledge before the reply is sent.
     pub(crate) ticket: Ticket,
-    /// The number of the last message that the command has published for other nodes, [`PUBLISHED_LATER`], or 0.
+    /// The sequence number of the last Pub/Sub message that must reach the other nodes before the reply is sent. It is 0 if there is
+    /// no such message, and [`PUBLISHED_LATER`] if the message has no number yet.
     pub(crate) last_message: u64,
 }
 
@@ -31,11 +34,12 @@ pub(crate) struct Hold {
 pub(crate) enum Executed {
     /// The reply may be sent now.
     Sendable(CallReport),
-    /// The reply must not be sent before the hold is released.
+    /// The reply must wait for the conditions in the `Hold`, for example until the replicas have acknowledged the write.
     Held(CallReport, Hold),
 }
 
-/// A value that must not be shown to a client before its hold is released.
+/// A value, such as a reply, that a client must not see yet. It is paired with the conditions for showing it, for example that the
+/// replicas have acknowledged a write.
 #[must_use]
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Gated<T> {
@@ -44,20 +48,23 @@ pub(crate) struct Gated<T> {
 }
 
 impl Hold {
-    /// Returns whether there is nothing to wait for.
+    /// Returns whether there are no conditions, so that the reply may be sent at once.
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.ticket.is_empty() && self.last_message == 0
     }
 
-    /// Adds what the reply to another command waits for.
+    /// Adds the conditions of another command's reply, so that a single wait covers both replies.
     #[inline]
     pub(crate) fn merge(&mut self, other: &Self) {
         self.ticket.merge(&other.ticket);
         self.last_message = self.last_message.max(other.last_message);
     }
 
-    /// Waits until the reply may be sent. Cancel safe.
+    /// Waits until the reply may be sent. Returns an error if the replicas or the log fail to acknowledge its writes. Cancel safe.
+    ///
+    /// This also waits until the command's Pub/Sub messages have reached all nodes. Otherwise the client's next message, published
+    /// through another node, could overtake them.
     ///
     /// The messages must have reached all nodes, because the client may publish its next message through any of them.
     pub(crate) async fn released(&self, pubsub: &PubSub) -> Result<(), NotAcknowledged> {
@@ -68,7 +75,8 @@ impl Hold {
         Ok(())
     }
 
-    /// Returns the number of the command's last message, or 0. The ticket must have passed, so that the message has a number.
+    /// Returns the sequence number of the command's last Pub/Sub message, or 0 if there is none. Call this only after the replicas and
+    /// the log have acknowledged the command's writes, because the message may have no number before then.
     pub(crate) fn last_message_number(&self, pubsub: &PubSub) -> u64 {
         match self.last_message {
             PUBLISHED_LATER => pubsub.release_messages().max(pubsub.broker.last_invalidation()),
@@ -78,7 +86,7 @@ impl Hold {
 }
 
 impl Executed {
-    /// Joins the result with its reply, which the caller has collected in a buffer of its own.
+    /// Combines this result with the bytes of the command's reply. The returned value gives out the reply only when it may be sent.
     pub(crate) fn with_reply(self, reply: bytes::BytesMut) -> Gated<Completion> {
         match self {
             Self::Sendable(report) => Gated::new(Completion { reply, report }, Hold::default()),
@@ -94,7 +102,8 @@ impl<T> Gated<T> {
 }
 
 impl Gated<Completion> {
-    /// Waits until the reply may be sent, and returns it. If the reply may never be sent, an error takes its place.
+    /// Waits until the reply may be sent, and returns it. Returns an error reply instead if the replicas or the log fail to
+    /// acknowledge the writes that the reply depends on.
     pub(crate) async fn pass(self, pubsub: &PubSub, is_write: bool) -> Completion {
         match self.hold.released(pubsub).await {
             Ok(()) => self.value,
@@ -103,7 +112,8 @@ impl Gated<Completion> {
     }
 }
 
-/// Returns the error that a client gets instead of a held reply.
+/// Returns the error that replaces a reply if a replica or the disk has failed to acknowledge the data behind that reply. The error is
+/// `-INDETERMINATE` for a write, and `-TRYAGAIN` for a read.
 pub(crate) fn failure_error(failure: NotAcknowledged, is_write: bool) -> Error {
     use NotAcknowledged::{DiskFailed, ReplicaUnresponsive, Revoked};
     let reason = match (failure, is_write) {

@@ -60,23 +60,26 @@ use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
 
-/// A connection starts no further request while this many of its commands wait for a slot or for another node.
+/// A connection starts no further request while this many of its commands are unfinished, for example because they wait for a slot to
+/// become available or for another node's reply.
 const WAITING_COMMANDS_MAX: usize = 1024;
-/// A connection starts no further request while the requests of its waiting commands take this many bytes.
+/// A connection starts no further request while its unfinished commands take this many bytes. Those commands wait for a slot to become
+/// available, or for another node's reply.
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// While a connection cannot start its next request, it reads ahead at most this many bytes of further requests.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
-/// This lower limit replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`] while the buffers of all clients together are
-/// close to their limit. Requests then stay in the sockets, so that no client has to be disconnected because of them.
+/// The most bytes of pending requests that a connection buffers while this node is short of memory for client buffers. It then
+/// replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`], so that requests stay in the sockets and no client is disconnected for
+/// them.
 const REQUEST_BYTES_SHORT: usize = 32 * 1024;
-/// The interval at which a connection measures its buffers while they share values with other holders. When the other holders
-/// drop a value, its memory counts for this connection.
+/// How often a connection measures its memory again while its unsent replies share large values, for example with the store. Once the
+/// store drops such a value, the value's memory counts against this connection.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// A closing connection is dropped when its client has read nothing of the remaining replies for this long.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
-/// A connection yields to the worker's other connections after this many batches.
+/// A connection yields to the other connections on its thread after it has run this many batches of requests.
 const BATCHES_PER_TURN: usize = 16;
-/// A connection also yields to the worker's other connections after this many microseconds, even if it has run fewer batches.
+/// A connection yields to the other connections on its thread after it has run requests for this many microseconds.
 const TURN_MICROS_MAX: u64 = 5000;
 
 /// Serves one client until its connection ends.
@@ -137,7 +140,7 @@ fn limits(session: &Session) -> Limits {
 struct ConnectionLoop {
     connection: Connection,
     dispatcher: RequestDispatcher,
-    /// The worker's buffers, which its connections use in turn.
+    /// The buffers of this worker thread. Each connection on the thread borrows them while it runs requests.
     buffers: Rc<RefCell<WorkerBuffers>>,
     parser: RequestParser,
     /// The number of bytes that are still missing from the request that is being received.
@@ -145,25 +148,26 @@ struct ConnectionLoop {
     counters: ConnectionCounters,
     /// True if the next request has to wait for earlier requests of this connection.
     must_wait: bool,
-    /// True if the last check found no room for the next request or its reply.
+    /// True if the next request could not start because the connection had too many unfinished commands or unsent replies.
     full: bool,
-    /// The number of batches that have run since the worker's other connections had their turn.
+    /// The number of request batches that this connection has run since it last yielded to the other connections on its thread.
     batches: usize,
     /// The size of the connection's buffers, as last reported to the registry of clients.
     usage: BufferUsage,
     /// True once the client has reset the TCP connection, so that no reply can reach it.
     is_reset: bool,
-    /// True if the requests of the current batch skip [`RequestDispatcher::dispatch_slow_path`].
+    /// True if the current batch of requests needs no checks for ACL, CLIENT PAUSE, MONITOR or CLIENT TRACKING, and so skips
+    /// [`RequestDispatcher::dispatch_slow_path`].
     is_fast_path: bool,
-    /// The time at which the connection is closed unless it has authenticated, in boot milliseconds.
+    /// The time at which the connection is closed unless the client has authenticated, in milliseconds since boot.
     auth_deadline_ms: Option<u64>,
-    /// The value of the setting `timeout` when the connection last read it, in seconds.
+    /// The connection's cached copy of the setting `timeout`: the seconds after which an idle client is disconnected, or 0 for never.
     idle_timeout_s: u32,
 }
 
 impl ConnectionLoop {
-    /// Runs the loop until the connection ends. It takes `self` by reference, because a future that owned the state would need
-    /// room for two copies of it.
+    /// Reads requests, runs them and writes their replies until the connection ends. It borrows `self`, because a future that owned
+    /// `self` would need room for two copies of it.
     async fn run(&mut self) {
         // The registry wakes this task when the connection is to end.
         std::future::poll_fn(|cx| {
@@ -248,8 +252,8 @@ impl ConnectionLoop {
         self.finish().await;
     }
 
-    /// Returns whether the client may have sent writes that have not run yet. It returns false if the client has more unread
-    /// replies than the kernel buffers, because backpressure may then have left any number of requests in the input.
+    /// Returns whether a client whose connection has failed may have sent writes that should still run. Returns false if replies are
+    /// stuck in the output buffer, because backpressure may then have left any number of old requests in the input.
     fn has_writes_left(&self) -> bool {
         self.connection.socket.unsent_bytes() == 0
             && (self.connection.has_written || !self.connection.socket.input.is_empty())
@@ -271,8 +275,8 @@ impl ConnectionLoop {
         self.count();
     }
 
-    /// Discards the requests that a closing connection has received and will not run. Returns whether the socket should still be
-    /// read, because some clients read their replies only after they have sent all of their requests.
+    /// Discards the requests that a closing connection has received and will not run. Returns true if the socket should still be read:
+    /// some clients read their replies only after they have sent all of their requests.
     fn discard_input(&mut self) -> bool {
         self.connection.socket.input.clear();
         self.parser = RequestParser::new(limits(&self.connection.session));
@@ -301,8 +305,8 @@ impl ConnectionLoop {
         .then(|| Duration::from_secs(self.idle_timeout_s.into()))
     }
 
-    /// Waits until bytes were received or sent, a waiting command has finished, or the connection has to close. The socket is
-    /// read only if `read` is true.
+    /// Waits until bytes were received or sent, a command of this connection has finished, or the connection has to close. The socket
+    /// is read only if `read` is true.
     async fn wait(&mut self, read: bool) -> io::Result<IoOutcome> {
         while self.connection.socket.is_sharing() {
             let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
@@ -359,8 +363,8 @@ impl ConnectionLoop {
         turn
     }
 
-    /// Returns whether the next request may start. There must be room for its reply, and room for the request itself in case it
-    /// has to wait.
+    /// Returns whether the connection may start another request: its unsent replies and its unfinished commands are both within their
+    /// limits.
     #[inline(always)]
     fn has_room(&self) -> bool {
         let bytes_fit = |bytes| self.may_buffer(bytes, WAITING_BYTES_MAX);
@@ -368,8 +372,8 @@ impl ConnectionLoop {
             && self.connection.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
     }
 
-    /// Returns whether the connection may buffer more requests that cannot run yet, when it already holds `bytes` of them.
-    /// `bytes_max` is the limit while the node has enough memory for client buffers.
+    /// Returns whether the connection may buffer more requests that cannot run yet. `bytes` is the size of those already buffered. The
+    /// limit is `bytes_max`, or a much lower one while this node is short of memory for client buffers.
     #[inline(always)]
     fn may_buffer(&self, bytes: usize, bytes_max: usize) -> bool {
         bytes < REQUEST_BYTES_SHORT
@@ -436,8 +440,8 @@ impl ConnectionLoop {
         self.connection.socket.finish().await;
     }
 
-    /// Runs the requests in the input buffer batch by batch, and writes their replies. Returns true if the connection's turn has
-    /// ended while there is more to do.
+    /// Runs the requests in the input buffer batch by batch, and writes their replies. Returns true if work is left, but the
+    /// connection must first yield to the other connections on its thread.
     fn work(&mut self, buffers: &mut WorkerBuffers) -> io::Result<bool> {
         self.must_wait = false;
         // No request may run behind a blocking command that was cancelled without a reply.

@@ -15,21 +15,23 @@ use annulet_ring::Slot;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
-/// A reply with more bytes than this is not recorded. A retry of its request is told that the outcome is unknown.
+/// The size of the largest reply that is stored for retries of a forwarded request, in bytes. If the reply was larger, a retry is told
+/// that the outcome is unknown.
 const REPLY_BYTES_MAX: usize = 1024 * 1024;
-/// How long the records of an idle connection are kept, in milliseconds.
+/// How long the stored replies of an idle client connection are kept for retries, in milliseconds.
 const KEPT_MS: u64 = 60_000;
-/// A forwarded blocking command such as BLPOP is sent anew after this many milliseconds. So its retry after a failover is never older
-/// than the records, which are kept for [`KEPT_MS`].
+/// The longest time that a forwarded blocking command such as BLPOP waits before it is sent again, in milliseconds. Replies are stored
+/// for retries only for [`KEPT_MS`], so a request must be younger than that to be retried safely after a failover.
 pub(crate) const LONG_POLL_MS_MAX: u64 = 20_000;
-/// The approximate bytes that a connection takes in the table, without its records.
+/// The approximate memory that one client connection takes in the deduplication table, without its stored replies, in bytes.
 const CONNECTION_BYTES: usize = 160;
 const HEADER_WORDS: usize = 5;
 
 /// The id of a forwarded request. A retry has the same id as the first attempt.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct RequestId {
-    /// Identifies the process of the node to which the client is connected. This is the low half of that node's incarnation.
+    /// Identifies the process of the node to which the client is connected. This is the low 64 bits of the random number that the
+    /// process draws at its start.
     pub(crate) origin: u64,
     /// The id of the client on its node, as CLIENT ID shows it.
     pub(crate) client: u64,
@@ -40,9 +42,9 @@ pub(crate) struct RequestId {
 /// The time at which the client's node forwarded a request.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SendTime {
-    /// The topology version that the client's node had applied at that time. It may also be an earlier version.
+    /// The topology version of the client's node when it forwarded the request, or an earlier version.
     pub(crate) topology: u64,
-    /// The time by the boot clock of the client's node, in milliseconds.
+    /// When the request was forwarded, in milliseconds since the machine of the client's node booted.
     pub(crate) boot_ms: u64,
 }
 
@@ -50,17 +52,18 @@ pub(crate) struct SendTime {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct DedupRequest {
     pub(crate) id: RequestId,
-    /// The client's node has the replies to all of the connection's requests with a lower index. Their records can be dropped.
+    /// All requests of this connection with an index below this number have been answered. They will not be retried, so their stored
+    /// replies can be dropped.
     pub(crate) answered_below: u64,
     pub(crate) sent: SendTime,
     /// If the request is a retry, this is the time of its first attempt, which the former owner did not answer.
     pub(crate) first_attempt: Option<SendTime>,
-    /// Whether a write follows this request in the same frame. The reply is then recorded even if the request changes nothing, because
-    /// running it again would let it see that later write.
+    /// Whether a write to the same slot may follow this request in its batch of forwarded commands. If so, the reply is stored even if
+    /// the request changes nothing, because a second run would see that later write.
     pub(crate) precedes_write: bool,
 }
 
-/// What is known about the first attempt of a request.
+/// What a slot's new owner knows about the first attempt of a forwarded request that is retried after a failover.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum PriorOutcome {
     /// The first attempt has had no effect, and never will. The retry may run.
@@ -70,11 +73,13 @@ pub(crate) enum PriorOutcome {
     Unknown,
 }
 
-/// The deduplication records that this node has received as a replica.
+/// The ids and replies of recent forwarded requests, which this node has received as a replica. If this node becomes the owner after a
+/// failover, it answers retries from this table instead of running them twice.
 #[derive(Debug, Default)]
 pub(crate) struct DedupTable {
     records: Mutex<DedupRecords>,
-    /// For each slot, the topology version since which this node has held a copy. The node has all of the slot's records from then on.
+    /// For each slot, the topology version since which this node has held a copy of the slot. This node has received the stored
+    /// replies only for requests from that version on.
     complete_since: OnceLock<Box<[AtomicU64]>>,
 }
 
@@ -82,17 +87,17 @@ pub(crate) struct DedupTable {
 struct DedupRecords {
     origins: BTreeMap<u64, OriginRecords>,
     bytes: usize,
-    /// The latest topology version at which this table has forgotten a node that had left. That node may come back and retry a request
-    /// from before, whose outcome is then unknown.
+    /// The topology version at which this table last dropped the entry of a node that had left the cluster. That node may come back
+    /// and retry an older request, so the outcome of any request from before this version counts as unknown.
     forgotten_at: u64,
 }
 
-/// The records of the requests that one node has forwarded, by the id of the client.
+/// The stored replies to the requests that one node has forwarded, grouped by client id.
 #[derive(Debug, Default)]
 struct OriginRecords {
     connections: HashMap<u64, ConnectionRecords>,
-    /// The records of requests that were sent up to this time may have been dropped. The time is by the boot clock of the sending
-    /// node.
+    /// The stored replies to requests that were sent up to this time may have been dropped. The time is in milliseconds since the
+    /// machine of the forwarding node booted.
     dropped_until_ms: u64,
 }
 
@@ -100,9 +105,9 @@ struct OriginRecords {
 struct ConnectionRecords {
     replies: Vec<RecordedReply>,
     answered_below: u64,
-    /// When the latest of these requests was sent, by the boot clock of the client's node.
+    /// When the connection's latest recorded request was sent, in milliseconds since the machine of the client's node booted.
     sent_ms: u64,
-    /// When the latest record arrived, by this node's clock.
+    /// When this node last stored a reply for the connection, in milliseconds on this node's clock.
     received_ms: u64,
     bytes: usize,
 }
@@ -116,8 +121,8 @@ struct RecordedReply {
 }
 
 impl DedupRequest {
-    /// Encodes the request's deduplication record, and passes its parts to `seal`. `reply` is `None` if the reply is not in one
-    /// buffer.
+    /// Encodes the request's id and reply for the replicas, so that they can answer a retry, and passes the encoded parts to `seal`.
+    /// If `reply` is `None` or too long, the reply is left out, and a retry is told that the outcome is unknown.
     pub(crate) fn encode_record(&self, reply: Option<&[u8]>, seal: impl FnOnce(&[&[u8]])) {
         let RequestId { origin, client, index } = self.id;
         let header: [u64; HEADER_WORDS] =
@@ -139,16 +144,18 @@ impl DedupTable {
             [slot.index()]
     }
 
-    /// Notes that this node holds a new copy of a slot from topology `version` on. The copy comes without the records of earlier
-    /// requests.
+    /// Notes that this node has a new copy of a slot since topology `version`. The copy lacks the stored replies to earlier requests,
+    /// so retries of those requests have an unknown outcome.
     pub(crate) fn note_new_copy(&self, slot: Slot, version: u64, is_replicated: bool) {
         if is_replicated || self.complete_since.get().is_some() {
             self.complete_since(slot).store(version, Relaxed);
         }
     }
 
-    /// Stores the deduplication record that came with a change record. The caller holds the lock of the slot. Returns `None` if the
-    /// record is malformed.
+    /// Stores the id and reply of a forwarded request, which the owner has replicated as the `annotation` of the request's changes.
+    /// Returns `None` if `annotation` is malformed. The caller must hold the slot's lock.
+    ///
+    /// If the table then exceeds `bytes_max`, the replies of the connections that have been idle the longest are dropped.
     ///
     /// While all records take more than `bytes_max`, those of the connections that have been idle the longest are dropped.
     pub(crate) fn insert(
@@ -189,12 +196,13 @@ impl DedupTable {
         Some(())
     }
 
-    /// Returns the memory of all records, in bytes.
+    /// Returns the approximate memory that the stored request ids and replies use, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.records.lock().bytes
     }
 
-    /// Returns what has become of the first attempt of a request. This node must serve the slot, so that no further record arrives.
+    /// Returns whether the first attempt of a retried request has run, and its reply if that is known. This node must already serve
+    /// the slot as its owner, so that no more records can arrive from the former owner.
     pub(crate) fn look_up(
         &self,
         slot: Slot,
@@ -222,8 +230,8 @@ impl DedupTable {
         }
     }
 
-    /// Drops the records of idle connections. Also forgets each node that has no records left and is no longer a member in topology
-    /// `version`.
+    /// Drops the stored replies of idle connections. Also forgets each forwarding node that has no stored replies left and is not a
+    /// member in topology `version`.
     pub(crate) fn expire(&self, now_ms: u64, version: u64, is_member: impl Fn(u64) -> bool) {
         let mut records = self.records.lock();
         records.drop_received_before(now_ms.saturating_sub(KEPT_MS));

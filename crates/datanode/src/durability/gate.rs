@@ -12,11 +12,12 @@ use annulet_cluster::gate::{Gate, GateEvent, GateProgress, Ticket, Verdict};
 use super::positions::{LogPositions, StreamOffsets};
 use super::sync::{Mutex, MutexGuard};
 
-/// The reply gate of one node.
+/// Delays each reply of this node until the replicas and the log have acknowledged the writes that the reply depends on. All threads
+/// of the node share this gate.
 #[derive(Debug)]
 pub(crate) struct ReplyGate {
     state: Mutex<LockedGate>,
-    /// The positions of the log, if the node has a data directory.
+    /// How far the log on disk has been written, or `None` if this node has no data directory.
     log: Option<Arc<LogPositions>>,
 }
 
@@ -27,16 +28,18 @@ struct LockedGate {
     wake_count: u64,
 }
 
-/// A task's record of the ticket for which it has asked to be woken. With it, the task does not ask again each time that it is polled.
+/// Remembers which acknowledgements of the replicas and the log a task is waiting for. This keeps the task from registering its waker
+/// again at every poll.
 #[derive(Debug, Default)]
 pub(crate) struct GateRegistration {
     ticket: Ticket,
-    /// The gate's count of woken tasks at the time. While that count is unchanged, the gate still has the task's waker.
+    /// How many tasks the gate had woken when this task registered. While that count is unchanged, the gate still has this task's
+    /// waker.
     wake_count: u64,
 }
 
 impl GateRegistration {
-    /// Returns the position of the log that the task last waited for, or 0.
+    /// Returns the log position that the task last waited for, or 0 if it did not wait for the log.
     pub(crate) fn log_position(&self) -> u64 {
         self.ticket.log_position()
     }
@@ -57,7 +60,7 @@ impl ReplyGate {
         Self { state: Mutex::new(LockedGate::default()), log }
     }
 
-    /// Locks the gate, and tells it how far the log has come.
+    /// Locks the gate's state, and updates it with the log's current progress. That may wake tasks whose replies wait for the log.
     fn lock(&self) -> MutexGuard<'_, LockedGate> {
         let mut state = self.state.lock();
         // The log is read under the mutex, so the gate never gets an older state after a newer one.
@@ -69,44 +72,49 @@ impl ReplyGate {
         state
     }
 
-    /// Wakes the tasks whose tickets have passed or failed because of the log. The log writer calls this after each of its steps.
+    /// Wakes the tasks whose waiting replies can now be sent because the log has advanced, or must fail because the disk has failed.
+    /// The log writer thread calls this after each iteration of its loop.
     pub(crate) fn note_log_progress(&self) {
         drop(self.lock());
     }
 
-    /// Registers a new stream. No ticket may name the stream before this.
+    /// Registers a new replication stream. This must happen before any reply waits for that stream's replica.
     pub(crate) fn open_stream(&self, stream: &StreamOffsets) {
         self.lock().step(GateEvent::StreamOpened(stream.id));
     }
 
-    /// Notes that the replica of a stream has applied the records before an offset.
+    /// Notes that a replica has applied its replication stream up to `offset`, and wakes the tasks whose replies can now be sent.
     pub(crate) fn acknowledge(&self, stream: &StreamOffsets, offset: u64) {
         stream.acknowledge(offset);
         self.lock().step(GateEvent::Acknowledged { stream: stream.id, offset });
     }
 
-    /// Fails the tickets that wait for the replica of a stream, until its next acknowledgement.
+    /// Marks the replica of a replication stream as unresponsive. Replies that depend on it fail until its next acknowledgement.
     pub(crate) fn note_unresponsive(&self, stream: &StreamOffsets) {
         self.lock().step(GateEvent::Unresponsive(stream.id));
     }
 
-    /// Fails all tickets that were issued so far for a stream. The caller holds the lock of the slot that is the reason.
+    /// Fails all replies that now wait for the replica of a replication stream. This is needed when this node loses a slot, or a slot
+    /// loses a required replica. The caller must hold the lock of that slot.
     pub(crate) fn revoke(&self, stream: &StreamOffsets) {
         let generation = stream.next_generation();
         self.lock().step(GateEvent::Revoked { stream: stream.id, generation });
     }
 
-    /// Makes the tickets that wait for a stream wait for a position of the log instead. With position 0 they pass.
+    /// Notes that a replication stream is closed, because its replica was removed. Replies that waited for that replica now wait until
+    /// the log is written up to `log_position`. If `log_position` is 0, nothing replaces the wait for the replica.
     pub(crate) fn close_stream(&self, stream: &StreamOffsets, log_position: u64) {
         self.lock().step(GateEvent::StreamClosed { stream: stream.id, log_position });
     }
 
-    /// Returns whether the reply with this ticket may be sent.
+    /// Returns whether a reply may be sent, has failed, or must still wait. `ticket` names the records that the replicas and the log
+    /// must acknowledge first.
     pub(crate) fn check(&self, ticket: &Ticket) -> Verdict {
         if ticket.is_empty() { Verdict::Ready(Ok(())) } else { self.lock().gate.check(ticket) }
     }
 
-    /// Checks a ticket. If the ticket is pending, the task is woken when it has passed or failed.
+    /// Checks whether the replicas and the log have acknowledged the records that `ticket` names. If the result is pending, the task
+    /// is woken when they have done so or have failed.
     pub(crate) fn poll(
         &self,
         ticket: &Ticket,
@@ -126,17 +134,19 @@ impl ReplyGate {
         verdict
     }
 
-    /// Returns a copy of the gate's state, with which the tickets that exist now can be checked without the mutex.
+    /// Returns a snapshot of how far the replicas and the log have acknowledged. Replies that are already waiting can be checked
+    /// against the snapshot without taking the mutex.
     pub(crate) fn progress(&self) -> GateProgress {
         self.lock().gate.progress().clone()
     }
 
-    /// Returns a ticket without the streams that have acknowledged it or are closed.
+    /// Returns a copy of `ticket`, the list of acknowledgements that a reply needs. The copy omits the replicas that have already
+    /// acknowledged or have been removed.
     pub(crate) fn unacknowledged_part(&self, ticket: &Ticket) -> Ticket {
         self.lock().gate.unacknowledged_part(ticket)
     }
 
-    /// Returns the number of tasks that wait at the gate.
+    /// Returns the number of tasks that wait for an acknowledgement from a replica or the log.
     #[cfg(annulet_sim)]
     pub(crate) fn waiter_count(&self) -> usize {
         self.lock().gate.waiter_count()

@@ -26,10 +26,12 @@ use super::positions::{DiskFault, LogPositions};
 use crate::config::fsync_policy::FsyncPolicy;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 
-/// When this many bytes are queued, the log writer is woken even if no reply waits for them. Workers leave so large a batch to it.
+/// When this many bytes are queued for the log, the log writer thread is woken even if no reply waits for them. Worker threads write
+/// only smaller batches themselves.
 const PENDING_BYTES_MAX: usize = 256 * 1024;
 
-/// How often a task yields while another thread writes the log, before it leaves its records to the log writer.
+/// The maximum number of times that a task yields while another thread is writing the log. After that, the task wakes the log writer
+/// thread to write its records.
 const YIELDS_MAX: u8 = 3;
 
 impl DiskFault {
@@ -45,59 +47,66 @@ impl DiskFault {
     }
 }
 
-/// The queue of one node's log. Any thread appends; the log writer takes the records and reports its progress.
+/// The queue of records that wait to be written to this node's log file. Any thread may append records. The log writer thread takes
+/// them, and reports here how far it has written and synced.
 #[derive(Debug)]
 pub(crate) struct LogQueue {
-    /// Limits the bytes that are not synced. The log writer keeps those bytes in memory, in case a sync fails.
+    /// Limits how many bytes of the log may be unsynced. The log writer thread keeps those bytes in memory, in case an fsync fails.
     budget: Arc<BufferBudget>,
     pending: Mutex<PendingRecords>,
-    /// The log file, while the log writer is idle and lends it to the workers.
+    /// The log file, while the log writer thread is idle and lets worker threads write small batches themselves. Otherwise `None`.
     inline: Mutex<Option<InlineWriter>>,
-    /// The positions that replies depend on, and the fault of the disk. The reply gate shares them.
+    /// How far the log has been appended and acknowledged, and whether the disk works. Shared with the code that delays replies until
+    /// their writes are in the log.
     pub(super) positions: Arc<LogPositions>,
-    /// The position up to which the log is durable.
+    /// The position up to which the log has been synced to disk.
     synced: AtomicU64,
     /// The highest position up to which a task has asked for a sync.
     sync_requested: AtomicU64,
-    /// For each slot, the term of this node's copy plus 1, or 0 if the node has no copy. An element is written under its slot's lock.
+    /// For each slot, 1 plus the term of this node's copy, or 0 if this node has no complete copy. The term is the epoch at which the
+    /// owner began to replicate the slot. An element is written only under its slot's lock.
     terms: Box<[AtomicU64]>,
     /// The setting `fsync`, as the index of a [`FsyncPolicy`].
     policy: AtomicU8,
-    /// The text of the error behind the present [`DiskFault`].
+    /// The message of the error that caused the current [`DiskFault`], or `None` if the disk works.
     error: Mutex<Option<String>>,
-    /// Writes wait once the log has reached this position. That lets a snapshot finish when the disk is nearly full.
+    /// Write commands are paused once the log has reached this position. The pause lets a snapshot finish when the disk is nearly
+    /// full.
     pause_position: AtomicU64,
-    /// Whether the node is about to stop. No further write begins then.
+    /// Whether this node is shutting down. If so, no new write command may start.
     is_closing: AtomicBool,
-    /// How often the log writer has marked the end of the log as synced since the node began to stop.
+    /// How often the log writer thread has ended the log with a sync marker since shutdown began. The marker says that all earlier
+    /// records are synced. Shutdown waits for this count to rise.
     pub(crate) final_sync_count: AtomicU64,
-    /// The time that [`Self::busy_since_ms`] returns. It is `u64::MAX` until the log writer runs.
+    /// When the log writer thread last made progress, in milliseconds since boot, or `u64::MAX` if it has not started.
+    /// [`Self::busy_since_ms`] returns this time.
     busy_since_ms: AtomicU64,
-    /// The number of syncs so far.
+    /// The number of fsyncs of the log so far.
     pub(crate) syncs: AtomicU64,
     /// Wakes the log writer.
     pub(crate) wake: Notify,
-    /// Notified after each step of the log writer, and at the end of a pause.
+    /// Notified each time that the log writer thread reports its progress, and when a pause of write commands ends.
     progress: Notify,
 }
 
-/// The log file while it is lent to the workers, with the limits within which they may write to it.
+/// The log file and the limits within which worker threads may write to it directly. The idle log writer thread lends them the file,
+/// because a small write costs less than two thread switches.
 #[derive(Debug)]
 pub(crate) struct InlineWriter {
     pub(crate) log: LogWriter,
-    /// Workers may write until this boot time, in milliseconds. They also stop at `until_position`.
+    /// Worker threads may write to the log file until this time, in milliseconds since boot. They also stop at `until_position`.
     pub(crate) until_ms: u64,
     pub(crate) until_position: u64,
-    /// An empty buffer, which is swapped with the queue's buffer when a worker takes the records.
+    /// A spare buffer. A worker thread swaps it with the queue's buffer to take the queued records without copying them.
     pub(crate) buffer: Vec<u8>,
 }
 
-/// The records that are not written yet. Their bytes are those of the buffers in `shared`, followed by `bytes`.
+/// The records that are not in the log file yet. In file order, the buffers in `shared` come first, and then `bytes`.
 #[derive(Debug, Default)]
 struct PendingRecords {
     shared: Vec<Arc<Vec<u8>>>,
     bytes: Vec<u8>,
-    /// The number of change records since the process started.
+    /// The number of writes logged since the process started. All changes of one command to one slot count as one write.
     changes: u64,
 }
 
@@ -133,12 +142,12 @@ impl LogQueue {
 
 /// These methods are for the threads that append records and wait for them.
 impl LogQueue {
-    /// Appends a record. Its slot must be locked.
+    /// Queues a record for the log file. If the record belongs to a slot, the caller must hold that slot's lock.
     pub(crate) fn append(&self, record: Record<'_>) {
         self.push(record, None);
     }
 
-    /// Appends the effects of a change record. Its slot must be locked.
+    /// Queues one command's changes to a slot for the log file, unless there are none. The caller must hold the slot's lock.
     pub(crate) fn append_changes(&self, record: ChangeRecord<'_>) {
         let ChangeRecord { slot, sequence, effects, offloaded, .. } = record;
         if !effects.is_empty() {
@@ -146,7 +155,8 @@ impl LogQueue {
         }
     }
 
-    /// Appends a record to the queue. If its effects are too long to copy, `shared` is the buffer that holds them.
+    /// Appends a record to the queue. If `shared` is given, it holds the record's body, which is then queued by reference instead of
+    /// copied.
     fn push(&self, record: Record<'_>, shared: Option<&Arc<Vec<u8>>>) {
         let mut pending = self.pending.lock();
         let start = pending.bytes.len();
@@ -173,7 +183,11 @@ impl LogQueue {
         }
     }
 
-    /// Gets the records before `position` on their way to the file, for a task whose reply waits for them.
+    /// Starts writing the log up to `position`, for a task whose reply waits for that. Returns ready when the records are written, the
+    /// log writer thread has been woken to write them, or the disk has failed.
+    ///
+    /// The task yields first, so that the other tasks of its thread can add their records to the same write. `yields` counts these
+    /// yields.
     ///
     /// The task yields first, so that the other tasks of its thread append their records and share the write. `yields` counts how
     /// often it has done so. This function returns ready when the records are written, or the log writer has been woken.
@@ -209,8 +223,11 @@ impl LogQueue {
         true
     }
 
-    /// Writes all queued records on the calling worker. Returns false if the limits of the inline writer do not allow that, or the
-    /// write fails.
+    /// Writes all queued records to the log file on the calling worker thread. Returns false if the write fails or must be left to the
+    /// log writer thread, for example because the batch is large or `fsync` is `always`.
+    ///
+    /// This does not wake the tasks that wait for these records. Each of those tasks has woken the log writer thread, which wakes it
+    /// in turn.
     ///
     /// This does not wake the tasks that wait for these records. Each of them has woken the log writer, which wakes them at its next
     /// step.
@@ -249,39 +266,45 @@ impl LogQueue {
         self.terms[slot.index()].load(Relaxed).checked_sub(1).map(Epoch)
     }
 
-    /// Sets the term of a locked slot without logging it.
+    /// Sets the term of a locked slot in memory, without writing a log record. The term is the epoch at which the owner began to
+    /// replicate the slot. `None` means that this node has no complete copy.
     pub(crate) fn set_term(&self, slot: Slot, term: Option<Epoch>) {
         self.terms[slot.index()].store(term.map_or(0, |term| term.0.saturating_add(1)), Relaxed);
     }
 
-    /// Logs that a locked slot begins a new term. `sequence` is the number of the slot's latest change.
+    /// Sets and logs the new term of a locked slot: the epoch at which the owner began to replicate the slot to its current replicas.
+    /// `sequence` is the number of the slot's latest change.
     pub(crate) fn begin_term(&self, slot: Slot, term: Epoch, sequence: u64) {
         self.set_term(slot, Some(term));
         self.append(Record::Term { slot, term, sequence });
     }
 
-    /// Logs that the copy of a locked slot was dropped.
+    /// Logs that this node has dropped its copy of a locked slot.
     pub(crate) fn reset(&self, slot: Slot) {
         self.set_term(slot, None);
         self.append(Record::Reset { slot, keys: 0 });
     }
 
-    /// Returns the position after the latest record.
+    /// Returns the log position after the latest record, even if that record is still queued.
     pub(crate) fn position(&self) -> u64 {
         self.positions.appended()
     }
 
-    /// Returns the number of change records since the process started.
+    /// Returns the number of writes logged since the process started. All changes of one command to one slot count as one write.
     pub(crate) fn changes(&self) -> u64 {
         self.pending.lock().changes
     }
 
-    /// Returns the position up to which the log is durable.
+    /// Returns the position up to which the log has been synced to disk.
     pub(crate) fn synced(&self) -> u64 {
         self.synced.load(SeqCst)
     }
 
-    /// Returns since when the log writer has made no progress, in boot milliseconds. The watchdog uses this to find a disk that hangs.
+    /// Returns when the log writer thread last made progress, in milliseconds since boot, or `None` if it has not started. The
+    /// watchdog uses this to detect a disk that hangs.
+    ///
+    /// This is the start of the running fsync, or else the end of the thread's last loop iteration. The loop also runs on a timer, so
+    /// the time stops advancing only if the disk hangs.
     ///
     /// This is the start of the sync that is running, or else the end of the log writer's last step. The log writer takes a step at
     /// each of its ticks, so the time stands still only while the disk does.
@@ -289,12 +312,12 @@ impl LogQueue {
         Some(self.busy_since_ms.load(Relaxed)).filter(|&ms| ms != u64::MAX)
     }
 
-    /// Returns the bytes that are not durable.
+    /// Returns the number of bytes of the log that are not synced to disk yet, including the queued bytes.
     pub(crate) fn unsynced_bytes(&self) -> u64 {
         self.position().saturating_sub(self.synced.load(SeqCst))
     }
 
-    /// Makes all later replies of a locked slot wait until the log has every record that is queued now, such as a new topology.
+    /// Makes all later replies about a locked slot wait until the log has every record that is queued now, such as a topology change.
     pub(crate) fn hold_slot_replies(&self, slot: Slot) {
         self.positions.hold_slot(slot.index(), self.position());
     }
@@ -305,23 +328,25 @@ impl LogQueue {
         self.positions.has_acknowledged(position)
     }
 
-    /// Returns the present fault of the disk.
+    /// Returns the current fault of the disk (full or failed), or `None` if the disk works.
     #[inline]
     pub(crate) fn fault(&self) -> Option<DiskFault> {
         self.positions.fault()
     }
 
-    /// Returns the error behind the present [fault](Self::fault).
+    /// Returns the message of the error that caused the current [disk fault](Self::fault), or `None` if the disk works.
     pub(crate) fn error(&self) -> Option<String> {
         self.error.lock().clone()
     }
 
-    /// Returns the unsynced bytes from which a sync begins with any policy. They are well below the limit at which writes wait.
+    /// Returns the number of unsynced bytes at which an fsync starts, whatever the setting `fsync` says. This is a quarter of the
+    /// limit at which write commands have to wait.
     pub(crate) fn sync_after_bytes(&self) -> u64 {
         self.budget.limit(BufferClass::UnsyncedLog) / 4
     }
 
-    /// Returns whether writes have to wait for the log. When that ends, the log writer wakes the commands that wait.
+    /// Returns whether write commands must wait before they run: too much of the log is unsynced, writes are paused, or this node is
+    /// shutting down. The waiting commands are woken when that ends.
     #[inline]
     pub(crate) fn has_backpressure(&self) -> bool {
         self.unsynced_bytes() >= self.budget.limit(BufferClass::UnsyncedLog)
@@ -329,8 +354,8 @@ impl LogQueue {
             || self.is_closing()
     }
 
-    /// Makes writes wait once the log has reached `position`. With 0 they wait at once, and with `u64::MAX` never. Returns whether
-    /// this ends a pause, so that the caller has to wake the commands that wait.
+    /// Pauses write commands once the log has reached `position`: at once if it is 0, and never if it is `u64::MAX`. Returns true if
+    /// this call ends a pause. The caller must then wake the waiting commands.
     pub(crate) fn pause_at(&self, position: u64) -> bool {
         let before = self.pause_position.swap(position, SeqCst);
         let has_ended = (before..position).contains(&self.position());
@@ -348,7 +373,8 @@ impl LogQueue {
         self.policy.store(policy as u8, Relaxed);
     }
 
-    /// Asks the log writer to make all records so far durable without delay. Returns the position after them.
+    /// Asks the log writer thread to sync all records so far to disk now, and does not wait for it. Returns the log position after
+    /// them.
     pub(crate) fn request_sync(&self) -> u64 {
         let position = self.position();
         if self.sync_requested.fetch_max(position, SeqCst) < position {
@@ -357,13 +383,14 @@ impl LogQueue {
         position
     }
 
-    /// Makes all records so far durable. Cancel safe.
+    /// Requests an fsync, and waits until all records so far are on disk. Returns an error if the disk has failed. Cancel safe.
     pub(crate) async fn sync(&self) -> Result<(), DiskFault> {
         let position = self.request_sync();
         self.until(|| self.synced.load(SeqCst) >= position).await
     }
 
-    /// Waits until all records so far are as durable as the policy requires for a reply. Cancel safe.
+    /// Waits until all records so far are written to the log file, and also synced if `fsync` is `always`. Returns an error if the
+    /// disk has failed. Cancel safe.
     pub(crate) async fn until_acknowledged(&self) -> Result<(), DiskFault> {
         let position = self.position();
         if !self.has_acknowledged(position) {
@@ -372,12 +399,13 @@ impl LogQueue {
         self.until(|| self.has_acknowledged(position)).await
     }
 
-    /// Waits while there is [backpressure](Self::has_backpressure). Cancel safe.
+    /// Waits until the log no longer [holds back write commands](Self::has_backpressure). Returns an error if the disk has failed.
+    /// Cancel safe.
     pub(crate) async fn until_writable(&self) -> Result<(), DiskFault> {
         self.until(|| !self.has_backpressure()).await
     }
 
-    /// Waits until the log cannot be written. Cancel safe.
+    /// Waits until the disk fails, so that the log cannot be written or synced. Cancel safe.
     pub(crate) async fn until_failed(&self) {
         let _ = self.until(|| false).await;
     }
@@ -396,8 +424,8 @@ impl LogQueue {
         }
     }
 
-    /// Lets no further write begin, and waits until all records are synced. The reply to a write that is still running waits for a
-    /// sync too.
+    /// Closes the log for shutdown: stops new write commands from starting, and waits until all records are synced to disk. If a write
+    /// is still running, its reply also waits for an fsync.
     pub(crate) async fn close(&self) -> Result<(), DiskFault> {
         self.is_closing.store(true, SeqCst);
         self.sync().await?;
@@ -421,7 +449,7 @@ impl LogQueue {
         self.synced.store(position, SeqCst);
     }
 
-    /// Sets the time that [`Self::busy_since_ms`] returns.
+    /// Records when the log writer thread last made progress, in milliseconds since boot. [`Self::busy_since_ms`] returns this time.
     pub(crate) fn set_busy_since(&self, boot_ms: u64) {
         self.busy_since_ms.store(boot_ms, Relaxed);
     }
@@ -436,8 +464,8 @@ impl LogQueue {
         self.inline.lock().take()
     }
 
-    /// Takes all queued records. Their bytes are those of the returned buffers, followed by the new content of `bytes`. The queue gets
-    /// the former buffer of `bytes` in exchange.
+    /// Takes all queued records for writing. In file order, the returned buffers come first, and then the new content of `bytes`. The
+    /// queue reuses the old allocation of `bytes`.
     pub(crate) fn take(&self, bytes: &mut Vec<u8>) -> Vec<Arc<Vec<u8>>> {
         bytes.clear();
         let mut pending = self.pending.lock();
@@ -450,8 +478,10 @@ impl LogQueue {
         self.sync_requested.load(SeqCst) > position
     }
 
-    /// Publishes how far the log writer has come, and the disk's fault with the text of its error. Returns whether the caller has to
-    /// wake the commands that wait, because the fault has changed or backpressure has ended.
+    /// Publishes how far the log is acknowledged and synced, and the disk's fault with its error message, if there is a fault.
+    ///
+    /// Returns true if the fault has changed, or the unsynced bytes may have dropped below their limit. The caller must then wake the
+    /// commands that wait for the log.
     pub(crate) fn report(
         &self,
         acknowledged: u64,

@@ -27,20 +27,20 @@ pub(crate) struct Persistence {
     pub(crate) directory: Arc<DataDirectory>,
     pub(crate) log: Arc<LogQueue>,
     pub(crate) load_progress: LoadProgress,
-    /// The content of the identity file.
+    /// The content of the identity file, which says to which node and cluster the data directory belongs.
     pub(crate) identity: Mutex<Option<Identity>>,
-    /// The end of the log that was loaded. It is kept here until the log writer starts and takes it.
+    /// Where the log on disk ended when it was loaded at startup. The log writer thread takes this value when it starts.
     pub(crate) log_end: Mutex<Option<LogEnd>>,
     /// The last topology that an earlier process of this node had applied, as it was loaded from the directory.
     pub(crate) loaded_view: Mutex<Arc<View>>,
-    /// The log position after the latest topology.
+    /// The log position at which the record of the latest topology change ends.
     pub(crate) topology_position: AtomicU64,
     pub(crate) snapshots: Mutex<SnapshotStatus>,
-    /// Wakes the snapshot writer.
+    /// Wakes the snapshot writer when a snapshot has been requested.
     pub(crate) snapshot_requested: Notify,
 }
 
-/// The snapshots of this process. They are numbered from 1.
+/// The status of the snapshots that this process writes to disk. Snapshots are numbered from 1.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SnapshotStatus {
     /// The number of the latest snapshot that was requested. The next three fields name the latest one that has started, ended and
@@ -51,13 +51,14 @@ pub(crate) struct SnapshotStatus {
     pub(crate) succeeded: u64,
     /// The number of snapshots that have succeeded.
     pub(crate) success_count: u64,
-    /// When the latest snapshot started, in boot milliseconds.
+    /// When the latest snapshot started, in milliseconds since the machine booted.
     pub(crate) started_ms: u64,
     /// How long the latest finished snapshot took, in milliseconds.
     pub(crate) duration_ms: Option<u64>,
     /// When the latest snapshot succeeded, in Unix seconds. Before the first snapshot, this is when the process started.
     pub(crate) saved_at_s: u64,
-    /// The number of change records that this process had logged when its latest successful snapshot began.
+    /// The number of writes that this process had logged when its latest successful snapshot began. All changes of one command to one
+    /// slot count as one write.
     pub(crate) saved_changes: u64,
     /// The size of the directory's files when it was last measured.
     pub(crate) usage: DiskUsage,
@@ -106,7 +107,7 @@ impl Persistence {
         self.log.synced() < self.topology_position.load(SeqCst)
     }
 
-    /// Asks for a snapshot that starts after this call. Several requests may share one.
+    /// Requests a snapshot that starts after this call. One snapshot may satisfy several requests.
     pub(crate) fn request_snapshot(&self) {
         let mut status = self.snapshots.lock();
         status.requested = status.started + 1;

@@ -13,23 +13,23 @@ use super::sync::AtomicU64;
 /// Why writes are refused with `-MISCONF`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DiskFault {
-    /// No further space can be allocated. Writes that have run still reach the log.
+    /// No more disk space can be allocated for the log. Writes that have already run still reach the log.
     Full = 1,
     /// The log cannot be written or synced.
     Failed = 2,
 }
 
-/// The positions of a node's log. A position counts the bytes since the beginning of the log.
+/// How far this node's log on disk has been appended and acknowledged. Each position is a byte count from the beginning of the log.
 #[derive(Debug)]
 pub(crate) struct LogPositions {
-    /// The position after the latest record. One thread at a time writes it.
+    /// The log position after the latest record. Only one thread at a time updates this field.
     appended: AtomicU64,
     /// The records before this position are as durable as the setting `fsync` requires.
     acknowledged: AtomicU64,
-    /// The present [`DiskFault`], or 0.
+    /// The current [`DiskFault`] as a number, or 0 if the disk works.
     fault: AtomicU64,
-    /// For each slot, the position that its replies wait for. This is usually the position after the slot's latest record.
-    /// An element is read and written only under the lock of its slot.
+    /// For each slot, how far the log must be written before a reply about that slot may be sent. This is usually the end of the
+    /// slot's latest record. An element is read and written only under the lock of its slot.
     by_slot: Box<[AtomicU64]>,
 }
 
@@ -43,13 +43,14 @@ impl LogPositions {
         }
     }
 
-    /// Returns the position after the latest record.
+    /// Returns the log position after the latest record, even if that record is not in the file yet.
     #[inline]
     pub(crate) fn appended(&self) -> u64 {
         self.appended.load(SeqCst)
     }
 
-    /// Adds a record of this length, and returns the position after it. The caller holds the lock of the log's queue.
+    /// Advances the end of the log by a record of `bytes` bytes, and returns the new end. The caller must hold the lock of the log's
+    /// queue.
     #[inline]
     pub(crate) fn append(&self, bytes: u64) -> u64 {
         let position = self.appended.load(Relaxed) + bytes;
@@ -57,13 +58,16 @@ impl LogPositions {
         position
     }
 
-    /// Makes the later replies of a slot wait for a position. The caller holds the lock of the slot.
+    /// Makes later replies about a slot wait until the log is written up to `position`. The caller must hold the slot's lock.
     #[inline]
     pub(crate) fn hold_slot(&self, slot_index: usize, position: u64) {
         self.by_slot[slot_index].store(position, Relaxed);
     }
 
-    /// Returns the position that the reply to a command has to wait for, or 0. The caller holds the lock of the slot.
+    /// Returns how far the log must be written before the reply to a command on this slot may be sent, or 0 if the reply need not
+    /// wait. The caller must hold the slot's lock.
+    ///
+    /// If the disk has failed, this returns 0 for a read, so that reads keep working (R20).
     ///
     /// A read waits for nothing while the disk has failed, so that reads go on (R20).
     #[inline]
@@ -90,12 +94,12 @@ impl LogPositions {
         self.acknowledged.load(SeqCst) >= position
     }
 
-    /// Sets the present fault of the disk.
+    /// Records that the disk is full or has failed. `None` means that the disk works.
     pub(crate) fn set_fault(&self, fault: Option<DiskFault>) {
         self.fault.store(fault.map_or(0, |fault| fault as u64), SeqCst);
     }
 
-    /// Returns the present fault of the disk.
+    /// Returns the current fault of the disk (full or failed), or `None` if the disk works.
     #[inline]
     pub(crate) fn fault(&self) -> Option<DiskFault> {
         let code = self.fault.load(SeqCst);
@@ -107,7 +111,7 @@ impl LogPositions {
         self.fault() == Some(DiskFault::Failed)
     }
 
-    /// Returns what the gate has to know about the log.
+    /// Returns the acknowledged log position, and whether the disk has failed. These decide whether waiting replies are sent or fail.
     pub(crate) fn state(&self) -> LogState {
         // The fault is read first. The writer sets it last, so a failure comes with all the progress that was made before it.
         let has_failed = self.has_failed();
@@ -115,16 +119,18 @@ impl LogPositions {
     }
 }
 
-/// The offsets of one replication stream. An offset counts the bytes since the beginning of the stream.
+/// How far the replication stream to one replica has been appended and acknowledged. Each offset is a byte count from the beginning of
+/// the stream.
 #[derive(Debug)]
 pub(crate) struct StreamOffsets {
-    /// The number of the stream at the gate.
+    /// The id of the replication stream, unique within this process. Waiting replies refer to the stream by this id.
     pub(crate) id: StreamId,
-    /// The offset after the latest record. One thread at a time writes it.
+    /// The stream offset after the latest record. Only one thread at a time updates this field.
     appended: AtomicU64,
-    /// The replica has applied the records before this offset. Only the task that sends the stream writes it.
+    /// The offset up to which the replica has applied the stream. Only the task that sends the stream updates this field.
     acknowledged: AtomicU64,
-    /// The number of times that the tickets of this stream were revoked.
+    /// A counter that rises each time that all replies waiting for this replica must fail, for example because this node has lost a
+    /// slot. A waiting reply fails if it carries an older value.
     generation: AtomicU64,
 }
 
@@ -138,7 +144,8 @@ impl StreamOffsets {
         }
     }
 
-    /// Adds a record of this length, and returns the offset after it. The caller holds the lock of the stream's unsent records.
+    /// Advances the end of the replication stream by a record of `bytes` bytes, and returns the new end. The caller must hold the lock
+    /// of the stream's send buffer.
     #[inline]
     pub(crate) fn append(&self, bytes: u64) -> u64 {
         let offset = self.appended() + bytes;
@@ -146,7 +153,8 @@ impl StreamOffsets {
         offset
     }
 
-    /// Returns the offset after the latest record. The offset is exact under the lock of the stream's unsent records.
+    /// Returns the stream offset after the latest record. The value may be outdated, unless the caller has locked the stream's send
+    /// buffer.
     #[inline]
     pub(crate) fn appended(&self) -> u64 {
         self.appended.load(Relaxed)
@@ -164,7 +172,7 @@ impl StreamOffsets {
         self.acknowledged.load(Acquire) >= offset
     }
 
-    /// Returns the bytes that the replica has not acknowledged.
+    /// Returns the number of bytes in the replication stream that the replica has not acknowledged yet.
     #[inline]
     pub(crate) fn backlog_bytes(&self) -> u64 {
         // The acknowledged offset is read first. Its records were appended before it was stored, so the difference is not negative.
@@ -172,7 +180,8 @@ impl StreamOffsets {
         self.appended() - acknowledged
     }
 
-    /// Returns what a ticket has to name for the record that ends at an offset, or `None` if the record is acknowledged.
+    /// Returns the point in the replication stream that a reply must wait for, if the reply depends on the record that ends at
+    /// `offset`. Returns `None` if the replica has already acknowledged that record.
     #[inline]
     pub(crate) fn unacknowledged(&self, offset: u64) -> Option<StreamOffset> {
         // A command reads the generation under the lock of its slot, and the loss of that slot raises it under the same lock.
@@ -185,7 +194,7 @@ impl StreamOffsets {
         })
     }
 
-    /// Begins a new generation of tickets, and returns its number.
+    /// Increments the generation, and returns the new value. Waiting replies of older generations can then be told apart and failed.
     pub(super) fn next_generation(&self) -> u64 {
         self.generation.fetch_add(1, Relaxed) + 1
     }

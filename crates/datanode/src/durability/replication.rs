@@ -38,12 +38,12 @@ use crate::state::slots::SlotLock;
 /// The replication streams from this node to the replicas of its slots.
 #[derive(Debug)]
 pub(crate) struct Replication {
-    /// Limits the backlogs of the streams.
+    /// Limits how many unacknowledged bytes each replication stream may buffer.
     budget: Arc<BufferBudget>,
     gate: Arc<ReplyGate>,
-    /// The queue of the log, if the node has a data directory.
+    /// The queue of records for the log file, or `None` if this node has no data directory.
     log: Option<Arc<LogQueue>>,
-    /// Whether replies wait for replicas.
+    /// Whether replication is in sync mode, in which a reply waits until the replicas have acknowledged the write.
     is_sync: AtomicBool,
     /// The number of replicas that each slot should have.
     replicas: AtomicUsize,
@@ -51,23 +51,25 @@ pub(crate) struct Replication {
     pub(crate) min_replicas_to_write: AtomicUsize,
     /// The latest topology version in which a slot may have lost acknowledged writes.
     loss_version: AtomicU64,
-    /// Whether the mode has ever been async. A failover may lose the writes that were acknowledged at that time.
+    /// Whether replication has ever been in async mode. A failover may lose writes that were acknowledged to clients in that mode.
     has_been_async: AtomicBool,
-    /// A ticket for the records from before the latest switch to sync mode.
+    /// The end of each replication stream at the latest switch from async to sync mode. The switch is complete when the replicas have
+    /// acknowledged these offsets.
     sync_switch: Mutex<Ticket>,
-    /// The streams that have slots.
+    /// The open replication streams: one for each node that holds a replica of a slot of this node.
     streams: ArcSwap<Vec<Arc<ReplicationStream>>>,
-    /// The number of streams so far. This lock is held while a stream gains or loses a slot.
+    /// The number of replication streams opened so far, which is also the id of the newest stream. This lock is held while a stream
+    /// gains or loses a slot.
     streams_opened: Mutex<u64>,
     /// The replicas of each slot. The table is allocated when the first slot gets a replica.
     slots: OnceLock<Box<[SlotCell]>>,
     /// The number of slots that this node has copied to a new replica.
     pub(crate) full_syncs: AtomicU64,
-    /// The number of times that a stream was resumed after a broken connection.
+    /// The number of times that a replication stream was resumed after a broken connection.
     pub(crate) resumed_streams: AtomicU64,
 }
 
-/// Keeps the state of a slot in one cache line.
+/// The replication state of one slot, aligned to a cache line to avoid false sharing between slots.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 struct SlotCell(Mutex<SlotReplication>);
@@ -76,26 +78,27 @@ struct SlotCell(Mutex<SlotReplication>);
 #[derive(Debug, Default)]
 struct SlotReplication {
     streams: SmallVec<[AttachedStream; 1]>,
-    /// The slot's *term*: the epoch at which this node began to replicate the slot to its present replicas.
+    /// The slot's *term*: the slot's epoch at the time when this node began to replicate it to its current replicas. Each record
+    /// carries the term, so that a replica can skip records from other terms.
     term: Epoch,
-    /// The topology version in which the term began.
+    /// The topology version in which the slot last got a new replica.
     topology: u64,
-    /// The slot's sequence number after its latest record.
+    /// The slot's sequence number, which counts its writes, as of the latest record for the replicas.
     sequence: u64,
 }
 
-/// The stream to one replica of a slot.
+/// The replication stream to one replica of a slot, with the position of the slot's latest record in that stream.
 #[derive(Debug)]
 struct AttachedStream {
     stream: Arc<ReplicationStream>,
-    /// The offset after the slot's latest record in the stream.
+    /// The byte offset in the replication stream at which the slot's latest record ends.
     offset: u64,
 }
 
 /// Why the commands of a slot have to wait for its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ReplicaStall {
-    /// A replica is too far behind, or has no free memory. This ends by itself.
+    /// A replica is too far behind, or has no free memory. Writes resume when it has caught up, or when keys have been evicted.
     Backpressure,
     /// A replica does not answer, and the NameNode has not removed it.
     Unresponsive,
@@ -125,12 +128,12 @@ impl Replication {
         }
     }
 
-    /// Locks the replicas of a slot, or returns `None` if no slot of this node has ever had one.
+    /// Locks the replication state of a slot. Returns `None` if no slot of this node has ever had a replica.
     fn slot_if_used(&self, slot: Slot) -> Option<MutexGuard<'_, SlotReplication>> {
         self.slots.get().map(|slots| slots[slot.index()].0.lock())
     }
 
-    /// Locks the replicas of a slot.
+    /// Locks the replication state of a slot. The first call allocates that state for all slots.
     fn slot(&self, slot: Slot) -> MutexGuard<'_, SlotReplication> {
         self.slots.get_or_init(|| Slot::all().map(|_| SlotCell::default()).collect())[slot.index()]
             .0
@@ -145,12 +148,12 @@ impl Replication {
         }
     }
 
-    /// Returns the streams that have slots.
+    /// Returns the open replication streams: one for each node that holds a replica of a slot of this node.
     pub(crate) fn streams(&self) -> Arc<Vec<Arc<ReplicationStream>>> {
         self.streams.load_full()
     }
 
-    /// Returns the streams that were opened after the stream `latest_id`, and sets `latest_id` to the newest of them.
+    /// Returns the open replication streams whose id is above `latest_id`, and raises `latest_id` to the highest of their ids.
     pub(crate) fn streams_after(&self, latest_id: &mut u64) -> Vec<Arc<ReplicationStream>> {
         let new: Vec<_> =
             self.streams.load().iter().filter(|it| it.offsets.id > *latest_id).cloned().collect();
@@ -163,13 +166,13 @@ impl Replication {
         self.is_sync.load(SeqCst) && !self.streams.load().is_empty()
     }
 
-    /// Returns whether forwarded requests are retried after a failover.
+    /// Returns whether forwarded requests are retried after a failover. This requires replication to be enabled and in sync mode.
     #[inline]
     pub(crate) fn allows_retries(&self) -> bool {
         self.is_enabled() && self.is_sync.load(Relaxed)
     }
 
-    /// Returns whether slots should have replicas.
+    /// Returns whether replication is enabled, that is, whether each slot should have at least one replica.
     #[inline]
     pub(crate) fn is_enabled(&self) -> bool {
         self.replicas.load(Relaxed) > 0
@@ -208,14 +211,15 @@ impl Replication {
         needed > 0 && self.count_streams(slot, |stream| !stream.is_unresponsive()) < needed
     }
 
-    /// Returns the number of a slot's streams that meet a condition.
+    /// Returns how many replicas of a slot have a replication stream that matches `predicate`.
     #[inline(never)]
     fn count_streams(&self, slot: Slot, predicate: impl Fn(&ReplicationStream) -> bool) -> usize {
         self.slot_if_used(slot)
             .map_or(0, |state| state.streams().filter(|it| predicate(it)).count())
     }
 
-    /// Returns whether a replica of one of these slots is full, and this node has no key to evict for it.
+    /// Returns whether a replica of one of these slots has reached its memory limit, and this node has no key left to evict to make
+    /// room on that replica.
     #[inline]
     pub(crate) fn is_replica_out_of_memory(&self, slots: &[Slot], kind: DbKind) -> bool {
         self.is_enabled() && self.has_full_replica(slots, kind)
@@ -243,13 +247,17 @@ impl Replication {
         }
     }
 
-    /// Returns whether the mode is sync, and the replicas also have all writes that were acknowledged before the switch to sync mode.
+    /// Returns whether replication is in sync mode, and the replicas have caught up with all writes from before the switch to that
+    /// mode.
     pub(crate) fn is_synchronous(&self) -> bool {
         let switch = self.sync_switch.lock();
         self.is_sync.load(SeqCst) && !self.gate.unacknowledged_part(&switch).waits_for_replicas()
     }
 
-    /// Starts to replicate a locked slot of this node to the replicas that `view` names, and stops replicating it to any other node.
+    /// Starts to replicate a locked slot of this node to the replicas in the topology `view`, and stops replicating it to other nodes.
+    ///
+    /// If this node has just been promoted, `base_term` is the epoch at which the former owner began to replicate the slot. The
+    /// replicas use it to check that their copies equal this node's copy.
     ///
     /// If this node has just been promoted, `base_term` is the term in which it received its copy.
     pub(crate) fn attach(&self, guard: &mut SlotLock<'_>, view: &View, base_term: Option<Epoch>) {
@@ -309,7 +317,8 @@ impl Replication {
         }
     }
 
-    /// Adds a locked slot to the stream to a replica node. The node's first slot opens the stream.
+    /// Adds a locked slot to the replication stream that goes to `replica`, and returns that stream. Opens the stream if there is none
+    /// yet.
     fn join_stream(&self, replica: &NodeRef, slot: Slot) -> Arc<ReplicationStream> {
         let mut opened = self.streams_opened.lock();
         let streams = self.streams.load();
@@ -331,7 +340,8 @@ impl Replication {
         stream
     }
 
-    /// Takes a locked slot out of a stream. If it was the last slot, the stream is closed, and its replies wait for the log instead.
+    /// Removes a locked slot from a replication stream, and closes the stream if no slot is left. Replies that were waiting for the
+    /// closed stream then wait until the log on disk has recorded the replica's removal.
     fn leave_stream(&self, stream: &Arc<ReplicationStream>, slot: Slot) {
         // Later replies, also of reads, may show writes that the removed replica lacks (R20).
         self.log.as_ref().inspect(|log| log.hold_slot_replies(slot));
@@ -349,12 +359,15 @@ impl Replication {
         }
     }
 
-    /// Appends a change record to the streams of its slot, which must be locked and replicated.
+    /// Appends one command's changes to the replication stream of each replica of the slot. The slot must be locked and have replicas.
     pub(super) fn append(&self, record: ChangeRecord<'_>) {
         self.slot(record.slot).append_changes(record);
     }
 
-    /// Makes a ticket wait for the replicas of a locked slot, if the mode is sync. The slot's changes must be sealed.
+    /// In sync mode, makes a reply wait for the replicas of a locked slot, by adding the slot's latest record to the reply's `ticket`.
+    /// The command's changes must already be in the replication streams.
+    ///
+    /// A read may append an empty record first. Its acknowledgement proves that no replica has taken over the slot.
     #[inline]
     pub(super) fn wait_for_replicas(&self, slot: Slot, has_written: bool, ticket: &mut Ticket) {
         if !self.is_sync.load(SeqCst) {
@@ -375,14 +388,16 @@ impl Replication {
         state.add_to(ticket);
     }
 
-    /// Returns a ticket that passes when all replicas of a slot have its latest record, in either mode.
+    /// Returns a ticket, a condition that can be waited for: all replicas of the slot have acknowledged its latest record. This works
+    /// in both sync and async mode.
     pub(crate) fn slot_ticket(&self, slot: Slot) -> Ticket {
         let mut ticket = Ticket::default();
         self.slot_if_used(slot).inspect(|state| state.add_to(&mut ticket));
         ticket
     }
 
-    /// Returns a ticket that passes when all replicas have all records so far, in either mode.
+    /// Returns a ticket, a condition that can be waited for: the replicas of all slots have acknowledged every record so far. This
+    /// works in both sync and async mode.
     pub(crate) fn ticket_for_all(&self) -> Ticket {
         let _no_new_stream = self.streams_opened.lock();
         let mut ticket = Ticket::default();
@@ -392,7 +407,10 @@ impl Replication {
         ticket
     }
 
-    /// Fails the replies that wait for those streams of a slot which meet a condition.
+    /// Fails all replies that wait for certain replicas of a slot. `predicate` selects the replicas by their replication streams.
+    ///
+    /// Call this under the slot's lock when this node loses the slot, or the slot loses a required replica. Call it before the slot is
+    /// removed from its streams, because that removal could let the replies be sent.
     ///
     /// The caller holds the lock of a slot that this node has lost, or that has lost a replica that it needs. It calls this before the
     /// slot leaves its streams, because that could release the replies.
@@ -405,12 +423,13 @@ impl Replication {
         state.streams().filter(|it| predicate(it)).for_each(|it| self.gate.revoke(&it.offsets));
     }
 
-    /// Returns the number of a slot's replicas that have all the records for which a ticket waits.
+    /// Returns how many replicas of a slot have acknowledged all the records that `ticket` names.
     pub(crate) fn count_acknowledged(&self, slot: Slot, ticket: &Ticket) -> usize {
         self.count_streams(slot, |it| it.offsets.has_acknowledged(ticket.offset_in(it.offsets.id)))
     }
 
-    /// Returns whether a slot has replicas and the leases of all of them, so that reads need no round trip.
+    /// Returns whether a slot has replicas, and each of them has granted a lease that is still valid. A lease is a promise not to take
+    /// over the slot, so reads need no round trip to the replicas.
     #[cfg(annulet_sim)]
     pub(crate) fn has_leases(&self, slot: Slot) -> bool {
         let state = self.slot(slot);
@@ -418,8 +437,8 @@ impl Replication {
         !state.streams.is_empty() && state.streams().all(|stream| stream.has_lease(now_ms))
     }
 
-    /// Returns why a command on a replicated slot has to wait for a replica, if it has to. The stream's sender wakes the commands when
-    /// the reason ends.
+    /// Returns why a command on this slot must wait for a replica before it runs, or `None` if it need not wait. The task that sends
+    /// to that replica wakes the waiting commands when they can run.
     pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<ReplicaStall> {
         // The usual case needs no look at the slot.
         if !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive()) {
@@ -449,7 +468,7 @@ impl Replication {
         state.filter(|it| !it.streams.is_empty()).map_or(0, |it| it.topology)
     }
 
-    /// Returns the most bytes that a replica has not acknowledged.
+    /// Returns the largest replication lag of any replica, in unacknowledged bytes.
     pub(crate) fn lag_bytes(&self) -> u64 {
         self.streams.load().iter().map(|stream| stream.backlog_bytes()).max().unwrap_or(0)
     }
@@ -460,7 +479,7 @@ impl SlotReplication {
         self.streams.iter().map(|attached| &*attached.stream)
     }
 
-    /// Appends the record that `encode` writes to the stream of each replica.
+    /// Appends a record to the replication stream of each replica of this slot. `encode` writes the record, once for each stream.
     fn append(&mut self, encode: impl Fn(&mut UnsentRecords)) {
         debug_assert!(
             !self.streams.is_empty(),
@@ -487,7 +506,7 @@ impl SlotReplication {
         });
     }
 
-    /// Makes a ticket wait for each replica that has not acknowledged the slot's latest record.
+    /// Adds the slot's latest record to `ticket`, so that the reply waits for each replica that has not acknowledged that record yet.
     #[inline]
     fn add_to(&self, ticket: &mut Ticket) {
         let records =
@@ -498,7 +517,7 @@ impl SlotReplication {
 
 #[cfg(test)]
 impl Replication {
-    /// Gives a slot one more replica, although the node has no keyspace.
+    /// Adds a replica to a slot, for tests that run without a keyspace.
     pub(super) fn add_replica(&self, slot: Slot, replica: &NodeRef) -> Arc<ReplicationStream> {
         let stream = self.join_stream(replica, slot);
         self.slot(slot).streams.push(AttachedStream { stream: Arc::clone(&stream), offset: 0 });

@@ -33,41 +33,48 @@ use crate::node::Node;
 use crate::state::stall::Stall;
 use crate::state::stats::Completion;
 
-/// When the replies in one answer reach this many bytes, the remaining commands do not run. The sender has to send them again.
+/// When the replies to one batch of forwarded commands reach this many bytes, the remaining commands do not run. The forwarding node
+/// has to send those commands again.
 const REPLIES_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// When a frame has run for this many microseconds, its remaining commands do not run. The sender has to send them again.
+/// When a batch of forwarded commands has run for this many microseconds, its remaining commands do not run. The forwarding node has
+/// to send those commands again.
 const FRAME_MICROS_MAX: u64 = 2000;
-/// The running time of a frame is checked after this many bytes of commands and replies, and after each command that may be slow.
+/// A batch of forwarded commands checks its time limit after this many bytes of commands and replies, and after each command that may
+/// be slow. That saves reading the clock after every command.
 const LONG_BYTES_MIN: usize = 64 * 1024;
 
-/// Why a forwarded command does not run now.
+/// Why a command that another node has forwarded to this node does not run now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum DeferReason {
-    /// The command waits here for a stall to end. Without a stall, it waits until this node has the sender's topology.
+    /// The command waits on this node, because its slot is unavailable for the given reason, such as a migration. `None` means that
+    /// the forwarding node has a newer topology, in which this node may own the slot. The command then waits for that topology.
     Unavailable(Option<Stall>),
-    /// The command is slow, so it waits here until it can run on another thread.
+    /// The command is slow, so it waits on this node until it can run on a background thread.
     NeedsOffload,
-    /// The command is sent back, because this node does not own its slot.
+    /// The command is returned to the forwarding node without running, because this node does not own its slot.
     NotOwner,
-    /// The command is sent back, because it would have to wait and too many commands are waiting already.
+    /// The command is returned to the forwarding node without running. It cannot run at once, and too many commands are already
+    /// waiting on this node.
     Overloaded,
-    /// The command is sent back, because earlier commands have used up the size or time limit of the answer.
+    /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the limit on
+    /// reply bytes or on running time.
     Full,
 }
 
-/// The slots on which some command of a frame could not run.
+/// The slots on which a command could not run, within one batch of forwarded commands.
 ///
-/// Later commands of the frame must not run on these slots, even if the slots become available. Otherwise they would overtake the
+/// Later commands of the batch must not run on these slots, even if the slots become available. Otherwise they would overtake the
 /// earlier command.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredSlots(SmallVec<[(Slot, DeferReason); 4]>);
 
 impl DeferredSlots {
-    /// Returns why a command on these slots must not run now, or `None` if it may run.
+    /// Checks whether an earlier command of the same forwarded batch could not run on one of `slots`. If so, returns the reason, which
+    /// then applies to the next command too. Returns `None` if the next command may run.
     ///
-    /// If one earlier command waits and another was sent back, the new command is sent back too. If it waited here, it could
-    /// overtake the command that was sent back.
+    /// If one earlier command waits on this node and another was returned to the forwarding node, the next command is returned too.
+    /// Otherwise it could overtake the returned command.
     pub(crate) fn before(&self, slots: &[Slot]) -> Option<DeferReason> {
         let stops = self.0.iter().filter(|(slot, _)| slots.contains(slot));
         stops.map(|(_, reason)| *reason).max_by_key(|reason| {
@@ -75,32 +82,34 @@ impl DeferredSlots {
         })
     }
 
-    /// Records that a command on these slots could not run, which holds up the later commands of the frame on the same slots.
+    /// Records that a forwarded command could not run on `slots`, so that later commands of the same batch cannot overtake it there.
     pub(crate) fn add(&mut self, slots: &[Slot], reason: DeferReason) {
         self.0.extend(slots.iter().map(|slot| (*slot, reason)));
     }
 }
 
-/// The state of a frame after one pass over its commands. It has the commands that still wait, and the conditions for sending the
-/// replies of the others.
+/// The result of one pass over a batch of forwarded commands. It has the commands that could not run yet, for example because their
+/// slot is migrating. It also says which acknowledgements must arrive before the replies of the other commands may be sent.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRequests {
-    /// The waiting commands in RESP, one after the other.
+    /// The commands that could not run yet, in RESP, one after the other.
     requests: Vec<u8>,
-    /// The position of each waiting command in the original frame, in ascending order, with the stall that it waits for.
+    /// For each command that could not run yet: its position in the forwarded batch, and why its slot is unavailable, if that is the
+    /// cause. Sorted by position.
     indices: Vec<(u32, Option<Stall>)>,
-    /// The first command that has to run on another thread. These are its range in `requests` and its index in `indices`.
+    /// The first slow command that must run on a background thread: its byte range in `requests`, and its index in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
-    /// The acknowledgements and the deliveries of pub/sub messages that the replies of this pass have to wait for.
+    /// What must happen before the replies may be sent: replicas or the disk acknowledge the writes, and other nodes receive the
+    /// published messages.
     hold: Hold,
-    /// The slots on which some command could not run in this pass.
+    /// The slots on which a command could not run. Later commands of the same batch must not overtake it on these slots.
     deferred: DeferredSlots,
-    /// The encoded ids of all commands of the frame. They are kept only if some command waits.
+    /// The encoded ids by which retries are deduplicated, for all commands of the forwarded batch. Empty if no command is left to run.
     ids: Vec<u8>,
 }
 
-/// An answer that must not be sent yet. It waits until its writes are acknowledged, and until its pub/sub messages have reached all
-/// nodes.
+/// The replies to a batch of forwarded commands, which must not be sent yet. They are held back until replicas or the disk have
+/// acknowledged the writes, and until published messages have reached the other nodes.
 pub(crate) struct HeldAnswer {
     pub(crate) bytes: BytesMut,
     pub(crate) hold: Hold,
@@ -115,7 +124,8 @@ impl PendingRequests {
         self.requests.len()
     }
 
-    /// Removes the answer in `out[start..]` and returns it, if it has to wait for acknowledgements or for the delivery of messages.
+    /// Removes the replies in `out[start..]` and returns them, if they must be held back until writes are acknowledged or published
+    /// messages are delivered. Returns `None` if the replies may be sent now.
     pub(crate) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
         (!self.hold.is_empty()).then(|| {
             let bytes = BytesMut::from(&out[start..]);
@@ -124,8 +134,8 @@ impl PendingRequests {
         })
     }
 
-    /// Returns whether some command waits for a slot that will become available by itself. The frame may then wait beyond its
-    /// deadline.
+    /// Returns whether some command waits for a slot that is only temporarily unavailable, for example during a migration. The batch
+    /// of forwarded commands may then wait beyond its deadline.
     pub(crate) fn may_extend_deadline(&self, node: &Node) -> bool {
         let has_namenode = node.network.has_namenode();
         self.indices
@@ -134,24 +144,26 @@ impl PendingRequests {
             .any(|it| it.ends_by_itself(has_namenode))
     }
 
-    /// Returns whether some waiting command is slow, so that [`FrameHeader::run_offloaded`] has to run it on another thread.
+    /// Returns whether one of the commands that have not run yet is slow, so that [`FrameHeader::run_offloaded`] has to run it on a
+    /// background thread.
     pub(crate) fn needs_offload(&self) -> bool {
         self.offloaded.is_some()
     }
 }
 
-/// One parsed command of a `FWD` frame.
+/// One parsed command from a batch that another node has forwarded.
 struct ForwardedRequest {
     spec: &'static Spec,
     /// The slot and the hash of the command's first key.
     first_key: Option<(Slot, KeyHash)>,
-    /// The position of the command among the bytes of the frame's commands.
+    /// The byte range of this command within the encoded commands of the forwarded batch.
     bytes: Range<usize>,
-    /// Whether a later command of the frame may write to the slot of this command.
+    /// Whether a later command of the same forwarded batch may write to the slot of this command. If so, the reply is recorded even
+    /// for a read, because a retry would see the later write.
     precedes_write: bool,
 }
 
-/// The parsed commands of one `FWD` frame.
+/// The parsed commands of one batch that another node has forwarded.
 #[derive(Default)]
 struct ParsedFrame {
     batch: Batch,
@@ -159,11 +171,11 @@ struct ParsedFrame {
 }
 
 thread_local! {
-    /// Each thread reuses these buffers for all frames, so that parsing a frame does not allocate.
+    /// The buffers for parsing a batch of forwarded commands. Each thread reuses them, so that parsing does not allocate.
     static PARSED: Cell<ParsedFrame> = Cell::default();
 }
 
-/// The properties that all commands of one `FWD` frame share.
+/// The properties that all commands of one forwarded batch (a `FWD` message) share, such as the database and the RESP version.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameHeader {
     pub(crate) id: u64,
@@ -171,7 +183,8 @@ pub(crate) struct FrameHeader {
     db: Db,
     version: Version,
     topology: u64,
-    /// This number identifies the sending node in the ids of its commands.
+    /// The random number that identifies the process of the forwarding node. It is part of each command's id, by which retries are
+    /// deduplicated.
     origin: u64,
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     tracker_id: u64,
@@ -183,10 +196,11 @@ impl FrameHeader {
         Self { id, count, db, version, topology, origin, tracker_id }
     }
 
-    /// Runs the commands of a new frame, appends the answer to `out`, and returns the commands that have to wait.
+    /// Runs a newly arrived batch of forwarded commands, and appends the answer to `out`. Returns the commands that cannot run yet,
+    /// for example because their slot is migrating.
     ///
-    /// The caller must call [`PendingRequests::hold_answer`] before it sends the answer. If `may_wait` is false, commands that
-    /// would wait are sent back instead.
+    /// The caller must call [`PendingRequests::hold_answer`] before it sends the answer, because writes may still need
+    /// acknowledgements. If `may_wait` is false, commands that cannot run yet are rejected as overloaded instead.
     pub(crate) fn run(
         &self,
         node: &Node,
@@ -197,8 +211,8 @@ impl FrameHeader {
         self.answer(node, forward.requests, forward.ids, 0..self.count, may_wait, out)
     }
 
-    /// Tries again to run the waiting commands, and returns those that still wait. It appends an answer only if some command has
-    /// ended.
+    /// Retries the forwarded commands that could not run earlier, and returns those that still cannot run. Appends an answer to `out`
+    /// only if some command has run or was rejected.
     pub(crate) fn run_pending(
         &self,
         node: &Node,
@@ -221,7 +235,8 @@ impl FrameHeader {
         pending
     }
 
-    /// Runs the first slow command in `pending` on another thread, and returns its position in the frame and its reply.
+    /// Runs the first slow command in `pending` on a background thread. Returns the command's position in the forwarded batch, and its
+    /// reply.
     ///
     /// Returns `None` if there is no slow command, or if the command has not run and is still in `pending`.
     pub(crate) async fn run_offloaded(
@@ -253,7 +268,7 @@ impl FrameHeader {
         Some((pending.indices.remove(place).0, done))
     }
 
-    /// Queues an answer that has the reply of only the command at `index`. A long reply is not copied.
+    /// Queues an answer to a batch of forwarded commands, with only the reply of the command at `index`. A long reply is not copied.
     pub(crate) fn answer_one(&self, index: u32, done: Completion, out: &mut FrameWriter) {
         let mut header = BytesMut::new();
         let mut report = BytesMut::new();
@@ -263,12 +278,14 @@ impl FrameHeader {
         out.add_vectored(self.id, [header, done.reply, report]);
     }
 
-    /// Appends an answer without any outcome. It serves as a keepalive, because every answer extends the sender's deadline.
+    /// Appends a keepalive for a batch of forwarded commands: an answer without any results. Every answer makes the forwarding node
+    /// extend its deadline.
     pub(crate) fn answer_none(&self, out: &mut BytesMut) {
         ResultWriter::begin(out, self.id, self.count);
     }
 
-    /// Appends an answer which says that the waiting commands did not run. The sender then routes them again.
+    /// Appends an answer which tells the forwarding node that the commands in `pending` did not run. That node then looks up their
+    /// owner again.
     pub(crate) fn give_up(&self, pending: &PendingRequests, out: &mut BytesMut) {
         let results = ResultWriter::begin(out, self.id, self.count);
         for &(index, stall) in &pending.indices {
@@ -276,9 +293,10 @@ impl FrameHeader {
         }
     }
 
-    /// Makes one pass over `requests`: runs the commands that can run, appends the answer, and returns the commands that wait.
+    /// Runs those forwarded commands in `requests` that can run now, and appends the answer to `out`. Returns the commands that must
+    /// be tried again later on this node.
     ///
-    /// `indices` has the position of each command in the original frame.
+    /// `indices` has the position of each command in the batch as it was forwarded.
     fn answer(
         &self,
         node: &Node,
@@ -393,8 +411,8 @@ impl FrameHeader {
 impl ParsedFrame {
     /// Marks each command that is followed by a write to the same slot.
     ///
-    /// The reply of a marked read is recorded, because a retry of the read would see the later write. Slots with the same low bits
-    /// are treated as one slot. That can only record a reply needlessly.
+    /// The reply of a marked read is recorded for retries, because running the read again would show the later write. Slots with the
+    /// same low bits are treated as one slot. At worst, a reply is then recorded needlessly.
     fn mark_requests_before_writes(&mut self, db: Db) {
         let mut written = [false; 1024];
         for request in self.requests.iter_mut().rev() {

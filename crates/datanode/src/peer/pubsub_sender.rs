@@ -18,17 +18,19 @@ use crate::pubsub::broker::batch::{Acknowledgement, MessageBatch};
 use crate::pubsub::broker::peer::{HEARTBEAT_MS, IDLE_MS, PubSubPeer};
 use crate::state::workers::Worker;
 
-/// One attempt to send a batch may take this many milliseconds. If the other node is silent, the link fails much sooner.
+/// One attempt to send a batch of pub/sub messages to another node may take this many milliseconds. If that node is silent, the
+/// connection fails much sooner.
 const ATTEMPT_MS: u64 = 60_000;
-/// The pause after the first failed attempt to send a batch lasts this many milliseconds.
+/// The first back-off, in milliseconds, after a batch of pub/sub messages could not be sent to another node.
 const RETRY_FIRST_MS: u64 = 5;
-/// The pause between two attempts grows up to this many milliseconds.
+/// The longest back-off, in milliseconds, between two attempts to send a batch of pub/sub messages to another node.
 const RETRY_MAX_MS: u64 = 250;
-/// The silence of another node is counted in steps of this many milliseconds. If this process is paused, the whole pause counts as
-/// only one step.
+/// The time that another node takes to acknowledge pub/sub messages is counted in ticks of this many milliseconds. A pause of this
+/// process counts as only one tick, so it is not blamed on the other node.
 const TICK_MS: u64 = 100;
 
-/// Starts a sending task whenever the broker learns of another node. Returns when this node stops.
+/// Starts one task for each other node, including nodes that join later. The task sends pub/sub messages to that node. Returns when
+/// this node stops.
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     let mut changes = node.slots.changes();
     let mut stop = node.lifecycle.stop.subscribe();
@@ -64,12 +66,13 @@ struct BatchSender {
     worker: Rc<Worker>,
     from: Option<NodeRef>,
     to: NodeRef,
-    /// This number identifies the broker's entry for the other node. The task ends when that entry is removed or replaced.
+    /// Identifies the state that the pub/sub broker keeps for the receiving node. The task ends when that state is removed or
+    /// replaced.
     session: u64,
 }
 
 impl BatchSender {
-    /// Sends batches to the other node until the broker removes or replaces its entry for that node.
+    /// Sends batches of pub/sub messages to the receiving node, until the pub/sub broker removes or replaces its state for that node.
     async fn run(self) -> Option<()> {
         let wake = self.update(|peer, _| Arc::clone(&peer.wake))?;
         let mut expects_more = false;
@@ -99,10 +102,10 @@ impl BatchSender {
         }
     }
 
-    /// Calls `change` with the broker's entry for the other node and with a new sequence number. Then it wakes the publishers that
-    /// may go on.
+    /// Calls `change` with the state that the pub/sub broker keeps for the receiving node, and with a new sequence number. If that
+    /// ends the backpressure on publishers, wakes the waiting publishers.
     ///
-    /// Returns `None` if the broker has removed or replaced the entry.
+    /// Returns `None` if the broker has removed or replaced that state.
     fn update<T>(&self, change: impl FnOnce(&mut PubSubPeer, u64) -> T) -> Option<T> {
         let channels = &self.node.pubsub.broker;
         let mut state = channels.state.lock();
@@ -124,8 +127,8 @@ impl BatchSender {
         Some(result)
     }
 
-    /// Sends a batch again and again until it is acknowledged. That is safe, because the receiver ignores a batch that it already
-    /// has.
+    /// Sends a batch of pub/sub messages, and retries until the receiving node acknowledges it. Retries are safe, because the
+    /// receiving node ignores duplicates.
     async fn send(&self, batch: &MessageBatch) -> Acknowledgement {
         let mut backoff = Backoff::new(RETRY_FIRST_MS, RETRY_MAX_MS);
         loop {

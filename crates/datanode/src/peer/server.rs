@@ -34,17 +34,19 @@ use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
-/// At most this many frames of one link may wait. Beyond that, commands that would have to wait are sent back.
+/// At most this many requests from one connection of another node may be unfinished, for example because their slots are migrating.
+/// Beyond that, a forwarded command that cannot run at once is rejected as overloaded.
 const WAITING_FRAMES_MAX: usize = 16 * 1024;
-/// After running frames for this many microseconds, a link sends its answers and lets other connections run.
+/// The time slice, in microseconds, for running the requests from one connection of another node. After it, the answers are sent and
+/// other connections get to run.
 const TURN_MICROS_MAX: u64 = 2000;
-/// A link is closed if the other node reads none of its answers for this long.
+/// A connection from another node is closed if that node reads none of the answers for this long.
 const UNREAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// While this many frames of one link are unfinished, the link reads no new frames.
+/// While this many requests from one connection of another node are unfinished, this node stops reading from that connection.
 const FRAMES_MAX: usize = 2 * WAITING_FRAMES_MAX;
 
-/// Serves a link that `caller` has opened, until the link ends. `accepted_ms` is the time of the handshake, in milliseconds since
-/// boot.
+/// Answers the requests on a connection that the node `caller` has opened to this node, until the connection ends. `accepted_ms` is
+/// the time of the handshake, in milliseconds since boot.
 pub(crate) async fn serve_link(
     node: &Arc<Node>,
     socket: Socket,
@@ -115,17 +117,18 @@ async fn answer_link(
     }
 }
 
-/// Returns whether the link must stop reading frames, because it has too many unsent answers or unfinished frames.
+/// Returns whether this node must stop reading from another node's connection, because too many answers are unsent or too many
+/// requests are unfinished.
 fn is_full(node: &Node, socket: &Socket, deferred: &DeferredReplies) -> bool {
     let unsent_bytes =
         socket.output.len() + deferred.ready.borrow().len() + deferred.held_bytes.get();
     fills_link(node, unsent_bytes) || deferred.frames.get() >= FRAMES_MAX
 }
 
-/// Handles the complete frames in the input of the socket.
+/// Handles the complete messages from another node that are in the input buffer of the socket.
 ///
-/// Returns how many more bytes the next frame needs at least. Returns `None` if it has stopped early, because the link is full or
-/// its time slice is over.
+/// Returns the minimum number of bytes that the next message still lacks. Returns `None` if it has stopped early, because its time
+/// slice is over or the connection has too many unsent answers or unfinished requests.
 fn take_requests(
     node: &Arc<Node>,
     socket: &mut Socket,
@@ -170,7 +173,7 @@ fn take_requests(
     Ok(None)
 }
 
-/// Handles a request that was put together from fragments. Returns `None` if it is malformed.
+/// Handles a long request from another node, after it was reassembled from its fragments. Returns `None` if the request is malformed.
 fn take_whole(
     node: &Arc<Node>,
     whole: &[u8],
@@ -186,8 +189,8 @@ fn take_whole(
     }
 }
 
-/// Runs a request, or declines it if the network [has delayed it](super::link::expiry) for too long. Returns `None` if it is
-/// malformed.
+/// Runs a request from another node. If the network [has delayed the request](super::link::expiry) for too long (`has_expired`),
+/// declines it instead, unless it is harmless when late. Returns `None` if the request is malformed.
 fn take_request(
     node: &Arc<Node>,
     args: Args<'_>,
@@ -242,8 +245,8 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
     Some(())
 }
 
-/// Returns how many requests a frame carries, if they must be declined when they arrive late. Returns `None` if a late frame of
-/// this kind is harmless.
+/// Returns how many requests to decline if the network has delayed this message from another node for too long. A message with
+/// forwarded commands counts each command. Returns `None` if this kind of message is harmless when it is late.
 fn perishable_requests(frame: Args<'_>) -> Option<u32> {
     match frame.name() {
         b"FWD" => Some(ForwardRequest::decode(frame)?.count),
@@ -252,8 +255,8 @@ fn perishable_requests(frame: Args<'_>) -> Option<u32> {
     }
 }
 
-/// Starts a forwarded blocking command, which waits on this node until one of its keys has an element. Returns `None` if the frame
-/// is malformed.
+/// Starts a blocking command such as BLPOP that another node has forwarded. The command waits on this node until one of its keys has
+/// an element. Returns `None` if the request is malformed.
 fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
     let BlockRequest {
         id,
@@ -313,8 +316,8 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
     Some(())
 }
 
-/// Delivers a batch of pub/sub messages to the subscribers on this node, and acknowledges the batch. Returns `None` if the frame is
-/// malformed.
+/// Delivers a batch of pub/sub messages from another node to the subscribers on this node, and acknowledges the batch. Returns `None`
+/// if the request is malformed.
 fn messages(node: &Node, args: Args<'_>, deferred: &DeferredReplies) -> Option<()> {
     let id = number(args.get(1)?)?;
     let batch = MessageBatch::decode(args)?;

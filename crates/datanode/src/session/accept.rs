@@ -18,8 +18,8 @@ use crate::state::clients::{BufferUsage, Client};
 use crate::state::stats;
 use crate::util::socket::Socket;
 
-/// At most this many refused connections per port may be in their TLS handshake at once. A refused client needs the handshake in
-/// order to read the error.
+/// At most this many refused connections per port may be in their TLS handshake at once. Even a refused client gets a handshake,
+/// because it could not read the error message otherwise.
 const REFUSED_HANDSHAKES_MAX: usize = 32;
 
 /// Admits the connections that arrive at one client port.
@@ -30,7 +30,7 @@ pub(crate) struct ClientAcceptor {
     refusal_limiter: ConnectionLimiter,
 }
 
-/// A connection that has been admitted, and that has an entry in the registry of clients.
+/// A new client connection that has passed the admission checks, such as `maxclients`, and is in this node's registry of clients.
 pub(super) struct AcceptedClient {
     pub(super) session: Session,
     pub(super) record: Arc<Client>,

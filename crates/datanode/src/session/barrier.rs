@@ -19,19 +19,21 @@ use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{RequestHead, outcome_unknown};
 use crate::state::stats::{CallReport, Timing};
 
-/// A command that runs as a barrier, with the data that its task needs.
+/// A command that runs in a task of its own, such as BLPOP or SCAN. It is a barrier: the connection starts no later request until the
+/// command has finished.
 pub(crate) struct BarrierCommand {
     pub(super) head: RequestHead,
     pub(super) args: OwnedArgs,
-    /// The place that is reserved for the command's reply in the connection's reply queue.
+    /// The position that is reserved for the command's reply in the connection's reply queue.
     pub(super) reply_index: ReplyIndex,
-    /// The statistics that the parts of the command have reported. If they contain no duration, the duration of the whole
-    /// barrier is recorded.
+    /// The statistics that were collected while the command ran. If they contain no duration, the run time of the command's whole task
+    /// is recorded instead.
     pub(super) report: RefCell<CallReport>,
 }
 
-/// Runs a command as a barrier, and records it in the statistics. The function `run` writes the reply. It may send a long reply
-/// in parts with [`ConnectionState::send_part`].
+/// Runs a command in a task of its own, and records it in the statistics. The connection starts no later request until the task ends.
+///
+/// The closure `run` writes the reply. It may send a long reply in parts with [`ConnectionState::send_part`].
 pub(super) fn spawn<F>(shared: &Rc<ConnectionState>, request: Request<'_>, run: F)
 where
     F: AsyncFnOnce(&Rc<ConnectionState>, &BarrierCommand, &mut BytesMut) -> Result<(), Error>
@@ -100,7 +102,7 @@ where
     });
 }
 
-/// Starts no further request of the connection until `wait` has ended. This barrier belongs to no command, and has no reply.
+/// Keeps the connection from starting further requests until the async closure `wait` has finished in a new task. No reply is written.
 pub(super) fn wait_for(
     shared: &Rc<ConnectionState>,
     wait: impl AsyncFnOnce(&ConnectionState) + 'static,

@@ -24,15 +24,17 @@ use crate::exec::run;
 use crate::node::Node;
 use crate::util::socket::BufferPool;
 
-/// The largest number of requests in a batch. The limit lets the first replies of a long pipeline leave early.
+/// At most this many pipelined requests are parsed and run as one batch. The limit lets the first replies of a long pipeline leave
+/// early.
 const BATCH_REQUESTS_MAX: usize = 64;
 
-/// A batch that has run for this many microseconds is cut short, so that the worker's other connections get their turn.
+/// A batch of pipelined requests is cut short after this many microseconds, so that the other connections on the thread can run.
 const BATCH_MICROS_MAX: u64 = 500;
-/// The clock is checked after a request if the request, or the batch's replies so far, have at least this many bytes.
+/// The size in bytes from which a request, or the replies of its batch so far, may have taken long to process. After such a request
+/// the connection checks the clock, to see whether it should yield to other connections.
 const LONG_BYTES_MIN: usize = 64 * 1024;
 
-/// The buffers that a connection borrows while it runs requests. Each worker has one set, so an idle connection needs none.
+/// The buffers that a connection borrows while it runs requests. Each worker thread has one set, so an idle connection needs none.
 #[derive(Default)]
 pub(crate) struct WorkerBuffers {
     pub(super) pool: BufferPool,
@@ -40,10 +42,10 @@ pub(crate) struct WorkerBuffers {
     requests: Vec<ParsedRequest>,
 }
 
-/// What the first stage of a batch has found out about one request.
+/// A request that has been parsed but has not run yet: its command, the slot and hash of its first key, and its length.
 struct ParsedRequest {
-    /// The command's row in the command table. It is `None` if the name or the number of arguments is wrong, or if the request
-    /// is [skipped](skip_reads).
+    /// The command's entry in the command table. It is `None` if the name or the number of arguments is wrong, or if the request is a
+    /// read that is [skipped](skip_reads) because the client has disconnected.
     spec: Option<&'static Spec>,
     /// The slot of the command's first key, if it has a key.
     slot: Option<Slot>,
@@ -54,23 +56,22 @@ struct ParsedRequest {
 }
 
 impl ParsedRequest {
-    /// Returns whether the request may have taken long, so that the clock should be checked after it. `replies_bytes` is the
-    /// length of the batch's replies so far.
+    /// Returns whether the request may have been slow to run. If so, the caller checks the clock and may yield to other connections.
+    /// `replies_bytes` is the size of the replies that the current batch of requests has produced so far.
     fn may_take_long(&self, replies_bytes: usize) -> bool {
         self.length >= LONG_BYTES_MIN
             || replies_bytes >= LONG_BYTES_MIN
             || !self.spec.is_none_or(Spec::is_short)
     }
 
-    /// Returns whether the request subscribes or unsubscribes. As in Redis, its confirmations are sent even under CLIENT REPLY
-    /// OFF.
+    /// Returns whether the request subscribes or unsubscribes. As in Redis, such a request is answered even under CLIENT REPLY OFF.
     fn is_subscription(&self) -> bool {
         let command = self.spec.map(|spec| spec.run);
         matches!(command, Some(Run::PubSub(PubSub::Subscribe(_) | PubSub::Unsubscribe(_))))
     }
 }
 
-/// The reason why the parser added no further request to a batch.
+/// The reason why the parser stopped adding pipelined requests to a batch.
 enum BatchEnd {
     /// The batch is full, or its last request may change how the next one has to be parsed, as AUTH does.
     Batch,
@@ -80,8 +81,8 @@ enum BatchEnd {
     Error(ProtocolError),
 }
 
-/// Marks the reads in a batch as skipped, because their client is gone. It stops at the first request that may pop an element,
-/// and returns the index of that request.
+/// Marks the read-only requests of a disconnected client as skipped. Stops at the first request that may remove data and return it,
+/// such as LPOP, and returns its index. That request must not run, because the data would be lost.
 #[cold]
 fn skip_reads(requests: &mut [ParsedRequest]) -> Option<usize> {
     for (index, request) in requests.iter_mut().enumerate() {
@@ -171,8 +172,8 @@ impl ConnectionLoop {
         more
     }
 
-    /// Returns whether the next request cannot start now, because it has to wait for earlier requests or because there is no
-    /// room for its reply.
+    /// Returns whether the next request cannot start now. Either it has to wait for earlier requests to finish, or the connection has
+    /// too many unsent replies or unfinished commands.
     #[inline(always)]
     fn must_stop(&mut self) -> bool {
         if self.connection.shared.barrier.is_running.get() {
@@ -182,7 +183,8 @@ impl ConnectionLoop {
         self.must_wait || self.full
     }
 
-    /// Parses the requests of one batch, and finds the command and the slot of each. This is the first stage of a batch.
+    /// Parses a batch of pipelined requests from `input` into `buffers`, and looks up the command and the slot of each. Returns why
+    /// parsing stopped.
     fn read_batch(&mut self, input: &[u8], buffers: &mut WorkerBuffers) -> BatchEnd {
         let keyspace = self.connection.shared.node.slots.keyspace();
         let db = self.connection.session.db;
@@ -216,8 +218,8 @@ impl ConnectionLoop {
         BatchEnd::Batch
     }
 
-    /// Acts on the reason why a batch has ended, after all of its requests have run. Returns true if the input buffer may hold
-    /// more requests.
+    /// Handles the reason why parsing stopped, such as an incomplete request or a protocol error, after the parsed requests have run.
+    /// Returns true if the input buffer may hold more requests.
     fn after_batch(&mut self, end: BatchEnd, input: &mut BytesMut) -> bool {
         match end {
             BatchEnd::Batch => return !self.connection.session.closing,
@@ -245,8 +247,8 @@ impl ConnectionLoop {
         false
     }
 
-    /// Closes the connection with an error if the incomplete request is too large for the buffer budget. The request has at least
-    /// `bytes` beside those that the parser holds.
+    /// Closes the connection with an error if the request that is being received is too large for this node's buffer memory. The
+    /// request's size is at least `bytes` plus what the parser has already buffered.
     #[inline(never)]
     fn limit_request(&mut self, bytes: usize) {
         // An argument that is being read into a buffer of its own was checked when it began.

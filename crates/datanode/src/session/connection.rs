@@ -31,11 +31,12 @@ use crate::util::socket::Socket;
 /// client can send a long pipeline before it reads the first reply.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// This lower limit replaces [`OUTPUT_BYTES_MAX`] for a client that has not authenticated. It also applies to all clients while
-/// their buffers together are close to their limit.
+/// The limit on a connection's unsent replies, in bytes, if the client has not authenticated or this node is short of memory for
+/// client buffers. Otherwise the higher [`OUTPUT_BYTES_MAX`] applies.
 const OUTPUT_BYTES_SHORT: usize = 16 * 1024;
 
-/// One client connection, as the commands that run in its loop see it.
+/// One client connection: its socket, its session settings, and the state of its unfinished commands. Only the task that reads the
+/// connection's requests uses this struct.
 pub(crate) struct Connection {
     pub(crate) shared: Rc<ConnectionState>,
     /// What the client has chosen with commands: its user, database, protocol version and so on.
@@ -45,12 +46,13 @@ pub(crate) struct Connection {
     /// The address of this node to which the client has connected.
     pub(crate) local: Rc<str>,
     pub(crate) socket: Socket,
-    /// True if the client has sent a write since it last had received all of its replies.
+    /// True if the client has sent a write command whose reply may not have been sent yet. It is cleared once all replies have been
+    /// sent and no transaction is open.
     pub(crate) has_written: bool,
 }
 
 impl Connection {
-    /// Appends the reply that `write` writes, behind the replies to all earlier requests.
+    /// Appends a reply behind the replies to all earlier requests. The closure `write` produces the reply.
     pub(crate) fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
         let mut replies = self.shared.replies.borrow_mut();
         let version = self.session.version;
@@ -61,8 +63,8 @@ impl Connection {
         }
     }
 
-    /// Runs a command that needs no slot and does not wait. It appends the reply that `run` writes, or its error, and records
-    /// the command in the statistics.
+    /// Runs a command that accesses no keys and finishes immediately, by calling `run`. Appends the reply or the error of `run` to the
+    /// connection's replies, and records the command in the statistics.
     pub(crate) fn respond(
         &mut self,
         request: Request<'_>,

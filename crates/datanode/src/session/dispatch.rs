@@ -20,7 +20,8 @@ use super::routing::{chunked, start};
 use crate::exec::call::slots_of;
 use crate::node::Node;
 
-/// Dispatches the requests of one connection. It owns the state of the features that change how a request runs.
+/// Decides how each request of one connection runs, and starts it. It owns the connection's state for MULTI, pub/sub, CLIENT TRACKING
+/// and MONITOR, because these features change how a request runs.
 #[derive(Default)]
 pub(super) struct RequestDispatcher {
     pub(super) transaction: TransactionState,
@@ -30,7 +31,8 @@ pub(super) struct RequestDispatcher {
 }
 
 impl RequestDispatcher {
-    /// Returns whether the requests of a batch may skip [`Self::dispatch_slow_path`], because none of its steps applies to them.
+    /// Returns whether the connection's next requests may skip [`Self::dispatch_slow_path`]. They may if the client is authenticated,
+    /// has no ACL restrictions, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
     #[inline]
     pub(super) fn allows_fast_path(&self, session: &Session, node: &Node, now_micros: u64) -> bool {
         session.authenticated
@@ -91,8 +93,8 @@ impl RequestDispatcher {
         BatchFlow::Continue
     }
 
-    /// Runs, queues or holds a request that the client has permission to send. `first_slot` is the slot of the request's first
-    /// key.
+    /// Runs or queues a request that has passed the ACL check. Returns `BatchFlow::Hold` if the request cannot start yet and must be
+    /// dispatched again later. `first_slot` is the slot of the request's first key.
     #[inline(always)]
     pub(super) fn dispatch(
         &mut self,
@@ -213,7 +215,7 @@ impl RequestDispatcher {
         self.subscriber.end(connection);
     }
 
-    /// Returns the memory that the transaction, the subscriptions and the tracked reads use, in bytes.
+    /// Returns the memory that the connection's state for MULTI, WATCH, pub/sub and CLIENT TRACKING takes, in bytes.
     pub(super) fn memory_bytes(&self, connection: &Connection) -> usize {
         self.subscriber.memory_bytes()
             + self.tracker.memory_bytes()
@@ -221,8 +223,8 @@ impl RequestDispatcher {
     }
 }
 
-/// Returns the error with which a suspended or loading node refuses a command. Returns `None` if the command may run in that
-/// state.
+/// Returns the error for a command that arrives while this node is loading its data (`-LOADING`) or has suspended its service
+/// (`-CLUSTERDOWN`). Returns `None` if the command may run anyway.
 #[cold]
 fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
     let runs = runs_while_loading(node, spec);
@@ -235,7 +237,8 @@ fn not_serving_error(node: &Node, spec: &Spec) -> Option<Error> {
     }
 }
 
-/// Returns whether a command may run while the node is loading, because it needs neither the node's data nor its cluster.
+/// Returns whether a command may run while this node is loading its data. Such a command needs neither keys nor the rest of the
+/// cluster.
 #[cold]
 fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     let needs_cluster = matches!(spec.run, Run::PubSub(_))

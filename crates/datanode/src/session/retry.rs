@@ -12,16 +12,16 @@ use crate::util::notify;
 /// The reason why a command cannot run now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WaitReason {
-    /// The slot belongs to this node, and the command has to wait for it.
+    /// This node owns the command's slot, but the slot is temporarily unavailable, for example in the last step of a migration.
     Stalled(Stall),
-    /// The command was forwarded, and has waited at the slot's owner until its deadline.
+    /// The command was forwarded to the node that owns its slot, and the slot stayed unavailable there until the request's deadline.
     StalledAtOwner(Stall),
-    /// The node that was asked does not serve the slot now. Usually the slot is changing its owner.
+    /// The node that should run the command does not serve the command's slot now. Usually the slot is moving to another node.
     Unavailable,
-    /// Too many commands are waiting at the slot's owner already.
+    /// The node that owns the slot has refused the command, because too many commands are queued there already.
     Overloaded,
-    /// A cluster client was redirected to this node, which will own the slot as soon as the NameNode has committed its
-    /// migration.
+    /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
+    /// cluster's coordinator (the NameNode) has committed the migration.
     AwaitingCommit,
     /// No member of the cluster owns the slot.
     NoOwner,
@@ -39,7 +39,7 @@ impl From<NotRun> for WaitReason {
 }
 
 impl WaitReason {
-    /// Returns the error for a command that has waited for this reason until its deadline. The command has not run.
+    /// Returns the client's error (`-TRYAGAIN` or `-CLUSTERDOWN`) for a command that timed out for this reason without having run.
     pub(crate) fn error(&self, slot: Slot) -> Error {
         match self {
             Self::Stalled(stall) | Self::StalledAtOwner(stall) => Error::TryAgain {
@@ -63,21 +63,21 @@ impl WaitReason {
     }
 }
 
-/// A command gets a new deadline this many times if its slot is closed for a reason that may not end by itself, and this node has a
-/// link to the NameNode. The NameNode usually resolves such a case, but the slot's owner may be cut off from it.
+/// How many times a command's timeout restarts while its slot is unavailable for a reason that may need a repair. The cluster's
+/// coordinator (the NameNode) usually makes that repair, so the timeout restarts only while this node is connected to it.
 const RENEWALS_MAX: u32 = 12;
-/// The first delay between two attempts, in milliseconds. Later delays grow up to [`PAUSE_MAX_MS`].
+/// The first back-off delay before a command is retried, in milliseconds. Later delays grow up to [`PAUSE_MAX_MS`].
 const PAUSE_FIRST_MS: u64 = 5;
 const PAUSE_MAX_MS: u64 = 100;
 
-/// The back-off and the deadline of a command that contacts the owners of its slots from a task of its own. It must be created
-/// before the first attempt, so that it notices every change of the slots after that attempt.
+/// The back-off and the deadline for retrying a command whose slots are unavailable. Create it before the first attempt, so that it
+/// misses no change in the state or ownership of the slots.
 pub(crate) struct Retry<'a> {
     node: &'a Node,
     changes: tokio::sync::watch::Receiver<u64>,
     backoff: Backoff,
-    /// The time at which the command fails, in boot milliseconds. It is renewed while the cause of the wait is known to end by
-    /// itself.
+    /// The time at which the command times out, in milliseconds since boot. It is extended while the slot is expected to become
+    /// available.
     pub(super) deadline: u64,
     renewals: u32,
 }
@@ -94,7 +94,8 @@ impl<'a> Retry<'a> {
         self.deadline = clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
     }
 
-    /// Waits until the node's slots change, or for the next back-off delay.
+    /// Sleeps before the command's next attempt: for the back-off delay, or until the state or ownership of slots changes on this
+    /// node.
     ///
     /// # Errors
     /// Returns the error for the client when the deadline has passed.

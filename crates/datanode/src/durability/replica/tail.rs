@@ -7,10 +7,12 @@
 
 use annulet_ring::NodeRef;
 
-/// A tail consists of two buffers of at most this many bytes each. When the newer one is full, the older one is dropped.
+/// The maximum size of each of the two buffers in which a replica keeps its latest records, in bytes. When the newer buffer is full,
+/// the content of the older buffer is dropped.
 const HALF_BYTES_MAX: usize = 2 * 1024 * 1024;
 
-/// The last whole records of one owner's stream.
+/// The latest complete records that this replica has received from one owner. If the owner fails, they are sent to the other replicas,
+/// which may lack them.
 #[derive(Debug, Default)]
 pub(crate) struct RecordTail {
     older: Vec<u8>,
@@ -27,7 +29,8 @@ pub(crate) struct TailRecipient {
 }
 
 impl RecordTail {
-    /// Appends whole records to the tail. Records that do not fit into one buffer together are left out.
+    /// Appends complete records, and drops the oldest records to make room. Does nothing if `records` is larger than one of the two
+    /// buffers.
     pub(crate) fn extend(&mut self, records: &[u8]) {
         if records.len() > HALF_BYTES_MAX {
             return;

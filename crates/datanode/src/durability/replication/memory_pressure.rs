@@ -11,19 +11,21 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_store::DbKind;
 
-/// What a replica node tells an owner about its memory, for the sharded or for the unsharded keyspace.
+/// A replica node's report to an owner about the replica's memory. Only the owner may evict keys, so the replica has to ask for it.
+/// There is one report for the sharded keyspace, and one for the unsharded keyspace.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct MemoryPressure {
     /// The bytes that the owner should evict from the slots that it shares with this replica.
     pub(crate) excess_bytes: u64,
-    /// Whether the replica is above its limit, so that writes must not add to it.
+    /// Whether the replica is above its memory limit, so that writes must not add data to it.
     pub(crate) is_full: bool,
-    /// Whether the replica cannot write its spill file, so that evicting spilled keys makes no room there.
+    /// Whether the replica cannot write its spill file, which holds cold values on disk. Evicting keys whose values are on disk then
+    /// makes no room on the replica.
     pub(crate) is_spill_unwritable: bool,
 }
 
 impl MemoryPressure {
-    /// Encodes the report as one number, for the frame of an acknowledgement.
+    /// Packs the report into one number, which the replica sends to the owner with an acknowledgement.
     pub(crate) fn encode(self) -> u64 {
         self.excess_bytes << 2 | u64::from(self.is_spill_unwritable) << 1 | u64::from(self.is_full)
     }
@@ -47,7 +49,7 @@ struct KeyspacePressure {
 }
 
 impl ReplicaMemory {
-    /// Stores the latest report of the replica for one keyspace.
+    /// Stores the replica's latest memory report for the sharded or the unsharded keyspace.
     pub(crate) fn report(&self, kind: DbKind, pressure: MemoryPressure) {
         let state = &self.0[kind as usize];
         state.is_spill_unwritable.store(pressure.is_spill_unwritable, Relaxed);
@@ -65,22 +67,24 @@ impl ReplicaMemory {
         self.0[kind as usize].is_full.load(Relaxed)
     }
 
-    /// Returns whether the replica cannot write its spill file.
+    /// Returns whether the replica cannot write its spill file, the file to which it moves cold values to free memory.
     pub(crate) fn is_spill_unwritable(&self) -> bool {
         self.0.iter().any(|it| it.is_spill_unwritable.load(Relaxed))
     }
 
-    /// Returns whether the owner has keys to evict for the replica, as far as it knows.
+    /// Returns whether this node can free memory on the replica by evicting keys. Returns false if its last attempt found no key to
+    /// evict.
     pub(crate) fn can_evict(&self, kind: DbKind) -> bool {
         !self.0[kind as usize].is_exhausted.load(Relaxed)
     }
 
-    /// Records whether the owner has keys to evict for the replica. Returns whether that has changed.
+    /// Records whether this node has keys that it can evict to free memory on the replica. Returns whether the value has changed.
     pub(crate) fn set_can_evict(&self, kind: DbKind, can_evict: bool) -> bool {
         self.0[kind as usize].is_exhausted.swap(!can_evict, Relaxed) == can_evict
     }
 
-    /// Returns whether the replica is full and the owner can still evict for it. Writes to its slots wait during that time.
+    /// Returns whether the replica is above its memory limit, and this node can still evict keys to make room there. Meanwhile, writes
+    /// to the replica's slots wait.
     pub(super) fn awaits_eviction(&self) -> bool {
         DbKind::ALL.into_iter().any(|kind| self.is_full(kind) && self.can_evict(kind))
     }

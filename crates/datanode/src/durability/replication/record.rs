@@ -20,25 +20,26 @@ const SLOW_CHANGES: u64 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Record<'a> {
     pub(crate) slot: Slot,
-    /// The slot's *term*: the epoch at which the owner began to replicate the slot to its present replicas.
+    /// The slot's *term*: the slot's epoch at the time when the owner began to replicate it to its current replicas. A replica skips
+    /// changes from other terms.
     pub(crate) term: Epoch,
     pub(crate) body: RecordBody<'a>,
 }
 
-/// The content of a record: the beginning of a term, or changes to the slot.
+/// The content of a replication record: either a notice that the owner starts to replicate the slot, or changes to the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordBody<'a> {
     Attach(Attach),
     Changes(Changes<'a>),
 }
 
-/// The first record of a term. With it the replica checks that its copy equals the owner's. The record also tells the node that the
-/// NameNode has made it a replica, in case it has not heard that yet.
+/// The record that an owner sends to all replicas of a slot when the slot gets a new replica. Each replica uses it to check that its
+/// copy equals the owner's. It also tells the receiving node that it is a replica, in case the NameNode's message is late.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attach {
-    /// The version of the owner's copy of the slot when the term begins.
+    /// The version of the owner's copy of the slot when this record was made. The replica compares its own version with it.
     pub(crate) base: SlotVersion,
-    /// The epoch at which the slot last became empty.
+    /// The slot's epoch at the time when the slot last started out empty.
     pub(crate) began: Epoch,
     /// A topology version in which the receiver is a replica of the slot.
     pub(crate) topology: u64,
@@ -47,13 +48,13 @@ pub(crate) struct Attach {
 /// Everything that one command, script or transaction has changed in the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Changes<'a> {
-    /// The slot's sequence number before these changes. `sequence` is the number after them.
+    /// The slot's sequence number (its count of writes) before these changes. `sequence` is the number after them.
     pub(crate) base: u64,
     pub(crate) sequence: u64,
     pub(crate) effects: &'a [u8],
     pub(crate) annotation: &'a [u8],
-    /// Whether the owner ran the command on a background thread. The replica then does the same, because a short record may remove
-    /// millions of members.
+    /// Whether the owner ran the command on a background thread. The replica then also applies the changes on a background thread,
+    /// because even a short record may remove millions of elements.
     pub(crate) is_slow: bool,
 }
 
@@ -77,7 +78,8 @@ impl<'a> Record<'a> {
         );
     }
 
-    /// Encodes the header of a record of changes. The caller appends the effects and the annotation.
+    /// Encodes the header of a replication record that carries changes. The caller then appends the changes themselves (`effects`) and
+    /// the data for deduplicating retries (`annotation`).
     pub(super) fn encode_changes_header(
         record: &ChangeRecord<'_>,
         term: Epoch,

@@ -18,26 +18,28 @@ use crate::state::buffer_budget::{BufferBudget, BufferClass};
 #[derive(Debug)]
 pub(crate) struct ReplicationStream {
     pub(crate) replica: NodeRef,
-    /// The id of the stream, and how far it has come.
+    /// The id of this replication stream, and how many of its bytes have been appended and acknowledged.
     pub(crate) offsets: StreamOffsets,
-    /// The slots of this node of which the replica node holds a replica.
+    /// The slots that this node replicates through this stream.
     pub(crate) slots: Mutex<SlotSet>,
-    /// The records that the sender has not taken yet.
+    /// The send buffer: the records that the sending task has not taken yet.
     unsent: Mutex<UnsentRecords>,
-    /// Limits the bytes that the replica has not acknowledged. At the limit, writes to the slots of the stream wait.
+    /// Limits how many bytes the replica may leave unacknowledged. At the limit, writes to the slots that it replicates must wait.
     budget: Arc<BufferBudget>,
-    /// When the replica's lease ends, in boot milliseconds.
+    /// When the replica's lease ends, in milliseconds since boot. The lease is the replica's promise not to take over this node's
+    /// slots.
     lease_until_ms: AtomicU64,
     pub(crate) memory: ReplicaMemory,
     is_unresponsive: AtomicBool,
     is_closed: AtomicBool,
-    /// Whether the sender has a connection on which the replica has answered.
+    /// Whether this node has a connection to the replica, and the replica has answered on it.
     pub(crate) is_online: AtomicBool,
-    /// Wakes the sender when there are new records, or when the stream is closed.
+    /// Wakes the task that sends this replication stream, when there are new records or the stream is closed.
     pub(crate) wake: Notify,
 }
 
-/// The records that the sender has not taken yet. Their bytes are those of `segments`, followed by `bytes`.
+/// The send buffer of a replication stream: the records that the sending task has not taken yet. In stream order, `segments` come
+/// first, and then `bytes`.
 #[derive(Debug)]
 pub(super) struct UnsentRecords {
     segments: Vec<Segment>,
@@ -46,15 +48,15 @@ pub(super) struct UnsentRecords {
     pub(super) bytes: Vec<u8>,
 }
 
-/// Consecutive bytes of a stream.
+/// A chunk of a replication stream, in a buffer that is either owned or shared with other streams.
 #[derive(Debug)]
 enum Segment {
     Owned(Vec<u8>),
-    /// The effects of one large record. The streams to all replicas of the slot share this buffer.
+    /// The encoded changes of one large write. The streams to all replicas of the slot share this buffer, to avoid copies.
     Shared(Arc<Vec<u8>>),
 }
 
-/// Consecutive bytes of a stream that are acknowledged together.
+/// A chunk of a replication stream that the replica acknowledges as a whole.
 #[derive(Debug)]
 pub(crate) struct RecordBatch {
     segment: Segment,
@@ -85,7 +87,7 @@ impl RecordBatch {
         }
     }
 
-    /// Returns the batch's buffer, unless it is shared.
+    /// Returns the batch's buffer for reuse, or `None` if the buffer is shared with other replication streams.
     pub(crate) fn into_buffer(self) -> Option<Vec<u8>> {
         match self.segment {
             Segment::Owned(bytes) => Some(bytes),
@@ -111,7 +113,7 @@ impl ReplicationStream {
         }
     }
 
-    /// Appends the record that `encode` writes, and returns the offset after it.
+    /// Appends a record, which `encode` writes into the send buffer. Returns the stream offset after the record.
     pub(super) fn append(&self, encode: impl Fn(&mut UnsentRecords)) -> u64 {
         let mut unsent = self.unsent.lock();
         let start = unsent.len();
@@ -126,7 +128,8 @@ impl ReplicationStream {
         offset
     }
 
-    /// Returns the offset after all records whose [`append`](Self::append) has begun.
+    /// Returns the offset of the end of the replication stream. If another thread is in [`append`](Self::append), this waits for it
+    /// and includes its record.
     pub(super) fn end_offset(&self) -> u64 {
         let _unsent = self.unsent.lock();
         self.offsets.appended()
@@ -156,7 +159,7 @@ impl ReplicationStream {
         now_ms < self.lease_until_ms.load(Relaxed)
     }
 
-    /// Returns the bytes that are not acknowledged.
+    /// Returns the number of bytes in this replication stream that the replica has not acknowledged yet.
     pub(crate) fn backlog_bytes(&self) -> u64 {
         self.offsets.backlog_bytes()
     }
@@ -183,7 +186,7 @@ impl ReplicationStream {
         self.wake.notify_one();
     }
 
-    /// Returns whether the stream has lost its last slot.
+    /// Returns whether this replication stream is closed, which happens when no slot is replicated through it any more.
     pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(SeqCst)
     }

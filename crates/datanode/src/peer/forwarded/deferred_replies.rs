@@ -27,12 +27,13 @@ use crate::state::stats::{self, CallReport};
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
 
-/// A link may always have this many bytes of unsent answers, however little memory the node has.
+/// Each connection from another node may buffer this many bytes of unsent answers, however little memory this node has.
 const OUTPUT_BYTES_MIN: usize = 1024 * 1024;
 
-/// Returns whether `bytes` of unsent answers reach the limit of one link.
+/// Returns whether `bytes` of unsent answers reach the buffer limit of one connection from another node.
 ///
-/// All incoming links together may buffer as much as all clients together, within the buffer budget. Each link gets an equal share of that.
+/// The connections from other nodes share equally the amount that all clients together may buffer. The node's buffer budget caps each
+/// share.
 pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
     bytes >= OUTPUT_BYTES_MIN && {
         let links = node.topology.view().members().len().saturating_sub(1) * node.workers.count();
@@ -41,15 +42,18 @@ pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
     }
 }
 
-/// Every answer makes the sender wait for at least this many more milliseconds. So keepalives never need to be more frequent.
+/// The shortest interval between keepalives, in milliseconds. After any answer, the forwarding node waits at least this long for the
+/// next answer.
 const TIMEOUT_MS_MIN: u64 = 100;
 
-/// The state that the task which reads a link shares with the tasks that answer its frames later.
+/// The unsent answers and unfinished requests of one connection from another node. The task that reads the connection shares this
+/// state with the tasks that finish requests later.
 #[derive(Default)]
 pub(crate) struct DeferredReplies {
-    /// The answers that may be sent and have not been moved to the socket yet.
+    /// The answers that are ready to send, but are not in the output buffer of the socket yet.
     pub(crate) ready: RefCell<FrameWriter>,
-    /// The number of frames that a task is still working on.
+    /// The number of requests on this connection that a separate task is still working on. A batch of forwarded commands counts as
+    /// one.
     pub(crate) frames: Cell<usize>,
     /// This signal wakes the task that owns the socket when there is something to send.
     pub(crate) wake: Signal,
@@ -57,24 +61,25 @@ pub(crate) struct DeferredReplies {
     pub(crate) held_bytes: Cell<usize>,
     /// The number of bytes in the output buffer of the socket.
     unsent_bytes: Cell<usize>,
-    /// Whether some task waits for room in the output.
+    /// Whether some task waits for the unsent answers to drop below their size limit.
     wants_room: Cell<bool>,
-    /// This notifies the waiting tasks when the output has room again, or when the connection has ended.
+    /// Wakes the waiting tasks when the unsent answers drop below their size limit, or when the connection ends.
     room_freed: Notify,
-    /// The running typed requests and blocking commands, by id. Removing an entry cancels its request.
+    /// The running `CALL` requests and blocking commands of the other node, by request id. Removing an entry cancels its request.
     cancel_guards: RefCell<BTreeMap<u64, CancelGuard>>,
-    /// The node that has opened the link.
+    /// The node that has opened this connection and sends the requests.
     caller: Option<NodeRef>,
-    /// This receiver reports a change if this node has lost slots by a failover since the link was opened.
+    /// Reports a change if a failover has taken slots from this node since the connection was opened.
     deposed: Option<watch::Receiver<()>>,
-    /// Whether the connection has ended. Waiting commands do not run after that.
+    /// Whether the connection has ended. Forwarded commands that have not begun by then never run.
     closed: Cell<bool>,
-    /// Limits the unsent answers. At the limit, the link is not read and waiting requests do not run.
+    /// Limits the bytes of unsent answers. At the limit, this node neither reads from the connection nor retries its postponed
+    /// commands.
     budget: Arc<BufferBudget>,
 }
 
 impl DeferredReplies {
-    /// Creates the state for a link that `caller` has opened to this node.
+    /// Creates the state for a connection that the node `caller` has opened to this node.
     pub(crate) fn new(caller: NodeRef, node: &Node) -> Self {
         Self {
             caller: Some(caller),
@@ -84,7 +89,7 @@ impl DeferredReplies {
         }
     }
 
-    /// Returns the node that has opened the link.
+    /// Returns the node that has opened this connection and sends the requests.
     pub(crate) fn caller(&self) -> Option<&NodeRef> {
         self.caller.as_ref()
     }
@@ -101,7 +106,8 @@ impl DeferredReplies {
         self.room_freed.notify_waiters();
     }
 
-    /// Records how many bytes the output buffer of the socket holds, and wakes the waiting tasks if there is room again.
+    /// Records how many bytes the output buffer of the socket holds. If the unsent answers are below their size limit again, wakes the
+    /// tasks that wait for that.
     pub(crate) fn follow(&self, unsent_bytes: usize) {
         self.unsent_bytes.set(unsent_bytes);
         if self.wants_room.get() && self.has_room() {
@@ -110,15 +116,15 @@ impl DeferredReplies {
         }
     }
 
-    /// Queues an empty answer, which makes the sender of the frame wait longer. Returns the new deadline in milliseconds since
-    /// boot.
+    /// Queues a keepalive for a batch of forwarded commands, so that the forwarding node keeps waiting for the replies. Returns the
+    /// new deadline, which is `timeout_ms` from now, in milliseconds since boot.
     fn send_keepalive(&self, frame: FrameHeader, timeout_ms: u64) -> u64 {
         self.ready.borrow_mut().add(frame.id, |out| frame.answer_none(out));
         self.wake.raise();
         clock::boot_millis() + timeout_ms
     }
 
-    /// Waits until the output has room, or until the connection has ended.
+    /// Waits until the unsent answers are below their size limit, or until the connection has ended.
     async fn room(&self) {
         while !self.has_room() && !self.closed.get() {
             // No wake-up is lost: `follow` and `close` run on this thread, so they cannot run between the check and the wait.
@@ -127,10 +133,11 @@ impl DeferredReplies {
         }
     }
 
-    /// Waits until a held answer may be sent, and then queues it. The sender gets keepalives meanwhile.
+    /// Queues the replies to a batch of forwarded commands, after waiting until its writes are acknowledged and its published messages
+    /// are delivered. The forwarding node gets keepalives meanwhile.
     ///
-    /// Returns false if a replica or the disk fails to acknowledge the writes. The sender is then told that the outcome is unknown,
-    /// and the caller must not run any more commands of the frame.
+    /// Returns false if a replica or the disk fails to acknowledge the writes. The forwarding node is then told that the outcome is
+    /// unknown, and the caller must not run any more commands of the batch.
     pub(crate) async fn add_held(
         &self,
         node: &Node,
@@ -165,10 +172,10 @@ impl DeferredReplies {
         outcome.is_ok()
     }
 
-    /// Calls `run`, which runs commands of a frame and writes their answer. Returns the commands that still wait.
+    /// Calls `run`, which runs a batch of forwarded commands and writes their answer. Returns the commands that could not run yet.
     ///
-    /// Usually the answer is queued. If it must not be sent yet, it is returned instead, and the caller passes it to
-    /// [`Self::add_held`].
+    /// Usually the answer is queued for sending. If it must first wait, for example for replicas to acknowledge its writes, it is
+    /// returned too. The caller then passes it to [`Self::add_held`].
     pub(crate) fn add_answer(
         &self,
         frame: FrameHeader,
@@ -184,18 +191,20 @@ impl DeferredReplies {
         })
     }
 
-    /// Queues the last part of the answer to a `CALL`, `BLOCK` or `MESSAGES` frame.
+    /// Queues the final answer to another node's request with this id. The request is a `CALL`, a blocking command or a batch of
+    /// pub/sub messages.
     pub(crate) fn respond(&self, id: u64, body: &[u8]) {
         self.ready.borrow_mut().add(id, |out| AnswerFrame { id, is_last: true, body }.encode(out));
     }
 
-    /// Queues a part of an answer that is not the last part. The sender then extends the deadline of the request.
+    /// Queues a partial answer to another node's request with this id. That node then extends the deadline of the request.
     pub(crate) fn add_part(&self, id: u64, body: &[u8]) {
         self.ready.borrow_mut().add(id, |out| AnswerFrame { id, is_last: false, body }.encode(out));
         self.wake.raise();
     }
 
-    /// Queues an error reply as the answer to a typed request. The frame is the same as for a forwarded command that has failed.
+    /// Queues an error reply as the answer to another node's `CALL` request. It is encoded like the error reply of a forwarded
+    /// command.
     pub(crate) fn respond_with_error(&self, id: u64, error: &Error) {
         self.ready.borrow_mut().add(id, |out| {
             let results = ResultWriter::begin(out, id, 1);
@@ -205,7 +214,8 @@ impl DeferredReplies {
         });
     }
 
-    /// Queues the answer that none of the `count` requests of an expired frame has run. A sender that still waits sends them again.
+    /// Declines a message that the network has delayed for too long: queues the answer that none of its `count` requests has run. If
+    /// the sending node still needs those requests, it sends them again.
     pub(crate) fn decline_expired(&self, id: u64, count: u32) {
         self.ready.borrow_mut().add(id, |out| {
             let results = ResultWriter::begin(out, id, count);
@@ -213,25 +223,27 @@ impl DeferredReplies {
         });
     }
 
-    /// Returns the number that identifies the sending node in the ids of its commands.
+    /// Returns the random number that identifies the process of the sending node. It is part of each forwarded command's id, by which
+    /// retries are deduplicated.
     pub(crate) fn origin(&self) -> u64 {
         self.caller.as_ref().map_or(0, |caller| caller.inc.0 as u64)
     }
 
-    /// Cancels the typed request or blocking command with this id, if it is still running.
+    /// Cancels the other node's `CALL` request or blocking command with this id, if it is still running.
     pub(crate) fn drop_request(&self, id: u64) {
         self.cancel_guards.borrow_mut().remove(&id);
     }
 
-    /// Registers a running request. The returned value signals when the sender drops the request or the connection ends.
+    /// Registers a running request of the other node. The returned value signals when that node cancels the request or the connection
+    /// ends.
     pub(crate) fn dropped(&self, id: u64) -> Cancellation {
         let (wanted, dropped) = Cancellation::new();
         self.cancel_guards.borrow_mut().insert(id, wanted);
         dropped
     }
 
-    /// Runs `work` for the request with this id. Cancels the work and returns `None` if the sender drops the request or the
-    /// connection ends.
+    /// Runs `work` for the other node's request with this id. Drops the work and returns `None` if that node cancels the request or
+    /// the connection ends.
     pub(crate) async fn while_wanted<T>(
         &self,
         id: u64,
@@ -267,7 +279,7 @@ impl DeferredReplies {
     }
 }
 
-/// Starts a task that answers one frame later, while the link goes on with other frames.
+/// Starts a task that finishes one request of another node, so that the connection can go on with later requests meanwhile.
 pub(crate) fn spawn<F>(deferred: &Rc<DeferredReplies>, task: F)
 where
     F: AsyncFnOnce(&DeferredReplies) + 'static,
@@ -282,7 +294,8 @@ where
     });
 }
 
-/// Runs the waiting commands of a frame as their slots become available, and queues an answer whenever some of them have ended.
+/// Runs the forwarded commands that could not run at once, as their slots become available. Queues an answer whenever some of the
+/// commands have finished.
 ///
 /// Commands that still wait at `deadline` are answered as not run. The deadline is in milliseconds since boot, and keepalives may
 /// extend it.
@@ -360,9 +373,9 @@ pub(crate) async fn run_pending(
     node.stats.waiting.fetch_sub(1, Ordering::Relaxed);
 }
 
-/// Runs the first slow command of a frame on another thread, and queues its reply.
+/// Runs the first slow command of a forwarded batch on a background thread, and queues its reply.
 ///
-/// The sender gets keepalives meanwhile. Each keepalive extends the deadline by `timeout_ms`, both here and at the sender.
+/// The forwarding node gets keepalives meanwhile. Each keepalive restarts the timeout (`timeout_ms`) on both nodes.
 async fn run_offloaded(
     node: &Arc<Node>,
     frame: FrameHeader,

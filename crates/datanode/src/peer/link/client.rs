@@ -30,53 +30,55 @@ use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::time_slice;
 
-/// When the other node has left the cluster, the link waits this long for its last answers.
+/// When a node has left the cluster, connections to that node stay open this long, so that its last answers can arrive.
 const RETIRE_GRACE: Duration = Duration::from_millis(300);
-/// A link checks this often for requests whose deadline has passed.
+/// A connection to another node checks this often for requests whose deadline has passed.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-/// The link sends a `PROBE` when the other node owes an answer and has been silent for `peer_timeout_ms` divided by this number.
+/// Sets when to send a health check (`PROBE`) to a node that has unanswered requests: after a silence of `peer_timeout_ms` divided by
+/// this number.
 const PROBE_AFTER_SHARE: u64 = 6;
-/// The sender waits this many milliseconds beyond the deadline of a request, so that an answer sent at the deadline can still
-/// arrive.
+/// This node waits this many milliseconds beyond the deadline of a request, so that an answer which the other node sends at the
+/// deadline can still arrive.
 const ANSWER_GRACE_MS: u64 = 250;
 
-/// An answer to a request, or the reason why no answer will come.
+/// Another node's answer to a request, or the reason why no answer will come.
 pub(crate) enum LinkResponse<'a> {
-    /// A `RES` frame has arrived. It has the outcome of each forwarded command, followed by the replies of the commands that ran.
+    /// The results of a batch of forwarded commands: a table with the outcome of each command, and the replies of the commands that
+    /// ran.
     Results(ForwardResponse<'a>, &'a [u8]),
-    /// An `ANSWER` frame has arrived. It has the response to a typed request, a blocking command or a batch of messages.
+    /// The answer, or one part of the answer, to a `CALL` request, a blocking command or a batch of pub/sub messages.
     Answer(AnswerFrame<'a>),
-    /// The request did not run, because it was never sent completely. The text explains that to a client.
+    /// The request did not run, because it was never sent completely. The text gives the reason, for the error reply to the client.
     Unsent(&'a str),
-    /// The request may have run. The link broke after the request was sent, no answer came in time, or a replica has not
-    /// acknowledged it.
+    /// The request may or may not have run. The connection broke after the request was sent, no answer came in time, or a replica or
+    /// the disk did not acknowledge the write.
     ///
     /// `may_fail_over` says whether the other node may be replaced by a replica. Only then is it worth waiting to retry the
     /// request.
     Unknown { reason: &'a str, may_fail_over: bool },
 }
 
-/// Receives the answers to requests that were sent on a link.
+/// Receives the answers to requests that this node has sent to another node.
 pub(crate) trait ResponseHandler {
-    /// Takes an answer to the request that was sent with this `token`. Returns true if the request has ended, and false if more
+    /// Handles an answer to the request that was sent with this `token`. Returns true if the request is finished, and false if more
     /// answers will come.
     fn answered(&self, token: usize, answer: LinkResponse<'_>) -> bool;
 
     /// Tells the handler the new deadline of a request, after a partial answer has extended it.
     fn waits_until(&self, _token: usize, _deadline: u64) {}
 
-    /// Returns whether the handler no longer needs the answer. The link then tells the other node to stop working on the request.
+    /// Returns whether the handler no longer needs the answer. If so, the other node is told to stop working on the request.
     fn has_left(&self) -> bool {
         false
     }
 }
 
-/// A request whose last answer has not arrived.
+/// A request to another node whose final answer has not arrived yet.
 struct InFlightRequest {
     handler: Rc<dyn ResponseHandler>,
-    /// The handler has chosen this number to tell its requests apart.
+    /// A number that the response handler has chosen to tell its requests apart. It is passed back with each answer.
     token: usize,
-    /// The link stops waiting for an answer at this time, in milliseconds since boot.
+    /// The time at which the request times out, in milliseconds since boot.
     deadline: u64,
     /// Each partial answer moves the deadline to this many milliseconds after its arrival.
     timeout_ms: u64,
@@ -86,15 +88,16 @@ struct InFlightRequest {
 pub(crate) struct PeerLink {
     from: NodeRef,
     to: NodeRef,
-    /// The link fails if the other node owes an answer and is silent for this many milliseconds. A connection can break without any
-    /// error.
+    /// The connection counts as broken if the other node has unanswered requests and sends nothing for this many milliseconds. This is
+    /// needed because TCP may not report a broken connection.
     timeout_ms: u64,
-    /// Limits the unsent bytes. At the limit, the link takes no more requests.
+    /// Limits the bytes of unsent requests. At the limit, the connection rejects new requests.
     budget: Arc<BufferBudget>,
     state: RefCell<LinkState>,
-    /// This signal wakes the task of the link when there is something to send.
+    /// Wakes the task that owns the socket when there is something to send.
     wake: Signal,
-    /// Whether the link ends as soon as all of its requests are answered. That is so when either node stops being a member.
+    /// Whether the connection closes as soon as all its requests are answered. Set when this node stops or rejoins the cluster, or
+    /// when the other node has left the cluster or is out of service.
     retiring: Cell<bool>,
 }
 
@@ -103,18 +106,18 @@ struct LinkState {
     output: FrameWriter,
     clock: SenderClock,
     pending: InFlightRequests<InFlightRequest>,
-    /// The number of requests that had been queued when the queue was last moved to the socket. Later requests were certainly not
-    /// sent.
+    /// The total number of requests that had been queued when the send queue was last moved to the socket. If the connection breaks,
+    /// all later requests are known to be unsent.
     given: u64,
-    /// The time since which the other node counts as silent, in milliseconds since boot. Time in which it owes no answer does not
-    /// count.
+    /// The time at which the other node's current silence began, in milliseconds since boot. It is reset when data arrives, and when a
+    /// request is queued on an idle connection.
     heard_ms: u64,
-    /// No request times out before this time, in milliseconds since boot. A long answer is arriving, and other answers may be
-    /// queued behind it.
+    /// No request times out before this time, in milliseconds since boot. Each fragment of a long answer moves this time forward,
+    /// because other answers may be queued behind the long answer.
     receiving_until_ms: u64,
-    /// Whether the link has sent a `PROBE` and has received nothing since.
+    /// Whether this node has sent a health check (`PROBE`) on this connection and has received nothing since.
     probed: bool,
-    /// The reason why the link has ended, or `None` while it works.
+    /// The reason why the connection has ended, or `None` while it works.
     broken: Option<String>,
 }
 
@@ -124,18 +127,20 @@ impl LinkState {
         self.probed = false;
     }
 
-    /// Queues a `TIME` frame if one is due. That frame tells the receiver when the following requests were sent.
+    /// Queues a timestamp (a `TIME` message) unless one was queued recently. The receiving node uses it to detect requests that the
+    /// network has delayed for too long.
     fn stamp(&mut self, now_ms: u64) {
         self.clock.stamp(now_ms, &mut self.output);
     }
 }
 
-/// The links from one worker thread to the other nodes.
+/// The connections from one worker thread to the other nodes.
 #[derive(Default)]
 pub(crate) struct PeerLinks(RefCell<Vec<Rc<PeerLink>>>);
 
 impl PeerLinks {
-    /// Returns the link to `member`. If there is no working link, it creates one, which queues requests until it has connected.
+    /// Returns this worker thread's connection to `member`, and opens a new one if none works. A new connection queues requests until
+    /// it is established.
     pub(crate) fn to(
         &self,
         node: &Arc<Node>,
@@ -186,7 +191,7 @@ impl PeerLinks {
     }
 }
 
-/// Two links are equal only if they are the same connection.
+/// Compares by address: a connection is equal only to itself.
 impl PartialEq for PeerLink {
     fn eq(&self, other: &Self) -> bool {
         std::ptr::eq(self, other)
@@ -199,7 +204,7 @@ impl PeerLink {
         self.to.inc == to.inc && self.from.inc == from.inc && self.to == *to && self.from == *from
     }
 
-    /// Returns the node at the other end of the link.
+    /// Returns the node at the other end of the connection.
     pub(crate) fn peer(&self) -> &NodeRef {
         &self.to
     }
@@ -208,13 +213,13 @@ impl PeerLink {
         self.state.borrow().broken.is_some()
     }
 
-    /// Queues a request for sending. `encode` gets the id of the request and writes its frame.
+    /// Queues a request for sending to the other node. `encode` gets the id of the request and writes the message.
     ///
-    /// `handler` gets all answers. It gets the last one shortly after `deadline` at the latest, which is in milliseconds since
-    /// boot. Each partial answer extends the deadline by the time that was left when the request was queued.
+    /// `handler` gets every answer, or a timeout shortly after `deadline` (in milliseconds since boot). Each partial answer restarts
+    /// the timeout.
     ///
     /// # Errors
-    /// Fails if the link is broken or full. The request was not sent then, and the handler is not called.
+    /// Fails if the connection is broken or has too many requests. The request is then not sent, and the handler is not called.
     pub(crate) fn ask(
         &self,
         (handler, token): (Rc<dyn ResponseHandler>, usize),
@@ -244,7 +249,7 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Asks the other node to stop waiting in the blocking command with this id, and to answer it at once.
+    /// Asks the other node to end the forwarded blocking command (such as BLPOP) with this id, and to answer it at once.
     pub(crate) fn end_wait(&self, id: u64) {
         let mut state = self.state.borrow_mut();
         // A frame that was not sent completely cannot run. Any other request may take an element, so it stays pending until its
@@ -260,7 +265,8 @@ impl PeerLink {
         }
     }
 
-    /// Sends requests and receives answers until the link breaks or one of the nodes stops being a member.
+    /// Sends requests and receives answers until the connection breaks or is no longer needed, for example because the other node has
+    /// left the cluster.
     async fn run(&self, node: &Node, mut socket: Socket) -> Result<(), LinkError> {
         let mut parser = RequestParser::new(LIMITS);
         let mut fragments = FrameAssembler::default();
@@ -312,10 +318,10 @@ impl PeerLink {
         Ok(written?)
     }
 
-    /// Returns when the link should be closed.
+    /// Waits until this connection should be closed.
     ///
-    /// That is when the other node is no longer in service, or when this node stops or rejoins under a new identity. The other node
-    /// then gets a short time for its last answers.
+    /// That is when the other node has left the cluster or is out of service, or when this node stops or rejoins the cluster as a new
+    /// member. Unless the other node has failed, it first gets a short time to send its last answers.
     async fn retired(&self, node: &Node) {
         let mut changes = node.slots.changes();
         let mut stop = node.lifecycle.stop.subscribe();
@@ -337,7 +343,8 @@ impl PeerLink {
         }
     }
 
-    /// Handles all complete frames in `input`. Returns how many more bytes the next frame needs at least.
+    /// Handles all complete messages from the other node in `input`. Returns the minimum number of bytes that the next message still
+    /// lacks.
     fn take_answers(
         &self,
         input: &mut BytesMut,
@@ -370,8 +377,8 @@ impl PeerLink {
         }
     }
 
-    /// Passes one frame to the handler of its request. `behind` is the input after the frame. Returns `None` if the frame is not a
-    /// valid answer.
+    /// Handles one message from the other node, usually by passing it to the handler of the request that it answers. `behind` is the
+    /// input after the message, where the replies of forwarded commands follow. Returns `None` if the message is invalid.
     fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<ParseProgress> {
         match args.name() {
             b"RES" => {
@@ -457,10 +464,10 @@ impl PeerLink {
         }
     }
 
-    /// Sends a `PROBE` if the other node has been silent for a while, and fails if the silence lasts too long.
+    /// Sends a health check (`PROBE`) if the other node has been silent for a while, and fails if the silence lasts too long.
     ///
-    /// A request may rightly wait for its slot, but a healthy node answers a `PROBE` at once. `heard` says whether bytes have
-    /// arrived since the last check.
+    /// A slow answer alone is no failure, because a command may be waiting for its slot. But a healthy node answers a `PROBE` at once.
+    /// `heard` says whether bytes have arrived since the last check.
     fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), LinkError> {
         let mut state = self.state.borrow_mut();
         let now_ms = clock::boot_millis();
@@ -478,7 +485,8 @@ impl PeerLink {
         Ok(())
     }
 
-    /// Ends the link and all of its requests. Requests that were moved to the socket may have run, and the others have not run.
+    /// Marks the connection as broken, and fails all its unanswered requests. A request that was already moved to the socket is
+    /// reported as "may have run", and any other request as "not sent".
     fn fail(&self, reason: &str) {
         let (ids, unsent, mut output) = {
             let mut state = self.state.borrow_mut();
@@ -505,10 +513,10 @@ impl PeerLink {
     }
 }
 
-/// Says whether the input has all replies that belong to an answer frame.
+/// Says whether a message from another node has arrived completely, including the command replies that follow its header.
 enum ParseProgress {
     /// This many bytes of the replies have not arrived yet.
     Missing(usize),
-    /// The answer is complete. Its replies take `behind` bytes after the frame.
+    /// The message is complete. `behind` is the number of bytes of command replies that follow its header.
     Whole { behind: usize },
 }

@@ -17,10 +17,10 @@ use crate::util::socket::{IoOutcome, Socket};
 /// Connecting to another node may take this long, including the handshake.
 pub(crate) const OPEN_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// Connects to the peer port of another node and performs the handshake.
+/// Connects to the port on which `member` serves other nodes, and performs the handshake.
 ///
 /// # Errors
-/// Fails if the node cannot be reached, refuses the connection, or is not the expected process.
+/// Fails if `member` cannot be reached or refuses the connection, or if another process answers at its address.
 pub(crate) async fn open(
     node: &Node,
     member: &MemberInfo,
@@ -48,7 +48,7 @@ pub(crate) async fn open(
     Ok(socket)
 }
 
-/// Sends the pending output of the socket, and returns the next frame that arrives.
+/// Sends the buffered output of the socket, and returns the next message (a RESP array) that the other node sends.
 pub(crate) async fn next_frame(socket: &mut Socket) -> Result<OwnedArgs, ConnectError> {
     let mut parser = RequestParser::new(LIMITS);
     loop {

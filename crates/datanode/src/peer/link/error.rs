@@ -9,7 +9,7 @@ use annulet_net::secret::HandshakeError;
 use annulet_resp::ProtocolError;
 use annulet_ring::{NodeId, NodeRef};
 
-/// Why this node cannot open a connection to the peer port of another node.
+/// Why this node cannot open a connection to another node.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
     #[error(transparent)]
@@ -36,7 +36,7 @@ pub(crate) enum ConnectError {
     WrongNode { found: NodeRef, expected: NodeRef },
 }
 
-/// Why an open link between two nodes has ended.
+/// Why an established connection between two nodes has ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error(transparent)]
@@ -57,10 +57,10 @@ pub(crate) enum LinkError {
     NotReading(Duration),
 }
 
-/// Why a link does not accept a request. The request was not sent, so it did not run.
+/// Why a request cannot be queued on the connection to another node. The request was not sent, so it did not run.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
-    /// The link has ended. The text is the reason that its earlier requests were given.
+    /// The connection has ended. The text says why.
     #[error("{0}")]
     Broken(String),
     #[error("{0} takes no more requests at the moment")]

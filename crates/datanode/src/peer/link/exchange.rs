@@ -14,24 +14,28 @@ use crate::state::stats::Completion;
 /// The final outcome of one request to another node.
 #[derive(Debug)]
 pub(crate) enum PeerResponse {
-    /// The forwarded command has run and has this reply. For a typed request, this is the error of its handler.
+    /// The forwarded command has run and has this reply. If the request was a `CALL` instead of a command, this is the error that its
+    /// handler returned.
     Reply(Completion),
-    /// The command did not run, usually because the receiver does not own its slot.
+    /// The command did not run, usually because the receiving node does not own its slot.
     NotOwner,
-    /// The command did not run. It has waited at the owner until its deadline, for this reason.
+    /// The command did not run, because its slot was unavailable at the owner until the deadline. The value says why, for example a
+    /// migration.
     Stalled(Stall),
-    /// The request is answered. These are the bodies of its `ANSWER` frames, in order.
+    /// The other node has answered a `CALL`, a blocking command or a batch of pub/sub messages. These are the parts of the answer, in
+    /// order.
     Answer(Vec<Vec<u8>>),
-    /// The request did not run, because it was never sent completely. The text explains that to a client.
+    /// The request did not run, because it was never sent completely. The text gives the reason, for the error reply to the client.
     Unsent(String),
-    /// The request did not run. The receiver had no room for it, or the network had delayed it for too long.
+    /// The request did not run. Either too many requests were waiting at the receiving node, or the network delayed this request for
+    /// too long.
     Overloaded,
-    /// The request may have run, as described at [`LinkResponse::Unknown`]. `parts` has the partial answers that arrived before the
-    /// failure.
+    /// The request may or may not have run, for example because the connection broke (see [`LinkResponse::Unknown`]). `may_fail_over`
+    /// is true if a replica may replace the other node. `parts` has the partial answers that arrived before the failure.
     Unknown { reason: String, may_fail_over: bool, parts: Vec<Vec<u8>> },
 }
 
-/// Collects the partial answers to one request, and sends the final outcome to the task that waits for it.
+/// Collects another node's partial answers to one request, and passes the final outcome to the task that made the request.
 struct ResponseCollector {
     parts: RefCell<Vec<Vec<u8>>>,
     done: RefCell<Option<oneshot::Sender<PeerResponse>>>,
@@ -41,7 +45,7 @@ struct ResponseCollector {
 pub(crate) struct PendingResponse(oneshot::Receiver<PeerResponse>);
 
 impl PendingResponse {
-    /// Waits for the outcome of the request. The outcome comes shortly after the deadline at the latest.
+    /// Waits for the outcome of the request. If the other node does not answer, returns a failure shortly after the deadline.
     pub(crate) async fn response(self) -> PeerResponse {
         match self.0.await {
             Ok(response) => response,
@@ -54,7 +58,8 @@ impl PendingResponse {
     }
 }
 
-/// Sends one request on `link`. `encode` gets the id of the request and writes its frame. `deadline` is in milliseconds since boot.
+/// Sends one request to another node, and returns a handle for awaiting the outcome. `encode` gets the id of the request and writes
+/// the message. `deadline` is in milliseconds since boot.
 pub(crate) fn exchange(
     link: &PeerLink,
     deadline: u64,

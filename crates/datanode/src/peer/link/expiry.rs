@@ -19,32 +19,36 @@ use annulet_resp::write_request;
 use super::fragments::FrameWriter;
 use super::wire::{DIGITS_MAX, decimal};
 
-/// The sender writes at most one `TIME` frame in this many milliseconds.
+/// A node sends at most one timestamp (a `TIME` message) per connection in this many milliseconds. The receiving node uses the
+/// timestamps to detect delayed requests.
 const TIMESTAMP_INTERVAL_MS: u64 = 100;
-/// The receiver corrects the sender's estimate of the link time if it is off by more than this many milliseconds.
+/// Requests between nodes are timestamped with the sending node's estimate of the connection's age. The receiving node sends a
+/// correction if the estimate is off by more than this many milliseconds.
 const ERROR_MS_MAX: u64 = 250;
 
-/// A link counts as silent if no frame arrives for this many milliseconds.
+/// A connection from another node counts as interrupted if no message arrives for this many milliseconds. Only requests that were
+/// delayed by such a gap can be declined as too old.
 const SILENCE_MS: u64 = 500;
 
-/// The sender's estimate of the link time, which is the time since the receiver accepted the link.
+/// The clock with which this node timestamps its requests to another node, so that delayed requests can be declined there. It
+/// estimates the time since the other node accepted the connection, because the two nodes share no clock.
 #[derive(Debug, Default)]
 pub(crate) struct SenderClock {
-    /// The link time at the moment `boot_ms`, in milliseconds.
+    /// The age of the connection at the moment `boot_ms`, in milliseconds.
     link_ms: u64,
-    /// The moment at which the sender learned the link time, in milliseconds since boot.
+    /// The moment at which the connection had the age `link_ms`, in milliseconds since this machine booted.
     boot_ms: u64,
-    /// From this time on, the next request needs a new `TIME` frame. It is in milliseconds since boot.
+    /// The time from which the next request must be preceded by a new timestamp (a `TIME` message), in milliseconds since boot.
     due_ms: u64,
 }
 
 impl SenderClock {
-    /// Creates a clock that shows the link time `link_ms` at the moment `now_ms`, which is in milliseconds since boot.
+    /// Creates the clock of a connection that is `link_ms` milliseconds old at `now_ms`, which is in milliseconds since boot.
     pub(crate) fn new(link_ms: u64, now_ms: u64) -> Self {
         Self { link_ms, boot_ms: now_ms, due_ms: 0 }
     }
 
-    /// Adds a `TIME` frame to the output, unless the previous `TIME` frame is recent.
+    /// Queues a timestamp (a `TIME` message) for the following requests, unless the previous timestamp is recent.
     #[inline]
     pub(crate) fn stamp(&mut self, now_ms: u64, output: &mut FrameWriter) {
         if now_ms >= self.due_ms {
@@ -54,23 +58,26 @@ impl SenderClock {
     }
 }
 
-/// Decides at the receiver of a link whether a request is too old to run. The *link time* is the time since it accepted the link.
+/// Decides whether the network has delayed a request from another node for so long that it must not run. Both nodes measure time from
+/// the moment at which this node accepted the connection.
 #[derive(Debug)]
 pub(crate) struct ReceiverClock {
-    /// The time at which the receiver accepted the link, in milliseconds since boot.
+    /// The time at which this node accepted the connection, in milliseconds since boot.
     accepted_ms: u64,
-    /// The link time at which the current requests were sent, according to the sender's last `TIME` frame.
+    /// When the arriving requests were sent, in milliseconds since the connection was accepted. It comes from the sending node's
+    /// latest timestamp, and is `None` before the first timestamp.
     sent_ms: Option<u64>,
-    /// The link time at which the last frame arrived.
+    /// When the latest message arrived, in milliseconds since the connection was accepted.
     heard_ms: u64,
-    /// The link time at which the last silence ended.
+    /// When messages began to arrive again after the latest long gap, in milliseconds since the connection was accepted.
     resumed_ms: u64,
     /// A request that is older than this many milliseconds does not run.
     age_ms_max: u64,
 }
 
 impl ReceiverClock {
-    /// Creates the clock for a link that was accepted at `accepted_ms`. Requests expire after half of `peer_timeout_ms`.
+    /// Creates the clock for a connection that this node accepted at `accepted_ms`. A request that the network delays for more than
+    /// half of `peer_timeout_ms` is too old to run.
     pub(crate) fn new(accepted_ms: u64, peer_timeout_ms: u64) -> Self {
         Self {
             accepted_ms,
@@ -81,8 +88,8 @@ impl ReceiverClock {
         }
     }
 
-    /// Records a `TIME` frame of the sender. If the sender's clock is far off, it adds a `TIME` frame with the true value to the
-    /// output.
+    /// Records the timestamp `sent_ms`, which says when the other node sent the following requests. If it is far from this node's
+    /// clock, queues a correction for the other node.
     pub(crate) fn take_time(&mut self, sent_ms: u64, now_ms: u64, output: &mut FrameWriter) {
         self.sent_ms = Some(sent_ms);
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
@@ -91,7 +98,8 @@ impl ReceiverClock {
         }
     }
 
-    /// Records that a frame has arrived, which ends any silence of the link.
+    /// Records that a message has arrived from the other node. If a long gap preceded the message, also records the end of that gap,
+    /// up to which the delay of requests is measured.
     pub(crate) fn note_frame(&mut self, now_ms: u64) {
         let link_ms = now_ms.saturating_sub(self.accepted_ms);
         if link_ms >= self.heard_ms + SILENCE_MS {

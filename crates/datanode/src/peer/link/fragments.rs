@@ -14,16 +14,19 @@ use super::wire::{DIGITS_MAX, LIMITS, decimal};
 use crate::util::parse::number;
 use crate::util::socket::Socket;
 
-/// A frame that is longer than this many bytes is cut into fragments of this size.
+/// A message between nodes that is longer than this many bytes is cut into fragments of this size, so that it does not hold up short
+/// messages.
 const FRAGMENT_BYTES: usize = 64 * 1024;
-/// At most this many long frames take turns in sending fragments. Further long frames wait until one of them is complete.
+/// At most this many long messages are sent at the same time on one connection, with their fragments interleaved. Further long
+/// messages wait until one of those is complete.
 const LONG_FRAMES_MAX: usize = 4;
-/// A link writes at most this many fragments before it lets other tasks of the worker thread run.
+/// A connection writes at most this many fragments of long messages before it lets other tasks of the worker thread run.
 const FRAGMENTS_PER_TURN: usize = 8;
-/// A frame that arrives in fragments may have at most this many bytes, including the replies that follow it.
+/// A message that arrives from another node in fragments may have at most this many bytes, including any command replies in it.
 const LONG_FRAME_BYTES_MAX: usize = 2 * LIMITS.request_bytes_max;
 
-/// The queue of frames that one side of a link has not sent yet.
+/// The queue of unsent messages (frames) on a connection between two nodes. Long messages are sent in fragments, so that short
+/// messages can pass them.
 #[derive(Debug, Default)]
 pub(crate) struct FrameWriter {
     short: BytesMut,
@@ -31,11 +34,11 @@ pub(crate) struct FrameWriter {
     long_bytes: usize,
 }
 
-/// The part of a long frame that has not been sent yet.
+/// The unsent rest of a long message, which goes to another node in fragments.
 #[derive(Debug)]
 struct LargeFrame {
     id: u64,
-    /// The unsent bytes stay in the buffers in which they were written. No buffer is empty.
+    /// The unsent bytes, in their original buffers to avoid a copy. No buffer is empty.
     buffers: VecDeque<BytesMut>,
     /// The total number of bytes in `buffers`.
     len: usize,
@@ -49,12 +52,13 @@ impl FrameWriter {
         self.short.len() + self.long_bytes
     }
 
-    /// Returns whether all short frames have been moved to the output of the socket.
+    /// Returns whether all short (unfragmented) messages have been moved from this queue to the output buffer of the socket.
     pub(crate) fn has_given_short(&self) -> bool {
         self.short.is_empty()
     }
 
-    /// Queues the frames that `write` appends for the request with this id. The frames of one request are sent in order.
+    /// Queues the messages that `write` appends. They belong to the request with this id, and the messages of one request are sent in
+    /// order.
     pub(crate) fn add<T>(&mut self, id: u64, write: impl FnOnce(&mut BytesMut) -> T) -> T {
         let start = self.short.len();
         let written = write(&mut self.short);
@@ -72,17 +76,17 @@ impl FrameWriter {
         written
     }
 
-    /// Queues a short frame that belongs to no request, such as `TIME`.
+    /// Queues a short message that belongs to no request, such as a timestamp (`TIME`).
     pub(crate) fn add_control(&mut self, write: impl FnOnce(&mut BytesMut)) {
         write(&mut self.short);
     }
 
-    /// Returns whether some long frame has not been sent completely.
+    /// Returns whether some long message still has unsent fragments.
     pub(crate) fn has_long(&self) -> bool {
         !self.long.is_empty()
     }
 
-    /// Queues one frame that consists of these buffers. If the frame is long, the buffers are not copied.
+    /// Queues one message that is the concatenation of `buffers`. If a buffer is longer than one fragment, the buffers are not copied.
     pub(crate) fn add_vectored<const N: usize>(&mut self, id: u64, buffers: [BytesMut; N]) {
         if buffers.iter().any(|buffer| buffer.len() > FRAGMENT_BYTES) {
             buffers.into_iter().for_each(|buffer| self.add_long(id, buffer));
@@ -106,8 +110,8 @@ impl FrameWriter {
         }
     }
 
-    /// Removes the long frame of a request from the queue, so that the other side never gets all of it. Returns false if there is
-    /// no such frame.
+    /// Removes the unsent fragments of the request with this id, so that the other node never gets the whole message and cannot run
+    /// it. Returns false if there are none, because the message is short or was already sent.
     pub(crate) fn cancel(&mut self, id: u64) -> bool {
         let Some(at) = self.long.iter().position(|long| long.id == id) else { return false };
         let Some(long) = self.long.remove(at) else { return false };
@@ -118,13 +122,14 @@ impl FrameWriter {
         true
     }
 
-    /// Queues a `DROP` frame, which tells the other side that the answer to this request is no longer needed.
+    /// Queues a `DROP` message, which tells the other node that the answer to the request with this id is no longer needed.
     pub(crate) fn drop_request(&mut self, id: u64) {
         let mut digits = [0; DIGITS_MAX];
         write_request(&mut self.short, [b"DROP", decimal(&mut digits, id)]);
     }
 
-    /// Writes queued frames to the socket without waiting. Returns true if it has stopped only to let other tasks run.
+    /// Writes queued messages to the socket without blocking. Returns true if it has stopped only to let other tasks run, so the
+    /// caller should call it again soon.
     ///
     /// # Errors
     /// Fails if the connection is broken.
@@ -142,7 +147,7 @@ impl FrameWriter {
         Ok(true)
     }
 
-    /// Moves all short frames and one fragment of a long frame to `output`, which must be empty.
+    /// Moves all short messages and one fragment of a long message to `output`, which must be empty.
     fn give(&mut self, output: &mut BytesMut) {
         debug_assert!(output.is_empty(), "the swap would queue older bytes behind newer ones");
         std::mem::swap(output, &mut self.short);
@@ -165,13 +170,15 @@ impl FrameWriter {
     }
 }
 
-/// Puts long frames together from the fragments that arrive on a link.
+/// Reassembles long messages from the fragments that another node sends.
 #[derive(Debug, Default)]
 pub(crate) struct FrameAssembler(Vec<(u64, BytesMut)>);
 
 impl FrameAssembler {
-    /// Handles a `PART` or `DROP` frame. Returns `Some(Some(frame))` when a long frame is complete, and `None` if the fragment
-    /// violates the protocol.
+    /// Adds a fragment (`PART`) to its long message, or discards the fragments of a cancelled message (`DROP`).
+    ///
+    /// Returns `Some(Some(message))` if a message is now complete, `Some(None)` if no message is, and `None` if the input violates the
+    /// protocol.
     pub(crate) fn take(&mut self, args: Args<'_>) -> Option<Option<BytesMut>> {
         let id = number(args.get(1)?)?;
         let at = self.0.iter().position(|(known, _)| *known == id);

@@ -1,12 +1,12 @@
 //! Keeps track of the requests on one link that are not answered yet.
 
-/// A link has at most this many unanswered requests.
+/// One connection to another node has at most this many unanswered requests.
 pub(super) const PENDING_REQUESTS_MAX: usize = 1 << PLACE_BITS;
 /// This many low bits of a request id are the index of the request in the table. The other bits are a counter.
 const PLACE_BITS: u32 = 16;
 
-/// The unanswered requests of one link, by id. A link never reuses an id, so a late answer cannot be mistaken for that of a newer
-/// request.
+/// The unanswered requests on one connection to another node, by id. An id is never reused, so a late answer cannot be mistaken for
+/// the answer to a newer request.
 #[derive(Debug)]
 pub(super) struct InFlightRequests<T> {
     places: Vec<Option<(u64, T)>>,
@@ -36,7 +36,8 @@ impl<T> InFlightRequests<T> {
         self.issued
     }
 
-    /// Returns an id that is greater than the ids of the first `issued` requests, and not greater than the id of any later request.
+    /// Returns the boundary between the ids of the first `issued` requests and the ids of later requests. The earlier ids are below
+    /// the boundary, and all later ids are at or above it.
     pub(super) const fn first_id(issued: u64) -> u64 {
         (issued + 1) << PLACE_BITS
     }

@@ -16,7 +16,8 @@ use crate::util::socket::Socket;
 
 /// After a failed attempt to connect to a member, this node waits this long before it tries again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// If the NameNode suspects a member that this node can reach, this node checks that member again after this time.
+/// The interval between test connections to a member that this node can reach, while the NameNode (the cluster's coordinator) suspects
+/// that the member is unreachable.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Connects to another node with a timeout, and records whether that node is reachable.
@@ -44,7 +45,8 @@ pub(crate) async fn open(
     }
 }
 
-/// Keeps trying to connect to the members that were unreachable or that the NameNode suspects. Returns when this node stops.
+/// Keeps making test connections to the members that this node could not reach, or that the NameNode (the cluster's coordinator)
+/// suspects to be unreachable. Returns when this node stops.
 pub(crate) async fn retry(node: Arc<Node>) {
     let mut stop = node.lifecycle.stop.subscribe();
     // The attempts run side by side, so that a silent member delays none of the others. Dropping the set ends them.
@@ -72,7 +74,8 @@ pub(crate) async fn retry(node: Arc<Node>) {
     }
 }
 
-/// Records that a member cannot be reached. If the member was reachable before, it sends a heartbeat at once to tell the NameNode.
+/// Records that this node cannot reach `member`. If that is new, this node reports it at once in a heartbeat to the NameNode (the
+/// cluster's coordinator).
 pub(crate) fn note_unreachable(node: &Node, member: &MemberInfo, reason: &str) {
     // A node that has left or was declared dead is not reported.
     let is_relevant = !*node.lifecycle.stop.borrow() && node.topology.view().knows(&member.node);

@@ -35,7 +35,7 @@ use crate::state::stall::Stall;
 use crate::state::stats::CallReport;
 use crate::util::parse::number;
 
-/// The size limits of a frame between nodes. They are higher than those for clients, because a frame contains whole client
+/// The size limits of a message between nodes. They are higher than the limits for clients, because one message contains whole client
 /// requests.
 pub(crate) const LIMITS: Limits = Limits {
     bulk_bytes_max: 1024 * 1024 * 1024,
@@ -47,13 +47,14 @@ pub(crate) const LIMITS: Limits = Limits {
 /// Says what a connection between two nodes is used for. The node that connects names the purpose in its greeting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkPurpose {
-    /// The connection carries forwarded commands, pub/sub messages and typed requests.
+    /// The connection carries forwarded commands, pub/sub messages and internal requests, such as the request to scan a node's keys.
     Link,
     /// The connection carries the data of slots that are copied to another node.
     Migration,
     /// The connection carries the writes of an owner to one of its replicas.
     Replication,
-    /// An owner uses the connection to renew its lease, which is a replica's promise not to take over for a short time.
+    /// The owner of a slot uses the connection to renew its lease. A lease is a replica's promise not to take over the slot for a
+    /// short time.
     Lease,
 }
 
@@ -68,7 +69,7 @@ impl LinkPurpose {
     }
 }
 
-/// The `PEER` frame, with which a node introduces itself when it has connected to another node.
+/// The `PEER` message, with which a node introduces itself after it has connected to another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerGreeting {
     pub(crate) protocol: u32,
@@ -112,7 +113,8 @@ impl PeerGreeting {
         })
     }
 
-    /// Returns the identity of the connecting node, in the form in which its proof of the cluster secret must name it.
+    /// Returns a text that identifies the connecting node: its cluster, its id and its process. That node must use the same text when
+    /// it proves that it knows the cluster's shared secret.
     pub(crate) fn identity(&self) -> String {
         let NodeRef { id, inc } = &self.node;
         secret::node_identity(Some(&self.cluster_id), id, inc)
@@ -143,26 +145,27 @@ impl PeerGreeting {
     }
 }
 
-/// One `FWD` frame carries at most this many commands.
+/// One batch of forwarded commands (a `FWD` message) has at most this many commands.
 pub(crate) const FRAME_COMMANDS_MAX: usize = 256;
 
-/// A `FWD` frame, which carries commands of one client to the owner of their slots.
+/// A `FWD` message: a batch of one client's commands, which the client's node forwards to the node that owns their slots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ForwardRequest<'a> {
     pub(crate) id: u64,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// The commands may wait for their slots at the receiver for this many milliseconds.
+    /// If a slot is unavailable at the receiving node, for example during a migration, the commands may wait there for this many
+    /// milliseconds.
     pub(crate) budget_ms: u64,
-    /// The topology version of the sender. A receiver with an older version waits for this one before it says that it does not own
-    /// a slot.
+    /// The version of the cluster topology that the forwarding node used. If the receiving node has an older version, it waits for
+    /// this version before it answers that it does not own a slot.
     pub(crate) topology: u64,
     /// The number of commands in `requests`.
     pub(crate) count: u32,
     /// The commands in RESP, one after the other.
     pub(crate) requests: &'a [u8],
-    /// The [ids](dedup) by which a new owner recognizes a retry after a failover. They are empty if the commands will not be
-    /// retried.
+    /// The encoded [ids](dedup) of the commands. After a failover, the new owner uses them to recognize retries of commands that have
+    /// already run. Empty if the commands will not be retried.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     pub(crate) tracker_id: u64,
@@ -210,55 +213,60 @@ impl<'a> ForwardRequest<'a> {
     }
 }
 
-/// Returns how many of the two optional arguments at the end of a `FWD` or `BLOCK` frame have to be sent.
+/// Returns how many of the two optional last arguments, `ids` and `tracker_id`, must be sent when commands are forwarded. Empty `ids`
+/// are omitted only if `tracker_id` is 0 and therefore omitted too.
 pub(super) fn optional_args(ids: &[u8], tracker_id: u64) -> usize {
     if tracker_id == 0 { usize::from(!ids.is_empty()) } else { 2 }
 }
 
-/// The outcome of one forwarded command, as the sender reads it from a `RES` frame.
+/// The outcome of one forwarded command, as the forwarding node reads it from the owner's answer (a `RES` message).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ForwardResult<'a> {
     /// The command has run. `report` has its statistics as an encoded [`CallReport`], and may be empty.
     Reply { reply: &'a [u8], report: &'a [u8] },
-    /// This frame says nothing new about the command. The command still waits, or an earlier frame has stated its outcome.
+    /// This answer says nothing about the command. Its outcome comes in a later answer to the same batch, or came in an earlier one.
     Deferred,
-    /// The command did not run. The receiver does not own its slot, or the slot was unavailable until the deadline.
+    /// The command did not run. The receiving node does not own its slot, or the slot was unavailable until the deadline.
     NotOwner,
-    /// The command did not run. It has waited at the owner until its deadline, for this reason.
+    /// The command did not run, because its slot was unavailable at the owner until the deadline. The value says why, for example a
+    /// migration.
     Stalled(Stall),
-    /// The command did not run, because earlier commands have used up the size or time limit of the answer. It can be sent again at
-    /// once.
+    /// The command did not run, because earlier commands of the same batch have used up the limit on reply bytes or on running time.
+    /// The command can be sent again at once.
     Again,
-    /// The command did not run. The receiver has no room to let it wait, or the network has delayed it for too long.
+    /// The command did not run. Either too many commands were waiting at the receiving node, or the network delayed this command for
+    /// too long.
     Overloaded,
-    /// The command did not run, because the receiver cannot parse it or an earlier command of the frame.
+    /// The command did not run, because the receiving node cannot parse this command or an earlier command of the same batch.
     Malformed,
 }
 
-/// The table of a `RES` frame has this many bytes for each command. They hold the length of its reply, or a code that says why
-/// there is none.
+/// The size of one cell in the table that answers a batch of forwarded commands. Each command has one cell, with the length of its
+/// reply or a code that says why there is no reply.
 const CELL_BYTES: usize = 4;
-/// This bit is set in the length of a reply if the statistics of the command follow the reply. No reply is long enough to need the
-/// bit.
+/// A flag in the reply length of a forwarded command. It is set if the command's statistics follow the reply. No reply is long enough
+/// to need this bit.
 const HAS_REPORT: i32 = 1 << 30;
 const DEFERRED: i32 = 0;
 const NOT_OWNER: i32 = -1;
 const AGAIN: i32 = -2;
 const BAD: i32 = -3;
 const OVERLOADED_CODE: i32 = -4;
-/// The code of a command that has waited in vain is this number minus the number of its [`Stall`].
+/// The base of the result codes for forwarded commands that timed out because their slot was unavailable. The code is this number
+/// minus the number of the reason (a [`Stall`]).
 const FIRST_STALL_CODE: i32 = -16;
 
-/// Writes a `RES` frame. The frame has a table with the outcome of each command, which is filled in while the replies are appended.
+/// Writes the answer to a batch of forwarded commands (a `RES` message). The answer begins with a table of the commands' outcomes,
+/// which is filled in while the replies are appended.
 #[derive(Debug)]
 pub(crate) struct ResultWriter {
-    /// The position in the output at which the table begins.
+    /// The offset in the output buffer at which the table of outcomes begins.
     table: usize,
 }
 
 impl ResultWriter {
-    /// Appends a `RES` frame for `count` commands, none of which has an outcome yet. The caller then appends the replies in the
-    /// order of the commands.
+    /// Begins the answer to a batch of `count` forwarded commands, by appending a table in which no command has an outcome yet. The
+    /// caller then appends the replies in the order of the commands.
     pub(crate) fn begin(out: &mut BytesMut, id: u64, count: u32) -> Self {
         let mut digits = [0; DIGITS_MAX];
         let mut length = [0; DIGITS_MAX];
@@ -314,7 +322,7 @@ impl ResultWriter {
     }
 }
 
-/// The outcome of one forwarded command, as the receiver writes it into a `RES` frame. [`ForwardResult`] explains the cases.
+/// The outcome of one forwarded command, as the receiving node writes it into its answer. [`ForwardResult`] explains the cases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ForwardStatus {
     Reply { length: usize },
@@ -326,12 +334,14 @@ pub(crate) enum ForwardStatus {
     Malformed,
 }
 
-/// The table of a `RES` frame that has arrived. It has the outcome of each forwarded command.
+/// Another node's answer to a batch of forwarded commands (a `RES` message): a table with the outcome of each command. The replies
+/// themselves follow the message.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ForwardResponse<'a>(&'a [u8]);
 
 impl<'a> ForwardResponse<'a> {
-    /// Decodes a `RES` frame. Returns the id of the request that it answers, and its table.
+    /// Decodes the answer to a batch of forwarded commands. Returns the id of the batch and the table of outcomes, or `None` if the
+    /// answer is malformed.
     pub(crate) fn decode(args: Args<'a>) -> Option<(u64, Self)> {
         (args.len() == 3 && args.at(2).len().is_multiple_of(CELL_BYTES)).then_some(())?;
         Some((number(args.at(1))?, Self(args.at(2))))
@@ -341,12 +351,12 @@ impl<'a> ForwardResponse<'a> {
         self.0.as_chunks::<CELL_BYTES>().0.iter().map(|cell| i32::from_le_bytes(*cell))
     }
 
-    /// Returns how many bytes of replies follow the frame.
+    /// Returns the total size of the command replies that follow this table of outcomes on the connection.
     pub(crate) fn replies_bytes(self) -> usize {
         self.cells().map(|cell| usize::try_from(cell & !HAS_REPORT).unwrap_or(0)).sum()
     }
 
-    /// Returns the outcome of each command, in order. `replies` is the input after the frame, and must have at least
+    /// Returns the outcome of each forwarded command, in order. `replies` is the input that follows this table, and must have at least
     /// [`Self::replies_bytes`] bytes.
     pub(crate) fn results(self, mut replies: &'a [u8]) -> impl Iterator<Item = ForwardResult<'a>> {
         self.cells().map(move |cell| match cell {
@@ -373,10 +383,11 @@ impl<'a> ForwardResponse<'a> {
     }
 }
 
-/// A `CALL` frame, which carries one [typed request](crate::peer::requests).
+/// A `CALL` message, which carries one serialized [internal request](crate::peer::requests) to another node, such as the request to
+/// scan its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct CallFrame<'a> {
-    /// The sender chooses this id, and the answer repeats it.
+    /// The id of the request. The sending node chooses it, and the answer repeats it.
     pub(crate) id: u64,
     /// The name of the request's type, such as `Gather`.
     pub(crate) name: &'a str,
@@ -397,14 +408,15 @@ impl<'a> CallFrame<'a> {
     }
 }
 
-/// An `ANSWER` frame, which answers a `CALL`, `BLOCK` or `MESSAGES` frame. A long request may be answered in several parts.
+/// An `ANSWER` message, with which a node answers an internal request (`CALL`), a forwarded blocking command or a batch of pub/sub
+/// messages. A slow request may be answered in several parts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct AnswerFrame<'a> {
-    /// The id of the request that this frame answers.
+    /// The id of the request that this message answers.
     pub(crate) id: u64,
-    /// Whether this frame is the last part of the answer.
+    /// Whether this message is the last part of the answer.
     pub(crate) is_last: bool,
-    /// The encoded response. An empty body in a part that is not the last one only tells the sender to keep waiting.
+    /// The encoded response. If it is empty and `is_last` is false, the message is only a keepalive.
     pub(crate) body: &'a [u8],
 }
 
@@ -441,7 +453,7 @@ pub(crate) fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok()
 }
 
-/// Parses the id of a node and its incarnation, which is the random number that identifies one start of the node.
+/// Parses a node's id and its incarnation, a random number that changes with each restart. Returns `None` if either is malformed.
 pub(crate) fn node_ref(id: &[u8], inc: &[u8]) -> Option<NodeRef> {
     let inc: Incarnation = text(inc)?.parse().ok()?;
     Some(NodeRef { id: NodeId::new(text(id)?).ok()?, inc })

@@ -8,10 +8,11 @@ use bytes::BytesMut;
 
 use crate::node::Node;
 
-/// An answer lists at most this many slow commands.
+/// The activity report for the dashboard lists at most this many slow commands.
 const SLOW_COMMANDS_MAX: usize = 8;
 
-/// Appends the answer to `ACTIVITY`, which is a JSON document. It locks no slot, so a slow command cannot delay it.
+/// Appends the answer to the dashboard's `ACTIVITY` query: a JSON document with this node's cache hits, hot slots and slow commands.
+/// It locks no slot, so a slow command cannot delay the answer.
 pub(crate) fn answer_activity(node: &Node, out: &mut BytesMut) {
     let stats = &node.stats;
     let tally = node.stats.tally();

@@ -12,7 +12,7 @@ pub(crate) fn encode(value: &impl Serialize) -> Vec<u8> {
 
 /// Deserializes a request or a response. Returns `None` unless the bytes are exactly one value of the type.
 ///
-/// The memory that this takes is proportional to the number of bytes, whatever lengths the bytes claim.
+/// A forged length field cannot cause a large allocation: memory use is proportional to the size of the input.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     let (value, rest) = postcard::take_from_bytes(bytes).ok()?;
     rest.is_empty().then_some(value)

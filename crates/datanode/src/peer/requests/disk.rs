@@ -7,16 +7,17 @@ use super::request::PeerRequest;
 use crate::durability::persistence::SnapshotStatus;
 use crate::node::Node;
 
-/// Asks a node for the state of its snapshots, optionally after it has requested a snapshot or synced its log.
+/// Asks a node for the state of its snapshots on disk. The request can first make that node start a snapshot or sync its append-only
+/// log.
 ///
 /// The response is `None` if the node has no data directory, or if it cannot sync its log.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum DiskRequest {
-    /// The node only reports the state of its snapshots.
+    /// The receiving node only reports the state of its snapshots.
     Status,
-    /// The node requests a new snapshot, and does not wait for it.
+    /// The receiving node schedules a new snapshot, and responds without waiting for the snapshot.
     Save,
-    /// The node responds when all records in its log so far are synced to disk.
+    /// The receiving node responds once everything that it has written to its append-only log so far is synced to disk.
     Sync,
 }
 
@@ -29,7 +30,8 @@ pub(crate) struct DiskReply {
     pub(crate) ended: u64,
     /// The number of the latest snapshot that has succeeded.
     pub(crate) succeeded: u64,
-    /// The Unix time in seconds at which the latest snapshot succeeded. Before the first snapshot it is the start of the process.
+    /// The Unix time in seconds at which the latest snapshot succeeded. If none has succeeded yet, this is the start time of the
+    /// process.
     pub(crate) saved_at_s: u64,
 }
 

@@ -14,19 +14,22 @@ use crate::exec::scan::scan_local;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::node::Node;
 
-/// Asks a node to run a command such as KEYS or FLUSHALL on those of the given slots that it serves.
+/// Asks a node to run a command such as KEYS or FLUSHALL on the given slots. The receiving node skips the slots that it does not
+/// serve.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Gather {
     #[serde(with = "codec::db")]
     pub(crate) db: Db,
-    /// The topology version in which the sender has looked up the owner. The receiver skips slots that it has acquired since then.
+    /// The version of the cluster topology that the sending node used to find the owner of the slots. The receiving node skips slots
+    /// that it has acquired since that version.
     pub(crate) topology: u64,
     pub(crate) slots: SlotSet,
     #[serde(with = "codec::command")]
     pub(crate) command: OwnedArgs,
 }
 
-/// One part of the response to a [`Gather`] request. A node that takes long sends a part about every 500 ms.
+/// A node's partial result for a command such as KEYS that runs on many slots (a [`Gather`] request). If the command takes long, the
+/// node sends a part about every 500 ms.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GatherPart {
     /// The slots on which the command has run since the previous part.
@@ -65,14 +68,16 @@ impl PeerRequest for Gather {
     }
 }
 
-/// Asks a node to continue a SCAN, from the slot of the cursor through the following slots that it serves.
+/// Asks a node to continue a SCAN. The receiving node begins at the slot that the cursor points to, and goes on while it serves the
+/// following slots.
 ///
-/// The cursor in the response shows where the node has stopped. An unchanged cursor means that the node does not serve that slot now.
+/// The cursor in the response shows where the receiving node has stopped. An unchanged cursor means that it does not serve the first
+/// slot now.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Scan {
     #[serde(with = "codec::db")]
     pub(crate) db: Db,
-    /// The receiver scans no slot after this one.
+    /// The last slot that the receiving node may scan.
     pub(crate) last: Slot,
     /// A SCAN command that has the current cursor and the remaining COUNT.
     #[serde(with = "codec::command")]
@@ -96,7 +101,8 @@ impl PeerRequest for Scan {
     }
 }
 
-/// Asks a node how many keys the unsharded databases that it serves have. INFO sends this request.
+/// Asks a node for the key counts of its unsharded databases, which are the databases that are stored whole on one node. INFO sends
+/// this request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CountDatabases;
 

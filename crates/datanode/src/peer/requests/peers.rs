@@ -18,34 +18,36 @@ use crate::peer::link::wire::CallFrame;
 use crate::state::workers::Worker;
 use crate::util::notify;
 
-/// Why a typed request has no response.
+/// Why an internal request to a node of the cluster has failed.
 #[derive(Debug)]
 pub(crate) enum AskError {
-    /// The request did not run, because it could not be sent. The text explains that to a client.
+    /// The request did not run, because it could not be sent. The text gives the reason, for the error reply to the client.
     Unsent(String),
-    /// The request did not run, because it expired on its way. It can be sent again at once.
+    /// The request did not run, because the network delayed it for too long. It can be sent again at once.
     Expired,
-    /// The request may have run, but its response did not arrive. The text explains that to a client.
+    /// The request may have run, but its response did not arrive. The text gives the reason, for the error reply to the client.
     Unknown(String),
-    /// The handler has returned this error, or the other node has sent something that is not a response.
+    /// The request has failed with this error at the receiving node, or that node has sent an invalid response.
     Failed(Error),
 }
 
-/// Sends typed requests over the links of one worker thread. Every deadline is a time in milliseconds since boot.
+/// Sends internal requests, such as "scan your keys", to the nodes of the cluster over the connections of one worker thread. Every
+/// deadline is a time in milliseconds since boot.
 ///
-/// The `ask` methods treat this node like any other member, but call its handler directly. They return at their deadline at the latest.
-/// The `send` methods reach only other nodes. They leave it to the caller when to wait for each response.
+/// The `ask` methods wait for the responses until the deadline, and can address this node too. The `send` methods reach only other
+/// nodes, and return handles that the caller awaits later.
 #[derive(Clone, Copy)]
 pub(crate) struct Peers<'a> {
     node: &'a Arc<Node>,
     worker: &'a Rc<Worker>,
 }
 
-/// The requests that [`Peers::send_to_owners`] has sent, and the slots for which it has sent none.
+/// The result of [`Peers::send_to_owners`]: the requests that are under way to other nodes, and the slots that this node must handle
+/// itself.
 pub(crate) struct OwnerRequests<R> {
     /// The slots that this node owns itself.
     pub(crate) local: SlotSet,
-    /// The slots of each other owner, with the request that was sent to that owner.
+    /// One entry for each other node that owns some of the slots: its slots, and the request that was sent to it.
     pub(crate) remote: Vec<(SlotSet, PendingCall<R>)>,
     /// Whether every slot has a known owner.
     pub(crate) are_all_owned: bool,
@@ -56,7 +58,7 @@ impl<'a> Peers<'a> {
         Self { node, worker }
     }
 
-    /// Returns all members that are in service, except this node.
+    /// Returns the other members of the cluster, without those that are marked as out of service.
     pub(crate) fn others(self) -> Vec<MemberInfo> {
         let me = self.node.topology.me();
         let view = self.node.topology.view();
@@ -68,7 +70,8 @@ impl<'a> Peers<'a> {
         clock::boot_millis() + self.node.settings.initial.forward_timeout_ms
     }
 
-    /// Asks several members at the same time, and returns their responses in the order of `members`.
+    /// Sends `request` to all `members` at the same time, and returns their responses in the order of `members`. This node may be one
+    /// of them.
     pub(crate) async fn ask_members<R: PeerRequest + Clone>(
         self,
         members: &[&MemberInfo],
@@ -115,9 +118,11 @@ impl<'a> Peers<'a> {
         responses
     }
 
-    /// Sends a request to all other members in service, and returns the responses of those that answer by the usual deadline.
+    /// Sends a request to all other members that are in service. Returns the responses that arrive within `forward_timeout_ms`, and
+    /// ignores failures.
     ///
-    /// A request that has expired on its way is sent again. That is safe, because the member has said that it did not run.
+    /// If a member declines the request because the network delayed it for too long, the request is sent again. That is safe, because
+    /// it did not run.
     pub(crate) async fn broadcast<R: PeerRequest>(self, request: &R) -> Vec<R::Response> {
         let mut remaining = self.others();
         let mut responses = Vec::new();
@@ -134,7 +139,7 @@ impl<'a> Peers<'a> {
         responses
     }
 
-    /// Sends a request to another node. Each partial response extends the deadline by the time that was left when the request was sent.
+    /// Sends a request to another node, and returns a handle for awaiting the response. Each partial response restarts the timeout.
     pub(crate) fn send<R: PeerRequest>(
         self,
         member: &MemberInfo,
@@ -150,7 +155,8 @@ impl<'a> Peers<'a> {
 
     /// Sends a request to each other node that owns some of `slots`.
     ///
-    /// `request_for` builds the request from the slots of one owner and from the topology version in which that node owns them.
+    /// `request_for` builds the request for one owner. It gets that owner's slots, and the version of the topology that was used to
+    /// find the owner.
     pub(crate) fn send_to_owners<R: PeerRequest>(
         self,
         slots: &SlotSet,
@@ -198,23 +204,26 @@ async fn by_deadline<T>(
     response.unwrap_or_else(|_| Err(AskError::Unknown("a node does not answer".to_owned())))
 }
 
-/// A typed request that was sent to another node. Dropping this value tells that node to stop working on the request.
+/// A handle for the response to a request that was sent to another node. Dropping the handle tells that node to stop working on the
+/// request.
 pub(crate) struct PendingCall<R> {
     pending: PendingResponse,
     request: PhantomData<R>,
 }
 
 impl<R: PeerRequest> PendingCall<R> {
-    /// Waits for the response to a request whose handler sends no partial responses.
+    /// Waits for the response. Use this only for requests that are answered in one piece, without partial responses.
     pub(crate) async fn response(self) -> Result<R::Response, AskError> {
         let (mut parts, outcome) = self.parts().await;
         outcome?;
         parts.pop().ok_or_else(unexpected)
     }
 
-    /// Waits until the request has ended. Returns the partial responses, and an error if the last one is missing.
+    /// Waits until the request has finished or failed. Returns all parts of the response that have arrived, and an error if the final
+    /// part is missing.
     ///
-    /// Partial responses are also returned with [`AskError::Unknown`]. The work that they describe was certainly done.
+    /// If the error is [`AskError::Unknown`], the earlier parts are still returned. The work that those parts describe was certainly
+    /// done.
     pub(crate) async fn parts(self) -> (Vec<R::Response>, Result<(), AskError>) {
         let (parts, outcome) = match self.pending.response().await {
             PeerResponse::Answer(parts) => (parts, Ok(())),

@@ -13,10 +13,11 @@ use crate::node::Node;
 use crate::peer::link::connect::{OPEN_TIMEOUT, next_frame};
 use crate::util::socket::Socket;
 
-/// A process that was told to stop adds this word to its answer to a `PROBE`.
+/// A node that is shutting down adds this word to its answer to a health check (`PROBE`).
 const STOPPING: &[u8] = b"stopping";
 
-/// Appends the answer to a `PROBE`, which names this node. It locks no slot, so a slow command cannot delay it.
+/// Appends the answer to a health check (`PROBE`). The answer identifies this process and says whether it is stopping. No slot is
+/// locked, so a slow command cannot delay the answer.
 pub(crate) fn answer_probe(node: &Node, out: &mut BytesMut) {
     let me = node.topology.me();
     let inc = me.inc.to_string();
@@ -25,7 +26,8 @@ pub(crate) fn answer_probe(node: &Node, out: &mut BytesMut) {
     write_request(out, words);
 }
 
-/// Returns whether some other member could take over slots, because it is running and not stopping. This works without a NameNode.
+/// Returns whether some other member could take over this node's slots, because that member is running and not stopping. It asks the
+/// members directly, so it works while the NameNode (the cluster's coordinator) is down.
 pub(crate) async fn has_staying_peer(node: &Node) -> bool {
     let mut probes = JoinSet::new();
     for member in node.topology.view().members() {
@@ -42,7 +44,8 @@ pub(crate) async fn has_staying_peer(node: &Node) -> bool {
     false
 }
 
-/// Returns whether a DataNode runs at this peer address and is not stopping.
+/// Returns whether a node runs at `address` and is not shutting down. If the port accepts the connection but no answer comes in time,
+/// returns true.
 async fn is_staying(address: String, tls: TlsContext) -> bool {
     let Ok(stream) = tcp::connect(&address, OPEN_TIMEOUT).await else { return false };
     let probe = async {

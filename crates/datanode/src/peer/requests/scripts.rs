@@ -30,17 +30,17 @@ use crate::state::slots::busy::KillScope;
 use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
 
-/// One request fetches at most this many scripts.
+/// One request to another node fetches at most this many Lua scripts.
 const FETCHED_MAX: usize = 16;
-/// A page of scripts ends when the texts in it reach this many bytes.
+/// A node lists its Lua scripts for another node in pages. A page ends when its script texts reach this many bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
 /// If a node does not answer a request for its scripts, this node waits this long before it asks again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A script in the form in which it travels between nodes.
+/// The source text of a Lua script, as it is sent between nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ScriptText {
-    /// Whether the script was added by SCRIPT LOAD. The cache evicts only the other scripts, which EVAL has added.
+    /// True if SCRIPT LOAD added the script, and false if EVAL did. The script cache evicts only scripts that EVAL added.
     is_loaded: bool,
     #[serde(with = "serde_bytes")]
     text: Vec<u8>,
@@ -97,16 +97,16 @@ impl PeerRequest for FlushScripts {
     }
 }
 
-/// Asks a node to stop its busy scripts or functions. SCRIPT KILL and FUNCTION KILL send this request to all nodes.
+/// Asks a node to stop its long-running Lua scripts or functions. SCRIPT KILL and FUNCTION KILL send this request to all nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct KillScripts {
     pub(crate) scope: KillScope,
-    /// The client has sent its command this many milliseconds ago.
+    /// How many milliseconds ago the client sent the KILL command. Scripts that have started since then are not stopped.
     pub(crate) waited_ms: u64,
 }
 
 impl KillScripts {
-    /// Stops the busy scripts or functions of this node.
+    /// Stops the scripts or functions on this node that have run for longer than `busy-reply-threshold`.
     pub(crate) fn run(&self, node: &Node) -> KillOutcome {
         let threshold_ms = node.settings.busy_reply_threshold_ms.load(Relaxed);
         node.slots.busy.kill_scripts(self.scope, self.waited_ms, threshold_ms)
@@ -126,11 +126,11 @@ impl PeerRequest for KillScripts {
     }
 }
 
-/// Asks a node for the function that has been running there for the longest time. FUNCTION STATS sends this request to all nodes.
+/// Asks a node for its longest-running FCALL. FUNCTION STATS sends this request to all nodes.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LongestFunction;
 
-/// A function that is running on another node.
+/// An FCALL that is running on another node, as FUNCTION STATS reports it.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct RemoteFunction {
     #[serde(with = "codec::command")]
@@ -158,7 +158,7 @@ impl PeerRequest for LongestFunction {
     }
 }
 
-/// Asks a node for the scripts with these SHA1s. The response has those that the node knows.
+/// Asks a node for the Lua scripts with these SHA1s. The response omits scripts that are not in that node's cache.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct GetScripts(Vec<ScriptId>);
 
@@ -187,7 +187,7 @@ pub(crate) struct ListScripts {
     cursor: u64,
 }
 
-/// The response to a [`ListScripts`] request.
+/// One page of the scripts that SCRIPT LOAD has added to a node's cache. It is the response to a [`ListScripts`] request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct ScriptPage {
     scripts: Vec<ScriptText>,
@@ -215,7 +215,8 @@ impl PeerRequest for ListScripts {
     }
 }
 
-/// Runs a command on another thread. Before that, it fetches the scripts that the command names and this node lacks.
+/// Runs a command on a background thread. If the command names scripts that this node lacks, as EVALSHA may, first fetches them from
+/// the other nodes.
 pub(crate) async fn fetch_and_offload(
     node: &Arc<Node>,
     call: OwnedCall,
@@ -232,8 +233,8 @@ pub(crate) async fn fetch_and_offload(
     offload::run(node, call, slots, deadline).await
 }
 
-/// Returns those of the wanted scripts that any node knows. The scripts that this node lacks are fetched from the other nodes and
-/// cached.
+/// Returns the scripts with the `wanted` SHA1s. Scripts that this node lacks are fetched from the other nodes and cached. Scripts that
+/// no node has are omitted.
 pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<CachedScript> {
     wanted.sort_unstable();
     wanted.dedup();
@@ -279,8 +280,8 @@ pub(crate) async fn fetch(node: &Arc<Node>, mut wanted: Vec<Sha1>) -> Vec<Cached
     fetched.await.unwrap_or_default()
 }
 
-/// Copies the loaded scripts of all current members into the cache of this node, so that the scripts are not lost when those
-/// members leave.
+/// Copies the scripts that SCRIPT LOAD has added on the other members into this node's cache, so that the scripts are not lost when
+/// those members leave.
 pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
     let peers = Peers::new(&node, &worker);
     let mut remaining = peers.others();
@@ -298,7 +299,7 @@ pub(crate) async fn sync(node: Arc<Node>, worker: Rc<Worker>) {
     }
 }
 
-/// Copies the loaded scripts of one member into the cache of this node. Returns `None` if the member does not answer.
+/// Copies the scripts that SCRIPT LOAD has added on `member` into this node's cache. Returns `None` if `member` does not answer.
 async fn copy_from(node: &Node, peers: Peers<'_>, member: &MemberInfo) -> Option<()> {
     let mut next = Some(0);
     while let Some(cursor) = next {

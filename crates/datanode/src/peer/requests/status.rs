@@ -11,11 +11,11 @@ use crate::reconfiguration::assignment;
 
 /// Asks the owner of some slots how many replicas have all writes to those slots. WAIT and WAITAOF send this request.
 ///
-/// The response is the count of the slot that has the fewest such replicas.
+/// The replicas are counted for each slot, and the response is the lowest count.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CountReplicas {
     pub(crate) slots: SlotSet,
-    /// The owner waits for its replicas for at most this many milliseconds before it counts them.
+    /// The owner of the slots waits at most this many milliseconds for its replicas to catch up, and then counts them.
     pub(crate) budget_ms: u64,
 }
 
@@ -29,12 +29,13 @@ impl PeerRequest for CountReplicas {
     }
 }
 
-/// Asks a node for the topology version whose settings and users it has applied to all of its connections.
+/// Asks a node whether a change of settings or ACL users has taken effect on all its client connections. Such changes are published in
+/// versions of the cluster topology, so the response is the version that the node has applied.
 ///
-/// The response is 0 while the node is still applying them.
+/// The response is 0 while the node is still applying a change.
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct AppliedVersion {
-    /// Whether the node must also have finished the writes that began before a CLIENT PAUSE.
+    /// If true, the receiving node counts a CLIENT PAUSE as applied only after the writes that began before the pause have finished.
     pub(crate) includes_pause: bool,
 }
 

@@ -15,9 +15,11 @@ use crate::peer::requests::{
     AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather, PeerRequest, Scan, codec,
 };
 
-/// Starts the handler of the request in a `CALL` frame. Returns `None` if the type of the request is unknown or its body is malformed.
+/// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
+/// is unknown or its body is malformed.
 ///
-/// `has_expired` says whether the network has delayed the frame for long.
+/// `has_expired` is true if the network has delayed the message for too long. A request that could undo newer work, such as a flush,
+/// is then declined.
 pub(super) fn serve(
     node: &Arc<Node>,
     call: CallFrame<'_>,
@@ -67,7 +69,7 @@ fn serve_as<R: PeerRequest>(
     Some(())
 }
 
-/// Runs the handler of a request, and queues its response for the sender.
+/// Runs the handler of a request from another node, and queues the response for sending to that node.
 async fn answer<R: PeerRequest>(node: &Node, id: u64, request: R, deferred: &DeferredReplies) {
     match request.handle(node, |part| deferred.add_part(id, &codec::encode(&part))).await {
         Ok(response) => deferred.respond(id, &codec::encode(&response)),

@@ -9,8 +9,8 @@ use crate::reconfiguration::settings::ConfigChange;
 use crate::session::connection::Connection;
 use crate::state::acl;
 
-/// Checks that the client has authenticated, and that its user may run a request. A denial is added to the ACL log with
-/// `context`.
+/// Checks that the client has authenticated, and that its ACL user may run the request. A denial is added to the ACL log, where
+/// `context` says whether it happened inside a transaction.
 pub(crate) fn authorize(
     connection: &mut Connection,
     context: DenialContext,

@@ -29,10 +29,10 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::util::notify::Cancellation;
 
-/// A blocking command may name at most this many keys. Each key takes memory at the owner of the slot, and the owner cannot
-/// disconnect the client to free that memory.
+/// A blocking command such as BLPOP may name at most this many keys. Each key takes memory on the node that owns it. The client may be
+/// connected to another node, so the owner cannot disconnect it to free that memory.
 const KEYS_MAX: usize = 4096;
-/// The estimated memory that a blocked command takes for each of its keys at the owner of the slot, in bytes.
+/// The estimated bytes that a blocked command such as BLPOP takes per key, on the node that owns the keys.
 const WAITING_KEY_BYTES: usize = 512;
 
 /// Returns the timeout of a blocking command in milliseconds, where 0 means no limit. Returns `None` if the command does not
@@ -44,7 +44,8 @@ pub(crate) fn timeout(spec: &Spec, args: Args<'_>) -> Result<Option<u64>, Error>
     }
 }
 
-/// Starts a blocking command as a barrier. The command must have a [`timeout`].
+/// Starts a task that runs a blocking command such as BLPOP. The connection's later requests wait until the task ends. The caller has
+/// checked that [`timeout`] returns `Some` for the request.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     let keys = request.spec.keys.positions(request.args).len();
     shared.blocking.is_blocked.set(true);
@@ -163,16 +164,18 @@ async fn run(
     }
 }
 
-/// One turn of waiting at the owner of a slot.
+/// The parameters of one long poll: a period of limited length in which a command such as BLPOP waits for data on the node that owns
+/// its slot. The command repeats such polls until its own timeout.
 struct LongPoll {
     slot: Slot,
     since: ArrivalOrder,
-    /// True if the command has already waited in an earlier turn.
+    /// True if the blocking command has already waited for data in an earlier long poll.
     has_waited: bool,
     budget_ms: u64,
 }
 
-/// Lets a blocking command wait at the owner of its slot for one turn, which lasts at most `budget_ms` milliseconds.
+/// Runs one long poll: lets a command such as BLPOP wait for data for at most `budget_ms` milliseconds, on the node that owns its
+/// slot. That may be this node.
 async fn ask(
     shared: &ConnectionState,
     command: &BarrierCommand,

@@ -23,11 +23,12 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::pause::{StoredPause, extended};
 
-/// A paused connection checks the time at least this often, in milliseconds, because the wall clock may be set during the pause.
+/// During CLIENT PAUSE, a waiting connection checks the time at least this often, in milliseconds. The pause ends at a wall-clock
+/// time, and that clock may be adjusted meanwhile.
 const SLEEP_MS_MAX: u64 = 1000;
 
-/// Confirms the latest pause for this connection, unless one of its earlier writes is still in progress. Returns whether the
-/// pause is confirmed.
+/// Records that this connection has finished all writes that began before the latest CLIENT PAUSE, which replies only when every
+/// connection has done so. Returns false and records nothing if such a write is still in progress.
 #[inline]
 pub(crate) fn confirm(connection: &Connection) -> bool {
     let shared = &connection.shared;
@@ -43,8 +44,8 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
     !is_writing
 }
 
-/// Returns whether a request has to be held because of a pause. In that case it also arranges for the connection to be woken
-/// when the pause ends or changes.
+/// Returns whether CLIENT PAUSE keeps a request from starting now. If so, it also arranges for the connection to be woken when the
+/// pause ends or changes.
 pub(crate) fn holds(
     connection: &mut Connection,
     queue: Option<&TransactionQueue>,
@@ -97,7 +98,7 @@ fn is_delayed_by(
     }
 }
 
-/// Waits until the pause ends or is replaced by another one, or until the connection closes.
+/// Waits until this CLIENT PAUSE ends or is replaced by another pause, or until the connection closes.
 async fn sleep(shared: &ConnectionState, pause: ClientPause) {
     let paused = shared.node.clients.begin_paused(&shared.client);
     // These flags are checked after the registration. An earlier close shows here, and a later close cancels the wait.
@@ -115,8 +116,8 @@ async fn sleep(shared: &ConnectionState, pause: ClientPause) {
     }
 }
 
-/// Begins the pause `new` and waits for the writes that are in progress. With `None` it ends the current pause. On a cluster
-/// port this concerns only this node, and on the other ports all nodes.
+/// Runs CLIENT PAUSE and waits for the writes that are in progress, or runs CLIENT UNPAUSE if `new` is `None`. It affects only this
+/// node for a client of the Redis Cluster port, and all nodes for other clients.
 pub(crate) async fn change(
     shared: &ConnectionState,
     new: Option<ClientPause>,

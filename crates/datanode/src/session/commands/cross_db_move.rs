@@ -29,10 +29,11 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::session::routing::split;
 use crate::session::routing::split::SplitRequest;
 
-/// MOVE gives up after this many attempts, if the key has changed during each of them.
+/// MOVE between databases starts again if the key changes while it is being copied. It fails after this many attempts.
 const TRIES_MAX: usize = 100;
 
-/// Starts a MOVE or COPY whose target is another unsharded database, as a barrier.
+/// Starts a task that runs MOVE or COPY between two databases, which may be on different nodes. The connection's later requests wait
+/// until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let head = command.head;
@@ -81,7 +82,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Runs MOVE or COPY in separate steps at the owners of the two databases.
+/// Runs MOVE or COPY in separate steps: reads the value at the node of the source database, stores it at the node of the target
+/// database, and for MOVE deletes the original.
 async fn run_across_nodes(
     shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
@@ -173,8 +175,8 @@ async fn move_key(
     Err(Error::TryAgain { reason: reason.to_owned() })
 }
 
-/// Makes the nodes that keep a database on disk sync their logs. Without this step, a power loss could undo the copy of a moved
-/// key and keep the deletion of the original.
+/// Makes every node that keeps `db` on disk fsync its log. MOVE calls this before it deletes the original key. Otherwise a power loss
+/// could undo the new copy and keep the deletion.
 async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
     let (view, Some(slot)) = (shared.node.topology.view(), db.slot()) else { return Ok(()) };
     let holds = |member: &&MemberInfo| {
@@ -194,8 +196,7 @@ async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
     }
 }
 
-/// Runs an internal command at the owner of a database, and returns its reply as a string. A null reply becomes the empty
-/// string.
+/// Runs an internal command on the node that owns `db`, and returns the bytes of its string reply. A null reply gives no bytes.
 async fn ask(
     shared: &ConnectionState,
     spec: &'static Spec,

@@ -14,8 +14,7 @@ use crate::peer::scripts::LongestFunction;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange};
 use crate::session::connection::state::ConnectionState;
 
-/// Runs FUNCTION LOAD, RESTORE, DELETE or FLUSH. It returns the reply only when every member of the cluster has the new
-/// libraries.
+/// Runs FUNCTION LOAD, RESTORE, DELETE or FLUSH. Returns the reply only when every node of the cluster has the new libraries.
 pub(crate) async fn change(
     shared: &ConnectionState,
     spec: &'static Spec,
@@ -45,7 +44,8 @@ pub(crate) async fn change(
     }
 }
 
-/// Returns the reply to FUNCTION STATS. On a cluster port the reply describes this node, and on the other ports all nodes.
+/// Returns the reply to FUNCTION STATS. It covers only this node for a client of the Redis Cluster port, and all nodes for other
+/// clients.
 pub(crate) async fn stats(shared: &ConnectionState) -> BytesMut {
     let answers = match shared.mode {
         Mode::Cluster => Vec::new(),

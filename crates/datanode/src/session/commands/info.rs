@@ -15,18 +15,19 @@ use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::peer::requests::CountDatabases;
 use crate::session::connection::state::ConnectionState;
 
-/// INFO waits at most this many milliseconds for other nodes, and then leaves their databases out. It does not fail, because
-/// clients send INFO to check a new connection.
+/// INFO waits at most this many milliseconds for the key counts of other nodes. It then omits their databases instead of failing,
+/// because clients send INFO to check a new connection.
 const TIMEOUT_MS: u64 = 1000;
-/// The delay before INFO asks again about a database that is changing its owner.
+/// The delay before INFO asks again for key counts that are still missing, for example because a database is moving to another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns whether an INFO request with these arguments lists the unsharded databases, for which other nodes have to be asked.
+/// Returns whether INFO needs key counts from other nodes. It does for the keyspace section on the unsharded port, where each database
+/// is kept whole on some node of the cluster.
 pub(crate) fn needs_other_nodes(mode: Mode, args: Args<'_>) -> bool {
     mode == Mode::Unsharded && is_info_section_wanted(KEYSPACE, true, args)
 }
 
-/// Runs INFO inside a barrier, and returns its reply.
+/// Returns the reply to INFO, with the key counts of all databases collected from the nodes that own them.
 pub(crate) async fn run(shared: &ConnectionState, args: Args<'_>, version: Version) -> BytesMut {
     let counts = count(shared).await;
     let port = host_and_port(&shared.client.session().local).1;
@@ -38,7 +39,8 @@ pub(crate) async fn run(shared: &ConnectionState, args: Args<'_>, version: Versi
     out
 }
 
-/// Counts the keys of all unsharded databases whose owners answer within [`TIMEOUT_MS`].
+/// Collects the key count of each unsharded database (a database that is kept whole on one node). A database is left out if its node
+/// does not answer within [`TIMEOUT_MS`].
 async fn count(shared: &ConnectionState) -> UnshardedDbSizes {
     let until_ms = clock::boot_millis() + TIMEOUT_MS;
     let mut counts = UnshardedDbSizes::default();

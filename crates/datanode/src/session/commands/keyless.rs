@@ -14,7 +14,7 @@ use crate::session::connection::request::{BatchFlow, Request};
 use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
 
-/// Where in the client's requests a command stands.
+/// Whether a command was sent on its own or inside MULTI.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Placement {
     /// The command is a request of its own.
@@ -23,18 +23,20 @@ pub(super) enum Placement {
     InTransaction,
 }
 
-/// How a command without keys starts.
+/// Whether a command without keys is answered immediately or runs in a task of its own.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StartMode {
-    /// The command's function writes the final reply.
+    /// The command is answered immediately, without a separate task.
     AtOnce,
-    /// The command may wait, so it runs as a barrier.
+    /// The command may have to wait, for example for other nodes. It runs in a task of its own, and the connection starts no later
+    /// request until that task ends.
     Barrier,
-    /// The command reports on the connection's earlier requests, so its barrier starts only when they have finished.
+    /// The command, such as WAIT, reports on the connection's earlier requests. It starts in a task of its own once they have
+    /// finished, and no later request starts until that task ends.
     BarrierWhenIdle,
 }
 
-/// Starts a command without keys, or holds it until the connection's earlier requests have finished.
+/// Starts a command without keys. Returns `BatchFlow::Hold` instead if the connection's earlier requests must finish first.
 pub(crate) fn start(connection: &mut Connection, request: Request<'_>) -> BatchFlow {
     let Request { spec, args, now_micros, .. } = request;
     let shared = &connection.shared;
@@ -59,7 +61,8 @@ pub(crate) fn start(connection: &mut Connection, request: Request<'_>) -> BatchF
     BatchFlow::Continue
 }
 
-/// Decides how a command starts. It runs as a barrier, unless it is known that it has nothing to wait for.
+/// Decides whether a command without keys is answered immediately or runs in a task of its own. It gets a task unless it certainly
+/// needs nothing asynchronous, such as an answer from another node.
 fn start_mode(shared: &ConnectionState, command: NodeCommand, args: Args<'_>) -> StartMode {
     let node = &shared.node;
     let when_idle_if = |waits| if waits { StartMode::BarrierWhenIdle } else { StartMode::AtOnce };
@@ -75,7 +78,8 @@ fn start_mode(shared: &ConnectionState, command: NodeCommand, args: Args<'_>) ->
     }
 }
 
-/// Runs a command without keys inside a barrier, and returns its reply.
+/// Runs a command without keys, including steps that wait for other nodes or the disk, and returns its reply. The caller keeps the
+/// connection's later requests from starting meanwhile.
 pub(super) async fn run(
     shared: &ConnectionState,
     spec: &'static Spec,

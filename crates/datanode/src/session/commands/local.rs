@@ -16,7 +16,8 @@ use crate::reconfiguration::settings::ChangeOutcome;
 use crate::session::connection::Connection;
 use crate::session::connection::state::ConnectionState;
 
-/// Calls the function of a command without keys, which writes its reply. Returns the action that the function has deferred, if any.
+/// Calls the handler of a command without keys, which writes the reply. Handlers are synchronous, so a handler may leave asynchronous
+/// work to the caller, such as storing a setting. That work is returned.
 pub(super) fn run(
     connection: &mut Connection,
     spec: &Spec,
@@ -63,9 +64,10 @@ pub(super) fn run(
     Ok(server.deferred_action.take())
 }
 
-/// Runs a command without keys from inside a barrier, carries out its deferred action, and returns its reply. The command's
-/// function runs in the connection's loop, because it needs the session. It is run again if its change has conflicted with
-/// another change, or if its slot was busy.
+/// Runs a command without keys from a separate task, including asynchronous work such as storing a setting, and returns the reply.
+///
+/// The command's handler is called in the connection's own task, because it needs the session. It is called again after a conflict
+/// with a concurrent change of settings, or if a slow command was using the slot that it needs.
 pub(crate) async fn run_on_connection(
     shared: &ConnectionState,
     spec: &'static Spec,

@@ -33,7 +33,7 @@ pub(crate) fn start(
     subscriptions::confirm(connection, node, request, BytesMut::from("+OK\r\n"));
 }
 
-/// Refuses a command that reads keys, changes keys or publishes, if the client is a monitor.
+/// Returns an error if a client in MONITOR mode sends a command that reads keys, changes keys or publishes.
 pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
     if session.is_monitor && (spec.flags.contains(Flags::READ) || spec.has_effects()) {
         return Err(Error::Other("ERR Replica can't interact with the keyspace".to_owned()));
@@ -41,16 +41,19 @@ pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
     Ok(())
 }
 
-/// Shows the requests of one connection to the monitors.
+/// Sends the requests of one connection to the clients that run MONITOR.
 #[derive(Default)]
 pub(crate) struct MonitorFeed {
-    /// True if the current request has passed [`Self::show`]. A request that is held is dispatched again, but is shown only once.
+    /// True if [`Self::show`] has already handled the current request for MONITOR. A request that cannot start yet is dispatched again
+    /// later, and this flag keeps it from appearing twice.
     pub(crate) has_seen_request: bool,
 }
 
 impl MonitorFeed {
-    /// Shows a request that is about to be dispatched, or holds it while the monitors cannot take more. `is_shown_later` is true for a
-    /// request that is shown when its transaction has run.
+    /// Sends a request that is about to run to the MONITOR clients. Returns `BatchFlow::Hold` if the request must be dispatched again
+    /// later, for example because the pub/sub queues are full.
+    ///
+    /// If `is_shown_later` is true, nothing is sent now: the request is part of a transaction, and appears when EXEC has run.
     pub(crate) fn show(
         &mut self,
         connection: &Connection,
@@ -98,7 +101,7 @@ impl MonitorFeed {
     }
 }
 
-/// Shows one command to the monitors. It is used for EXEC, and for the commands of a transaction that run on this node.
+/// Sends one command to the MONITOR clients. It is used for EXEC, and for a transaction's commands without keys.
 pub(super) fn show_command(shared: &ConnectionState, spec: &Spec, args: Args<'_>) {
     let node = &shared.node;
     if node.pubsub.broker.has_monitors() {
@@ -107,7 +110,8 @@ pub(super) fn show_command(shared: &ConnectionState, spec: &Spec, args: Args<'_>
     }
 }
 
-/// Shows the commands that a transaction has run at the owners of its keys, and removes them from the report.
+/// Sends a transaction's commands with keys to the MONITOR clients. The nodes that ran these commands have listed them in `report`,
+/// and this call empties that list.
 pub(super) fn show_reported(shared: &ConnectionState, report: &mut CallReport) {
     let node = &shared.node;
     if let Some(nested) = report.nested.as_mut().filter(|it| !it.monitored.is_empty()) {

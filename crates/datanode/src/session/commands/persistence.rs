@@ -14,8 +14,8 @@ use crate::session::connection::state::ConnectionState;
 /// The interval at which SAVE asks the nodes whether their snapshots are complete.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Starts snapshots, waits for them, or asks for their times, as `action` says. Returns the command's reply, which is `out`
-/// except for LASTSAVE.
+/// Runs SAVE, BGSAVE, BGREWRITEAOF or LASTSAVE on all nodes, or only on this node for a client of the Redis Cluster port. Returns the
+/// prepared reply `out`. For LASTSAVE it is replaced by the oldest save time among the nodes.
 pub(crate) async fn run(
     shared: &ConnectionState,
     action: SaveAction,

@@ -21,7 +21,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 
-/// Starts one call of SCAN as a barrier.
+/// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         run(shared, command).await?.write(&mut Reply::new(out, command.head.version));
@@ -64,8 +64,8 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
     Ok(scanned)
 }
 
-/// Continues a scan at the node that owns the cursor's slot, at most up to slot `last`. Returns the reason to wait, which
-/// applies only if the cursor has not advanced.
+/// Continues a SCAN on the node that owns the cursor's slot, at most up to slot `last`, and adds the keys to `scanned`. If the cursor
+/// has not advanced, the returned value says why. Otherwise that value has no meaning.
 async fn scan_at_owner(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -103,8 +103,8 @@ async fn scan_at_owner(
     }
 }
 
-/// Continues a scan for a cluster client, which scans each node separately. The scan covers the slots of this node. It also
-/// covers the slots that this node has migrated away within the last hour, which are scanned at their new owners.
+/// Continues a SCAN for a Redis Cluster client, which scans each node separately. It covers this node's slots. So that no key is
+/// missed, it also scans slots that have left this node within the last hour, on their new nodes.
 async fn scan_for_cluster_client(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -127,8 +127,8 @@ async fn scan_for_cluster_client(
     Ok(WaitReason::Unavailable)
 }
 
-/// Returns the last slot of the run of recently migrated slots that begins at `first`. Returns `None` if this node has not
-/// recently migrated `first` away.
+/// Returns the end of the range of consecutive slots, starting at `first`, that have recently migrated away from this node. Returns
+/// `None` if `first` is not such a slot.
 fn end_of_migrated(node: &Node, first: Slot) -> Option<Slot> {
     let now_ms = clock::boot_millis();
     let slots = (first.get()..).map_while(Slot::new);

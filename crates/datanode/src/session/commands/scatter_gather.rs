@@ -20,18 +20,20 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::state::stall::Stall;
 use crate::util::time_slice::TimeSlice;
 
-/// While a long reply is written, the task checks after this many items whether it should send a part or yield.
+/// While a long reply such as that of KEYS is written, the task checks after this many items whether it should send what it has so
+/// far, or yield to other tasks.
 const ITEMS_PER_STEP: usize = 1024;
 
-/// The progress of a command on all slots: the slots that are still to do, and the combined result of the others.
+/// The progress of a command that runs on all slots, such as DBSIZE: the remaining slots, and the combined result of the finished
+/// slots.
 struct GatherProgress {
     todo: SlotSet,
     total: PartialResult,
-    /// Why the command had to wait for a slot of this node in the latest round.
+    /// Why one of this node's own slots was unavailable in the command's latest attempt, if any was.
     stall: Option<Stall>,
 }
 
-/// Starts a command on all slots as a barrier.
+/// Starts a task that runs a command such as DBSIZE or KEYS on all slots. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let gather = run(shared, command).await?;
@@ -106,8 +108,8 @@ fn slots_of(head: &RequestHead) -> SlotSet {
     }
 }
 
-/// Runs the command at the owners of the remaining slots, and removes the slots on which it has run from `rounds`. Returns false
-/// if an owner could not be reached.
+/// Makes one attempt to run a command such as DBSIZE on the slots in `rounds.todo`, on the nodes that own them. Removes the finished
+/// slots from that set. Returns false if a slot has no owner, or its owner could not be reached.
 async fn round(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -145,8 +147,8 @@ async fn round(
     failure.map_or(Ok(all_in_reach), Err)
 }
 
-/// Adds the results that another node has returned to the total. It fails if they cover a slot that the node was not asked
-/// about, or that is already done.
+/// Adds another node's results for a command such as DBSIZE to `rounds.total`, and marks their slots as done. Fails if a result covers
+/// a slot that is not in `asked`, or that is already done.
 fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) -> Result<(), Error> {
     for GatherPart { done, result } in parts {
         if !done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)) {
@@ -158,8 +160,8 @@ fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) ->
     Ok(())
 }
 
-/// Runs the command on those of `slots` that this node owns. Returns the slots on which it could not run because they are frozen
-/// or in doubt.
+/// Runs a command such as DBSIZE on those of `slots` that this node owns, and adds the results to `rounds`. Returns this node's slots
+/// that were temporarily unavailable, for example in the last step of a migration.
 async fn gather(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -191,8 +193,8 @@ fn unfinished(head: &RequestHead, slots: usize) -> Error {
     }
 }
 
-/// Returns the error for a command that has failed with `error` on some slots. A refusal of a write becomes `-INDETERMINATE`,
-/// because the write may have run on other slots.
+/// Returns the client's error for a command such as FLUSHALL that has failed with `error` on some slots. If a write was refused, the
+/// error becomes `-INDETERMINATE`, because the write may have run on other slots.
 fn partial_failure(head: &RequestHead, error: Error) -> Error {
     let obstacle = match &*error.code() {
         "BUSY" if head.spec.is_write() => "is busy running a script",

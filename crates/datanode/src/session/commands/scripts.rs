@@ -17,12 +17,14 @@ use crate::session::connection::state::ConnectionState;
 use crate::state::slots::busy::KillScope;
 use crate::util::notify::Cancellation;
 
-/// The interval at which SCRIPT KILL asks again about scripts that do not count as busy yet, in milliseconds.
+/// As in Redis, SCRIPT KILL waits until a running script has ended or has exceeded `busy-reply-threshold`. Meanwhile it polls the
+/// nodes at this interval, in milliseconds.
 const KILL_POLL_MS: u64 = 10;
 /// SCRIPT LOAD compiles a script of up to this many bytes on the worker thread, and a longer one on a background thread.
 const WORKER_TEXT_BYTES_MAX: usize = 8 * 1024;
 
-/// Keeps the script that a request runs in this node's cache, so that the owner of the script's keys can fetch it from here.
+/// Adds the script of an EVAL to this node's script cache, or marks that of an EVALSHA as recently used. The request may run on
+/// another node, which can then fetch the script from this cache.
 pub(crate) fn cache(node: &Node, request: Request<'_>) {
     match ScriptSource::of(request.spec, request.args) {
         // A text that is no script gets its error where it runs.
@@ -32,7 +34,8 @@ pub(crate) fn cache(node: &Node, request: Request<'_>) {
     }
 }
 
-/// Runs SCRIPT KILL or FUNCTION KILL on all nodes. While a script runs that does not count as busy yet, the nodes are asked again.
+/// Runs SCRIPT KILL or FUNCTION KILL on all nodes. If a running script has not exceeded `busy-reply-threshold` yet, this waits until
+/// the script does so or ends.
 pub(super) async fn kill(shared: &ConnectionState, scope: KillScope) -> Result<BytesMut, Error> {
     let sent_ms = clock::boot_millis();
     loop {
@@ -53,7 +56,7 @@ pub(super) async fn kill(shared: &ConnectionState, scope: KillScope) -> Result<B
     Ok(out)
 }
 
-/// Runs SCRIPT EXISTS, after it has fetched from the other nodes those scripts that this node does not have.
+/// Runs SCRIPT EXISTS. Scripts that are missing from this node's cache are first fetched from the other nodes.
 pub(super) async fn exists(
     shared: &ConnectionState,
     spec: &'static Spec,

@@ -11,13 +11,13 @@ use crate::peer::requests::AppliedVersion;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 use crate::session::connection::state::ConnectionState;
 
-/// The interval at which a node is asked whether it has applied a change.
+/// The interval at which this node asks another node whether it has applied a change of the cluster's settings.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// The time that a node has to answer whether it has applied a change, in milliseconds.
+/// How long another node may take to report whether it has applied a change of the cluster's settings, in milliseconds.
 const ROUND_MS: u64 = 500;
 
-/// Asks the NameNode to store a change. For users, functions, a pause and the fsync policy it also waits until every member has
-/// applied the change, because the client's next request may rely on the change at any node.
+/// Asks the cluster's coordinator (the NameNode) to store a change of settings. For ACL users, functions, CLIENT PAUSE and the fsync
+/// policy, it also waits until every node has applied the change. The client's next request may rely on it at any node.
 pub(crate) async fn change(
     shared: &ConnectionState,
     change: ConfigChange,
@@ -32,8 +32,8 @@ pub(crate) async fn change(
     Ok(outcome)
 }
 
-/// Waits until every member has applied the settings that this node has. If `is_pause` is true, it also waits until the writes
-/// that each member started before the pause have finished.
+/// Waits until every node of the cluster has applied the settings that this node has. If `is_pause` is true, it also waits until the
+/// writes that began before CLIENT PAUSE have finished on every node.
 async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), Error> {
     let view = shared.node.topology.view();
     let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
@@ -55,7 +55,8 @@ async fn await_members(shared: &ConnectionState, is_pause: bool) -> Result<(), E
     Ok(())
 }
 
-/// Returns the topology version whose settings a member has applied, or `None` if the member does not answer in time.
+/// Asks the node `member` which version of the cluster's settings it has applied. Settings are published with the topology, so this is
+/// a topology version. Returns `None` if `member` does not answer in time.
 async fn applied_version(
     shared: &ConnectionState,
     member: &MemberInfo,

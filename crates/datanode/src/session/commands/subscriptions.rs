@@ -18,7 +18,7 @@ use crate::session::connection::request::{BatchFlow, Request};
 use crate::state::clients::Client;
 use crate::util::time_slice::TimeSlice;
 
-/// When a connection ends many subscriptions, it removes this many at a time. The worker's other clients are served in between.
+/// When a client with many subscriptions leaves, this many are removed at a time. The thread serves its other clients in between.
 const ENDED_AT_ONCE: usize = 128;
 
 /// The channels to which a connection has subscribed, and the mailbox in which their messages arrive.
@@ -29,7 +29,8 @@ struct Subscriptions {
     counts: [u32; 3],
     /// The memory that the channel names take here and in the node's table of channels, in bytes.
     names_bytes: usize,
-    /// True if the next request, which unsubscribes, has already waited for the messages that were published before it.
+    /// True if the pending UNSUBSCRIBE has already waited for the messages that were in flight from other nodes, and so need not wait
+    /// again.
     has_caught_up: bool,
 }
 
@@ -45,8 +46,8 @@ impl Subscriptions {
         })
     }
 
-    /// Returns the number of subscriptions that a confirmation shows. As in Redis, sharded channels are counted apart from the
-    /// others.
+    /// Returns the subscription count for a reply to SUBSCRIBE, UNSUBSCRIBE or their variants. As in Redis, sharded channels are
+    /// counted separately from other channels and patterns.
     fn count(&self, kind: ChannelKind) -> usize {
         let [channels, patterns, sharded] = self.counts;
         let count = match kind {
@@ -57,7 +58,7 @@ impl Subscriptions {
         count as usize
     }
 
-    /// Returns the numbers of subscriptions in the form in which CLIENT LIST shows them.
+    /// Returns the fields `sub`, `psub` and `ssub` of CLIENT LIST, each capped at `u16::MAX`.
     fn shown_counts(&self) -> [u16; 3] {
         self.counts.map(|count| u16::try_from(count).unwrap_or(u16::MAX))
     }
@@ -100,7 +101,7 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscriber {
-    /// Returns whether the client has a subscription, or is a monitor.
+    /// Returns whether the client has a subscription or has sent MONITOR.
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.subscriptions.is_some()
@@ -116,8 +117,8 @@ impl Subscriber {
         shared.node.pubsub.broker.subscribe(ChannelKind::Monitor, channel, &subscriptions.mailbox);
     }
 
-    /// Runs a pub/sub command, or holds it if it has to wait. The caller ensures that all earlier requests of the connection
-    /// have finished.
+    /// Runs a pub/sub command. Returns `BatchFlow::Hold` if the command cannot start yet and must be dispatched again later. The
+    /// caller ensures that all earlier requests of the connection have finished.
     pub(crate) fn run(
         &mut self,
         connection: &mut Connection,
@@ -146,8 +147,8 @@ impl Subscriber {
         BatchFlow::Continue
     }
 
-    /// Returns whether a pub/sub command has to wait, and if so starts a barrier that lasts as long. PUBLISH waits for room in
-    /// the broker, and UNSUBSCRIBE waits for messages that are on their way from other nodes.
+    /// Returns whether a pub/sub command has to wait, and if so pauses the connection's requests until the command can run. PUBLISH
+    /// waits while the message queues to other nodes are full. UNSUBSCRIBE waits for messages that are in flight from other nodes.
     fn has_to_wait(&mut self, connection: &Connection, command: PubSub) -> bool {
         let channels = &connection.shared.node.pubsub.broker;
         match (command, &mut self.subscriptions) {
@@ -239,7 +240,7 @@ impl Subscriber {
         })
     }
 
-    /// Returns whether messages are waiting for this connection, and its output has room for them.
+    /// Returns whether pub/sub messages are waiting to be sent to this client, and the connection's output buffer has room for them.
     pub(crate) fn has_messages(&self, connection: &Connection) -> bool {
         self.subscriptions.as_ref().is_some_and(|subscriptions| subscriptions.mailbox.bytes() > 0)
             && connection.has_room_for_replies()
@@ -250,7 +251,7 @@ impl Subscriber {
         self.subscriptions.as_ref().map_or(0, |it| it.names_bytes + it.mailbox.bytes())
     }
 
-    /// Moves waiting messages from the mailbox to the connection's replies.
+    /// Moves the pub/sub messages that have arrived for this client to the connection's output, if the output has room.
     pub(crate) fn take_messages(&mut self, connection: &mut Connection) {
         if self.has_messages(connection)
             && let Some(subscriptions) = &self.subscriptions
@@ -267,8 +268,8 @@ impl Subscriber {
         }
     }
 
-    /// Ends all subscriptions, so that the client gets no further message. If there are many, a background task removes them
-    /// from the broker in steps.
+    /// Ends all subscriptions, so that the client gets no further message. If there are many, a background task removes them from this
+    /// node's table of channels in steps.
     pub(crate) fn end(&mut self, connection: &mut Connection) {
         let Some(mut subscriptions) = self.subscriptions.take() else { return };
         connection.session.subscriptions = [0; 3];
@@ -300,7 +301,8 @@ pub(crate) fn check(session: &Session, spec: &Spec) -> Result<(), Error> {
     )))
 }
 
-/// Sends the reply to a change of subscriptions, as soon as the other nodes know of the change.
+/// Sends `confirmation` as the reply to SUBSCRIBE, UNSUBSCRIBE or MONITOR, once all other nodes know the client's new subscriptions. A
+/// subscriber then misses no message that is published on any node after this reply.
 pub(super) fn confirm(
     connection: &mut Connection,
     node: &Node,
@@ -322,8 +324,8 @@ pub(super) fn confirm(
     }
 }
 
-/// Returns whether a script or a transaction has to wait because it may publish on another node. If so, it starts a barrier that
-/// lasts until the client's earlier messages have reached the other nodes. This keeps the client's messages in order.
+/// Returns whether a request is a script or EXEC that may run on another node, where its messages could overtake those that the client
+/// has published here. If so, pauses the connection's requests until the earlier messages have reached the other nodes.
 #[cold]
 pub(crate) fn waits_for_messages(
     connection: &Connection,

@@ -23,41 +23,47 @@ use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::request::{BatchFlow, Request};
 use crate::state::stats::ReadKeys;
 
-/// At most this many keys of one command are tracked. After a read of more keys, the client's whole cache is invalidated
+/// CLIENT TRACKING remembers at most this many keys of one command. After a read of more keys, the client's whole cache is invalidated
 /// instead.
 const KEYS_MAX: usize = 65_536;
-/// If invalidations have waited this long behind a reply that is not ready, a copy of them is sent ahead of that reply.
+/// How long CLIENT TRACKING invalidations may be queued behind an unfinished reply. After this time a copy of them is sent ahead of
+/// that reply, so that the client stops using stale cached values.
 const DELAY_MAX: Duration = Duration::from_millis(100);
-/// The connection's next request is held while its [`DeferredReads`] take more than this many bytes.
+/// A connection with CLIENT TRACKING REDIRECT starts no further request while its [`DeferredReads`] (keys that were read but are not
+/// tracked yet) take more than this many bytes.
 const DEFERRED_BYTES_MAX: usize = 256 * 1024;
 
-/// The reads of a client with REDIRECT whose replies have not been sent yet, oldest first.
+/// The reads of a client with CLIENT TRACKING REDIRECT whose replies have not been sent yet, oldest first. Their keys are tracked only
+/// after the reply, so that an invalidation on the other connection cannot overtake it.
 #[derive(Default)]
 struct DeferredReads {
     reads: VecDeque<DeferredRead>,
     bytes: usize,
 }
 
-/// The keys of one read that are tracked once its reply is sent.
+/// The keys that one request has read under CLIENT TRACKING REDIRECT. They are tracked only after the reply has been sent, so that an
+/// invalidation on the other connection cannot overtake the reply.
 pub(crate) struct DeferredRead {
     keys: ReadKeys,
-    /// The position in the node's history of changed keys just before the read. Changes after this position invalidate the read.
+    /// The position that this node's log of changed keys had reached just before the read. If a key of the read appears later in that
+    /// log, the key is invalidated as soon as its tracking begins.
     position: u64,
-    /// The last reply that was not ready when the read had been dispatched. The read's reply has left the queue once this reply
-    /// has.
+    /// The connection's newest unfinished reply just after the read was started, or `None` if all replies were ready. Once that reply
+    /// has left the reply queue, the read's own reply has left it too.
     last_missing: Option<ReplyIndex>,
 }
 
-/// The tracking state of one connection that only its loop uses.
+/// The CLIENT TRACKING state of one connection. It registers the keys that the client reads, so that the client is told when they
+/// change.
 #[derive(Default)]
 pub(crate) struct ReadTracker {
-    /// The reads that are tracked once their replies are sent. Only a client with REDIRECT has any.
+    /// The reads whose keys will be tracked once their replies have been sent. Only a client with CLIENT TRACKING REDIRECT has any.
     deferred: Option<Box<DeferredReads>>,
 }
 
 impl ReadTracker {
-    /// Tracks the keys of a request that is about to be dispatched, or holds the request. With REDIRECT the keys are stored in
-    /// `deferred` instead, which the caller passes on to [`Self::after_request`].
+    /// Registers the keys that a request will read for CLIENT TRACKING. With REDIRECT it stores them in `deferred` instead, for the
+    /// caller to pass to [`Self::after_request`]. Returns `BatchFlow::Hold` if the request must wait for earlier requests.
     pub(crate) fn before_request(
         &self,
         connection: &Connection,
@@ -72,7 +78,8 @@ impl ReadTracker {
         track_reads(connection, queue, node, request, deferred)
     }
 
-    /// Remembers the deferred read of a request that was dispatched, and sends the invalidations that have arrived meanwhile.
+    /// Does the CLIENT TRACKING work after a request has started: keeps the keys in `deferred` until the request's reply has been
+    /// sent, and sends the invalidations that have arrived meanwhile.
     pub(crate) fn after_request(
         &mut self,
         connection: &mut Connection,
@@ -91,7 +98,8 @@ impl ReadTracker {
         }
     }
 
-    /// Tracks the deferred reads whose replies have left the reply queue.
+    /// Begins to track the keys of those reads whose replies have now been sent. Only CLIENT TRACKING REDIRECT postpones tracking like
+    /// this.
     #[inline]
     pub(crate) fn after_write(&mut self, connection: &Connection) {
         if self.deferred.is_some() {
@@ -114,7 +122,7 @@ impl ReadTracker {
         self.deferred.take_if(|all| all.reads.is_empty());
     }
 
-    /// Returns the memory that the deferred reads use, in bytes.
+    /// Returns the memory of the keys that were read but are not tracked yet because their replies are unsent, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.deferred.as_ref().map_or(0, |it| it.bytes)
     }
@@ -130,7 +138,8 @@ pub(crate) fn reset_caching_flag(
         && (is_in_transaction || spec.is_some_and(|it| it.flags.contains(Flags::KEEPS_CACHING)));
 }
 
-/// Tells the node's broker and the registry of clients about the tracking options in the connection's session.
+/// Applies the connection's CLIENT TRACKING options: passes them to this node's pub/sub broker, which delivers the invalidations, and
+/// to the registry of clients.
 pub(crate) fn apply_options(connection: &Connection) {
     let node = &connection.shared.node;
     let id = connection.session.id;
@@ -151,8 +160,8 @@ pub(crate) fn apply_options(connection: &Connection) {
     connection.shared.tracker_id.set(if options.is_some() { id } else { 0 });
 }
 
-/// Tracks the keys of a request that is about to run. With REDIRECT it adds them to `deferred` instead. A request that is held
-/// passes through here again, which is harmless.
+/// Registers the keys that a request will read for CLIENT TRACKING. With REDIRECT it adds them to `deferred` instead. Returns
+/// `BatchFlow::Hold` if the request must wait for earlier requests. Calling it again for the same request is harmless.
 fn track_reads(
     connection: &Connection,
     queue: Option<&TransactionQueue>,
@@ -207,7 +216,7 @@ fn track_reads(
     BatchFlow::Continue
 }
 
-/// Returns whether invalidations are waiting for this client, and can be sent now.
+/// Returns whether CLIENT TRACKING invalidations are waiting for this client, and can be sent now.
 #[inline]
 pub(crate) fn has_invalidations(connection: &Connection) -> bool {
     // Replies that pile up behind a missing one must not hold them back.
@@ -215,7 +224,7 @@ pub(crate) fn has_invalidations(connection: &Connection) -> bool {
         && (connection.has_room_for_replies() || connection.socket.unsent_bytes() == 0)
 }
 
-/// Moves the invalidations that are waiting for this client to the connection's replies.
+/// Moves the CLIENT TRACKING invalidations that are waiting for this client to the connection's output.
 #[cold]
 pub(crate) fn take_invalidations(connection: &mut Connection) {
     let inbox = connection.shared.node.pubsub.broker.take_invalidations(connection.session.id);

@@ -30,11 +30,11 @@ use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split, start};
 use crate::state::stats::CallReport;
 
-/// The queued commands of a transaction may take at most this many bytes, because they have to fit into one frame between nodes.
-/// They also count towards `maxmemory-clients`.
+/// The queued commands of a transaction may take at most this many bytes, because they may have to be forwarded to another node in one
+/// message. They also count towards `maxmemory-clients`.
 const BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Once the replies to a transaction's commands without keys take this many bytes, its remaining commands without keys are
-/// refused.
+/// The most bytes of replies that keyless commands, such as INFO, may produce in one transaction. Beyond this limit, the transaction's
+/// remaining keyless commands get an error instead of running.
 const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Returns whether a command runs immediately even after MULTI, instead of being queued. This is true of RESET and QUIT.
@@ -62,7 +62,8 @@ impl TransactionState {
         self.queue.is_some()
     }
 
-    /// Returns whether a command belongs to the run of the open transaction: it is queued for it, or it is the EXEC that starts it.
+    /// Returns whether a command runs as a part of the open transaction. This is true of a command that gets queued, and of EXEC
+    /// unless the transaction has already failed. Returns false outside MULTI.
     pub(crate) fn includes(&self, spec: &Spec) -> bool {
         self.queue.as_ref().is_some_and(|queue| match spec.run {
             Run::Transaction(Transaction::Exec) => !queue.is_aborted,
@@ -71,7 +72,8 @@ impl TransactionState {
         })
     }
 
-    /// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH. `is_monitored` is true if the node had monitors when the request arrived.
+    /// Runs MULTI, EXEC, DISCARD, WATCH or UNWATCH. `is_monitored` is true if some client was running MONITOR when the request
+    /// arrived.
     pub(crate) fn run(
         &mut self,
         connection: &mut Connection,
@@ -188,8 +190,8 @@ impl TransactionState {
         connection.reply(|reply| reply.simple("QUEUED"));
     }
 
-    /// Returns whether EXEC has to run as a barrier, after all earlier requests of the connection. Otherwise it is pipelined
-    /// like any command with keys.
+    /// Returns whether EXEC has to run alone: after the connection's earlier requests have finished, and before later ones start.
+    /// Otherwise it is pipelined like any command with keys.
     fn is_exec_exclusive(&self, connection: &Connection, is_monitored: bool) -> bool {
         // For the monitors, EXEC itself has to be shown after its commands.
         is_monitored
@@ -303,7 +305,8 @@ async fn finish(
     }
 }
 
-/// Runs the request of a transaction at the owners of its keys. Returns one reply for each part of the request.
+/// Runs a transaction's commands with keys on the nodes that own those keys. `args` packs these commands and the watched keys into one
+/// internal request. Returns their replies in order, or `Aborted` if a watched key has changed.
 async fn run_at_owners(
     shared: &Rc<ConnectionState>,
     head: RequestHead,

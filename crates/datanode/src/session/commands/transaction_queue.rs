@@ -20,15 +20,16 @@ use crate::peer::wire::parse_request;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 
-/// Each script of a transaction carries a copy of the user's permissions. All copies together may take at most this many bytes.
+/// The most bytes of ACL rules that may be attached to the scripts of one transaction. Each script carries its own copy of the user's
+/// rules, so that the node that runs the script can enforce them.
 const PERMISSIONS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
-/// A command without keys is routed with a copy of the transaction's first key, if that key has at most this many bytes.
-/// Otherwise a short key in the same slot is used.
+/// Inside a transaction, a keyless command such as PUBLISH is routed by a copy of the transaction's first key. If that key is longer
+/// than this many bytes, a short key in the same slot is used instead, to save memory.
 const ROUTING_KEY_BYTES_MAX: usize = 256;
 
-/// The request of a transaction starts with at most this capacity, in bytes. It grows while the queue is freed, so that a large
-/// transaction is not in memory twice.
+/// EXEC packs the queued commands into one buffer, whose initial capacity is at most this many bytes. The buffer grows while the queue
+/// is freed, so that a large transaction is never in memory twice.
 const FIRST_BYTES_MAX: usize = 4096;
 
 pub(super) static PARTS: Spec = EXEC_PARTS;
@@ -58,12 +59,12 @@ pub(super) enum QueuedCommand {
     /// A command that runs while the transaction's slots are locked. Its `key` determines its slot. A command without a key,
     /// such as PUBLISH, runs on the same node as the transaction's first key.
     Keys { key: Option<Vec<u8>>, request: Vec<u8> },
-    /// A command such as MGET whose keys are in several slots. It is queued as one part for each slot.
+    /// A command such as MGET whose keys are in several slots. It is queued as one smaller command per slot.
     Split(SplitCommand),
-    /// A command that this node answers after the commands with keys have run. It is a command without keys, UNWATCH, or an
-    /// EVALSHA whose script is flushed earlier in the transaction.
+    /// A command that the client's own node answers, after the transaction's commands with keys have run. It is a command without
+    /// keys, UNWATCH, or an EVALSHA whose script an earlier SCRIPT FLUSH in the transaction removes.
     Session(&'static Spec, OwnedArgs),
-    /// A command that the user may no longer run. It is answered with this error.
+    /// A command that an ACL change has forbidden since it was queued. It is answered with this error.
     Denied(Box<Error>),
 }
 
@@ -81,15 +82,16 @@ impl QueuedCommand {
 }
 
 impl TransactionQueue {
-    /// Returns whether all queued commands run at the owners of their keys. The owners' reply is then the reply to EXEC, and
-    /// nothing is left to do on this node.
+    /// Returns whether the whole transaction runs on the nodes that own its keys. Their reply is then the reply to EXEC, and the
+    /// client's own node has nothing to do afterwards.
     pub(super) fn is_keys_only(&self) -> bool {
         !self.commands.is_empty()
             && self.new_scripts.is_empty()
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
     }
 
-    /// Calls `visit` for each queued command, in order. For a command that was split, it is called once for each part.
+    /// Calls `visit` for each queued command, in order. If a multi-key command was split by slot, `visit` is called once for each
+    /// part.
     pub(crate) fn for_each_command(&self, mut visit: impl FnMut(&Spec, Args<'_>)) {
         let mut visit = |args: Option<OwnedArgs>| {
             if let Some(args) = args
@@ -117,8 +119,8 @@ impl TransactionQueue {
         is_found
     }
 
-    /// Converts a scripting command to the form in which it is queued. The script caches do not change before EXEC, so an
-    /// EVALSHA that depends on an earlier command of the transaction is resolved here.
+    /// Prepares a scripting command for the transaction's queue. The script cache does not change before EXEC, so an EVALSHA of a
+    /// script that the same transaction loads is rewritten to EVAL.
     pub(super) fn queued_script(
         &mut self,
         shared: &ConnectionState,
@@ -166,8 +168,7 @@ impl TransactionQueue {
         queued(request, shared.mode)
     }
 
-    /// Checks the queued commands against the user's current permissions, and replaces those that are now denied by their
-    /// errors.
+    /// Checks the queued commands against the user's current ACL permissions. A command that is now denied is replaced by its error.
     pub(super) fn recheck(&mut self, node: &Node, session: &Session) {
         let denial_of = |request: &[u8]| {
             let args = parse_request(request)?;
@@ -191,9 +192,10 @@ impl TransactionQueue {
         }
     }
 
-    /// Adds the user's permissions to each queued script, so that the node that runs the script can enforce them. A request that
-    /// cannot be parsed is skipped, here and in [`Self::recheck`]. That is safe, because the node that would run it parses it
-    /// with stricter limits.
+    /// Attaches the user's ACL permissions to each queued script, so that the node that runs the script can enforce them.
+    ///
+    /// A queued request that cannot be parsed is skipped, here and in [`Self::recheck`]. It cannot run unchecked, because the node
+    /// that would run it parses with stricter limits and rejects it too.
     pub(super) fn add_permissions(&mut self, session: &Session) -> Result<(), Error> {
         let mut added_bytes = 0;
         for queued in &mut self.commands {
@@ -216,8 +218,8 @@ impl TransactionQueue {
         Ok(())
     }
 
-    /// Builds the single request that the owners of the keys run, from the watched keys and the queued commands with keys. The
-    /// requests of those commands are moved out of the queue.
+    /// Packs the watched keys and the queued commands with keys into one internal request, which EXEC sends to the nodes that own the
+    /// keys. The encoded commands are moved out of the queue.
     pub(super) fn take_request(&mut self, node: &Node, watched: &[WatchRegistration]) -> OwnedArgs {
         let keys = self.commands.iter().filter_map(|queued| match queued {
             QueuedCommand::Keys { key, .. } => key.as_ref(),
@@ -264,8 +266,9 @@ impl TransactionQueue {
     }
 }
 
-/// Returns a short key with which commands without keys are routed. The key is in `slot`, or without one in a slot of this node.
-/// If this node owns so few slots that no such key is found quickly, the key is empty.
+/// Returns a short dummy key that hashes to `slot`. A transaction uses it to route keyless commands such as PUBLISH.
+///
+/// If `slot` is `None`, the key hashes to any slot of this node, or is empty if a short search finds no such key.
 fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
     let view = node.topology.view();
     let me = node.topology.me();
@@ -277,7 +280,7 @@ fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
     key.map(Vec::from).unwrap_or_default()
 }
 
-/// Converts a request to the form in which it is queued until EXEC. It fails for a command that cannot be part of a transaction.
+/// Prepares a request for the transaction's queue, where it stays until EXEC. Fails if the command is not allowed in a transaction.
 pub(super) fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
     let Request { spec, args, db, .. } = request;
     check_in_transaction(spec)?;

@@ -13,22 +13,24 @@ use crate::session::connection::request::Request;
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 
-/// A queued command that was split into one part per slot.
+/// A multi-key command inside MULTI, such as MGET, that was split into one smaller command (a part) per slot.
 pub(crate) struct SplitCommand {
-    /// For each part, its first key and its encoded request.
+    /// One smaller command for each slot, as a pair of its first key and its encoded request.
     pub(crate) requests: Vec<(Vec<u8>, Vec<u8>)>,
     pub(crate) replies: PartReplies,
 }
 
-/// The information that is needed to merge the replies to the parts of a split command.
+/// The information needed to rebuild the reply to a command such as MGET, after the command was split into one smaller command per
+/// slot.
 pub(crate) struct PartReplies {
     spec: &'static Spec,
-    /// For each part, the indices that its keys have among the keys of the whole command.
+    /// For each per-slot part of the command, the positions of the part's keys in the key list of the original command.
     keys: Vec<Vec<usize>>,
 }
 
 impl SplitCommand {
-    /// Splits a command by slot. Returns `None` if the command requires all of its keys to be in one slot.
+    /// Splits a multi-key command such as MGET into one smaller command per slot. Returns `None` if the command needs all of its keys
+    /// in one slot.
     pub(crate) fn of(request: Request<'_>) -> Option<Self> {
         let Request { spec, args, db, version, .. } = request;
         let Run::Split { .. } = spec.run else { return None };
@@ -46,7 +48,7 @@ impl SplitCommand {
         Some(Self { requests, replies: PartReplies { spec, keys } })
     }
 
-    /// Returns the memory that the parts take, in bytes.
+    /// Returns the memory that the per-slot parts of the command take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         let keys = self.replies.keys.iter().map(|keys| size_of_val(keys) + size_of_val(&keys[..]));
         let requests = self.requests.iter();
@@ -56,7 +58,8 @@ impl SplitCommand {
 }
 
 impl PartReplies {
-    /// Takes one reply for each part from `replies`, and writes the merged reply to the whole command.
+    /// Takes the reply to each per-slot part of the command from `replies`, and writes them merged as the reply to the original
+    /// command.
     pub(crate) fn merge(&self, replies: &mut impl Iterator<Item = Vec<u8>>, reply: &mut Reply<'_>) {
         let count = self.keys.iter().map(Vec::len).sum();
         let mut merged = MergedReply::new(&self.spec.run, 0..count);

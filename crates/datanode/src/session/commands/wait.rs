@@ -12,15 +12,17 @@ use crate::session::connection::unconfirmed_writes::WriteTracker;
 use crate::util::notify;
 use crate::util::parse::number;
 
-/// An owner waits at most this many milliseconds for all of its replicas. It then answers with the number that have acknowledged
-/// so far.
+/// In one polling round of WAIT or WAITAOF, the node that owns a slot waits at most this many milliseconds for its replicas. It then
+/// reports how many of them have acknowledged the writes.
 const ROUND_MS_MAX: u64 = 100;
-/// After an owner has stopped waiting for its replicas, its answer may take this many milliseconds to arrive.
+/// The milliseconds that WAIT and WAITAOF allow for another node's count of replicas to arrive, on top of the time that the other node
+/// may spend waiting for those replicas.
 const ANSWER_MS_MAX: u64 = 350;
-/// The delay before the owners are asked again, in milliseconds.
+/// The delay before WAIT or WAITAOF counts again after too few nodes had the client's writes, in milliseconds.
 const PAUSE_MS: u64 = 10;
 
-/// Runs WAIT inside a barrier, and returns its reply. The caller has checked the arguments.
+/// Runs WAIT: waits until enough replicas have the connection's writes or the timeout passes, and returns the reply. The caller has
+/// checked the arguments.
 pub(super) async fn for_replicas(
     shared: &ConnectionState,
     args: Args<'_>,
@@ -45,8 +47,8 @@ pub(super) async fn for_replicas(
     out
 }
 
-/// Runs WAITAOF inside a barrier, and returns its reply. The caller has checked the arguments, and that this node has a data
-/// directory.
+/// Runs WAITAOF: waits until enough nodes have synced the connection's writes to disk or the timeout passes, and returns the reply.
+/// The caller has checked the arguments, and that this node has a data directory.
 pub(super) async fn for_disks(
     shared: &ConnectionState,
     args: Args<'_>,
@@ -69,16 +71,16 @@ pub(super) async fn for_disks(
     out
 }
 
-/// How many nodes have all writes of a connection. With several slots, it is the lowest count of any slot.
+/// The numbers that WAIT and WAITAOF report: how many nodes have all writes of a connection. If the writes went to several slots, each
+/// number is the minimum over those slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct CopyCounts {
-    /// This is 1 if the owners have synced the writes to disk, and 0 otherwise.
+    /// 1 if all nodes that own the written slots have synced the writes to disk, and 0 otherwise.
     owners: u64,
     replicas: u64,
 }
 
-/// Converts a timeout argument in milliseconds to a deadline in boot milliseconds. A timeout of 0 means that there is no
-/// deadline.
+/// Converts a timeout argument in milliseconds to a deadline in milliseconds since boot. A timeout of 0 gives `u64::MAX`: no deadline.
 fn deadline_of(timeout: &[u8]) -> u64 {
     match number(timeout).unwrap_or(0) {
         0 => u64::MAX,
@@ -86,8 +88,8 @@ fn deadline_of(timeout: &[u8]) -> u64 {
     }
 }
 
-/// Calls `count` for the slots of the writes in `tracker`, until the counts reach `wanted` or the deadline passes. Returns the
-/// last counts, or zeros if a failover may have lost the writes.
+/// Polls `count` until `wanted` nodes have the connection's writes, or the deadline passes. `tracker` lists the slots that the
+/// connection has written to. Returns the last counts, or zeros if a failover may have lost the writes.
 async fn wait(
     shared: &ConnectionState,
     tracker: &WriteTracker,
@@ -124,7 +126,7 @@ async fn wait(
     }
 }
 
-/// Asks every node that has a copy of one of the slots to sync its log, and counts the copies that are synced.
+/// Asks the owners and the replicas of `slots` to fsync their logs, and returns the counts for the reply to WAITAOF.
 async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) -> CopyCounts {
     let node = &shared.node;
     let now_ms = clock::boot_millis();
@@ -156,8 +158,8 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
     }
 }
 
-/// Returns how many replicas have all writes so far, in the slot that has the fewest. The slots of an owner that does not answer
-/// count as 0.
+/// Asks the owners of `slots` how many replicas have acknowledged all writes so far, and returns the minimum over the slots. Returns 0
+/// if an owner does not answer.
 async fn count_replicas(shared: &ConnectionState, slots: &SlotSet, budget_ms: u64) -> u64 {
     let deadline = clock::boot_millis() + budget_ms + ANSWER_MS_MAX;
     let request_for = |slots| CountReplicas { slots, budget_ms };

@@ -23,25 +23,26 @@ use crate::session::routing::{chunked, split};
 use crate::state::stats;
 use crate::util::time_slice::TimeSlice;
 
-/// The estimated memory that a watched key takes in addition to its name, on this node and at its owner, in bytes.
+/// The estimated bytes that WATCH takes per key besides the key's name, on this node and on the key's node together.
 const OVERHEAD_BYTES: usize = 256;
-/// The delay before a failed request to remove watchers is sent again.
+/// The delay before this node retries a failed request that tells the keys' nodes to stop watching them.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// A watcher for one key. It may still be registered at the key's owner.
+/// One key of a WATCH, with the token that identifies this WATCH on the node that owns the key. That node drops the token when the key
+/// changes.
 pub(crate) struct WatchRegistration {
     pub(crate) db: Db,
     pub(crate) key: Vec<u8>,
     pub(crate) watcher: WatchToken,
 }
 
-/// Returns a new watcher that differs from all other watchers in the cluster.
+/// Returns a new token that identifies one WATCH in the whole cluster.
 pub(crate) fn new_watcher(node: &Node) -> WatchToken {
     WatchToken { node: node.topology.me().inc.0 as u64, number: random::u64(), is_strict: false }
 }
 
-/// Starts WATCH as a barrier. On a cluster port the keys have to be on this node, and on the other ports they may be on any
-/// node.
+/// Starts a task that runs WATCH. The connection's later requests wait until the task ends. The keys may be on any node, except that a
+/// client of the Redis Cluster port may watch only keys of this node.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let head = command.head;
@@ -58,7 +59,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Registers watchers at the owners of `keys`, and adds the keys to those that the connection watches.
+/// Asks the nodes that own `keys` to watch them for changes, and adds the keys to the connection's watched keys.
 async fn watch(
     shared: &Rc<ConnectionState>,
     db: Db,
@@ -96,8 +97,8 @@ async fn watch(
     }
 }
 
-/// Removes all watched keys from the connection and returns them. The caller has to send them with a transaction, or to
-/// [release] them.
+/// Removes all watched keys from the connection and returns them. The nodes that own the keys still watch them, so the caller must
+/// either send them along with EXEC or [release] them.
 pub(crate) fn take(shared: &ConnectionState) -> Vec<WatchRegistration> {
     let Some(watched) = shared.watched.take() else { return Vec::new() };
     stats::adjust(&shared.node.stats.watching_clients, 1, 0);
@@ -109,8 +110,8 @@ pub(crate) fn take(shared: &ConnectionState) -> Vec<WatchRegistration> {
         .collect()
 }
 
-/// Removes watchers at the owners of their keys, in a background task. Later requests need not wait for this, because they never
-/// use these watchers.
+/// Tells the nodes that own the keys to stop watching them, in a background task. Later requests need not wait for this task, because
+/// every WATCH uses a new token.
 pub(crate) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegistration>) {
     if registrations.is_empty() {
         return;
@@ -130,7 +131,8 @@ pub(crate) fn release(shared: &Rc<ConnectionState>, registrations: Vec<WatchRegi
     });
 }
 
-/// Runs [`WATCH_KEYS`] or [`UNWATCH_KEYS`] at the owners of the keys. All keys must be in the same database.
+/// Starts or stops watching keys, by running the internal command [`WATCH_KEYS`] or [`UNWATCH_KEYS`] on the nodes that own the keys.
+/// All keys must be in the same database.
 async fn send(
     shared: &ConnectionState,
     spec: &'static Spec,

@@ -19,8 +19,8 @@ use crate::peer::wire::dedup::{EncodedIds, IdsHeader};
 /// A forwarded command whose response was lost, so that it may or may not have run.
 #[derive(Clone)]
 pub(crate) struct InDoubtRequest {
-    /// The command that was sent. For a transaction this is the internal `*exec`, which counts as a write although EXEC does
-    /// not.
+    /// The command that was forwarded. For a transaction this is the internal command `*exec`, which carries the whole transaction
+    /// and, unlike EXEC, is flagged as a write.
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     /// The node to which the command was last sent.
@@ -31,12 +31,13 @@ pub(crate) struct InDoubtRequest {
     pub(crate) reason: String,
 }
 
-/// The commands of one connection that are in doubt, by the places of their replies.
+/// The forwarded commands of one connection that may or may not have run, because their responses were lost. The key is the position
+/// of each command's reply.
 pub(crate) type InDoubtRequests = BTreeMap<ReplyIndex, InDoubtRequest>;
 
 impl ConnectionState {
-    /// Returns the send time to attach to a request that is sent now. Returns `None` if the request could not be retried after a
-    /// failover anyway.
+    /// Returns the current time and topology version, to be attached to a forwarded request. After a failover, the slot's new owner
+    /// needs them to deduplicate a retry. Returns `None` if the request would not be retried after a failover anyway.
     pub(crate) fn retryable_send_time(&self) -> Option<SendTime> {
         let is_retryable =
             self.node.durability.replication.allows_retries() || self.in_doubt.borrow().is_some();
@@ -46,8 +47,8 @@ impl ConnectionState {
         })
     }
 
-    /// Encodes the ids by which an owner recognises retries of these commands. Each command is identified by the place of its
-    /// reply.
+    /// Encodes an id for each command that is about to be forwarded, so that the receiving node can recognise a retry and not run it
+    /// twice. An id consists of the client's id and the position of the command's reply.
     pub(crate) fn encode_ids(
         &self,
         sent: SendTime,
@@ -70,8 +71,8 @@ impl ConnectionState {
         header.encode(commands.map(ReplyIndex::get), &first_attempts)
     }
 
-    /// Records that the response to a command was lost. If an earlier attempt was lost too, the send time of that attempt is
-    /// kept.
+    /// Records that the response to a forwarded command was lost, so that the command may or may not have run. If the response to an
+    /// earlier attempt was lost too, the send time of that earlier attempt is kept.
     pub(crate) fn note_in_doubt(&self, reply_index: ReplyIndex, mut attempt: InDoubtRequest) {
         let mut in_doubt = self.in_doubt.borrow_mut();
         let attempts = in_doubt.get_or_insert_default();
@@ -79,14 +80,15 @@ impl ConnectionState {
         attempts.insert(reply_index, attempt);
     }
 
-    /// Removes and returns the record of a command's lost attempt, if there is one. It is called when the command's outcome is
-    /// final.
+    /// Removes and returns the record that a forwarded command may have run although its response was lost. Returns `None` if the
+    /// command has no such record. It is called when the command's outcome is final.
     pub(crate) fn take_in_doubt(&self, reply_index: ReplyIndex) -> Option<InDoubtRequest> {
         self.in_doubt.borrow_mut().as_mut()?.remove(&reply_index)
     }
 
-    /// Checks whether a lost attempt on `slot` may still take effect, because the slot has the same owner as then. If so, no
-    /// command may be sent for the slot yet, and the reason for the loss is returned.
+    /// Returns `Some` if the connection's commands on `slot` must wait for a failover. This is so if the response to a forwarded
+    /// command was lost and the same node still owns the slot, because that node may still run the command. The text says why the
+    /// response was lost.
     pub(crate) fn pending_failover_reason(&self, slot: Slot) -> Option<String> {
         let in_doubt = self.in_doubt.borrow();
         let mut attempts = in_doubt.as_ref()?.values();
@@ -96,8 +98,8 @@ impl ConnectionState {
             .map(|it| it.reason.clone())
     }
 
-    /// Returns the id with which a retried command is deduplicated when it runs on this node. Returns `None` if the command is
-    /// not a retry.
+    /// Returns the id that keeps a retried command from running twice, for the case that this node has taken over the command's slot
+    /// in a failover. Returns `None` if no earlier attempt of the command has lost its response.
     pub(crate) fn local_retry(&self, reply_index: ReplyIndex) -> Option<DedupRequest> {
         let sent = self.in_doubt.borrow().as_ref()?.get(&reply_index)?.sent;
         let id = RequestId {

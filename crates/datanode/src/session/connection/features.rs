@@ -14,35 +14,39 @@ use super::routes::RouteCache;
 use crate::peer::PeerLink;
 use crate::util::notify::Signal;
 
-/// A function that a barrier command asks the connection's loop to run, because it needs the [`Connection`] itself.
+/// A function that the connection's loop runs on behalf of a command's task, because only the loop has access to the [`Connection`].
 type Callback = Box<dyn FnOnce(&mut Connection)>;
 
-/// The state of the command that runs as a [barrier](crate::session::barrier).
+/// The state of a connection's [barrier](crate::session::barrier) command. Such a command runs as a task of its own, and the
+/// connection starts no further request until the task has ended.
 #[derive(Default)]
 pub(crate) struct BarrierState {
-    /// True while a barrier runs. No further request of the connection starts during that time.
+    /// True while the connection has a barrier command: a command that runs as a task and keeps all later requests from starting.
     pub(crate) is_running: Cell<bool>,
-    /// True while the barrier command may still change keys. CLIENT PAUSE waits for such a command.
+    /// True while the barrier command (a command that runs as a task while later requests wait) may still change keys. CLIENT PAUSE
+    /// waits for such a command to end.
     pub(crate) is_writing: Cell<bool>,
-    /// The memory that the barrier command uses, in bytes.
+    /// The memory in bytes that the barrier command uses (a command that runs as a task while later requests wait).
     pub(super) bytes: Cell<usize>,
-    /// The function that the connection's loop has to run next for the barrier command.
+    /// A function that a command's task has asked the connection's loop to run, because the task has no access to the `Connection`.
     pub(crate) callback: Cell<Option<Callback>>,
 }
 
 /// The state of a blocking command such as BLPOP.
 #[derive(Default)]
 pub(crate) struct BlockingState {
-    /// True while the client is blocked. Pub/sub messages and invalidations then overtake the command's reply.
+    /// True while the client waits in a blocking command such as BLPOP. Pub/sub messages and CLIENT TRACKING invalidations are then
+    /// sent ahead of that command's reply.
     pub(crate) is_blocked: Cell<bool>,
-    /// The blocking command itself. It is checked again when the user's permissions change.
+    /// The command in which the client is blocked. It is kept so that its ACL check can be repeated when the user's permissions
+    /// change.
     pub(crate) call: Cell<Option<Box<BlockedCall>>>,
-    /// The request by which the command waits at another node, if that node owns the keys.
+    /// The forwarded request of the blocking command, if another node owns the keys and the command therefore blocks on that node.
     pub(crate) remote_wait: Cell<Option<Box<RemoteWait>>>,
 }
 
 impl BlockingState {
-    /// Returns the error for a blocked client whose user has lost the permission to run the command.
+    /// Returns the error that ends the blocking command if the client's user has lost the ACL permission for it, and `None` otherwise.
     pub(crate) fn denial(&self) -> Option<Error> {
         let call = self.call.take();
         let denial = call.as_ref().and_then(|it| it.denial.clone());
@@ -51,7 +55,7 @@ impl BlockingState {
     }
 }
 
-/// The blocking command for which a client is waiting.
+/// The command, such as BLPOP, in which a client is currently blocked.
 pub(crate) struct BlockedCall {
     pub(crate) spec: &'static Spec,
     pub(crate) args: OwnedArgs,
@@ -59,14 +63,14 @@ pub(crate) struct BlockedCall {
     pub(crate) denial: Option<Error>,
 }
 
-/// The request by which a blocking command waits at another node.
+/// A blocking command, such as BLPOP, that was forwarded to the node that owns its keys and now blocks on that node.
 pub(crate) struct RemoteWait {
     pub(crate) link: Rc<PeerLink>,
-    /// The id that the request has on the peer link. It is needed to cancel the wait.
+    /// The id of the forwarded request on the connection to the other node. It is needed to cancel the blocking command there.
     pub(crate) id: u64,
 }
 
-/// The keys that one connection watches, each with its watcher.
+/// The keys that one connection has named with WATCH, each with the token that identifies its registration in the store.
 #[derive(Default)]
 pub(crate) struct WatchedKeys {
     pub(crate) watchers: BTreeMap<(Db, Vec<u8>), WatchToken>,
@@ -74,21 +78,24 @@ pub(crate) struct WatchedKeys {
     pub(crate) bytes: usize,
 }
 
-/// The state that is needed to start and to retry the commands in the slot queues.
+/// The state with which a connection starts, forwards and retries the commands that could not run at once.
 pub(crate) struct RoutingState {
-    /// The routes that the current batch of requests has used.
+    /// Caches the connections to slot owners that the current batch of pipelined requests has looked up.
     pub(crate) routes: RefCell<RouteCache>,
-    /// The deadline shared by all commands that the current batch queues, in boot milliseconds. It is 0 until the first one needs it.
+    /// The deadline for all commands that are queued from the current batch of pipelined requests, in milliseconds since this machine
+    /// booted. It is 0 until the first of them is queued.
     pub(crate) deadline: Cell<u64>,
-    /// True while the task runs that retries stalled slot queues.
+    /// True while the connection's retry task is running. That task retries the queued commands that could not run.
     pub(crate) is_retrying: Cell<bool>,
-    /// Wakes the retry task when another slot queue has stalled.
+    /// Wakes the connection's retry task when one more queued command could not run and needs a retry.
     pub(crate) stalled: Signal,
-    /// The node's change counter when the stalled slot queues were last tried. It is `u64::MAX` while no queue is stalled.
+    /// The value of this node's counter of slot and topology changes when the commands that wait for a retry were last tried. They are
+    /// retried as soon as the counter differs. It is `u64::MAX` if no command waits for a retry.
     pub(crate) tried_at_change: Cell<u64>,
-    /// True if sending frames was postponed because the client has too many unread replies.
+    /// True if forwarding commands to other nodes is paused because the client has too many unread replies.
     pub(crate) has_postponed_frames: Cell<bool>,
-    /// True if a command that [may pop](Spec::may_pop) was queued since the slot queues were last empty.
+    /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
+    /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
     offload_permit: OnceCell<Box<Semaphore>>,
 }
@@ -109,7 +116,8 @@ impl Default for RoutingState {
 }
 
 impl RoutingState {
-    /// Returns the semaphore that limits a connection to one offloaded command at a time, so that other clients get threads too.
+    /// Returns the semaphore that lets a connection run only one slow command at a time on a background thread, so that other clients
+    /// get background threads too.
     pub(crate) fn offload_permit(&self) -> &Semaphore {
         self.offload_permit.get_or_init(|| Box::new(Semaphore::new(1)))
     }
@@ -124,10 +132,11 @@ pub(crate) struct OutputState {
     pub(crate) progress: Signal,
 }
 
-/// How far the connection is from its end.
+/// Records whether the client has closed its sending side, and whether the connection has ended.
 #[derive(Default)]
 pub(super) struct ClosingState {
-    /// True once the client has closed its sending side. No command blocks after that, because its reply might never be read.
+    /// True once the client has closed its sending side. Commands such as BLPOP no longer block after that, because their replies
+    /// might never be read.
     pub(super) has_hung_up: Cell<bool>,
     /// True once the connection has ended. Commands that still run need no reply.
     pub(super) is_abandoned: Cell<bool>,

@@ -13,50 +13,53 @@ use crate::durability::dedup::SendTime;
 use crate::exec::call::RequestHead;
 use crate::peer::wire::FRAME_COMMANDS_MAX;
 
-/// A frame takes no further command that would make its requests longer than this many bytes.
+/// The limit on the total length of the requests in a frame (a batch of forwarded commands), in bytes. Only a single request may
+/// exceed it.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The initial capacity of a frame in bytes, which is enough for a short pipeline.
+/// The initial buffer size of a frame (a batch of forwarded commands), in bytes. It is enough for a short pipeline.
 const FIRST_BYTES: usize = 2048;
 const FIRST_COMMANDS: usize = 16;
 
-/// The owner of a slot, according to this node's copy of the topology.
+/// Where to forward a command: the node that owns the command's slot, according to this node's copy of the cluster topology.
 pub(crate) struct Route<O> {
     pub(crate) owner: O,
     /// The version of the topology in which the owner was looked up.
     pub(crate) topology: u64,
 }
 
-/// One command in a frame. Its request ends at the offset `end` in the frame's requests.
+/// One command in a batch that is forwarded to another node. The batch keeps all requests in one buffer, and this command's request
+/// ends there at the offset `end`.
 #[derive(Clone, Copy)]
 pub(crate) struct SentCommand {
     pub(crate) reply_index: ReplyIndex,
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     pub(crate) end: usize,
-    /// True once the command has been answered, or has been put back into its slot queue.
+    /// True once the command has been answered, or has been queued again for a retry.
     pub(crate) settled: bool,
 }
 
-/// Commands that are forwarded together. They have the same owner, database and protocol version. The frame keeps their requests
-/// until all commands are settled, because a command that did not run is sent again.
+/// A batch of one connection's commands that are forwarded to another node in one message. They all have the same slot owner, database
+/// and RESP version. The batch keeps the requests after sending, because a command that did not run has to be sent again.
 pub(crate) struct ForwardFrame<O> {
     pub(crate) owner: O,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// The earliest deadline among the frame's commands, in boot milliseconds.
+    /// The earliest deadline among the commands of this batch, in milliseconds since this machine booted.
     pub(crate) deadline: u64,
-    /// The version of the topology in which the owner was looked up for the first command. Later commands may have used a newer
-    /// version.
+    /// The version of the cluster topology that was used to find the receiving node for the first command of this batch. Later
+    /// commands may have used a newer version.
     pub(crate) topology: u64,
     /// The encoded requests of all commands, one after another.
     pub(crate) requests: BytesMut,
     pub(crate) commands: Vec<SentCommand>,
-    /// The number of commands that have been neither answered nor put back into their slot queues.
+    /// The number of commands in this batch that have been neither answered nor queued again for a retry.
     pub(crate) unsettled: usize,
-    /// True once the frame has been handed out for sending. No command is added after that.
+    /// True once this batch of commands has been handed out for sending. No command is added after that.
     pub(crate) sent: bool,
-    /// The time at which the frame was sent. It is set only if the frame's commands can be retried after a failover.
+    /// The time at which this batch of commands was sent. It is `None` if the batch is unsent, or if its commands cannot be retried
+    /// after a failover.
     pub(crate) retryable_since: Cell<Option<SendTime>>,
 }
 
@@ -76,7 +79,8 @@ impl<O> ForwardFrame<O> {
         }
     }
 
-    /// Returns whether a command whose request has `length` bytes can be added. An empty frame takes a request of any length.
+    /// Returns whether a command whose request has `length` bytes can be added to this batch. The batch must be unsent, have room, and
+    /// use the same database and RESP version. An empty batch takes a request of any length.
     pub(crate) fn takes(&self, head: RequestHead, length: usize) -> bool {
         !self.sent
             && self.db == head.db
@@ -85,7 +89,7 @@ impl<O> ForwardFrame<O> {
             && (self.commands.is_empty() || self.requests.len() + length <= FRAME_BYTES_MAX)
     }
 
-    /// Adds a command, whose request the function `write` appends. Returns the length of that request in bytes.
+    /// Adds a command to this batch. The function `write` appends the encoded request. Returns the length of that request in bytes.
     pub(crate) fn add(
         &mut self,
         slot: Slot,
@@ -100,7 +104,7 @@ impl<O> ForwardFrame<O> {
         end - start
     }
 
-    /// Returns the encoded request of the frame's command number `index`.
+    /// Returns the encoded request of the command at `index` in this batch.
     pub(crate) fn request(&self, index: usize) -> &[u8] {
         let start = index.checked_sub(1).map_or(0, |before| self.commands[before].end);
         &self.requests[start..self.commands[index].end]

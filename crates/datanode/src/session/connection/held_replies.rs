@@ -18,20 +18,24 @@ use crate::durability::TicketWait;
 use crate::gated::{Executed, Hold, failure_error};
 use crate::state::stats::CallReport;
 
-/// A connection without held replies keeps this many bytes of their buffers at most, for the next ones.
+/// When no reply is held back for an acknowledgement any more, a connection keeps the buffers for such replies only if they take at
+/// most this many bytes.
 const KEPT_BYTES_MAX: usize = 4096;
 
-/// The held replies of one connection.
+/// The replies of one connection that may not be sent yet, although their commands have run. They wait until the replicas or the disk
+/// have acknowledged the changes, or until CLIENT TRACKING invalidations have reached the other nodes.
 #[derive(Default)]
 pub(crate) struct HeldReplies {
     /// The replies, in the order in which their commands ran.
     queue: VecDeque<HeldReply>,
     /// The bytes of all replies in `queue`, one after another.
     bytes: BytesMut,
-    /// The tickets of all replies in `queue`, merged. With it the connection is woken once for a whole batch.
+    /// The changes that the replicas and the disk must acknowledge for all replies in `queue` together. By waiting for all of them at
+    /// once, the connection is woken only once for a whole pipeline.
     ticket: Ticket,
     wait: TicketWait,
-    /// This future is set while the first reply waits only for its invalidations to reach the other nodes.
+    /// Completes when the CLIENT TRACKING invalidations of the first reply's command have reached the other nodes. It is set only
+    /// while that reply waits for nothing else.
     arrival: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }
 
@@ -50,7 +54,8 @@ impl HeldReplies {
 }
 
 impl ConnectionState {
-    /// Returns the report of a command, and its hold if the reply cannot be sent yet. The caller passes that to [`hold`](Self::hold).
+    /// Returns the statistics of a command that has run, and the acknowledgements for which its reply must wait. The second value is
+    /// `None` if the reply can be sent now. Otherwise the caller passes it to [`hold`](Self::hold).
     #[inline(always)]
     pub(crate) fn report_and_hold<'e>(
         &self,
@@ -71,7 +76,8 @@ impl ConnectionState {
         }
     }
 
-    /// Keeps the reply for `reply_index` until its hold is released.
+    /// Holds back the reply for `reply_index` until the acknowledgements that `hold` names have arrived from replicas, the disk or
+    /// other nodes.
     #[inline(never)]
     pub(crate) fn hold(&self, reply_index: ReplyIndex, spec: &Spec, hold: &Hold, reply: &[u8]) {
         let mut held = self.held.borrow_mut();
@@ -89,7 +95,8 @@ impl ConnectionState {
         self.replies.borrow_mut().set_held_bytes(held.bytes.len());
     }
 
-    /// Moves the replies whose holds are released to the queue of replies. A reply whose ticket has failed is replaced by an error.
+    /// Moves the replies that no longer wait for an acknowledgement to the connection's reply queue. If a replica or the disk has
+    /// failed to acknowledge a command's changes, the reply is replaced by an error.
     #[inline(never)]
     pub(crate) fn release_held(&self) {
         let mut slot = self.held.borrow_mut();
@@ -139,7 +146,8 @@ impl ConnectionState {
         }
     }
 
-    /// Returns ready when [`release_held`](Self::release_held) has work.
+    /// Returns `Poll::Ready` when a reply that was held back for an acknowledgement may have finished waiting. The caller then calls
+    /// [`release_held`](Self::release_held).
     #[inline(never)]
     pub(crate) fn poll_held(&self, context: &mut Context<'_>) -> Poll<()> {
         let mut held = self.held.borrow_mut();

@@ -31,39 +31,41 @@ use super::replies::ReplyIndex;
 use crate::exec::call::{RequestHead, Slots};
 use crate::session::retry::WaitReason;
 
-/// At most this many frames of one connection are in flight at once. Further commands are collected in frames that are sent
-/// later.
+/// At most this many frames (batches of forwarded commands) of one connection wait for a response at once. Further commands are
+/// collected in frames that are sent later.
 const FRAMES_IN_FLIGHT_MAX: usize = 16;
-/// An idle connection keeps the memory for at most this many slot queues.
+/// An idle connection keeps the memory for at most this many per-slot command queues.
 const KEPT_QUEUES_MAX: usize = 28;
 
-/// A command that waits in the queues of its slots.
+/// A client's command that cannot run yet, for example because its slot is migrating. It waits in the connection's queue for each slot
+/// that its keys are in.
 pub(crate) struct PendingCommand {
-    /// The place of the command's reply. It also determines the command's position in a slot queue.
+    /// The position of the command's reply among the connection's replies. The commands that wait for one slot are sorted by it.
     pub(crate) reply_index: ReplyIndex,
     pub(crate) head: RequestHead,
     pub(crate) slots: Slots,
     /// The command's request, encoded in RESP.
     pub(crate) request: Vec<u8>,
-    /// The time at which the command fails if it has not run, in boot milliseconds.
+    /// The time at which the command fails if it has not run, in milliseconds since this machine booted.
     pub(crate) deadline: Cell<u64>,
 }
 
-/// The outcome of trying the first command of a slot queue.
+/// The outcome of trying to run, on this node, the first of a connection's commands that wait for one slot.
 pub(crate) enum AttemptOutcome<O> {
-    /// The command has been answered, and leaves its slot queue.
+    /// The command has been answered, and is removed from the queue of its slot.
     Settled,
     /// The command is slow. It has to be started with [`Executor::start`], which runs it on a background thread.
     NeedsOffload,
     /// The command cannot run now for this reason, and is tried again later.
     Stalled(WaitReason),
-    /// Another node owns the slot, so the command has to be forwarded by this route.
+    /// Another node owns the slot, so the command has to be forwarded. The value names that node.
     NotOwner(Route<O>),
 }
 
-/// Runs the commands that have reached the front of their slot queues. `O` identifies the owner of a slot.
+/// Runs a connection's queued commands, each when the earlier commands on its slots have finished. The type `O` identifies the node
+/// that owns a slot.
 pub(crate) trait Executor<O> {
-    /// Tries to run a command on this node, and returns the outcome. `last` is the reason why the previous attempt did not run.
+    /// Tries to run a command on this node, and returns the outcome. If the command was tried before, `last` says why it did not run.
     fn attempt(
         &mut self,
         slot: Slot,
@@ -76,7 +78,7 @@ pub(crate) trait Executor<O> {
     fn start(&mut self, command: Rc<PendingCommand>);
 }
 
-/// What has happened to a command that was forwarded in a frame.
+/// What has happened to one command of a batch that was forwarded to another node.
 pub(crate) enum FrameOutcome {
     /// The command has got its final reply.
     Answered,
@@ -86,33 +88,36 @@ pub(crate) enum FrameOutcome {
     Stalled(WaitReason),
 }
 
-/// Identifies a frame of one connection. The id is reused once all commands of the frame are settled.
+/// Identifies a frame (a batch of forwarded commands) within one connection. The id is reused once each command of the frame has been
+/// answered or queued again.
 pub(crate) type FrameId = usize;
 
 #[derive(Debug)]
 enum SlotQueueState {
     /// No command of the slot is in progress, so the first command in the queue can be tried.
     Ready,
-    /// This many commands of the slot are in the frame `id`. The commands in the queue wait until those are settled.
+    /// Some of the slot's commands are being forwarded to its owner: `commands` of them, in the batch `id`. The commands in the queue
+    /// wait until each forwarded command has been answered or queued again.
     Frame { id: FrameId, commands: usize },
-    /// The first command runs in a task of its own, because it has several slots or is slow.
+    /// The first command of the queue runs in a task of its own, because it has several slots or is slow. The other commands wait.
     Command,
-    /// The first command could not run for this reason, and waits for a retry.
+    /// The first command of the queue could not run for this reason, and waits for a retry.
     Stalled(WaitReason),
 }
 
-/// All slot queues and frames of one connection.
+/// Keeps the unfinished commands of one connection in order, separately for each slot. It has a queue of waiting commands per slot,
+/// and the batches of commands that are forwarded to other nodes.
 pub(crate) struct CommandOrder<O> {
     slot_queues: HashMap<Slot, SlotQueue, BuildHasherDefault<SlotHasher>>,
     frames: Vec<Option<ForwardFrame<O>>>,
-    /// The frames that have not been sent yet and can take more commands, oldest first.
+    /// The batches of commands to forward that have not been sent yet and can take more commands, oldest first.
     open: VecDeque<FrameId>,
     in_flight: usize,
     /// The slots whose first queued command can be tried.
     ready: VecDeque<Slot>,
     /// The slots whose first queued command could not run, and waits for a retry.
     stalled: Vec<Slot>,
-    /// True if a slot queue has stalled since the last call of [`Self::take_newly_stalled`].
+    /// True if the queue of some slot has begun to wait for a retry since the last call of [`Self::take_newly_stalled`].
     newly_stalled: bool,
     len: usize,
     bytes: usize,
@@ -150,14 +155,16 @@ impl<O: PartialEq> CommandOrder<O> {
         self.bytes
     }
 
-    /// Returns whether one of the slots has a command that has not finished.
+    /// Returns whether this connection has an unfinished command on any of `slots`.
     pub(crate) fn is_busy(&self, slots: &[Slot]) -> bool {
         !self.slot_queues.is_empty() && slots.iter().any(|slot| self.slot_queues.contains_key(slot))
     }
 
-    /// Adds a command on one slot directly to a frame that is still being filled, if that keeps the order. It does so if no
-    /// command waits in the slot queue, and all unfinished commands of the slot are in that same frame. Returns false if the
-    /// command has to [wait](Self::wait) instead.
+    /// Adds a single-slot command directly to an unsent batch of commands for the slot's owner. Returns false if the command has to
+    /// [wait](Self::wait) in the slot's queue instead. That is so if an earlier command on the slot is unfinished and not in that
+    /// batch, if the batch is full, or if `route` returns `None`.
+    ///
+    /// `route` returns the slot's owner and the command's deadline. It is called only if the slot has no unfinished command.
     ///
     /// `route` is called only for a slot without a queue. It returns the slot's owner and the command's deadline.
     pub(crate) fn join(
@@ -191,8 +198,8 @@ impl<O: PartialEq> CommandOrder<O> {
         true
     }
 
-    /// Appends a command to the queues of all its slots. A command without slots is only counted, and the caller has to start
-    /// it.
+    /// Appends a command to the queue of each of its slots. A command without slots joins no queue: it is only counted as unfinished,
+    /// and the caller has to start it.
     pub(crate) fn wait(&mut self, command: PendingCommand) -> Rc<PendingCommand> {
         self.len += 1;
         self.bytes += command.request.len();
@@ -207,26 +214,28 @@ impl<O: PartialEq> CommandOrder<O> {
         command
     }
 
-    /// Frees the memory that a large number of slot queues has taken, if no command is waiting.
+    /// Frees the table of per-slot queues if it has grown large and all commands have been answered.
     pub(crate) fn rest(&mut self) {
         if self.len == 0 && self.slot_queues.capacity() > KEPT_QUEUES_MAX {
             *self = Self::default();
         }
     }
 
-    /// Returns whether at least one slot queue has a first command that can be tried.
+    /// Returns whether the queue of at least one slot has a first command that can be tried now.
     pub(crate) fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// Tries all commands that are ready. Each of them is run, started as a task, added to a frame, or left for a retry.
+    /// Tries the queued commands that no longer wait for an earlier command. Each command is run, started as a task, added to a batch
+    /// for forwarding, or left for a retry.
     pub(crate) fn advance(&mut self, executor: &mut impl Executor<O>) {
         while let Some(slot) = self.ready.pop_front() {
             while self.try_first(slot, executor) {}
         }
     }
 
-    /// Tries the first command of a slot queue. Returns true if the command was answered, so that the next one can be tried.
+    /// Tries to run the first command that is queued for `slot`. Returns true if the command was answered, so that the next command
+    /// can be tried.
     fn try_first(&mut self, slot: Slot, executor: &mut impl Executor<O>) -> bool {
         let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return false };
         if !matches!(slot_queue.state, SlotQueueState::Ready) {
@@ -292,7 +301,8 @@ impl<O: PartialEq> CommandOrder<O> {
         self.bytes -= command.request.len();
     }
 
-    /// Returns a frame for this route that has not been sent and has room for the command. It creates a frame if there is none.
+    /// Returns the id of an unsent frame (a batch of commands to forward) that goes to the owner in `route` and has room for the
+    /// command. Creates such a frame if there is none.
     fn open_frame(
         &mut self,
         route: Route<O>,
@@ -317,7 +327,8 @@ impl<O: PartialEq> CommandOrder<O> {
         id
     }
 
-    /// Moves as many commands as fit from the front of a slot queue into a frame.
+    /// Moves as many commands as fit from the front of a slot's queue into the batch `id`, which will be forwarded to the slot's
+    /// owner.
     fn load(&mut self, slot: Slot, id: FrameId) {
         let (Some(slot_queue), Some(frame)) =
             (self.slot_queues.get_mut(&slot), &mut self.frames[id])
@@ -337,8 +348,8 @@ impl<O: PartialEq> CommandOrder<O> {
         slot_queue.state = SlotQueueState::Frame { id, commands };
     }
 
-    /// Marks the oldest unsent frame as sent, and returns it for the caller to send. Returns `None` if there is no such frame,
-    /// or if too many frames are in flight.
+    /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.
+    /// Returns `None` if no frame is unsent, or if too many frames already wait for a response.
     pub(crate) fn next_to_send(&mut self) -> Option<FrameId> {
         if self.in_flight >= FRAMES_IN_FLIGHT_MAX {
             return None;
@@ -349,25 +360,28 @@ impl<O: PartialEq> CommandOrder<O> {
         Some(id)
     }
 
-    /// Returns the frame with this id, or `None` if all of its commands are settled.
+    /// Returns the batch of forwarded commands with this id. Returns `None` if each of its commands has been answered or queued again.
     pub(crate) fn frame(&self, id: FrameId) -> Option<&ForwardFrame<O>> {
         self.frames.get(id)?.as_ref()
     }
 
-    /// Returns the command number `index` of a frame, or `None` if that command is already settled.
+    /// Returns the command at `index` in the forwarded batch `id`. Returns `None` if that command has already been answered or queued
+    /// again.
     pub(crate) fn unsettled(&self, id: FrameId, index: usize) -> Option<SentCommand> {
         self.frame(id)?.commands.get(index).copied().filter(|sent| !sent.settled)
     }
 
-    /// Returns the commands of a frame that are not settled, each with its index in the frame.
+    /// Returns the commands of the forwarded batch `id` that still wait for the owner's response, each with its index in the batch.
     pub(crate) fn all_unsettled(&self, id: FrameId) -> Vec<(usize, SentCommand)> {
         let commands = self.frame(id).map_or(&[][..], |frame| &frame.commands);
         commands.iter().copied().enumerate().filter(|(_, sent)| !sent.settled).collect()
     }
 
-    /// Returns the unsettled commands of a frame whose response was lost, each with its index and with whether it may simply be
-    /// sent again. A read may be sent again, unless the frame has a write on the same slot. That write may have run, and a
-    /// repeated read could then see a write that was sent after it.
+    /// Returns the unanswered commands of a forwarded batch whose response was lost. Each comes with its index in the batch, and with
+    /// a flag that is true if the command is safe to send again.
+    ///
+    /// Only a read is safe, and only if the batch has no unanswered write on the same slot. That write may have run, so a repeated
+    /// read could see a write that the client sent after the read.
     pub(crate) fn all_unknown(&self, id: FrameId) -> Vec<(usize, SentCommand, bool)> {
         let unsettled = self.all_unsettled(id);
         let writes = unsettled.iter().filter(|(_, sent)| sent.spec.is_write());
@@ -377,7 +391,8 @@ impl<O: PartialEq> CommandOrder<O> {
         unsettled.into_iter().map(judge).collect()
     }
 
-    /// Extends the deadline of a frame whose owner is making progress. The frames that wait to be sent get the same extension.
+    /// Extends the deadline of the forwarded batch `id`, because the receiving node is making progress. All batches that wait to be
+    /// sent get the same extension.
     pub(crate) fn extend_frame(&mut self, id: FrameId, deadline: u64) {
         for &id in self.open.iter().chain([&id]) {
             let Some(Some(frame)) = self.frames.get_mut(id) else { continue };
@@ -385,7 +400,7 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Extends the deadline of a command that was started, and of all commands behind it in its slot queues.
+    /// Extends the deadline of a command that runs as a task, and of all commands that wait behind it for the same slots.
     pub(crate) fn extend(&mut self, command: &PendingCommand, deadline: u64) {
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
@@ -394,8 +409,8 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Settles one command of a frame. A command that did not run goes back into its slot queue. Later calls for the same
-    /// command are ignored.
+    /// Records the outcome of the command at `index` in the forwarded batch `id`. A command that did not run goes back into the queue
+    /// of its slot. Later calls for the same command are ignored.
     pub(crate) fn settle(&mut self, id: FrameId, index: usize, settled: FrameOutcome) {
         let Some(frame) = self.frames.get_mut(id).and_then(Option::as_mut) else { return };
         let deadline = frame.deadline;
@@ -441,7 +456,8 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Lets a slot queue continue, now that none of the slot's commands is in a frame or a task. An empty queue is removed.
+    /// Lets the commands that are queued for `slot` continue, now that no command on that slot is being forwarded or runs as a task.
+    /// If the slot's queue is empty, it is removed.
     fn free(&mut self, slot: Slot) {
         let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return };
         if slot_queue.queue.is_empty() {
@@ -468,7 +484,7 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Removes a command whose task has ended from its slot queues, so that the commands behind it can continue.
+    /// Removes a command from the queues of its slots after its task has ended, so that the commands behind it can continue.
     pub(crate) fn release(&mut self, command: &PendingCommand) {
         self.forget(command);
         for slot in &command.slots {
@@ -480,7 +496,7 @@ impl<O: PartialEq> CommandOrder<O> {
         }
     }
 
-    /// Returns why each stalled slot queue cannot continue, with the deadline of its first command.
+    /// Returns one item for each slot whose first queued command waits for a retry: why that command could not run, and its deadline.
     pub(crate) fn wait_reasons(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
         self.stalled.iter().filter_map(|slot| {
             let slot_queue = self.slot_queues.get(slot)?;
@@ -489,12 +505,12 @@ impl<O: PartialEq> CommandOrder<O> {
         })
     }
 
-    /// Returns whether a slot queue was stalled since the last call.
+    /// Returns whether the queue of some slot has begun to wait for a retry since the last call of this function.
     pub(crate) fn take_newly_stalled(&mut self) -> bool {
         std::mem::take(&mut self.newly_stalled)
     }
 
-    /// Marks all stalled slot queues as ready, so that their first commands are tried again.
+    /// Marks all per-slot queues that wait for a retry as ready, so that their first commands are tried again.
     pub(crate) fn resume_stalled(&mut self) {
         for slot in std::mem::take(&mut self.stalled) {
             if let Some(slot_queue) = self.slot_queues.get_mut(&slot)

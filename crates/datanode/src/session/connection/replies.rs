@@ -4,15 +4,17 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-/// An output buffer of up to this many bytes is kept for reuse. A larger one is handed over to the socket, or freed.
+/// The buffer of replies that are ready to send is kept for reuse if it has at most this many bytes. A larger buffer is handed over to
+/// the socket, or freed.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 /// An idle connection keeps a buffer of at most this many bytes for replies that become ready out of order.
 const RESTING_BYTES_MAX: usize = 1024;
 const KEPT_SEGMENTS_MAX: usize = 32;
-/// The buffer of waiting replies is compacted when the replies that have already left it waste more than about this many bytes.
+/// The buffer for replies that wait for an earlier reply is compacted when the replies already moved out of it waste more than about
+/// this many bytes.
 const DEAD_BYTES_MAX: usize = 1024 * 1024;
 
-/// The place of one request's reply in the reply queue. A later request has a greater index.
+/// The position of one request's reply in a connection's queue of replies. A later request has a greater index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyIndex(u64);
 
@@ -26,15 +28,16 @@ impl ReplyIndex {
 enum Segment {
     /// One or more consecutive replies that are ready. They are stored at this range of [`ReplyQueue::bytes`].
     Ready { start: usize, end: usize },
-    /// The place of a reply that is not ready yet.
+    /// A placeholder for a reply that is not ready yet.
     Waiting,
-    /// The place of a long reply whose beginning has been sent, and whose rest is not ready yet.
+    /// A placeholder for a long reply. Its beginning has been sent, and its rest is not ready yet.
     Partial,
-    /// The place of a reply that is not ready yet, and that will be discarded because of CLIENT REPLY.
+    /// A placeholder for a reply that is not ready yet, and that will be discarded because of CLIENT REPLY OFF or SKIP.
     Unwanted,
 }
 
-/// The size of the reply queue before a request ran. [`ReplyQueue::silence`] uses it to discard that request's reply.
+/// The size of the reply queue before a request ran. [`ReplyQueue::silence`] uses it to discard that request's reply, for CLIENT REPLY
+/// OFF or SKIP.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReplyMark {
     front_bytes: usize,
@@ -53,14 +56,15 @@ pub(crate) struct ReplyQueue {
     /// The replies that can be sent now, because no earlier reply is missing.
     front: BytesMut,
     segments: VecDeque<Segment>,
-    /// The number of segments that have left the queue since the connection began.
+    /// The number of entries that have been removed from the front of `segments` since the connection began. It is therefore the
+    /// `ReplyIndex` of the first remaining entry.
     left: u64,
     /// The replies that are ready but wait for an earlier reply, in the order in which they became ready.
     bytes: BytesMut,
     /// The total length of the ready replies in `segments`, in bytes.
     ready_bytes: usize,
-    /// The total length of the [held](super::held_replies) replies, in bytes. They are stored elsewhere, but count towards the
-    /// same limit.
+    /// The total length in bytes of the replies that are [held](super::held_replies) back for an acknowledgement, for example by
+    /// replicas. They are stored outside this queue, but count towards the limit on unsent replies.
     held_bytes: usize,
 }
 
@@ -70,7 +74,8 @@ impl ReplyQueue {
         self.segments.is_empty() && self.front.is_empty()
     }
 
-    /// Returns the total length of the ready replies and the held replies, in bytes.
+    /// Returns the total length of the finished but unsent replies, in bytes. It includes the replies that are held back for an
+    /// acknowledgement, for example by replicas.
     pub(crate) fn ready_bytes(&self) -> usize {
         self.front.len() + self.ready_bytes + self.held_bytes
     }
@@ -91,8 +96,8 @@ impl ReplyQueue {
         Some(ReplyIndex(self.left + index as u64))
     }
 
-    /// Returns whether the first reply in the queue has been sent [in part](Self::extend). Nothing else may be sent until it is
-    /// complete.
+    /// Returns whether the first reply in the queue has been sent only [in part](Self::extend). Nothing else may be sent to the client
+    /// until that reply is complete.
     pub(crate) fn has_partial_reply(&self) -> bool {
         self.segments.front() == Some(&Segment::Partial)
     }
@@ -135,19 +140,19 @@ impl ReplyQueue {
         result
     }
 
-    /// Sends the output of `write` ahead of all replies that are not ready. The caller ensures that none of those has been sent
-    /// in part.
+    /// Sends the output of `write`, such as a pub/sub message, ahead of all replies that are not ready. The caller must ensure that no
+    /// reply has been sent only in part.
     pub(crate) fn pass_with(&mut self, write: impl FnOnce(&mut BytesMut)) {
         write(&mut self.front);
     }
 
-    /// Reserves the next place in the queue for a reply that is not ready yet, and returns its index.
+    /// Appends a placeholder for a reply that is not ready yet, and returns the index for storing that reply later.
     pub(crate) fn reserve(&mut self) -> ReplyIndex {
         self.segments.push_back(Segment::Waiting);
         ReplyIndex(self.left + self.segments.len() as u64 - 1)
     }
 
-    /// Stores the reply for a place that was [reserved](Self::reserve).
+    /// Replaces a placeholder that was [reserved](Self::reserve) in the queue with the finished reply.
     pub(crate) fn fill(&mut self, reply_index: ReplyIndex, reply: &[u8]) {
         let index =
             reply_index.0.checked_sub(self.left).and_then(|index| usize::try_from(index).ok());
@@ -168,8 +173,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Stores the reply for a reserved place, as [`fill`](Self::fill) does. It avoids a copy if the reply is the next one to be
-    /// sent.
+    /// Replaces a reserved placeholder with the finished reply, as [`fill`](Self::fill) does. Avoids a copy if the reply is the next
+    /// to be sent.
     pub(crate) fn fill_owned(&mut self, reply_index: ReplyIndex, mut reply: BytesMut) {
         if self.is_next(reply_index)
             && self.front.is_empty()
@@ -180,8 +185,8 @@ impl ReplyQueue {
         self.fill(reply_index, &reply);
     }
 
-    /// Sends a part of the reply at `reply_index`, which must be the first missing reply. [`fill`](Self::fill) later adds the
-    /// last part.
+    /// Sends a part of the long reply at `reply_index`. All earlier replies must be ready. [`fill`](Self::fill) later adds the last
+    /// part.
     pub(crate) fn extend(&mut self, reply_index: ReplyIndex, part: &[u8]) {
         debug_assert_eq!(reply_index.0, self.left, "nothing waits in front of it");
         if let Some(first @ (Segment::Waiting | Segment::Partial)) = self.segments.front_mut() {
@@ -190,7 +195,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Returns the current size of the queue, for a later call of [`silence`](Self::silence).
+    /// Returns the current size of the queue, so that [`silence`](Self::silence) can later discard the reply that is added next.
     pub(crate) fn mark(&self) -> ReplyMark {
         ReplyMark {
             front_bytes: self.front.len(),
@@ -199,7 +204,7 @@ impl ReplyQueue {
         }
     }
 
-    /// Discards the one reply that was added or reserved since `mark` was taken.
+    /// Discards the one reply that was added or reserved since `mark` was taken. This implements CLIENT REPLY OFF and SKIP.
     pub(crate) fn silence(&mut self, mark: ReplyMark) {
         self.front.truncate(mark.front_bytes);
         let added = self.bytes.len() - mark.bytes;
@@ -246,7 +251,7 @@ impl ReplyQueue {
         self.left += segments as u64;
     }
 
-    /// Moves the ready replies that no longer wait for an earlier reply to `front`.
+    /// Moves the ready replies that no longer wait for an earlier reply to `front`, the buffer of replies that can be sent now.
     fn leave(&mut self) {
         let mut count = 0;
         for segment in &self.segments {
@@ -263,7 +268,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Copies the waiting replies into a new buffer, which frees the space of the replies that have left.
+    /// Copies the replies that wait for an earlier reply into a new buffer. This frees the space of the replies that were already
+    /// moved out.
     fn compact(&mut self) {
         let mut kept = BytesMut::with_capacity(self.ready_bytes);
         for segment in &mut self.segments {

@@ -12,13 +12,15 @@ use crate::exec::call::RequestHead;
 pub(crate) struct Request<'a> {
     pub(crate) spec: &'static Spec,
     pub(crate) args: Args<'a>,
-    /// The request as the client has encoded it, if those bytes can be forwarded unchanged.
+    /// The bytes of the request as the client sent them. It is `None` if those bytes cannot be forwarded to another node unchanged.
     pub(crate) encoded: Option<&'a [u8]>,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// The time at which the request's batch began, in microseconds since the Unix epoch.
+    /// The time at which this node began to process the batch of pipelined requests that includes this request, in microseconds since
+    /// the Unix epoch.
     pub(crate) now_micros: u64,
-    /// True if another node owned the request's first key when the request was parsed. This is only a hint.
+    /// True if another node owned the slot of the request's first key when the request was parsed. This is only a hint, because the
+    /// owner may have changed since.
     pub(crate) is_remote: bool,
 }
 
@@ -39,7 +41,8 @@ impl Request<'_> {
         }
     }
 
-    /// Returns whether the request moves or copies a key to another unsharded database.
+    /// Returns whether the request is a MOVE or COPY to another database on the unsharded port. Each database there is stored whole on
+    /// one node, so the two databases may be on different nodes.
     #[inline]
     pub(crate) fn is_transfer(&self) -> bool {
         self.db.is_unsharded()
@@ -48,7 +51,8 @@ impl Request<'_> {
     }
 }
 
-/// Tells the loop over a batch whether a request was accepted.
+/// Tells the loop over a connection's pipelined requests whether to go on to the next request, or to stop and retry this request
+/// later.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BatchFlow {
     /// The request was answered, queued or started. The loop continues with the next request.

@@ -11,7 +11,8 @@ use crate::node::Node;
 use crate::peer::{PeerLink, PeerLinks};
 use crate::state::workers::Worker;
 
-/// Returns the link to the owner of a slot in `view`. Returns `None` if the slot has no owner, or if this node owns it.
+/// Returns the connection to the node that owns `slot` according to the topology `view`. Returns `None` if the slot has no owner, or
+/// if this node owns it.
 pub(crate) fn route(
     node: &Arc<Node>,
     worker: &Rc<Worker>,
@@ -23,17 +24,20 @@ pub(crate) fn route(
     Some(Route { owner, topology: view.version() })
 }
 
-/// Remembers the routes that one batch of requests has used, because finding a route takes longer than forwarding a request.
+/// Caches the connections to slot owners for one batch of pipelined requests, because looking up such a connection takes longer than
+/// forwarding a request.
 #[derive(Default)]
 pub(crate) struct RouteCache {
-    /// The topology at the first lookup of the batch.
+    /// The topology (which node owns each slot) as of the first lookup since the cache was cleared. All later lookups use it too.
     view: Option<Arc<View>>,
-    /// For each known owner, one of its slots and the link to it.
+    /// One entry for each node that was looked up: a slot that the node owns, which identifies the node, and the connection to the
+    /// node.
     links: Vec<(Slot, Rc<PeerLink>)>,
 }
 
 impl RouteCache {
-    /// Returns the [`route`] to the owner of a slot. Each owner is looked up only once until the cache is cleared.
+    /// Returns the connection to the node that owns `slot`, as [`route`] does, but looks up each node only once until the cache is
+    /// cleared. Returns `None` if the slot has no owner, or if this node owns it.
     pub(crate) fn route(
         &mut self,
         node: &Arc<Node>,
@@ -49,7 +53,7 @@ impl RouteCache {
             .inspect(|route| self.links.push((slot, Rc::clone(&route.owner))))
     }
 
-    /// Forgets all routes, so that the next batch uses the latest topology.
+    /// Empties the cache, so that the next batch of requests sees the current owners of the slots.
     pub(crate) fn clear(&mut self) {
         self.view = None;
         self.links.clear();

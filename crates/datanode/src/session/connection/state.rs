@@ -36,12 +36,17 @@ use crate::util::notify::Signal;
 
 /// A long reply is sent in parts of at least this many bytes.
 const PART_BYTES_MIN: usize = 256 * 1024;
-/// A command that sends its reply in parts waits while this many bytes of it are unsent.
+/// A command that sends a long reply in parts pauses while at least this many bytes still have to be sent to the client.
 const PARTS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The connection's memory is measured again when the memory of its barrier command changes by this many bytes at once.
+/// A connection's memory is measured again when the memory of its barrier command changes by at least this many bytes at once. A
+/// barrier command runs as a task, while the connection's later requests wait.
 const BARRIER_BYTES_STEP: usize = 1024 * 1024;
 
-/// The state that the loop of a connection shares with the tasks and peer links that finish its commands.
+/// The shared state of one client connection. It is used by the connection's loop, and by the tasks and connections to other nodes
+/// that finish the client's commands later.
+///
+/// All of these run on one worker thread and take turns only at an `.await`. Cells are therefore enough, provided that no borrow is
+/// held across an `.await`.
 ///
 /// All of them run on one worker thread and take turns only at an `.await`. Cells are therefore enough, provided that no borrow is
 /// held across an `.await`.
@@ -58,9 +63,10 @@ pub(crate) struct ConnectionState {
     /// The replies that cannot be sent yet, in the order of their requests.
     pub(crate) replies: RefCell<ReplyQueue>,
     pub(crate) held: RefCell<Option<Box<HeldReplies>>>,
-    /// The number of replies in `held`.
+    /// The number of replies that are held back in `held` until replicas, the disk or other nodes have acknowledged their commands.
     pub(crate) held_count: Cell<usize>,
-    /// The commands that wait for their slots or for other nodes.
+    /// The connection's unfinished commands, kept in order per slot. They have been forwarded to another node, run as a task, or wait
+    /// until their slot can be used.
     pub(crate) order: RefCell<CommandOrder<Rc<PeerLink>>>,
     /// The forwarded commands whose responses were lost, so that they may or may not have run.
     pub(crate) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
@@ -73,10 +79,12 @@ pub(crate) struct ConnectionState {
     pub(crate) watched: RefCell<Option<Box<WatchedKeys>>>,
     /// The client's id while it has CLIENT TRACKING on, and 0 otherwise.
     pub(crate) tracker_id: Cell<u64>,
-    /// The sequence number of the client's last published message that may still be on its way to other nodes, or 0.
+    /// The sequence number of the last pub/sub message that the client has published. The message may still be on its way to other
+    /// nodes. It is 0 if there is no such message.
     pub(crate) published: Cell<u64>,
     closing: ClosingState,
-    /// The number of waiting commands and their bytes that the node's counters currently include for this connection.
+    /// What this connection has currently added to the node-wide statistics of waiting commands: the number of commands, and their
+    /// bytes.
     counted: Cell<(usize, usize)>,
 }
 
@@ -113,17 +121,19 @@ impl ConnectionState {
         }
     }
 
-    /// Returns the link to the owner of a slot in `view`. Returns `None` if the slot has no owner, or if this node owns it.
+    /// Returns the connection to the node that owns `slot` according to the topology `view`. Returns `None` if the slot has no owner,
+    /// or if this node owns it.
     pub(crate) fn route(&self, view: &View, slot: Slot) -> Option<Route<Rc<PeerLink>>> {
         routes::route(&self.node, &self.worker, view, slot)
     }
 
-    /// Returns the handle with which this connection sends typed requests to the members of the cluster.
+    /// Returns a handle for sending internal requests to the nodes of the cluster.
     pub(crate) fn peers(&self) -> Peers<'_> {
         Peers::new(&self.node, &self.worker)
     }
 
-    /// Records the sequence number of a message that the client has published on this node. The number 0 stands for no message.
+    /// Records the sequence number of a pub/sub message that the client has published, so that its next command can wait until the
+    /// message has reached the other nodes. Does nothing if `number` is 0.
     pub(crate) fn note_published(&self, number: u64) {
         if number > 0 {
             self.published.set(self.published.get().max(number));
@@ -136,8 +146,8 @@ impl ConnectionState {
         self.cancel_wait();
     }
 
-    /// Cancels the client's blocking command, if it has one. This happens synchronously, so that no other command on this thread
-    /// can push an element for it first.
+    /// Cancels the client's blocking command, such as BLPOP, if there is one. It takes effect at once, so that the command cannot
+    /// still pop an element that another command on this thread pushes.
     pub(crate) fn cancel_wait(&self) {
         self.client.unblock(None);
         if let Some(wait) = self.blocking.remote_wait.take() {
@@ -150,9 +160,9 @@ impl ConnectionState {
         self.closing.has_hung_up.get()
     }
 
-    /// Returns whether the connection's unfinished commands may still run after the client is gone. A [pop](Spec::may_pop) may
-    /// not, because its data would be lost. A write that is stalled may not either, because it could overwrite a later write
-    /// that the same client sends on a new connection.
+    /// Returns whether the connection's unfinished commands may still run after the client has disconnected. A [pop](Spec::may_pop)
+    /// such as LPOP must not run, because the popped data would be lost. A write that waits for a retry must not run either, because
+    /// it could overwrite a later write that the same client sends on a new connection.
     pub(crate) fn may_outlive_client(&self) -> bool {
         let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
         !self.blocking.is_blocked.get() && (!is_unsafe || self.order.borrow().is_empty())
@@ -171,8 +181,11 @@ impl ConnectionState {
         self.closing.is_abandoned.get()
     }
 
-    /// Lets the connection's loop run `work`, and returns the result. Returns `None` if the connection ends first. Only the
-    /// barrier command may call this, which ensures that there is at most one such call at a time.
+    /// Asks the connection's loop to run `work` on the `Connection`, and returns the result. Returns `None` if the connection ends
+    /// first.
+    ///
+    /// Only one call may be pending at a time. The caller must therefore be the barrier command, which runs as a task while the
+    /// connection's later requests wait.
     pub(crate) async fn on_connection<T: 'static>(
         &self,
         work: impl FnOnce(&mut Connection) -> T + 'static,
@@ -194,8 +207,8 @@ impl ConnectionState {
         }
     }
 
-    /// Returns whether all earlier requests have finished: no command is queued or forwarded, no barrier runs, and no reply is
-    /// held.
+    /// Returns whether all requests that the connection has started are finished. No command is then queued, forwarded or running as a
+    /// task, and no reply waits for an acknowledgement.
     pub(crate) fn is_idle(&self) -> bool {
         self.waiting() == 0
     }
@@ -208,7 +221,8 @@ impl ConnectionState {
             + self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
     }
 
-    /// Records how much memory the barrier command uses, in bytes. It counts towards the limit for client buffers.
+    /// Records the memory of the barrier command (a command that runs as a task while later requests wait), in bytes. This memory
+    /// counts towards the limit for client buffers.
     pub(crate) fn set_barrier_bytes(&self, bytes: usize) {
         if bytes.abs_diff(self.barrier.bytes.replace(bytes)) >= BARRIER_BYTES_STEP {
             // The loop then measures the connection.
@@ -216,13 +230,13 @@ impl ConnectionState {
         }
     }
 
-    /// Adds `bytes` to the memory that is recorded for the barrier command.
+    /// Adds `bytes` to the recorded memory of the barrier command (a command that runs as a task while later requests wait).
     pub(crate) fn add_barrier_bytes(&self, bytes: usize) {
         self.set_barrier_bytes(self.barrier.bytes.get() + bytes);
     }
 
-    /// Sends `part` as the next part of the barrier command's reply, and waits until the client has read enough. If `part` is
-    /// still short, it is left unchanged and false is returned.
+    /// Sends `part` as the next piece of a long reply, clears `part`, and waits until the client has read enough. Returns false and
+    /// does nothing if `part` is still too short to be worth sending. All earlier replies must be ready.
     pub(crate) async fn send_part(&self, reply_index: ReplyIndex, part: &mut BytesMut) -> bool {
         if part.len() < PART_BYTES_MIN {
             return false;
@@ -236,9 +250,8 @@ impl ConnectionState {
         true
     }
 
-    /// Closes the connection in the middle of the barrier command's reply, after the client has got the parts that were
-    /// [sent](Self::send_part). The reply is never completed, so no later reply or message follows it, and no later request
-    /// runs.
+    /// Closes the connection because a command has failed in the middle of a long reply. The client first gets the parts that were
+    /// already [sent](Self::send_part). No later reply or message follows them, and no later request runs.
     pub(crate) async fn abort_reply(&self) -> ! {
         while self.owed_bytes() > 0 {
             self.output.progress.raised().await;
@@ -249,8 +262,8 @@ impl ConnectionState {
         std::future::pending().await
     }
 
-    /// Returns whether the client has few enough unread replies for the queued command at `reply_index` to run. For the first
-    /// missing reply, later replies do not count, because the client cannot read them before it.
+    /// Returns whether the client has few enough unread replies that the queued command at `reply_index` may run. If all replies
+    /// before that command are ready, the replies after it are not counted: the client cannot read them until the command has run.
     pub(crate) fn has_room_at(&self, reply_index: ReplyIndex) -> bool {
         let replies = self.replies.borrow();
         let ready = if replies.is_next(reply_index) {
@@ -274,7 +287,8 @@ impl ConnectionState {
         accounting::record(&self.node, self.client_id, spec, args, report, reply);
     }
 
-    /// Records a queued command that has just run on this node, and stores or holds its reply.
+    /// Records a queued command that has just run on this node in the statistics, and stores its reply. If replicas, the disk or other
+    /// nodes must acknowledge the command first, the reply is held back until then.
     pub(crate) fn answer_executed(
         &self,
         command: &PendingCommand,
@@ -305,8 +319,10 @@ impl ConnectionState {
         self.output.unsent_bytes.get() + self.replies.borrow().front_bytes()
     }
 
-    /// Returns whether one more command may be queued. The node-wide limit applies only while this connection already has a
-    /// queued command. That command ends by its deadline and then wakes the connection, so the connection cannot wait forever.
+    /// Returns whether the connection may queue one more command, within its own limits and the node-wide limit on queued commands.
+    ///
+    /// A connection with no queued command is exempt from the node-wide limit, because nothing would wake it to try again. Otherwise,
+    /// its queued command ends by its deadline at the latest, and that wakes the connection.
     pub(crate) fn has_room(
         &self,
         commands_max: usize,
@@ -324,19 +340,20 @@ impl ConnectionState {
             + self.held_count.get()
     }
 
-    /// Returns whether an earlier command of this connection on one of the slots has not finished.
+    /// Returns whether this connection has an unfinished command on any of `slots`.
     pub(crate) fn has_queued(&self, slots: &[Slot]) -> bool {
         self.order.borrow().is_busy(slots)
     }
 
-    /// Removes a command whose task has ended from its slot queues, and wakes the loop to start the commands behind it.
+    /// Removes a command from the queues of its slots after its task has ended. Wakes the connection's loop to start the commands
+    /// behind it.
     pub(crate) fn release(&self, command: &PendingCommand) {
         self.order.borrow_mut().release(command);
         self.count();
         self.wake.raise();
     }
 
-    /// Brings this connection's share of the node's counters of waiting commands up to date.
+    /// Updates the node-wide statistics of waiting commands with this connection's current number of such commands and their bytes.
     pub(crate) fn count(&self) {
         self.count_as((self.waiting() - self.held_count.get(), self.order.borrow().bytes()));
     }
@@ -348,7 +365,8 @@ impl ConnectionState {
         stats::adjust(&stats.waiting_bytes, before.1, now.1);
     }
 
-    /// Frees spare memory before the connection waits for its client, if all of its requests have finished.
+    /// Frees the connection's spare memory if all of its requests have finished. It is called before the connection waits for more
+    /// input.
     pub(crate) fn rest(&self) {
         if self.is_idle() {
             self.order.borrow_mut().rest();
@@ -356,8 +374,8 @@ impl ConnectionState {
         }
     }
 
-    /// Ends a queued command with an error, and records it in the statistics. If an earlier attempt may have run, the error is
-    /// replaced by `-INDETERMINATE`.
+    /// Ends a queued command with an error, and records the command in the statistics. If an earlier attempt was forwarded and may
+    /// have run, the client gets `-INDETERMINATE` (outcome unknown) instead of `error`.
     pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
         // No error may say that a command did not run if an earlier attempt may have.
         let unknown =

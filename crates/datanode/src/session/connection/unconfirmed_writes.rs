@@ -13,18 +13,19 @@ use crate::node::Node;
 /// written.
 const WRITTEN_SLOTS_MAX: usize = 8;
 
-/// The writes that a connection has sent since WAIT or WAITAOF last found all of its writes on enough copies.
+/// A summary of the writes that a connection has sent since its last successful WAIT or WAITAOF. The next such command uses it to know
+/// which nodes to ask.
 pub(crate) struct UnconfirmedWrites {
     /// The slots of the writes. `None` means that the writes may be in any slot.
     pub(crate) slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
-    /// The version of the topology when the first of the writes was sent.
+    /// The version of the topology (the cluster's members and slot owners) when the first unconfirmed write was sent.
     pub(crate) since_version: u64,
-    /// True if WAIT or WAITAOF has found that a failover may have lost the writes. It then reports 0 copies until the client
+    /// True if WAIT or WAITAOF has found that a failover may have lost the writes. The command then reports 0 copies until the client
     /// writes again.
     pub(crate) are_lost: bool,
 }
 
-/// Holds the unconfirmed writes of a connection, or `None` if all of its writes are confirmed.
+/// The writes of a connection that WAIT or WAITAOF has not confirmed yet. The cell contains `None` if there are no such writes.
 pub(crate) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
 
 /// The writes of one connection that WAIT and WAITAOF still have to confirm.
@@ -37,7 +38,8 @@ pub(crate) struct WriteTrackers {
 }
 
 impl WriteTrackers {
-    /// Records a write for WAIT and WAITAOF. `first_slot` is the slot of the request's first key.
+    /// Records a write, so that a later WAIT or WAITAOF knows which slots to check. `first_slot` is the slot of the request's first
+    /// key.
     #[inline(never)]
     pub(crate) fn note(&self, node: &Node, request: &Request<'_>, first_slot: Option<Slot>) {
         let note_in = |tracker: &WriteTracker| {

@@ -20,24 +20,27 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::util::time_slice::TimeSlice;
 
-/// A command on several slots with more than this many keys runs in chunks. It is also the largest number of keys in a chunk.
+/// The largest number of keys that a command on several slots, such as MGET, processes in one step. A command with more keys is
+/// divided into chunks that run one after another.
 pub(crate) const KEYS_MAX: usize = 512;
-/// A command on several slots whose request is longer than this many bytes runs in chunks. It also limits the arguments in a
-/// chunk.
+/// The largest request, in bytes, that a command on several slots, such as MSET, processes in one step. A longer request is divided
+/// into chunks of keys, each within this limit unless it has only one key.
 pub(crate) const BYTES_MAX: usize = 1024 * 1024;
-/// The first chunk of a command that reads values has this many keys. It is small because the lengths of the values are not
-/// known yet.
+/// The number of keys in the first chunk of a large read, such as an MGET, that runs in chunks. It is small because the lengths of the
+/// values are not known yet.
 const FIRST_KEYS: usize = 64;
-/// The number of keys in a chunk is chosen so that their values take about this many bytes.
+/// The target size of the reply to one chunk of a large read, such as an MGET, in bytes. The number of keys per chunk is adjusted to
+/// it.
 const CHUNK_REPLY_BYTES: usize = 1024 * 1024;
-/// Up to this many bytes of a reply are buffered before any of it is sent, so that a failure can still replace the reply by an
-/// error.
+/// Up to this many bytes of the reply to a large read, such as an MGET, are buffered before any of the reply is sent. Until then, a
+/// failure can still replace the whole reply by an error.
 const BUFFERED_REPLY_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// A reply is also sent once it is longer than the limit for client buffers divided by this number. Buffering more could get its
-/// client disconnected.
+/// A large read, such as an MGET, buffers at most 1/N of the limit for client buffers before it begins to send its reply. This
+/// constant is N. Buffering more could get the client disconnected.
 const BUFFERED_REPLY_SHARE: usize = 8;
 
-/// Returns whether a request has to run in chunks: it is large, and its keys are in several slots.
+/// Returns whether a multi-key request has to be divided into chunks of keys that run one after another. This is so if the request is
+/// large and its keys are in several slots.
 pub(crate) fn is_needed(request: Request<'_>) -> bool {
     let Request { spec, args, db, .. } = request;
     let mut slots = spec.keys.positions(args).map(|at| db.slot_of(args.at(at)));
@@ -46,7 +49,8 @@ pub(crate) fn is_needed(request: Request<'_>) -> bool {
         && slots.next().is_some_and(|first| slots.any(|slot| slot != first))
 }
 
-/// Starts a command that runs in chunks, as a barrier.
+/// Starts a task that runs a large multi-key command in chunks of keys. The connection's later requests wait until the task has ended,
+/// so that they never see the command half done.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let split = SplitRequest { head: command.head, args: command.args.as_args() };
@@ -60,7 +64,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Runs a command that has one result for all of its keys, such as MSET or DEL, chunk by chunk.
+/// Runs a large command that has one result for all of its keys, such as MSET or DEL, on one chunk of keys after another.
 async fn write(
     shared: &ConnectionState,
     split: SplitRequest<'_>,
@@ -81,9 +85,11 @@ async fn write(
     Ok(())
 }
 
-/// Runs a command that returns a value for each key, such as MGET, and sends the values as fast as the client reads them. If a
-/// chunk fails after a part of the reply was sent, the connection is closed, because clients would take an error inside the
-/// array for a value.
+/// Runs a large command that returns a value for each key, such as MGET, on one chunk of keys after another. The values are sent as
+/// fast as the client reads them.
+///
+/// If a chunk fails after a part of the reply was sent, the connection is closed. Clients would mistake an error inside the array for
+/// a value.
 async fn read(
     shared: &ConnectionState,
     split: SplitRequest<'_>,
@@ -139,8 +145,8 @@ async fn read(
     Ok(())
 }
 
-/// Returns the keys of the chunk that begins at key `first`. The chunk ends before key `last` and stays within [`BYTES_MAX`],
-/// but has at least one key.
+/// Returns the range of key indices for the next chunk of a large command. The range begins at `first`, and ends at `last` at the
+/// latest. Its arguments take at most [`BYTES_MAX`] bytes, unless it has only one key.
 fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> Range<usize> {
     let mut end = first + 1;
     let mut bytes = bytes_of(first);
@@ -154,8 +160,8 @@ fn chunk_from(first: usize, last: usize, bytes_of: impl Fn(usize) -> usize) -> R
     first..end
 }
 
-/// On a cluster port, checks that all keys are in one slot and that no other node owns that slot. On the other ports it accepts
-/// any keys.
+/// Checks the keys of a client that uses the Redis Cluster protocol. Returns `-CROSSSLOT` if the keys are in several slots, and
+/// `-MOVED` if another node owns their slot. For all other clients, any keys are accepted.
 pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,

@@ -28,16 +28,18 @@ use crate::state::stats;
 use crate::state::stats::CallReport;
 use crate::util::notify;
 
-/// The delay before an unreachable owner is tried again, in milliseconds. A change of the topology ends the delay early.
+/// The delay before a command is forwarded again to a slot owner that was unreachable or overloaded, in milliseconds. A change of the
+/// cluster topology ends the delay early.
 const RETRY_PAUSE_MS: u64 = 20;
-/// A cluster client waits at most this many milliseconds for a slot that is about to arrive on this node. It is then redirected
-/// to the slot's previous owner, which may have sent it here (R11).
+/// How long a Redis Cluster client's command waits for a slot whose migration to this node is almost complete, in milliseconds. After
+/// that, the client gets `-MOVED` to the slot's old owner. The wait avoids a redirect loop, because the old owner may have just
+/// redirected the client to this node.
 const REDIRECT_DELAY_MS: u64 = 100;
-/// No further frame is sent to other nodes while the client has this many bytes of unread replies. The responses to frames that
-/// were already sent come on top of this limit.
+/// No further commands of a client are forwarded to other nodes while the client has this many bytes of unread replies. Replies to
+/// commands that were already forwarded can exceed this limit.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Runs the queued commands that are ready, and sends the frames that have been filled.
+/// Runs the connection's queued commands that can run now, and sends the batches of commands that have to be forwarded to other nodes.
 pub(super) fn start(shared: &Rc<ConnectionState>) {
     advance(shared);
     // Replies behind a missing reply do not count. The missing reply may depend on the very frame that is to be sent.
@@ -49,7 +51,8 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
     shared.count();
 }
 
-/// Tries the commands that are first in their slot queues. If a queue stalls, it starts or wakes the task that [retries](retry) it.
+/// Tries to run the first queued command of each slot. If a command cannot run yet, this starts or wakes the task that
+/// [retries](retry) it.
 fn advance(shared: &Rc<ConnectionState>) {
     let mut order = shared.order.borrow_mut();
     let mut executor = LocalExecutor { shared, started: Vec::new() };
@@ -74,12 +77,13 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
 }
 
-/// Returns the node's change counter, which rises whenever its slots or its topology change.
+/// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.
 fn change(node: &Node) -> u64 {
     *node.slots.changes().borrow()
 }
 
-/// Retries the stalled slot queues whenever the node's slots change, and when their delays end. It returns when no queue is stalled.
+/// Retries a connection's queued commands that could not run. A retry happens when this node's slots or the topology change, or when a
+/// retry delay ends. Returns when no command waits for a retry any more.
 async fn retry(shared: Rc<ConnectionState>) {
     let mut changes = shared.node.slots.changes();
     let mut tried_ms = clock::boot_millis();
@@ -109,8 +113,8 @@ async fn retry(shared: Rc<ConnectionState>) {
     shared.routing.is_retrying.set(false);
 }
 
-/// Returns the time at which the stalled slot queues have to be retried even if nothing changes, in boot milliseconds. `soon` is the
-/// time for retrying an unreachable owner. Returns `None` if no queue is stalled.
+/// Returns when the commands that could not run must be retried even if no slot changes, in milliseconds since this machine booted.
+/// Returns `None` if no command waits for a retry. `soon` is the time at which to retry an unreachable or overloaded node.
 fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order.borrow();
     let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
@@ -125,12 +129,14 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     tries.min()
 }
 
-/// Returns the time at which a command with this deadline stops waiting for a slot that is about to arrive, and is redirected.
+/// Returns the time at which a command stops waiting for its slot to finish migrating to this node, and gets `-MOVED` instead.
+/// `deadline` is the time at which the command would time out.
 fn redirect_deadline(shared: &ConnectionState, deadline: u64) -> u64 {
     deadline.saturating_sub(shared.node.settings.initial.forward_timeout_ms) + REDIRECT_DELAY_MS
 }
 
-/// Tries the commands at the front of the slot queues on this node. It collects those that have to be started as tasks.
+/// Tries to run a connection's queued commands on this node. Slow commands and commands on several slots are collected in `started`,
+/// for the caller to start as tasks.
 struct LocalExecutor<'a> {
     shared: &'a Rc<ConnectionState>,
     started: Vec<Rc<PendingCommand>>,
@@ -219,8 +225,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
     }
 }
 
-/// Returns the address at which cluster clients reach the owner of a slot. Returns `None` if the slot has no owner, or if this
-/// node owns it.
+/// Returns the `host:port` of a slot's owner, for a `-MOVED` reply. Returns `None` if the slot has no owner, or if this node owns it.
 pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     let view = shared.node.topology.view();
     let me = shared.node.topology.me();
@@ -229,8 +234,8 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     Some(format!("{host}:{port}"))
 }
 
-/// Returns the reason for a command whose deadline passed before it could be sent, because the owner had not answered earlier
-/// commands.
+/// Returns the reason to report when a command has timed out before it could be forwarded, because the slot's owner had not answered
+/// the connection's earlier commands.
 fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
     let view = shared.node.topology.view();
     let reason = view.owner(slot).and_then(|owner| shared.node.network.unreachable.reason(owner));
@@ -238,7 +243,8 @@ fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
     WaitReason::Unreachable(reason.unwrap_or_else(silent))
 }
 
-/// Returns whether this node has imported a slot completely, and only waits for the NameNode to commit the migration.
+/// Returns whether this node has received all keys of a migrating slot, and only waits for the NameNode (the cluster's coordinator) to
+/// make this node the owner.
 fn is_about_to_be_ours(shared: &ConnectionState, slot: Slot) -> bool {
     let guard = shared.node.slots.keyspace().lock(slot);
     matches!(guard.companion().state(), SlotState::Importing { sealed: true, .. })
@@ -264,7 +270,8 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     Ok(())
 }
 
-/// Sends a frame to the owner of its slots. If the link cannot take the frame, its commands go back into their slot queues.
+/// Forwards the batch of commands `id` to the node that owns their slots. If the connection to that node cannot take the batch, the
+/// commands are queued again for a retry.
 fn send(shared: &Rc<ConnectionState>, id: FrameId) {
     let sent = {
         let order = shared.order.borrow();
@@ -326,14 +333,14 @@ impl ResponseHandler for ConnectionState {
 }
 
 impl ConnectionState {
-    /// Records the node's change counter at an attempt that has stalled. The lowest value is kept, so that [`retry`] notices
-    /// every change since the oldest such attempt.
+    /// Records the value that this node's counter of slot and topology changes had when a command was tried. The lowest value is kept,
+    /// so that [`retry`] notices every change since the oldest failed attempt.
     fn tried_at(&self, change: u64) {
         self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
     }
 
-    /// Handles an owner's response to a frame. It stores the replies, and puts the commands that did not run back into their
-    /// slot queues.
+    /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run
+    /// for a retry.
     fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
         let mut order = self.order.borrow_mut();
         let mut replies = self.replies.borrow_mut();
@@ -390,7 +397,8 @@ impl ConnectionState {
         }
     }
 
-    /// Puts the commands of a frame that could not be sent back into their slot queues. None of them has run.
+    /// Queues the commands of a batch for a retry, after the batch could not be sent to the node that owns their slots. None of the
+    /// commands has run.
     fn send_back(&self, id: FrameId, reason: &str) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();
@@ -403,8 +411,8 @@ impl ConnectionState {
         }
     }
 
-    /// Handles a frame whose response was lost, so that its commands may have run. Those that are safe to repeat are tried
-    /// again. The others are retried after a failover if that is possible, and fail otherwise.
+    /// Handles a batch of forwarded commands whose response was lost, so that the commands may have run. Reads that are safe to repeat
+    /// are tried again. The other commands are retried after a failover if that is possible, and fail otherwise.
     fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
         self.tried_at(change(&self.node));
         let mut order = self.order.borrow_mut();

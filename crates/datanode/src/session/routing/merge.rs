@@ -5,7 +5,8 @@ use std::ops::Range;
 use annulet_commands::{MergePolicy, Run};
 use annulet_resp::{Error, Reply};
 
-/// The result of a split command, merged from the replies to the parts that have finished so far.
+/// The result of a multi-key command, such as MGET or DEL, that was split among the nodes that own its keys. It combines the replies
+/// that have arrived so far.
 #[derive(Debug)]
 pub(crate) enum MergedReply {
     Sum(i64),
@@ -14,14 +15,15 @@ pub(crate) enum MergedReply {
     Aborted,
     /// The reply is an array with one encoded element for each key.
     Values {
-        /// The index that the key of `values[0]` has among all keys of the command.
+        /// The index of the key that `values[0]` belongs to, counted among all keys of the command. It is above 0 if this result
+        /// covers only a later range of the keys.
         first: usize,
         values: Vec<Vec<u8>>,
     },
 }
 
 impl MergedReply {
-    /// Creates the empty result for a range of the command's keys.
+    /// Creates an empty result for a range of a multi-key command's keys. `run` determines how the partial replies are merged.
     pub(crate) fn new(run: &Run, keys: Range<usize>) -> Self {
         match run {
             Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
@@ -40,7 +42,8 @@ impl MergedReply {
         }
     }
 
-    /// Adds the reply to the part that has these keys. If that reply is an error, the error is returned.
+    /// Merges one node's reply into the result. `keys` are the indices of the keys that this reply covers. Returns an error if the
+    /// reply is an error or has an unexpected form.
     pub(crate) fn add(&mut self, keys: &[usize], reply: &[u8]) -> Result<(), Error> {
         let unexpected = || Error::Other("ERR unexpected reply from another node".to_owned());
         let (line, rest) = split_line(reply).ok_or_else(unexpected)?;
@@ -70,14 +73,15 @@ impl MergedReply {
         Ok(())
     }
 
-    /// Adds the result of the next chunk of a command that returns a sum or OK.
+    /// Adds the sum in `next` to this sum, for a large command such as DEL that runs in several chunks of keys. Does nothing if the
+    /// results are not sums.
     pub(crate) fn join(&mut self, next: &Self) {
         if let (Self::Sum(sum), Self::Sum(more)) = (self, next) {
             *sum += more;
         }
     }
 
-    /// Returns the element of each key, still encoded in RESP.
+    /// Returns the reply's array elements, one per key and still encoded in RESP. The list is empty if the result is not an array.
     pub(crate) fn into_values(self) -> Vec<Vec<u8>> {
         match self {
             Self::Values { values, .. } => values,
@@ -85,7 +89,7 @@ impl MergedReply {
         }
     }
 
-    /// Returns the element of each key as a plain string. A null element becomes the empty string.
+    /// Returns the reply's array elements, one per key, without their RESP encoding. A null element becomes the empty string.
     fn strings(&self) -> Vec<Vec<u8>> {
         let Self::Values { values, .. } = self else { return Vec::new() };
         let string = |element: &Vec<u8>| {
@@ -95,7 +99,8 @@ impl MergedReply {
         values.iter().map(|element| string(element).unwrap_or_default()).collect()
     }
 
-    /// Returns the elements of the first `N` keys as plain strings. A null or missing element becomes the empty string.
+    /// Returns the first `N` array elements of the reply, without their RESP encoding. A null or missing element becomes the empty
+    /// string.
     pub(crate) fn into_strings<const N: usize>(self) -> [Vec<u8>; N] {
         let mut strings = self.strings().into_iter();
         std::array::from_fn(|_| strings.next().unwrap_or_default())
@@ -109,7 +114,8 @@ impl MergedReply {
         self.write_rest(reply);
     }
 
-    /// Writes the merged result without the header of its array, so that the results of several chunks can form one array.
+    /// Writes the merged result, but omits the RESP array header if the result is an array. A large MGET that runs in several chunks
+    /// of keys can thus write all results into one array.
     pub(crate) fn write_rest(&self, reply: &mut Reply<'_>) {
         match self {
             Self::Sum(sum) => reply.integer(*sum),

@@ -12,7 +12,8 @@ use crate::peer::wire::parse_request;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::state::ConnectionState;
 
-/// Starts a task that offloads a command and stores its reply. The command must be first in its slot queue, or have no slot.
+/// Starts a task that runs a slow command on a background thread and stores its reply. If the command has a slot, all earlier commands
+/// of the connection on that slot must have finished.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
@@ -33,7 +34,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     });
 }
 
-/// Offloads a command and stores its reply. Returns false if the command has not run and has to be tried again.
+/// Runs a slow command on a background thread, and stores its reply. Returns false if the command has not run and has to be tried
+/// again.
 async fn run(shared: &ConnectionState, command: &PendingCommand) -> bool {
     let work = async {
         // One at a time, so that one connection neither takes all threads nor doubles all its requests in memory.

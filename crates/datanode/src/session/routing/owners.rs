@@ -8,7 +8,8 @@ use crate::peer::PeerLink;
 use crate::session::connection::frame::Route;
 use crate::session::connection::state::ConnectionState;
 
-/// Keys or slots in three groups: those of this node, those of each other node, and those whose slot has no known owner.
+/// Keys or slots, grouped by the node that owns them: this node (`local`), each other node (`remote`), or no known node
+/// (`unreachable`).
 pub(crate) struct OwnerGroups<C> {
     pub(crate) local: C,
     pub(crate) remote: Vec<(Route<Rc<PeerLink>>, C)>,

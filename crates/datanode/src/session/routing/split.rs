@@ -31,10 +31,11 @@ use crate::session::retry::{Retry, WaitReason};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 
-/// Identifies some keys of a command, by their indices among all of its keys.
+/// A subset of a command's keys, given as indices: 0 is the command's first key, 1 its second key, and so on.
 type KeyIndices = Vec<usize>;
 
-/// Starts a task that runs a command on several slots and stores its reply. The command must be first in all of its slot queues.
+/// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
+/// those slots must have finished.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
@@ -47,7 +48,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     });
 }
 
-/// A request that can be split into parts, each with some of its keys.
+/// A multi-key request, such as MGET, that can be split into one smaller request for each node that owns some of its keys.
 pub(crate) struct SplitRequest<'a> {
     pub(crate) head: RequestHead,
     pub(crate) args: Args<'a>,
@@ -81,8 +82,8 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     }
 }
 
-/// Runs a command for a range of its keys, concurrently at all of their owners, and returns the merged result. The statistics of
-/// the parts are added to `report`.
+/// Runs a multi-key command for a range of its keys, and returns the merged result. Each node that owns some of those keys runs its
+/// part, concurrently with the others. The statistics of the parts are added to `report`.
 pub(crate) async fn run_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -92,8 +93,8 @@ pub(crate) async fn run_parts(
     run_parts_until(shared, split, keys, report, Retry::new(&shared.node), None).await
 }
 
-/// Runs a barrier command whose keys are all in one slot. The command runs exactly once, even if the owner
-/// [fails](crate::session::connection::failover).
+/// Runs a command whose keys are all in one slot, such as a whole transaction, on the node that owns the slot. If that node
+/// [fails](crate::session::connection::failover), the command is retried on the new owner where possible, but never runs twice.
 pub(crate) async fn run_in_one_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -141,18 +142,20 @@ async fn run_parts_until(
     }
 }
 
-/// The outcome of one attempt to run a split command for all of its remaining keys.
+/// The outcome of one attempt to run a multi-key command on the nodes that own its remaining keys.
 struct SplitAttempt {
     /// The keys for which the command has not run yet.
     left: KeyIndices,
-    /// A key in `left` to which `wait_reason` applies.
+    /// The index of a key in `left` that could not be processed because of `wait_reason`. It is `None` if `left` is empty.
     waiting_key: Option<usize>,
     wait_reason: WaitReason,
     replies: Vec<(KeyIndices, Completion)>,
 }
 
-/// Tries the command once for all keys in `todo`, and waits for all of their owners. `retry_as` is the index of the command's
-/// reply, if a write whose response is lost may be retried after a failover. Without it, such a write fails.
+/// Tries a multi-key command once for all keys in `todo`, and waits for the responses of the nodes that own those keys.
+///
+/// If `retry_as` is `None`, a write whose response is lost fails. Otherwise the write may be retried after a failover, and `retry_as`
+/// (the position of its reply) identifies the retry.
 async fn round(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -249,8 +252,8 @@ pub(crate) async fn run_local(
     }
 }
 
-/// Forwards one command to the owner of its slots. `ids` identifies the command for a retry after a failover, and is empty if
-/// there will be no such retry.
+/// Forwards one command to the node that owns its slots. `ids` is the encoded request id, which keeps a retry after a failover from
+/// running twice. Pass an empty `ids` if the command will not be retried.
 pub(crate) fn send(
     shared: &ConnectionState,
     route: Route<Rc<PeerLink>>,
@@ -279,8 +282,8 @@ pub(crate) fn send(
 }
 
 impl SplitRequest<'_> {
-    /// Returns the error for a command that has run for `ran` keys, and whose other keys have failed with `error`. A write that
-    /// has run in part gets `-INDETERMINATE`, because `error` would claim that nothing was changed.
+    /// Returns the error for a multi-key command that has succeeded for `ran` keys and failed with `error` for the others. A partly
+    /// applied write gets `-INDETERMINATE`, because `error` alone would suggest that nothing was changed.
     fn failure(&self, ran: usize, error: Error) -> Error {
         if ran == 0 || !self.head.spec.is_write() {
             return error;
@@ -291,7 +294,8 @@ impl SplitRequest<'_> {
         Error::Indeterminate { reason }
     }
 
-    /// Returns the arguments of the same command with only the given keys, and with their values if it has any.
+    /// Returns the arguments of a smaller request: the command's name and only the keys with the given indices. For a command such as
+    /// MSET, each key is followed by its value.
     pub(crate) fn part(&self, keys: &[usize]) -> OwnedArgs {
         let args = self.args;
         let (first, step) = key_layout(self.head.spec.keys);

@@ -23,8 +23,8 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::state::slots::fence::NOT_FORWARDED;
 
-/// Runs a command with keys at once if this node can use its slots now, and if no earlier command of the connection waits for
-/// them. Otherwise it queues the command.
+/// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
+/// can serve the command's slots now, and the connection has no unfinished command on those slots.
 #[inline(always)]
 pub(crate) fn run_or_queue(
     connection: &mut Connection,
@@ -108,7 +108,8 @@ fn run_behind_replies(
     has_run
 }
 
-/// Removes the reply that begins at offset `start` from the socket's output buffer, and keeps it until its hold is released.
+/// Takes the reply that begins at offset `start` back out of the socket's output buffer. The reply is held back until the
+/// acknowledgements that `hold` names have arrived from replicas, the disk or other nodes.
 #[inline(never)]
 fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usize) {
     // A write has checked the size of its reply before it changed anything.
@@ -126,7 +127,8 @@ fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usi
     connection.socket.truncate_output(start);
 }
 
-/// Reserves the place of a command's reply, and adds the command to the queues of its slots. [`start_queued`] starts it later.
+/// Queues a command that cannot run at once, and reserves the position of its reply. [`start_queued`] later runs the command or
+/// forwards it to another node.
 fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let reply_index = shared.replies.borrow_mut().reserve();
     let head = request.head();
@@ -160,7 +162,8 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     }
 }
 
-/// Returns the deadline for a command that is queued now, in boot milliseconds. The clock is read only once per batch.
+/// Returns the deadline for a command that is queued now, in milliseconds since this machine booted. The clock is read only once per
+/// batch of pipelined requests.
 fn deadline(shared: &ConnectionState) -> u64 {
     let deadline = &shared.routing.deadline;
     if deadline.get() == 0 {
@@ -169,8 +172,8 @@ fn deadline(shared: &ConnectionState) -> u64 {
     deadline.get()
 }
 
-/// Starts the commands that are first in their slot queues. The connection's loop calls this after each batch, and whenever it is
-/// woken. `unsent_bytes` is the length of the socket's output buffer.
+/// Runs or forwards the queued commands that no longer wait for an earlier command on their slots. The connection's loop calls this
+/// after each batch of pipelined requests, and whenever the loop is woken. `unsent_bytes` is the length of the socket's output buffer.
 pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
     shared.output.unsent_bytes.set(unsent_bytes);
     if !shared.order.borrow().is_empty() {
@@ -180,8 +183,8 @@ pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
     shared.routing.deadline.set(0);
 }
 
-/// Resumes the work that had to wait until the client read its replies. The connection's loop calls this after each write to the
-/// socket, because no other event may follow that would wake the connection.
+/// Resumes the commands that were paused because the client had too many unread replies. The connection's loop calls this after each
+/// write to the socket, because no other event is certain to wake the connection.
 pub(crate) fn resume_after_write(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
     shared.output.unsent_bytes.set(unsent_bytes);
     shared.output.progress.raise();

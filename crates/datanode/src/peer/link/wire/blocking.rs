@@ -10,24 +10,26 @@ use crate::exec::blocking::WaitOutcome;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::parse::number;
 
-/// A `BLOCK` frame, which forwards a blocking command. The command waits at the receiver until one of its keys has an element.
+/// A `BLOCK` message, which forwards a blocking command such as BLPOP to the node that owns its keys. The command waits there until
+/// one of the keys has an element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct BlockRequest<'a> {
     pub(crate) id: u64,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// The time at which the client began to wait. It decides which of the clients that wait for a key is served first.
+    /// The time at which the client began to block, with a random tie-breaker. Of the clients that are blocked on a key, the earliest
+    /// is served first.
     pub(crate) since: ArrivalOrder,
-    /// Whether the client has already waited in an earlier request for this command. If so, a key of the wrong type is not an
-    /// error.
+    /// Whether this request continues a command that has already blocked, since a long wait takes several requests. If so, a key of
+    /// the wrong type is not an error, and the command keeps blocking.
     pub(crate) has_waited: bool,
-    /// The command may wait at the receiver for this many milliseconds.
+    /// The command may block at the receiving node for this many milliseconds.
     pub(crate) budget_ms: u64,
-    /// The topology version in which the sender has looked up the owner of the slot.
+    /// The version of the cluster topology that the forwarding node used to find the owner of the slot.
     pub(crate) topology: u64,
     pub(crate) request: &'a [u8],
-    /// The [id](super::dedup) by which a new owner recognizes a retry after a failover. It is empty if the command will not be
-    /// retried.
+    /// The encoded [id](super::dedup) of the command. After a failover, the new owner uses it to recognize the retry of a command that
+    /// has already run. Empty if the command will not be retried.
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     pub(crate) tracker_id: u64,
@@ -82,7 +84,8 @@ impl<'a> BlockRequest<'a> {
     }
 }
 
-/// Encodes the outcome of a blocking command. The first byte says which kind of outcome it is, and its data follows.
+/// Encodes the outcome of a forwarded blocking command, for the answer to the client's node. The first byte says which kind of outcome
+/// follows.
 pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
     let mut out = BytesMut::new();
     match outcome {

@@ -15,20 +15,21 @@ use crate::util::parse::words;
 
 const HEADER_BYTES: usize = 4 * 8;
 
-/// The encoded ids of all commands in one frame.
+/// The encoded ids of all commands in one forwarded batch. After a failover, the new owner of a slot recognizes retries by these ids.
 pub(crate) type EncodedIds = SmallVec<[u8; 192]>;
 
-/// The fields that the ids of all commands in one frame share.
+/// The fields that the ids of all commands in one forwarded batch share. The ids serve to recognize retries after a failover.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IdsHeader {
     pub(crate) client: u64,
-    /// All commands of this client with a lower index have been answered, so they will never be retried.
+    /// A client's commands are numbered in order. All commands below this number have been answered, so they will never be retried.
     pub(crate) answered_below: u64,
     pub(crate) sent: SendTime,
 }
 
 impl IdsHeader {
-    /// Encodes the ids of the commands that have these indices on the client's connection.
+    /// Encodes the ids by which retries of forwarded commands are recognized. `indices` has the sequence number of each command on the
+    /// client's connection.
     ///
     /// `first_attempts` is empty if no command is a retry. Otherwise it says for each command when its first attempt was sent.
     pub(crate) fn encode(
@@ -51,8 +52,8 @@ impl IdsHeader {
     }
 }
 
-/// Returns the id of the command at `position` in a frame of `count` commands, or `None` if the frame has no ids. `origin`
-/// identifies the sending node.
+/// Decodes the id by which a retry is recognized, for the command at `position` in a forwarded batch of `count` commands. `origin`
+/// identifies the process of the forwarding node. Returns `None` if the batch has no ids.
 pub(crate) fn decode_id(
     ids: &[u8],
     origin: u64,

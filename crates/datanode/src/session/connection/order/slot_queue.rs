@@ -11,7 +11,7 @@ pub(super) struct SlotQueue {
     pub(super) state: SlotQueueState,
     /// The waiting commands, in the order of their requests.
     pub(super) queue: VecDeque<Rc<PendingCommand>>,
-    /// The reason why the last attempt of the first command did not run, if there was such an attempt.
+    /// Why the first command of the queue did not run when it was last tried. It is `None` if there is no such failed attempt.
     pub(super) last: Option<WaitReason>,
 }
 
