@@ -16,7 +16,8 @@ class Cluster:
     """A NameNode and DataNodes with `threads` workers each, as separate processes.
 
     `nodes` has the DataNodes that were not drained, by sharded port, oldest first; `processes` has all that were started.
-    DataNodes get the variables of `env`, and run under the command `wrapper`. With `container_bytes`, each has a cgroup with that memory limit.
+    DataNodes get the variables of `env`, and run under the command `wrapper`.
+    With `container_bytes`, each has a cgroup with that memory limit.
     """
 
     def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1, namenode_flags=(), container_bytes=None):
