@@ -92,7 +92,7 @@ fn an_unresponsive_replica_is_named_in_the_error_through_any_node_and_is_counted
     let replica = cluster::replica(key);
     let bystander = *nodes.iter().find(|it| ![owner, replica].contains(it)).expect("a third node");
     NAMENODE.pause();
-    replica.pause();
+    replica.kill();
     owner.call(["SET", key, "v"]).fails("INDETERMINATE");
     for node in [owner, bystander] {
         node.call(["GET", key]).fails_with("has a replica that does not answer");
