@@ -106,7 +106,8 @@ pub(crate) struct Durability {
     log: Option<Arc<LogQueue>>,
 }
 
-/// The state that a task keeps between calls of [`Durability::poll_queue`], while its replies wait for the replicas or the log.
+/// Remembers that a task has asked to be woken when the replicas and the log have its writes. With it, the task does not ask again
+/// each time that it is polled.
 #[derive(Debug, Default)]
 pub(crate) struct TicketWait {
     registration: GateRegistration,

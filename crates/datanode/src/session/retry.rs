@@ -63,8 +63,8 @@ impl WaitReason {
     }
 }
 
-/// How many times a command's timeout restarts while its slot is unavailable for a reason that may need a repair. The cluster's
-/// coordinator (the NameNode) usually makes that repair, so the timeout restarts only while this node is connected to it.
+/// A command's timeout restarts at most this many times while it waits for the NameNode to make its slot available, for example by a
+/// failover. The timeout restarts only while this node is connected to the NameNode.
 const RENEWALS_MAX: u32 = 12;
 /// The first back-off delay before a command is retried, in milliseconds. Later delays grow up to [`PAUSE_MAX_MS`].
 const PAUSE_FIRST_MS: u64 = 5;

@@ -98,8 +98,8 @@ impl ConnectionState {
             .map(|it| it.reason.clone())
     }
 
-    /// Returns the id that keeps a retried command from running twice, for the case that this node has taken over the command's slot
-    /// in a failover. Returns `None` if no earlier attempt of the command has lost its response.
+    /// Returns the id that keeps a forwarded command from running twice when this node retries it locally. That happens if this node
+    /// has taken over the slot in a failover. Returns `None` if every earlier attempt was answered.
     pub(crate) fn local_retry(&self, reply_index: ReplyIndex) -> Option<DedupRequest> {
         let sent = self.in_doubt.borrow().as_ref()?.get(&reply_index)?.sent;
         let id = RequestId {

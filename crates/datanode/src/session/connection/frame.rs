@@ -13,8 +13,8 @@ use crate::durability::dedup::SendTime;
 use crate::exec::call::RequestHead;
 use crate::peer::wire::FRAME_COMMANDS_MAX;
 
-/// The limit on the total length of the requests in a frame (a batch of forwarded commands), in bytes. Only a single request may
-/// exceed it.
+/// The requests in a frame (a batch of forwarded commands) may have this many bytes together. A larger request gets a frame of its
+/// own.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// The initial buffer size of a frame (a batch of forwarded commands), in bytes. It is enough for a short pipeline.

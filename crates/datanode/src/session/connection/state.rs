@@ -353,7 +353,8 @@ impl ConnectionState {
         self.wake.raise();
     }
 
-    /// Updates the node-wide statistics of waiting commands with this connection's current number of such commands and their bytes.
+    /// Adds this connection's unfinished commands to the node's statistics: their number and their bytes. These are the commands that
+    /// wait for a slot or for another node.
     pub(crate) fn count(&self) {
         self.count_as((self.waiting() - self.held_count.get(), self.order.borrow().bytes()));
     }
