@@ -4,10 +4,11 @@
 //! the other nodes. A [`Hold`] names both.
 //!
 //! The layer `exec` never returns a reply without its hold. It returns a [`Gated`] value, which can be opened only by waiting. On the
-//! fast path it returns an [`Executed`], and the caller gets the command's report only by matching the held case too.
+//! fast path it returns an [`Executed`], and the caller gets the command's report only together with the hold.
 
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use annulet_resp::Error;
+use annulet_store::ColdBox;
 
 use crate::pubsub::PubSub;
 use crate::state::stats::{CallReport, Completion};
@@ -31,11 +32,10 @@ pub(crate) struct Hold {
 /// The result of a command that has written its reply into the caller's buffer.
 #[must_use = "a held reply must be taken out of the buffer"]
 #[derive(Debug)]
-pub(crate) enum Executed {
-    /// The reply may be sent now.
-    Sendable(CallReport),
-    /// The reply must wait for the conditions in the `Hold`, for example until the replicas have acknowledged the write.
-    Held(CallReport, Hold),
+pub(crate) struct Executed {
+    report: CallReport,
+    /// Most commands have no hold. The box keeps this type small, so that it costs them only one comparison.
+    hold: ColdBox<Hold>,
 }
 
 /// A value, such as a reply, that a client must not see yet. It is paired with the conditions for showing it, for example that the
@@ -65,8 +65,6 @@ impl Hold {
     ///
     /// This also waits until the command's Pub/Sub messages have reached all nodes. Otherwise the client's next message, published
     /// through another node, could overtake them.
-    ///
-    /// The messages must have reached all nodes, because the client may publish its next message through any of them.
     pub(crate) async fn released(&self, pubsub: &PubSub) -> Result<(), NotAcknowledged> {
         pubsub.durability.wait(&self.ticket).await?;
         if self.last_message > 0 {
@@ -86,12 +84,21 @@ impl Hold {
 }
 
 impl Executed {
+    #[inline(always)]
+    pub(crate) fn new(report: CallReport, hold: ColdBox<Hold>) -> Self {
+        Self { report, hold }
+    }
+
+    /// Returns the command's report, and the conditions that its reply has to wait for. The reply may be sent now if there are none.
+    #[inline(always)]
+    pub(crate) fn report_and_hold(&self) -> (&CallReport, Option<&Hold>) {
+        (&self.report, self.hold.as_deref())
+    }
+
     /// Combines this result with the bytes of the command's reply. The returned value gives out the reply only when it may be sent.
     pub(crate) fn with_reply(self, reply: bytes::BytesMut) -> Gated<Completion> {
-        match self {
-            Self::Sendable(report) => Gated::new(Completion { reply, report }, Hold::default()),
-            Self::Held(report, hold) => Gated::new(Completion { reply, report }, hold),
-        }
+        let Self { report, mut hold } = self;
+        Gated::new(Completion { reply, report }, hold.take().map(|it| *it).unwrap_or_default())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Calls the function of a command, on locked slots, checked-out slots or a snapshot.
 
+use annulet_cluster::gate::Ticket;
 use annulet_commands::{Context, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
@@ -27,8 +28,8 @@ pub(super) struct Invocation<'n> {
     /// Whether the command has sealed a change record itself.
     pub(super) has_sealed: bool,
     pub(super) report: CallReport,
-    /// What the reply has to wait for.
-    pub(super) hold: Hold,
+    /// What the reply has to wait for, if anything.
+    pub(super) hold: ColdBox<Hold>,
     pub(super) deferred: ColdBox<DeferredWork>,
 }
 
@@ -59,7 +60,7 @@ impl<'n> Invocation<'n> {
             offloaded: None,
             has_sealed: false,
             report: CallReport::default(),
-            hold: Hold::default(),
+            hold: ColdBox::default(),
             deferred: ColdBox::default(),
         }
     }
@@ -68,18 +69,45 @@ impl<'n> Invocation<'n> {
     #[inline(always)]
     pub(super) fn finish(&mut self) -> Hold {
         self.finish_deferred_work();
-        std::mem::take(&mut self.hold)
+        self.take_hold()
+    }
+
+    /// Takes what the reply has to wait for.
+    pub(super) fn take_hold(&mut self) -> Hold {
+        self.hold.take().map(|hold| *hold).unwrap_or_default()
+    }
+
+    /// Seals the changes of a locked slot that has replicas or a log, and makes the reply wait for the slot's latest record.
+    #[inline(never)]
+    pub(super) fn seal(&mut self, guard: &mut SlotLock<'_>, is_write: bool) {
+        let mut ticket = Ticket::default();
+        self.node.durability.add_to_ticket(guard, self.has_sealed, is_write, &mut ticket);
+        self.wait_for_ticket(ticket);
+    }
+
+    /// Makes the reply wait for a ticket too.
+    #[inline]
+    pub(super) fn wait_for_ticket(&mut self, ticket: Ticket) {
+        match &mut *self.hold {
+            Some(hold) => hold.ticket.merge(&ticket),
+            None if ticket.is_empty() => {}
+            None => *self.hold = Some(Box::new(Hold { ticket, last_message: 0 })),
+        }
+    }
+
+    /// Makes the reply wait until the message with this number has reached the other nodes. The number 0 stands for no message.
+    fn wait_for_message(&mut self, number: u64) {
+        if number > 0 {
+            let hold = self.hold.get_or_insert_default();
+            hold.last_message = hold.last_message.max(number);
+        }
     }
 
     /// Ends like [`finish`](Self::finish), for a command that has written its reply into the caller's buffer.
     #[inline(always)]
-    pub(super) fn finish_in_place(&mut self) -> Executed {
+    pub(super) fn finish_in_place(mut self) -> Executed {
         self.finish_deferred_work();
-        let report = std::mem::take(&mut self.report);
-        match self.hold.is_empty() {
-            true => Executed::Sendable(report),
-            false => Executed::Held(report, std::mem::take(&mut self.hold)),
-        }
+        Executed::new(self.report, self.hold)
     }
 
     /// Serves blocked clients and frees removed values. No slot may be locked.
@@ -116,17 +144,17 @@ impl<'n> Invocation<'n> {
         let slots = guards.iter().map(SlotLock::slot);
         let messages = std::mem::take(&mut deferred.messages);
         let ticket = self.node.pubsub.publish_after(
-            self.hold.ticket.clone(),
+            self.hold.as_ref().map(|hold| hold.ticket.clone()).unwrap_or_default(),
             slots,
             messages,
             deferred.pending.take(),
         );
         // The reply of a command that only causes keyspace events must not wait for the replicas of other slots.
         if deferred.has_published {
-            self.hold.ticket = ticket;
-            let is_held = !self.hold.ticket.is_empty();
+            let is_held = !ticket.is_empty();
+            self.wait_for_ticket(ticket);
             let last = if is_held { PUBLISHED_LATER } else { self.node.pubsub.release_messages() };
-            self.hold.last_message = self.hold.last_message.max(last);
+            self.wait_for_message(last);
         }
     }
 
@@ -270,7 +298,7 @@ impl<'n> Invocation<'n> {
             true => self.node.pubsub.broker.publish_flush(call.db.kind()),
             false => self.node.pubsub.invalidate(&events.changes, call.tracker_id),
         };
-        self.hold.last_message = self.hold.last_message.max(last);
+        self.wait_for_message(last);
         let deferred = self.deferred.get_or_insert_default();
         deferred.messages.append(&mut self.node.pubsub.key_events.messages(events.list));
         deferred.changes.append(&mut events.changes);

@@ -156,13 +156,7 @@ impl<'n> LockedSlots<'_, 'n> {
                 if guard.is_replicated() {
                     self.invocation.mark_messages_pending();
                 }
-                let Invocation { node, hold, has_sealed, .. } = &mut *self.invocation;
-                node.durability.add_to_ticket(
-                    guard,
-                    *has_sealed,
-                    call.spec.is_write(),
-                    &mut hold.ticket,
-                );
+                self.invocation.seal(guard, call.spec.is_write());
             }
         }
         if self.invocation.deferred.is_some() {

@@ -182,14 +182,14 @@ fn run_checked_out(
                     && guard.sequence() != sequence_before
                     && node.topology.view().replication().is_sync()
                 {
-                    invocation.hold.ticket = Ticket::revoked();
+                    invocation.wait_for_ticket(Ticket::revoked());
                 }
                 guards.push(guard);
             }
             Err(lost) => {
                 invocation.deferred.get_or_insert_default().garbage.push(lost);
                 if node.topology.view().replication().is_sync() {
-                    invocation.hold.ticket = Ticket::revoked();
+                    invocation.wait_for_ticket(Ticket::revoked());
                 }
             }
         }

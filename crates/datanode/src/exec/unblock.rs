@@ -131,9 +131,7 @@ fn try_serve(
     };
     // The state has been locked throughout, so no other thread has seen it between the run and this line.
     *state = match attempt {
-        Attempt::Served(done) => {
-            WaiterState::Served(Gated::new(done, std::mem::take(&mut invocation.hold)))
-        }
+        Attempt::Served(done) => WaiterState::Served(Gated::new(done, invocation.take_hold())),
         Attempt::Waiting => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,
     };

@@ -61,18 +61,15 @@ impl ConnectionState {
         &self,
         executed: &'e Executed,
     ) -> (&'e CallReport, Option<&'e Hold>) {
-        match executed {
-            Executed::Sendable(report) => (report, None),
-            Executed::Held(report, hold)
-                if !hold.ticket.is_empty() || self.node.pubsub.broker.has_trackers() =>
+        match executed.report_and_hold() {
+            (report, Some(hold))
+                if hold.ticket.is_empty() && !self.node.pubsub.broker.has_trackers() =>
             {
-                (report, Some(hold))
-            }
-            Executed::Held(report, hold) => {
                 // The command has published messages, but no invalidations. Only the connection's next command waits for them.
                 self.note_published(hold.last_message);
                 (report, None)
             }
+            report_and_hold => report_and_hold,
         }
     }
 

@@ -305,8 +305,5 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
 }
 
 fn ticket_of(executed: Executed) -> Ticket {
-    match executed {
-        Executed::Sendable(_) => Ticket::default(),
-        Executed::Held(_, hold) => hold.ticket,
-    }
+    executed.report_and_hold().1.map(|hold| hold.ticket.clone()).unwrap_or_default()
 }
