@@ -203,6 +203,11 @@ impl NodeInspector {
         self.0.upgrade().map(|node| node.topology.me())
     }
 
+    /// Returns whether the node refuses clients because the NameNode has told it to.
+    pub fn is_suspended(&self) -> bool {
+        self.0.upgrade().is_some_and(|node| node.lifecycle.suspension.is_active())
+    }
+
     /// A number that rises whenever a slot begins or ceases to be served.
     pub fn changes(&self) -> Option<u64> {
         self.0.upgrade().map(|node| *node.slots.changes().borrow())

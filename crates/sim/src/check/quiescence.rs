@@ -10,7 +10,7 @@ use annulet_ring::{NodeRef, Slot};
 use crate::world::SimCluster;
 
 /// Whether every slot is at its owner by the ring, that node serves it, it has as many replicas as it should
-/// and can have, and no other node has any of its entries.
+/// and can have, and no other node has any of its entries. Every member has to be in service, also one without slots.
 pub(crate) fn is_settled(world: &SimCluster) -> bool {
     let processes = world.processes.borrow();
     if !world.namenodes().iter().all(|host| processes.get(&host.number).is_some_and(|it| it.ready))
@@ -29,6 +29,7 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
         stored.members.values().map(|member| member.info.node.clone()).collect();
     let resting = |member: &StoredMember| {
         matches!(member.info.state, MemberState::Active | MemberState::Drained)
+            && !member.info.is_out_of_service
     };
     if members != running || !stored.members.values().all(resting) {
         return false;
@@ -44,7 +45,7 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
     in_place
         && processes.values().filter_map(|process| process.inspector.as_ref()).all(|inspector| {
             let Some(me) = inspector.me() else { return true };
-            let mut fits = true;
+            let mut fits = !inspector.is_suspended();
             inspector.slots(|slot, role, entries| {
                 let record = &stored.slots[slot];
                 fits &= match record.owner.as_ref() == Some(&me) {
