@@ -354,6 +354,10 @@ impl Importer<'_> {
         }
         {
             let mut guard = self.node.slots.lock(slot).ok_or(ImportError::NotMigrating(slot))?;
+            // A failover may have ended the import and dropped its keys. That must not be reported as a wrong count.
+            if !batch.replicas.contains_key(&slot) {
+                check_importing(guard.companion().state(), batch.attempt, slot)?;
+            }
             let found = guard.entries().total_len() as u64;
             if found != fin.keys {
                 return Err(ImportError::KeyCountMismatch {
