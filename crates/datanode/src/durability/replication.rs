@@ -34,6 +34,7 @@ use super::gate::ReplyGate;
 use super::log_queue::LogQueue;
 use crate::state::buffer_budget::BufferBudget;
 use crate::state::slots::SlotLock;
+use crate::state::stall::Stall;
 
 /// The replication streams from this node to the replicas of its slots.
 #[derive(Debug)]
@@ -93,15 +94,6 @@ struct AttachedStream {
     stream: Arc<ReplicationStream>,
     /// The byte offset in the replication stream at which the slot's latest record ends.
     offset: u64,
-}
-
-/// Why the commands of a slot have to wait for its replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum ReplicaStall {
-    /// A replica is too far behind, or has no free memory. Writes resume when it has caught up, or when keys have been evicted.
-    Backpressure,
-    /// A replica does not answer, and the NameNode has not removed it.
-    Unresponsive,
 }
 
 impl Replication {
@@ -439,7 +431,7 @@ impl Replication {
 
     /// Returns why a command on this slot must wait for a replica before it runs, or `None` if it need not wait. The task that sends
     /// to that replica wakes the waiting commands when they can run.
-    pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<ReplicaStall> {
+    pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<Stall> {
         // The usual case needs no look at the slot.
         if !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive()) {
             return None;
@@ -447,11 +439,15 @@ impl Replication {
         let stall_reason = |stream: &ReplicationStream| {
             let is_full = is_write && stream.is_full();
             match stream.is_unresponsive() {
-                true if is_full || self.is_sync.load(Relaxed) => Some(ReplicaStall::Unresponsive),
-                _ => is_full.then_some(ReplicaStall::Backpressure),
+                true if is_full || self.is_sync.load(Relaxed) => Some(Stall::ReplicaUnresponsive),
+                _ => is_full.then_some(Stall::ReplicaBacklog),
             }
         };
-        self.slot(slot).streams().filter_map(stall_reason).max()
+        // An unresponsive replica counts before a slow one, because that stall does not end by itself.
+        self.slot(slot)
+            .streams()
+            .filter_map(stall_reason)
+            .max_by_key(|it| *it == Stall::ReplicaUnresponsive)
     }
 
     /// Returns whether this node sends the changes of a slot to `replica`.

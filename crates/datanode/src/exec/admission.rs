@@ -9,7 +9,6 @@ use annulet_ring::Slot;
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
 use crate::durability::positions::DiskFault;
-use crate::durability::replication::ReplicaStall;
 use crate::exec::invoke::Invocation;
 use crate::memory::spill::{self, SpillRoom};
 use crate::node::Node;
@@ -182,8 +181,7 @@ fn check_log_and_replicas(
     }
     match node.durability.replication.stall_reason(guard.slot(), is_write) {
         None => Ok(()),
-        Some(ReplicaStall::Backpressure) => Err(stalled(Stall::ReplicaBacklog)),
-        Some(ReplicaStall::Unresponsive) => Err(stalled(Stall::ReplicaUnresponsive)),
+        Some(stall) => Err(stalled(stall)),
     }
 }
 
