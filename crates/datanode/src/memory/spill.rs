@@ -20,6 +20,7 @@
 
 mod measured_store;
 mod search_window;
+pub(crate) mod spiller;
 mod write_credit;
 
 use std::cell::RefCell;
@@ -44,9 +45,8 @@ pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
 use self::search_window::{SearchWindow, UnspillableMemory};
 use self::write_credit::WriteCredit;
 use super::Memory;
-use super::{IDLE_INTERVAL, INTERVAL, OVERDRAFT_SHARE, request_bytes};
+use super::{INTERVAL, OVERDRAFT_SHARE, request_bytes};
 use crate::state::buffer_budget::BufferClass;
-use crate::state::lifecycle::Lifecycle;
 use crate::state::stats;
 
 /// The spiller keeps 1/16 of the limit free.
@@ -566,44 +566,4 @@ pub(crate) fn heartbeat_stats(memory: &Memory) -> Option<Box<SpillStats>> {
         is_unwritable: spill.area.is_unwritable(),
         write_error: spill.write_error(),
     }))
-}
-
-/// Keeps memory free by spilling, until the node stops.
-pub(crate) async fn run(memory: &Memory, lifecycle: &Lifecycle) {
-    let Some(spill) = &memory.spill else { return };
-    if !memory.slots.joined(lifecycle).await {
-        return;
-    }
-    let mut stop = lifecycle.stop.subscribe();
-    let mut used_bytes = 0;
-    while !*stop.borrow() {
-        let is_awaited = spill.has_waiters.load(SeqCst);
-        let mut has_worked = spill.select_batch(memory) > 0;
-        if is_awaited {
-            spill.has_waiters.store(false, SeqCst);
-            memory.slots.changed();
-        }
-        if spill.is_flush_due() {
-            task::on_disk(|| spill.flush()).await;
-            has_worked = true;
-        }
-        if has_worked {
-            tokio::task::yield_now().await;
-            continue;
-        }
-        let is_idle = std::mem::replace(&mut used_bytes, memory.slots.keyspace().used_bytes())
-            == used_bytes
-            && spill.lacks_candidates_below_bytes.load(Relaxed) == 0;
-        tokio::select! {
-            biased;
-            _ = stop.wait_for(|stop| *stop) => {}
-            () = spill.wake.notified() => {}
-            () = tokio::time::sleep(if is_idle { IDLE_INTERVAL } else { INTERVAL }) => {}
-        }
-        if memory.settings.initial.spill_eagerly {
-            Slot::all()
-                .filter_map(|slot| memory.slots.lock(slot))
-                .for_each(|mut guard| guard.entries().spill_all());
-        }
-    }
 }

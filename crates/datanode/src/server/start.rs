@@ -183,7 +183,7 @@ impl DataNode {
         if node.memory.spill.is_some() {
             let spilling = Arc::clone(&node);
             task::thread("annulet-spiller", async move || {
-                spill::run(&spilling.memory, &spilling.lifecycle).await
+                spill::spiller::run(&spilling.memory, &spilling.lifecycle).await
             })?;
         }
         tokio::spawn(watchdog::run(Arc::clone(&node)));

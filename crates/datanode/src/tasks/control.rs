@@ -1,6 +1,7 @@
 //! The control link: this node's connection to the NameNode, which is opened again whenever it breaks.
 
-use std::io;
+mod wire;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -16,16 +17,14 @@ use annulet_cluster::view::ViewUpdateError;
 use annulet_disk::ClusterIdentity;
 use annulet_net::secret::ClientHandshake;
 use annulet_net::tcp::TcpStream;
-use annulet_net::{
-    Backoff, FrameError, FrameReader, FrameWriter, Stream, clock, leader, process, task, tcp,
-};
-use annulet_resp::{Args, Limits};
+use annulet_net::{Backoff, FrameReader, FrameWriter, Stream, clock, leader, process, task, tcp};
+use annulet_resp::Limits;
 use annulet_ring::SlotSet;
 use annulet_store::DetachedEntries;
-use tokio::io::AsyncWrite;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use self::wire::{prove, receive, send};
 use super::drain::shutdown;
 use super::migration::source::{self, MigrationOrder};
 use super::persistence;
@@ -551,81 +550,5 @@ impl ControlLink<'_> {
             ToNode::Refused { refusal, reason } => return Err(self.refused(refusal, reason)),
         }
         Ok(())
-    }
-}
-
-/// Sends a message to the NameNode.
-///
-/// # Errors
-/// When the link is broken, or the message is not taken within [`WRITE_TIMEOUT`]; silence is not noticed while a
-/// message is sent.
-async fn send<W>(writer: &mut FrameWriter<W>, message: &ToNameNode) -> io::Result<()>
-where
-    W: AsyncWrite + Unpin,
-{
-    let (verb, body) = message.encode();
-    let sent = writer.send([verb.as_bytes(), body.as_bytes()]);
-    tokio::time::timeout(WRITE_TIMEOUT, sent)
-        .await
-        .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "write timed out")))
-}
-
-/// Proves the cluster secret to the NameNode, and checks that the NameNode knows it.
-async fn prove(
-    mut caller: ClientHandshake,
-    reader: &mut Reader,
-    writer: &mut Writer,
-) -> Result<(), DisconnectReason> {
-    let broken = |error: std::io::Error| DisconnectReason::Broken(error.to_string());
-    writer.send(caller.challenge().map(str::as_bytes)).await.map_err(broken)?;
-    let answer = next(reader).await?;
-    let proof = caller
-        .prove(&answer.iter().collect::<Vec<_>>())
-        .map_err(|it| DisconnectReason::Refused(it.to_string()))?;
-    writer.send(proof.each_ref().map(String::as_bytes)).await.map_err(broken)?;
-    let answer = next(reader).await?;
-    caller
-        .check(&answer.iter().collect::<Vec<_>>())
-        .map_err(|it| DisconnectReason::Refused(it.to_string()))
-}
-
-async fn next(reader: &mut Reader) -> Result<Args<'_>, DisconnectReason> {
-    match reader.next().await {
-        Ok(Some(frame)) => Ok(frame),
-        Ok(None) => Err(DisconnectReason::Broken("it closed the link".to_owned())),
-        Err(FrameError::Io(error)) => Err(DisconnectReason::Broken(error.to_string())),
-        Err(FrameError::Protocol(error)) => Err(protocol_mismatch(&error)),
-    }
-}
-
-/// The error for an answer that no NameNode of this release sends.
-fn protocol_mismatch(error: &dyn std::fmt::Display) -> DisconnectReason {
-    DisconnectReason::Broken(format!(
-        "the answer is not from a NameNode of this release; name one with --namenode HOST:PORT ({error})"
-    ))
-}
-
-async fn receive(reader: &mut Reader) -> Result<ToNode, DisconnectReason> {
-    let frame = next(reader).await?;
-    ToNode::decode(frame.name(), frame.get(1).unwrap_or_default())
-        .map_err(|error| protocol_mismatch(&error))
-}
-
-#[cfg(test)]
-mod tests {
-    use annulet_cluster::message::AttemptId;
-    use annulet_ring::Generation;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_link_that_takes_nothing_breaks() {
-        let (ours, _nobody_reads) = tokio::io::duplex(1);
-        let attempt = AttemptId { generation: Generation(1), number: 1 };
-        let query = ToNameNode::Query { attempt, slots: Vec::new() };
-
-        let sent = send(&mut FrameWriter::new(ours), &query).await;
-
-        assert_eq!(sent.map_err(|error| error.kind()), Err(io::ErrorKind::TimedOut));
     }
 }
