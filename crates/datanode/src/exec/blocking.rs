@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use annulet_commands::{BlockingSpec, Run};
 use annulet_net::clock;
-use annulet_resp::{Error, OwnedArgs, Reply};
+use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::Slot;
 use annulet_store::SpilledValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::admission::{Refusal, admit};
-use super::call::{NotRun, OwnedCall, Slots, is_null};
+use super::call::{Call, NotRun, OwnedCall, Slots, is_null};
 use super::load::PinnedValues;
 use super::locked_slots::LockedSlots;
 use super::offload;
@@ -119,16 +119,7 @@ async fn wait_for_element(
             }
             Err(Refusal::NotRun(NotRun::Stalled(stall)))
                 if refuses_writes || stall.ends_by_itself(node.network.has_namenode()) => {}
-            Err(refusal) => {
-                let mut done = Completion::default();
-                let answered = refusal.answer(
-                    &mut done.report,
-                    &call,
-                    &mut Reply::new(&mut done.reply, request.version),
-                );
-                return answered
-                    .map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(Gated::new(done, hold)));
-            }
+            Err(refusal) => return refuse(refusal, &call, request.version, hold),
         }
         pinned = PinnedValues::default();
         tokio::select! {
@@ -182,6 +173,19 @@ async fn wait_for_element(
         }
     }
     end_wait(node, slot, &waiter).await
+}
+
+/// Returns the outcome of a request that was not admitted: an error reply if the refusal is final, and otherwise no reply.
+fn refuse(
+    refusal: Refusal,
+    call: &Call<'_>,
+    version: Version,
+    hold: Hold,
+) -> WaitOutcome<Gated<Completion>> {
+    let mut done = Completion::default();
+    let answered =
+        refusal.answer(&mut done.report, call, &mut Reply::new(&mut done.reply, version));
+    answered.map_or(WaitOutcome::NotRun, |()| WaitOutcome::Reply(Gated::new(done, hold)))
 }
 
 /// Returns the outcome of a wait that is over. Runs the request if its element has come, but it could not run on a worker.

@@ -116,6 +116,17 @@ pub(crate) struct HeldAnswer {
 }
 
 impl PendingRequests {
+    /// Adds a command that waits on this node. `index` is its position in the batch that the other node has sent.
+    fn push(&mut self, index: u32, request: &[u8], reason: DeferReason) {
+        let start = self.requests.len();
+        self.requests.extend_from_slice(request);
+        if reason == DeferReason::NeedsOffload {
+            self.offloaded.get_or_insert((start..self.requests.len(), self.indices.len()));
+        }
+        let stall = if let DeferReason::Unavailable(stall) = reason { stall } else { None };
+        self.indices.push((index, stall));
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.indices.is_empty()
     }
@@ -372,16 +383,7 @@ impl FrameHeader {
             pending.deferred.add(&slots, reason);
             match reason {
                 DeferReason::Unavailable(_) | DeferReason::NeedsOffload => {
-                    let start = pending.requests.len();
-                    pending.requests.extend_from_slice(&requests[request.bytes.clone()]);
-                    if reason == DeferReason::NeedsOffload {
-                        pending
-                            .offloaded
-                            .get_or_insert((start..pending.requests.len(), pending.indices.len()));
-                    }
-                    let stall =
-                        if let DeferReason::Unavailable(stall) = reason { stall } else { None };
-                    pending.indices.push((index, stall));
+                    pending.push(index, &requests[request.bytes.clone()], reason);
                 }
                 DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
                 DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
