@@ -167,15 +167,15 @@ fn a_file_without_a_header_is_refused() {
 fn files_and_functions_have_budgets_that_tests_do_not_count_into() {
     let path = "crates/ring/src/lib.rs";
     let tests = |lines| format!("#[cfg(test)]\nmod tests {{\n{}}}\n", "    // .\n".repeat(lines));
-    accepted(path, &format!("//! A.\n{}{}", "// .\n".repeat(799), tests(100)));
-    refused(path, &format!("//! A.\n{}{}", "// .\n".repeat(800), tests(1)), 1, "801 lines");
+    accepted(path, &format!("//! A.\n{}{}", "// .\n".repeat(599), tests(100)));
+    refused(path, &format!("//! A.\n{}{}", "// .\n".repeat(600), tests(1)), 1, "601 lines");
 
     let function = |lines| {
         format!("//! A.\nfn f(_: fn([u8; 4]) -> u8) {{\n{}}}\n", "    g();\n".repeat(lines))
     };
-    accepted(path, &function(148));
-    refused(path, &function(149), 2, "151 lines");
-    accepted("crates/ring/tests/a.rs", &function(149));
+    accepted(path, &function(98));
+    refused(path, &function(99), 2, "101 lines");
+    accepted("crates/ring/tests/a.rs", &function(99));
 }
 
 #[test]

@@ -4,9 +4,9 @@ use super::source::{Source, body, closing, words};
 use super::{File, Finding};
 
 /// The largest number of lines of a source file, without its tests.
-const FILE_LINES_MAX: usize = 800;
+const FILE_LINES_MAX: usize = 600;
 /// The largest number of lines of a function, from `fn` to its closing brace.
-const FUNCTION_LINES_MAX: usize = 150;
+const FUNCTION_LINES_MAX: usize = 100;
 /// Notes about unfinished work, which must not be committed.
 const MARKERS: [&str; 3] = ["TODO", "FIXME", "XXX"];
 /// Openings of comments that cannot be understood without another comment.
