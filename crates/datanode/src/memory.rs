@@ -323,13 +323,13 @@ impl Memory {
         max > 0 && self.slots.keyspace().used_bytes() > max.saturating_add(max / share)
     }
 
-    /// Returns the limit in bytes up to which a request is admitted, if that of the node is `max`.
+    /// Returns the limit in bytes up to which a request is admitted.
     ///
     /// Without eviction the request itself counts twice, as its buffer and its arguments do in Redis. So the producers of a queue
     /// are refused while the smaller writes of its workers still fit, which they need to finish jobs.
-    fn limit_for(&self, db: Db, request: Option<Args<'_>>, max: u64) -> u64 {
-        let max = request.map_or(max, |request| spill::admission_limit(self, request, max));
-        if self.policy(db.kind()) != EvictionPolicy::NoEviction {
+    fn limit_for(&self, db: Db, request: Option<Args<'_>>, usage: MemoryUsage) -> u64 {
+        let max = request.map_or(usage.max, |it| spill::admission_limit(self, it, usage.max));
+        if usage.evicts(db.kind()) {
             return max;
         }
         max - (2 * request.map_or(0, request_bytes) as u64).min(max / REQUEST_SHARE)
@@ -338,44 +338,47 @@ impl Memory {
     /// Returns whether a command that needs memory in `db` may run without evicting.
     #[inline(always)]
     pub(crate) fn is_below_limit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        let max = self.max();
-        max == 0
+        self.max() == 0
             || self.counted_bytes() < self.ample_below.load(Relaxed)
-            || self.fits_near_limit(db, request, max)
+            || self.fits_near_limit(db, request)
     }
 
     #[inline(never)]
-    fn fits_near_limit(&self, db: Db, request: Option<Args<'_>>, max: u64) -> bool {
-        !is_always_full(max)
-            && MemoryUsage::of(self).excess_bytes(db.kind(), self.limit_for(db, request, max)) == 0
+    fn fits_near_limit(&self, db: Db, request: Option<Args<'_>>) -> bool {
+        let usage = MemoryUsage::of(self);
+        !is_always_full(usage.max)
+            && usage.excess_bytes(db.kind(), self.limit_for(db, request, usage)) == 0
     }
 
     /// Evicts until a command that needs memory in `db` may run; false if not enough can be evicted. Must not be called with a
     /// locked slot.
     #[cold]
     pub(crate) fn evict_to_fit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        let max = self.limit_for(db, request, self.max());
         let kind = db.kind();
-        if max == 0 {
-            // The limit was removed after the command had checked it.
-            return true;
-        }
         self.note_shortage();
-        if is_always_full(self.max()) {
-            return false;
-        }
         let mut has_retried = false;
         let started_ms = clock::boot_millis();
-        while clock::boot_millis() < started_ms + EVICTING_WRITE_MS {
+        loop {
             // One measurement for all decisions: writes of other threads in between must not cause a refusal.
-            let usage = MemoryUsage::of(self);
+            let usage = MemoryUsage::for_eviction(self);
+            if usage.max == 0 {
+                // The limit was removed after the command had checked it.
+                return true;
+            }
+            if is_always_full(usage.max) {
+                return false;
+            }
+            let max = self.limit_for(db, request, usage);
             // Evictions may have made room on the disk. Then the next write waits for the spiller.
-            if usage.excess_bytes(kind, max) == 0 || spill::is_active(self) {
-                break;
+            if usage.excess_bytes(kind, max) == 0
+                || spill::is_active(self)
+                || clock::boot_millis() >= started_ms + EVICTING_WRITE_MS
+            {
+                return true;
             }
             if !self.evict(usage, max) {
                 let evicts_later = DbKind::ALL.into_iter().any(|kind| {
-                    self.policy(kind) != EvictionPolicy::NoEviction
+                    usage.evicts(kind)
                         && usage.excess_bytes(kind, max) > 0
                         && self.evictions[kind as usize].has_skipped.load(Relaxed)
                 });
@@ -394,13 +397,14 @@ impl Memory {
                 self.evictions.iter().for_each(|it| it.backoff_until_ms.store(0, Relaxed));
             }
         }
-        true
     }
 
     /// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
     /// evicted, or none can be.
     fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
-        let evict = |kind, target| self.evict_from(kind, usage.excess_bytes(kind, target));
+        let evict = |kind, target| {
+            self.evict_from(kind, usage.policy(kind), usage.excess_bytes(kind, target))
+        };
         if usage.unsharded <= usage.sharded {
             return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
         }
@@ -408,9 +412,9 @@ impl Memory {
             return true;
         }
         // The cache does not pay for a database that is only busy, until the overdraft is used up.
-        let is_busy = usage.evicts_unsharded
+        let is_busy = usage.evicts(DbKind::Unsharded)
             && self.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
-        let max = self.max();
+        let max = usage.max;
         evict(
             DbKind::Sharded,
             if is_busy { max.saturating_add(max / OVERDRAFT_SHARE) } else { target },
@@ -418,9 +422,10 @@ impl Memory {
     }
 
     /// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
-    fn evict_from(&self, kind: DbKind, bytes: u64) -> bool {
+    fn evict_from(&self, kind: DbKind, policy: EvictionPolicy, bytes: u64) -> bool {
         let eviction = &self.evictions[kind as usize];
-        let Some(rule) = self.eviction_rule(kind, spill::is_unwritable(self)) else { return false };
+        let Some(rule) = policy.rule() else { return false };
+        let rule = EvictionRule { skips_spilled: spill::is_unwritable(self), ..rule };
         if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
             return false;
         }
@@ -437,11 +442,6 @@ impl Memory {
         let is_exhausted = round.is_exhausted;
         self.dispose_of_evicted(round);
         !is_exhausted
-    }
-
-    /// Returns the rule for the policy of a keyspace; `None`: it evicts nothing.
-    fn eviction_rule(&self, kind: DbKind, skips_spilled: bool) -> Option<EvictionRule> {
-        self.policy(kind).rule().map(|rule| EvictionRule { skips_spilled, ..rule })
     }
 
     /// Lets an evictor remove up to `bytes` from the slots that `lock` returns.
@@ -514,7 +514,12 @@ impl Memory {
             }
             let target = max - headroom.bytes(key_bytes + stats::get(&self.evicted_bytes), max);
             let started_ms = clock::boot_millis();
-            while !spill::is_active(self) && self.evict(MemoryUsage::of(self), target) {
+            while !spill::is_active(self) {
+                let usage = MemoryUsage::for_eviction(self);
+                // The target is valid only for the limit from which it was computed.
+                if usage.max != max || !self.evict(usage, target) {
+                    break;
+                }
                 active_at = woken_at;
                 if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
                     tokio::task::yield_now().await;

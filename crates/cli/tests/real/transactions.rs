@@ -11,7 +11,7 @@ fn a_split_write_that_one_full_node_refuses_says_that_it_ran_in_part() {
     let cluster = Cluster::start(2);
     let keys: Vec<String> = key_of_each(&cluster).into_values().collect();
     let mut client = Client::connect(cluster.ports()[0]);
-    client.call(&["SETRANGE", &keys[0], "20000000", "x"]);
+    assert_eq!(client.call(&["SETRANGE", &keys[0], "20000000", "x"]), Value::Integer(20_000_001));
     client.call(&["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "16mb"]);
     let append = |key| vec!["APPEND", key, "x"];
     let is_full = || client.call(&append(&keys[0])).is_error();

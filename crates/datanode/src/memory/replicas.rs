@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 
 use annulet_net::{clock, random};
 use annulet_ring::{NodeRef, Slot};
-use annulet_store::{DbKind, Evictor};
+use annulet_store::{DbKind, EvictionRule, Evictor};
 
 use super::Memory;
 use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
-use super::{OVERDRAFT_SHARE, TIME_SLICE_MS, spill};
+use super::{EvictionPolicy, OVERDRAFT_SHARE, TIME_SLICE_MS, spill};
 use crate::durability::replication::memory_pressure::MemoryPressure;
 
 /// A node that holds replicas shares its excess from 1/32 below its limit on, and is full 1/32 above it.
@@ -40,14 +40,16 @@ pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
 /// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.
 pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
     let max = memory.max();
-    let soft_limit = max - max / MARGIN_SHARE;
-    let has_room = max == 0 || memory.counted_bytes() <= soft_limit || spill::is_active(memory);
+    let has_room =
+        max == 0 || memory.counted_bytes() <= soft_limit(max) || spill::is_active(memory);
     // Read after `is_active`: a failed flush sets this flag before it ends spilling. A report that races with a flush may still lack it.
     let is_spill_unwritable = spill::is_unwritable(memory);
-    if has_room {
+    // The limit may have been removed since it was read.
+    let usage = (!has_room).then(|| MemoryUsage::for_eviction(memory)).filter(|it| it.max > 0);
+    let Some(usage) = usage else {
         return [MemoryPressure { is_spill_unwritable, ..MemoryPressure::default() }; 2];
-    }
-    let usage = MemoryUsage::of(memory);
+    };
+    let max = usage.max;
     let replicas = memory.durability.replica.bytes_by_owner.lock();
     let own_bytes = crate::state::stats::get(&memory.stats.used_bytes);
     let all_bytes = replicas.values().sum::<u64>() + own_bytes;
@@ -56,15 +58,36 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
         let is_full = MemoryUsage { wasted: 0, ..usage }
             .excess_bytes(kind, max.saturating_add(max / MARGIN_SHARE))
             > 0;
-        let excess_bytes = usage.excess_bytes(kind, soft_limit);
+        let excess_bytes = usage.excess_bytes(kind, soft_limit(max));
         let share = (u128::from(excess_bytes) * u128::from(held_bytes)
             / u128::from(all_bytes.max(1))) as u64;
         // The shares were measured up to a second ago, and may not know of this owner yet.
         MemoryPressure {
             excess_bytes: if is_full { share.max(excess_bytes / 4) } else { share },
+            policy: usage.policy(kind),
             is_full,
             is_spill_unwritable,
         }
+    })
+}
+
+/// Returns the bytes in use above which a node with the limit `max` shares its excess.
+fn soft_limit(max: u64) -> u64 {
+    max - max / MARGIN_SHARE
+}
+
+/// Returns the rule by which an owner evicts for a replica; `None`: it evicts nothing.
+///
+/// A key is evicted only if the policies of both nodes allow it. A change of the settings reaches them at different times, and
+/// the replica's new limit must not evict keys by the owner's old policy.
+fn rule_for_replica(own: EvictionPolicy, report: MemoryPressure) -> Option<EvictionRule> {
+    let own = own.rule()?;
+    let replica = report.policy.rule()?;
+    Some(EvictionRule {
+        volatile_only: own.volatile_only || replica.volatile_only,
+        // The replica has had the same writes, so it has mostly spilled the same values.
+        skips_spilled: report.is_spill_unwritable,
+        ..own
     })
 }
 
@@ -83,11 +106,13 @@ impl SharedEviction {
         let mut is_active = false;
         for kind in DbKind::ALL {
             if !memory.durability.replica.bytes_by_owner.lock().is_empty() {
-                let own_bytes = pressure_on(memory, None)[kind as usize].excess_bytes;
-                is_active |= own_bytes > 0 && memory.evict_from(kind, own_bytes);
+                let own = pressure_on(memory, None)[kind as usize];
+                is_active |=
+                    own.excess_bytes > 0 && memory.evict_from(kind, own.policy, own.excess_bytes);
             }
             for stream in streams.iter() {
-                let mut bytes = stream.memory.take_excess_bytes(kind);
+                let report = stream.memory.take_report(kind);
+                let mut bytes = report.excess_bytes;
                 if bytes == 0 {
                     continue;
                 }
@@ -107,8 +132,7 @@ impl SharedEviction {
                     has_skipped.set(has_skipped.get() || guard.is_none());
                     guard
                 };
-                // The replica has had the same writes, so it has mostly spilled the same values.
-                let rule = memory.eviction_rule(kind, stream.memory.is_spill_unwritable());
+                let rule = rule_for_replica(memory.policy(kind), report);
                 let mut can_evict = rule.is_some();
                 while let Some(rule) = rule
                     && can_evict
@@ -127,5 +151,25 @@ impl SharedEviction {
             }
         }
         is_active
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::EvictionPolicy::{AllKeysLfu, AllKeysLru, NoEviction, VolatileTtl};
+    use super::*;
+
+    #[test]
+    fn an_owner_evicts_for_a_replica_only_the_keys_that_both_policies_allow() {
+        let is_volatile_only = |own, policy| {
+            let report = MemoryPressure { excess_bytes: 1, policy, ..MemoryPressure::default() };
+            rule_for_replica(own, MemoryPressure::decode(report.encode()))
+                .map(|it| it.volatile_only)
+        };
+        assert_eq!(is_volatile_only(AllKeysLru, AllKeysLfu), Some(false));
+        assert_eq!(is_volatile_only(AllKeysLru, VolatileTtl), Some(true));
+        assert_eq!(is_volatile_only(VolatileTtl, AllKeysLru), Some(true));
+        assert_eq!(is_volatile_only(AllKeysLru, NoEviction), None);
+        assert_eq!(is_volatile_only(NoEviction, AllKeysLru), None);
     }
 }

@@ -8,7 +8,7 @@ use crate::config::eviction_policy::EvictionPolicy;
 /// The reserve of a keyspace is 1/32 of the limit.
 pub(super) const RESERVE_SHARE: u64 = 32;
 
-/// The memory that counts towards the limit at one moment.
+/// The memory that counts towards the limit at one moment, with the limit and the eviction policies of that moment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MemoryUsage {
     /// Bytes of the sharded keyspace.
@@ -17,19 +17,42 @@ pub(super) struct MemoryUsage {
     pub(super) unsharded: u64,
     /// Bytes that removed keys have left unused in resident pages.
     pub(super) wasted: u64,
-    /// Whether the policy of the unsharded keyspace evicts keys. Only then does it have a reserve.
-    pub(super) evicts_unsharded: bool,
+    /// The setting `maxmemory` in bytes; 0: there is no limit.
+    pub(super) max: u64,
+    /// The eviction policies, by [`DbKind`].
+    pub(super) policies: [EvictionPolicy; 2],
 }
 
 impl MemoryUsage {
-    /// Measures a node. Takes no lock.
+    /// Measures a node without taking a lock. During a CONFIG SET the limit may be new and a policy still old, so no key may be
+    /// evicted because of the result.
     pub(super) fn of(memory: &Memory) -> Self {
         Self {
             sharded: memory.slots.keyspace().used_bytes_of(DbKind::Sharded),
             unsharded: memory.slots.keyspace().used_bytes_of(DbKind::Unsharded),
             wasted: memory.resident.wasted(),
-            evicts_unsharded: memory.policy(DbKind::Unsharded) != EvictionPolicy::NoEviction,
+            max: memory.max(),
+            policies: DbKind::ALL.map(|kind| memory.policy(kind)),
         }
+    }
+
+    /// Measures a node, with a limit and policies that were in effect together.
+    ///
+    /// `CONFIG SET maxmemory 1gb maxmemory-policy noeviction` must evict nothing, although it stores the limit first. It holds
+    /// the lock of the settings until it has stored all values.
+    pub(super) fn for_eviction(memory: &Memory) -> Self {
+        let _settings = memory.settings.current.lock();
+        Self::of(memory)
+    }
+
+    /// Returns the eviction policy of a keyspace.
+    pub(super) fn policy(self, kind: DbKind) -> EvictionPolicy {
+        self.policies[kind as usize]
+    }
+
+    /// Returns whether the policy of a keyspace evicts keys.
+    pub(super) fn evicts(self, kind: DbKind) -> bool {
+        self.policy(kind) != EvictionPolicy::NoEviction
     }
 
     /// Returns how many bytes must be freed before a keyspace may grow under the limit `max`. A keyspace within its reserve
@@ -42,7 +65,8 @@ impl MemoryUsage {
         }
         // The reserve of the sharded keyspace stays free while it is unused.
         let excess = over_limit.max(self.unsharded.saturating_sub(max - reserve));
-        match self.evicts_unsharded {
+        // The unsharded keyspace has a reserve only if it evicts.
+        match self.evicts(DbKind::Unsharded) {
             true => excess.min(self.unsharded.saturating_sub(reserve)),
             false => excess,
         }

@@ -174,6 +174,12 @@ pub(crate) fn configure(
     node.durability.replication.set_policy(view.replication());
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
+    let mut changed = before.settings().clone().learn(view.settings());
+    changed.retain(|(name, _)| *name != ACL_RECOVERED);
+    let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
+        changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
+    // A node that has restarted must not evict keys from the slots that open below by the limit in its own settings file.
+    settings::apply(node, &eviction_settings);
     let mut effects = Vec::new();
     let mut dropped = Vec::new();
     // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
@@ -192,9 +198,7 @@ pub(crate) fn configure(
             node.topology.set_remote(slot, change.owner.as_ref() != Some(&me));
         }
     }
-    let mut changed = before.settings().clone().learn(view.settings());
-    changed.retain(|(name, _)| *name != ACL_RECOVERED);
-    settings::apply(node, &changed);
+    settings::apply(node, &other_settings);
     acl::apply(&node.acl, view.settings(), &node.settings.initial, &node.clients);
     node.topology.set_view(view);
     // A configuration also ends a suspension by a refusal: the NameNode has accepted this node again.

@@ -120,6 +120,11 @@ pub(crate) fn is_mutable(name: &str) -> bool {
         || Config::setting(name).and_then(apply_hook).is_some()
 }
 
+/// Returns whether the setting with this name decides which keys may be evicted.
+pub(super) fn controls_eviction(name: &str) -> bool {
+    matches!(name, "maxmemory" | "maxmemory-policy" | "unsharded-maxmemory-policy")
+}
+
 /// Puts the node's own settings into effect when it has joined a cluster. `maxmemory` follows when the node knows the
 /// other members, on which "auto" depends.
 pub(crate) fn apply_initial(node: &Node) {
@@ -261,8 +266,10 @@ impl ConfigChange {
 
 /// Applies new values to this node. One that it cannot take, which only another node can have accepted, is logged.
 pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
-    // Locked throughout, so that of two concurrent changes the one that CONFIG GET shows is the one in effect.
+    // Locked throughout, so that of two concurrent changes the one that CONFIG GET shows is the one in effect. The lock also keeps
+    // eviction from combining a new limit with an old policy.
     let mut current = node.settings.current.lock();
+    let mut outcomes = Vec::new();
     // The NameNode applies the replication policy, and publishes it in each configuration. `acl::apply` applies the users.
     for &(name, value) in values
         .iter()
@@ -273,12 +280,18 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
             continue;
         }
         let mut new = current.clone();
-        match parse_into(&mut new, node, name, value) {
-            Ok(setting) => {
-                apply_hook(setting).inspect(|apply| apply(node, &new));
-                *current = new;
-                tracing::info!(name, value, "setting changed");
-            }
+        let outcome = parse_into(&mut new, node, name, value);
+        if let Ok(setting) = outcome {
+            apply_hook(setting).inspect(|apply| apply(node, &new));
+            *current = new;
+        }
+        outcomes.push((name, value, outcome));
+    }
+    // Writes that evict and acknowledgements of replicas take the lock, so it must not wait for a slow log.
+    drop(current);
+    for (name, value, outcome) in outcomes {
+        match outcome {
+            Ok(_) => tracing::info!(name, value, "setting changed"),
             Err(reason) => {
                 tracing::warn!(name, value, %reason, "cannot apply a cluster setting; keeping the previous value");
             }

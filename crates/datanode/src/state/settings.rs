@@ -13,7 +13,8 @@ pub(crate) struct NodeSettings {
     pub(crate) initial: Config,
     /// The id and the addresses that follow from the initial settings.
     pub(crate) resolved: ResolvedAddresses,
-    /// The settings with the changes of CONFIG SET. Requests do not take this lock: they read copies in atomics.
+    /// The settings with the changes of CONFIG SET. Most requests read copies in atomics instead. Eviction takes this lock,
+    /// so it must be held only briefly.
     pub(crate) current: Mutex<Config>,
     /// The setting `protected-mode`: whether clients of other machines are refused while no password is set.
     pub(crate) is_protected: AtomicBool,

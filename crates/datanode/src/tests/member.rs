@@ -74,6 +74,16 @@ impl Member {
 
     /// Gives this member the next topology version. Slots should have as many replicas as the decision names.
     pub(crate) fn configure(&self, members: &[&Member], decision: &SlotsConfig) {
+        self.configure_with(members, decision, Settings::default());
+    }
+
+    /// Gives this member the next topology version, with these cluster settings.
+    pub(crate) fn configure_with(
+        &self,
+        members: &[&Member],
+        decision: &SlotsConfig,
+        settings: Settings,
+    ) {
         let config = Topology {
             generation: Generation(1),
             instance: 1,
@@ -82,7 +92,7 @@ impl Member {
             version: self.node.topology.view().version() + 1,
             slots: vec![decision.clone()],
             members: members.iter().map(|member| member.info.clone()).collect(),
-            settings: Settings::default(),
+            settings,
             replication: ReplicationPolicy {
                 replicas: decision.replicas.len(),
                 ..Default::default()

@@ -6,6 +6,7 @@ use super::member::until;
 use super::*;
 use crate::exec::call::Call;
 use crate::exec::run::execute;
+use crate::reconfiguration::settings;
 
 const LIMIT: u64 = 8_000_000;
 
@@ -281,4 +282,48 @@ async fn the_waiting_commands_of_an_evicted_client_are_freed_at_once() {
     })
     .await;
     member.waits(0).await;
+}
+
+/// A node has 10 MB of keys. Neither of its two configurations evicts them, but the limit of one with the policy of the other does.
+#[tokio::test]
+async fn a_limit_and_a_policy_that_change_together_evict_no_key_in_between() {
+    let member = Member::with(Config { maxmemory: "0".to_owned(), ..Config::default() });
+    let node = &member.node;
+    let mut guard = node.slots.keyspace().lock(Slot::of_key(b"b"));
+    guard.entries().put(UnixMillis(1), Db::default(), b"b", &vec![0; 10_000_000], None);
+    drop(guard);
+    std::thread::scope(|scope| {
+        let changing = scope.spawn(|| {
+            for _ in 0..2000 {
+                settings::apply(node, &[("maxmemory", "8mb"), ("maxmemory-policy", "noeviction")]);
+                settings::apply(node, &[("maxmemory-policy", "allkeys-lru"), ("maxmemory", "0")]);
+            }
+        });
+        while !changing.is_finished() {
+            node.memory.evict_to_fit(Db::default(), None);
+        }
+    });
+    assert_eq!(stats::get(&node.memory.evicted), 0);
+}
+
+/// A node that has restarted holds as many keys as the cluster's limit allows, which may be more than its own limit does.
+#[tokio::test]
+async fn the_limit_of_the_cluster_holds_before_the_first_slot_can_lose_a_key() {
+    let config = Config { maxmemory: LIMIT.to_string(), ..Config::default() };
+    let (member, _peer) = member::Member::new(1, config);
+    let mut settings = Settings::default();
+    settings.set([("maxmemory".to_owned(), "1gb".to_owned())].into(), 1).expect("a setting");
+    let decision = member::decision(&Slot::all().collect(), 1, Some(&member), &[]);
+    let keyspace = member.node.slots.keyspace();
+    let first = Slot::all().next().expect("a slot");
+    let limit = std::thread::scope(|scope| {
+        // The configuration stops at this slot, after it has opened the others.
+        let _last = keyspace.lock(Slot::all().last().expect("a slot"));
+        scope.spawn(|| member.configure_with(&[&member], &decision, settings));
+        while !keyspace.lock(first).companion().may_write() {
+            std::thread::yield_now();
+        }
+        member.node.memory.max()
+    });
+    assert_eq!(limit, 1 << 30);
 }

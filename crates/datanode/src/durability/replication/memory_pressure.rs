@@ -6,10 +6,12 @@
 //! So a node that is near its limit divides its excess among itself and the owners, in proportion to the bytes that it holds for each.
 //! It reports each owner's share with its acknowledgements, and the owners evict that much.
 
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use annulet_store::DbKind;
+
+use crate::config::eviction_policy::EvictionPolicy;
 
 /// A replica node's report to an owner about the replica's memory. Only the owner may evict keys, so the replica has to ask for it.
 /// There is one report for the sharded keyspace, and one for the unsharded keyspace.
@@ -17,6 +19,8 @@ use annulet_store::DbKind;
 pub(crate) struct MemoryPressure {
     /// The bytes that the owner should evict from the slots that it shares with this replica.
     pub(crate) excess_bytes: u64,
+    /// The replica's eviction policy when it measured `excess_bytes`.
+    pub(crate) policy: EvictionPolicy,
     /// Whether the replica is above its memory limit, so that writes must not add data to it.
     pub(crate) is_full: bool,
     /// Whether the replica cannot write its spill file, which holds cold values on disk. Evicting keys whose values are on disk then
@@ -27,11 +31,19 @@ pub(crate) struct MemoryPressure {
 impl MemoryPressure {
     /// Packs the report into one number, which the replica sends to the owner with an acknowledgement.
     pub(crate) fn encode(self) -> u64 {
-        self.excess_bytes << 2 | u64::from(self.is_spill_unwritable) << 1 | u64::from(self.is_full)
+        self.excess_bytes << 8
+            | (self.policy as u64) << 2
+            | u64::from(self.is_spill_unwritable) << 1
+            | u64::from(self.is_full)
     }
 
     pub(crate) fn decode(word: u64) -> Self {
-        Self { excess_bytes: word >> 2, is_full: word & 1 != 0, is_spill_unwritable: word & 2 != 0 }
+        Self {
+            excess_bytes: word >> 8,
+            policy: EvictionPolicy::from_repr(word as u8 >> 2),
+            is_full: word & 1 != 0,
+            is_spill_unwritable: word & 2 != 0,
+        }
     }
 }
 
@@ -41,7 +53,8 @@ pub(crate) struct ReplicaMemory([KeyspacePressure; 2]);
 
 #[derive(Debug, Default)]
 struct KeyspacePressure {
-    excess_bytes: AtomicU64,
+    /// The encoded report, or 0 if the owner has acted on it. One number keeps the bytes and the policy together.
+    pending: AtomicU64,
     is_full: AtomicBool,
     is_spill_unwritable: AtomicBool,
     /// Whether the owner found no key to evict when it last tried.
@@ -53,14 +66,13 @@ impl ReplicaMemory {
     pub(crate) fn report(&self, kind: DbKind, pressure: MemoryPressure) {
         let state = &self.0[kind as usize];
         state.is_spill_unwritable.store(pressure.is_spill_unwritable, Relaxed);
-        // The thread that takes the bytes also sees which keys to evict for them.
-        state.excess_bytes.store(pressure.excess_bytes, Release);
+        state.pending.store(pressure.encode(), Relaxed);
         state.is_full.store(pressure.is_full, Relaxed);
     }
 
-    /// Returns the bytes that the replica has asked this node to evict, and resets them to 0. So each report is acted on only once.
-    pub(crate) fn take_excess_bytes(&self, kind: DbKind) -> u64 {
-        self.0[kind as usize].excess_bytes.swap(0, Acquire)
+    /// Returns the replica's latest report and clears it, so that it is acted on only once. A cleared report asks for 0 bytes.
+    pub(crate) fn take_report(&self, kind: DbKind) -> MemoryPressure {
+        MemoryPressure::decode(self.0[kind as usize].pending.swap(0, Relaxed))
     }
 
     pub(crate) fn is_full(&self, kind: DbKind) -> bool {
