@@ -160,8 +160,6 @@ impl Durability {
     /// record to `ticket`, the list of records that must be acknowledged before the command's reply is sent.
     ///
     /// `has_sealed` is true if the command has already sealed changes itself. `is_write` is true if it may write, even if it did not.
-    ///
-    /// `has_sealed` says that the command has sealed a record itself. `is_write` says that it may write, whether or not it did.
     pub(crate) fn add_to_ticket(
         &self,
         guard: &mut SlotLock<'_>,
@@ -195,8 +193,6 @@ impl Durability {
     ///
     /// `first` names the records that the first reply depends on, and `all` those of the whole queue. Unless a reply fails, this waits
     /// for `all`, so that the task is woken only once.
-    ///
-    /// Usually that is when all tickets have passed, so that the task is woken once for the whole queue.
     pub(crate) fn poll_queue(
         &self,
         all: &Ticket,

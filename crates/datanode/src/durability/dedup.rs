@@ -156,8 +156,6 @@ impl DedupTable {
     /// Returns `None` if `annotation` is malformed. The caller must hold the slot's lock.
     ///
     /// If the table then exceeds `bytes_max`, the replies of the connections that have been idle the longest are dropped.
-    ///
-    /// While all records take more than `bytes_max`, those of the connections that have been idle the longest are dropped.
     pub(crate) fn insert(
         &self,
         slot: Slot,

@@ -188,9 +188,6 @@ impl LogQueue {
     ///
     /// The task yields first, so that the other tasks of its thread can add their records to the same write. `yields` counts these
     /// yields.
-    ///
-    /// The task yields first, so that the other tasks of its thread append their records and share the write. `yields` counts how
-    /// often it has done so. This function returns ready when the records are written, or the log writer has been woken.
     pub(crate) fn poll_flush(
         &self,
         position: u64,
@@ -228,9 +225,6 @@ impl LogQueue {
     ///
     /// This does not wake the tasks that wait for these records. Each of those tasks has woken the log writer thread, which wakes it
     /// in turn.
-    ///
-    /// This does not wake the tasks that wait for these records. Each of them has woken the log writer, which wakes them at its next
-    /// step.
     fn write_pending(&self, inline: &mut InlineWriter) -> bool {
         if clock::boot_millis() >= inline.until_ms
             || self.policy() == FsyncPolicy::Always
@@ -305,9 +299,6 @@ impl LogQueue {
     ///
     /// This is the start of the running fsync, or else the end of the thread's last loop iteration. The loop also runs on a timer, so
     /// the time stops advancing only if the disk hangs.
-    ///
-    /// This is the start of the sync that is running, or else the end of the log writer's last step. The log writer takes a step at
-    /// each of its ticks, so the time stands still only while the disk does.
     pub(crate) fn busy_since_ms(&self) -> Option<u64> {
         Some(self.busy_since_ms.load(Relaxed)).filter(|&ms| ms != u64::MAX)
     }

@@ -68,8 +68,6 @@ impl LogPositions {
     /// wait. The caller must hold the slot's lock.
     ///
     /// If the disk has failed, this returns 0 for a read, so that reads keep working (R20).
-    ///
-    /// A read waits for nothing while the disk has failed, so that reads go on (R20).
     #[inline]
     pub(crate) fn reply_position(&self, slot_index: usize, is_write: bool) -> u64 {
         let acknowledged = self.acknowledged.load(SeqCst);

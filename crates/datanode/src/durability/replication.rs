@@ -250,8 +250,6 @@ impl Replication {
     ///
     /// If this node has just been promoted, `base_term` is the epoch at which the former owner began to replicate the slot. The
     /// replicas use it to check that their copies equal this node's copy.
-    ///
-    /// If this node has just been promoted, `base_term` is the term in which it received its copy.
     pub(crate) fn attach(&self, guard: &mut SlotLock<'_>, view: &View, base_term: Option<Epoch>) {
         let slot = guard.slot();
         let replicas = view.replicas(guard.slot());
@@ -403,9 +401,6 @@ impl Replication {
     ///
     /// Call this under the slot's lock when this node loses the slot, or the slot loses a required replica. Call it before the slot is
     /// removed from its streams, because that removal could let the replies be sent.
-    ///
-    /// The caller holds the lock of a slot that this node has lost, or that has lost a replica that it needs. It calls this before the
-    /// slot leaves its streams, because that could release the replies.
     pub(crate) fn revoke_tickets(
         &self,
         slot: Slot,

@@ -165,8 +165,6 @@ impl<O: PartialEq> CommandOrder<O> {
     /// batch, if the batch is full, or if `route` returns `None`.
     ///
     /// `route` returns the slot's owner and the command's deadline. It is called only if the slot has no unfinished command.
-    ///
-    /// `route` is called only for a slot without a queue. It returns the slot's owner and the command's deadline.
     pub(crate) fn join(
         &mut self,
         slot: Slot,

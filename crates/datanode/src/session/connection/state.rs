@@ -47,9 +47,6 @@ const BARRIER_BYTES_STEP: usize = 1024 * 1024;
 ///
 /// All of these run on one worker thread and take turns only at an `.await`. Cells are therefore enough, provided that no borrow is
 /// held across an `.await`.
-///
-/// All of them run on one worker thread and take turns only at an `.await`. Cells are therefore enough, provided that no borrow is
-/// held across an `.await`.
 pub(crate) struct ConnectionState {
     pub(crate) node: Arc<Node>,
     pub(crate) worker: Rc<Worker>,
