@@ -43,8 +43,8 @@ impl RequestDispatcher {
             && !node.clients.pause.is_on(now_micros / 1000)
     }
 
-    /// Dispatches a request after the steps that most requests do not need: the permission check, CLIENT PAUSE, MONITOR and
-    /// CLIENT TRACKING, in this order.
+    /// Runs the steps that most requests do not need, and then dispatches the request. The steps are the permission check,
+    /// CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
     #[inline(never)]
     pub(super) fn dispatch_slow_path(
         &mut self,

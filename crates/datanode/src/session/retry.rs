@@ -95,10 +95,10 @@ impl<'a> Retry<'a> {
     }
 
     /// Sleeps before the command's next attempt: for the back-off delay, or until the state or ownership of slots changes on this
-    /// node.
+    /// node. If the deadline has passed but `reason` is expected to go away, as in a migration or a failover, the timeout restarts.
     ///
     /// # Errors
-    /// Returns the error for the client when the deadline has passed.
+    /// Returns the error for the client if the deadline has passed and the timeout does not restart.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
         let pause = self.backoff.next_wait().min(notify::until(self.deadline));
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;

@@ -226,7 +226,8 @@ pub(crate) enum ForwardResult<'a> {
     Reply { reply: &'a [u8], report: &'a [u8] },
     /// This answer says nothing about the command. Its outcome comes in a later answer to the same batch, or came in an earlier one.
     Deferred,
-    /// The command did not run. The receiving node does not own its slot, or the slot was unavailable until the deadline.
+    /// The command did not run, and the forwarding node must look up the slot's owner again. Usually the receiving node does not own
+    /// the slot. This is also the outcome of a command that waited there until the deadline for a reason that is not a [`Stall`].
     NotOwner,
     /// The command did not run, because its slot was unavailable at the owner until the deadline. The value says why, for example a
     /// migration.
