@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use annulet_client::{Error, SubscriberEvent, Subscription, Value};
 
-use crate::support::{FakeNode, FakeResponse, cluster_of, options, send, wire};
+use crate::support::{
+    FakeNode, FakeResponse, HANG_GUARD, cluster_of, options, send, skip_time_when, wire,
+};
 
 const SUBSCRIBED: &str = ">3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n";
 
@@ -41,9 +43,11 @@ async fn a_blocking_command_without_a_reply_times_out_and_is_not_repeated() {
     .await;
     let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
     assert_eq!(client.cmd(["BLPOP", "ready", "0"]).await, Ok(Value::Null));
-    let outcome = client.with_timeout(Duration::from_secs(1)).cmd(["BLPOP", "k", "0.25"]).await;
+    let both_timeouts = HANG_GUARD + Duration::from_millis(250);
+    let call = client.cmd(["BLPOP", "k", "0.25"]);
+    let outcome = skip_time_when(|| node.heard().len() == 4, both_timeouts, call).await;
     assert!(
-        matches!(outcome, Err(Error::TimedOut { sent: true, after, .. }) if after.as_millis() == 1250),
+        matches!(outcome, Err(Error::TimedOut { sent: true, after, .. }) if after == both_timeouts),
         "{outcome:?}"
     );
     node.wait_for_connections(0).await;
@@ -111,7 +115,20 @@ async fn a_repeated_blocking_command_waits_only_for_the_rest_of_its_timeout() {
 
 #[tokio::test]
 async fn a_blocking_command_is_repeated_after_a_wait_beyond_the_timeout_of_the_client() {
-    let timeout = Duration::from_secs(1);
+    // The client measures the wait with the machine's clock, which a test cannot move. So a slow machine tries longer timeouts.
+    // A client that counts the wait against its timeout fails with all of them.
+    let mut outcome = Err(Error::Closed);
+    for timeout in [Duration::from_millis(250), Duration::from_secs(2), HANG_GUARD] {
+        outcome = pop_that_is_refused_after(timeout).await;
+        if !matches!(outcome, Err(Error::TimedOut { .. })) {
+            break;
+        }
+    }
+    assert_eq!(outcome, Ok(Value::Null));
+}
+
+/// Runs BLPOP with a client that has this timeout. The node lets the whole timeout pass before it refuses the first attempt.
+async fn pop_that_is_refused_after(timeout: Duration) -> Result<Value, Error> {
     let node = FakeNode::start(move |asked| match asked.text().as_str() {
         "CLIENT ID" => send(":1\r\n"),
         "BLPOP k 600" => {
@@ -122,7 +139,7 @@ async fn a_blocking_command_is_repeated_after_a_wait_beyond_the_timeout_of_the_c
     })
     .await;
     let (_namenode, client) = cluster_of(&[&node], options().connect_on_demand()).await;
-    assert_eq!(client.with_timeout(timeout).cmd(["BLPOP", "k", "600"]).await, Ok(Value::Null));
+    client.with_timeout(timeout).cmd(["BLPOP", "k", "600"]).await
 }
 
 #[tokio::test]

@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use annulet_client::{Error, ReplyError};
 
-use crate::support::{FakeNode, FakeResponse, cluster_of, options, send, storing};
+use crate::support::{
+    FakeNode, FakeResponse, HANG_GUARD, cluster_of, options, send, skip_time, skip_time_when,
+    storing, until,
+};
 
 #[tokio::test]
 async fn a_read_whose_reply_broke_off_is_repeated() {
@@ -47,14 +50,26 @@ async fn a_peer_that_never_answers_costs_the_time_out_and_then_its_connection() 
         _ => send("+OK\r\n"),
     });
     let node = node.await;
-    let (_namenode, client) = cluster_of(&[&node], options().silence(Duration::from_secs(2))).await;
+    let has_heard = |request: &str| node.heard().iter().any(|heard| heard == request);
+    let options = options().silence(2 * HANG_GUARD).timeout(3 * HANG_GUARD);
+    let (_namenode, client) = cluster_of(&[&node], options).await;
     client.get("k").await.expect("the connection stands");
-    let hasty = client.with_timeout(Duration::from_millis(100));
-    let error = hasty.set("k", "1").await.expect_err("no answer");
+    let hasty = client.with_timeout(HANG_GUARD);
+    let outcome = skip_time_when(|| has_heard("SET k 1"), HANG_GUARD, hasty.set("k", "1")).await;
+    let error = outcome.expect_err("no answer");
     assert!(matches!(error, Error::TimedOut { sent: true, .. }), "{error}");
     assert!(error.to_string().contains(&format!("an answer of {}", node.address)), "{error}");
-    let error = client.set("k", "2").await.expect_err("behind the one that hangs");
-    assert!(error.to_string().contains("it sent nothing for 2s"), "{error}");
+    let second = tokio::spawn({
+        let client = client.clone();
+        async move { client.set("k", "2").await }
+    });
+    until(|| has_heard("SET k 2") || second.is_finished()).await;
+    // The client counts silence in ticks, and one jump of the clock causes at most one tick.
+    while !second.is_finished() {
+        skip_time(Duration::from_secs(1)).await;
+    }
+    let error = second.await.expect("no panic").expect_err("behind the one that hangs");
+    assert!(error.to_string().contains("it sent nothing for 40s"), "{error}");
     client.set("k", "3").await.expect("over a new connection");
 }
 
@@ -112,9 +127,19 @@ async fn nodes_that_send_each_other_a_slot_are_asked_until_the_deadline_and_not_
     *other.lock().unwrap() = second.address.clone();
     let (_namenode, client) = cluster_of(&[&first, &second], options()).await;
     let client = client.with_timeout(Duration::from_millis(400));
-    let error = client.set("k", "v").await.expect_err("nobody owns it");
-    assert!(error.to_string().contains("the last one said MOVED"), "{error}");
-    assert!(client.stats().moved < 20, "{:?}", client.stats());
+    // If the deadline comes while a node still owes its reply, the error does not name MOVED, and the test tries again.
+    let attempts = async {
+        loop {
+            let moved_before = client.stats().moved;
+            let error = client.set("k", "v").await.expect_err("nobody owns it");
+            assert!(matches!(error, Error::TimedOut { .. }), "{error}");
+            assert!(client.stats().moved - moved_before < 20, "{:?}", client.stats());
+            if error.to_string().contains("the last one said MOVED") {
+                break;
+            }
+        }
+    };
+    tokio::time::timeout(HANG_GUARD, attempts).await.expect("an error that names MOVED");
 }
 
 #[tokio::test]

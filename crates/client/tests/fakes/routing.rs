@@ -1,12 +1,11 @@
 //! Tests the targets of commands: by the NameNode's topology, by MOVED, by reports of DataNodes, and while they change.
 
-use std::time::Duration;
-
 use annulet_client::{Client, Error};
 
 use crate::support::namenode::{change, whole};
 use crate::support::{
-    FakeNameNode, FakeNode, FakeResponse, cluster_of, options, send, storing, until, wire,
+    FakeNameNode, FakeNode, FakeResponse, HANG_GUARD, cluster_of, options, send, skip_time_when,
+    storing, until, wire,
 };
 
 /// Keys in the lower and in the upper half of the slots.
@@ -68,8 +67,10 @@ async fn a_split_write_of_which_one_part_may_have_run_says_so_whatever_became_of
     let namenode = FakeNameNode::start(&document).await;
     let client = options().connect([&namenode.address]).await.expect("a cluster");
     client.get(HIGH).await.expect("the connection stands");
-    let hasty = client.with_timeout(Duration::from_secs(2));
-    let error = hasty.mset([(LOW, "1"), (HIGH, "2")]).await.expect_err("neither is sure");
+    // The part for the closed port times out after the other part has lost its connection.
+    let call = client.mset([(LOW, "1"), (HIGH, "2")]);
+    let outcome = skip_time_when(|| client.stats().indeterminate == 1, HANG_GUARD, call).await;
+    let error = outcome.expect_err("neither is sure");
     assert!(matches!(error, Error::Indeterminate { .. }), "{error}");
     assert!(error.may_have_run());
 }

@@ -202,9 +202,12 @@ pub(crate) fn storing() -> impl Fn(&ReceivedRequest<'_>) -> FakeResponse + Send 
     }
 }
 
+/// A timeout that is so long that only a test that hangs reaches it in real time.
+pub(crate) const HANG_GUARD: Duration = Duration::from_secs(20);
+
 /// Returns options whose timeouts end only a test that hangs.
 pub(crate) fn options() -> Options {
-    Options::new().timeout(Duration::from_secs(20)).connect_timeout(Duration::from_secs(20))
+    Options::new().timeout(HANG_GUARD).connect_timeout(HANG_GUARD).silence(HANG_GUARD)
 }
 
 /// Connects a client to these nodes, each with an equal range of slots, through a NameNode of their own.
@@ -213,6 +216,29 @@ pub(crate) async fn cluster_of(nodes: &[&FakeNode], options: Options) -> (FakeNa
     let namenode = FakeNameNode::start(&namenode::whole(1, &addresses)).await;
     let client = options.connect([&namenode.address]).await.expect("a cluster");
     (namenode, client)
+}
+
+/// Moves tokio's clock forward by `time` at once. Afterwards the clock runs in real time again.
+pub(crate) async fn skip_time(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
+}
+
+/// Runs `call`, and moves the clock forward by `time` as soon as `is_ready` returns true. A test can thus let a long timeout expire
+/// in a known state, however long the machine takes to reach that state.
+pub(crate) async fn skip_time_when<T>(
+    is_ready: impl FnMut() -> bool,
+    time: Duration,
+    call: impl Future<Output = T>,
+) -> T {
+    let mut call = std::pin::pin!(call);
+    tokio::select! {
+        output = &mut call => return output,
+        () = until(is_ready) => {}
+    }
+    skip_time(time).await;
+    call.await
 }
 
 /// Waits until a condition holds; only the test runner limits the time.
