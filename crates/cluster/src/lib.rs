@@ -19,18 +19,20 @@
 //!    has leases from B and C, it answers reads without asking them.
 //!
 //! 2. **A stops acknowledging.** A does not know about the fault, but its writes no longer reach the replicas, so their replies wait
-//!    at A's [`Gate`]. A relies on a lease for only 400 ms ([`LEASE_MS`]). After that its reads wait too.
+//!    at A's [`Gate`]. A relies on a lease for only 400 ms ([`LEASE_MS`]), so that it stops before B's promise of 500 ms ends even if
+//!    their clocks run at different rates. After that A's reads wait too.
 //!
 //! 3. **The NameNode suspects A.** After a second without a heartbeat, an [`Event::Tick`] makes `Coordinator::suspect` begin a health
 //!    check. If A had crashed, [`Event::LinkLost`] would begin the check at once. The coordinator emits [`Effect::Probe`], and the
 //!    NameNode answers with [`Event::ProbeAnswered`]. The health check fails when three probes in a row have failed.
 //!
 //! 4. **The NameNode checks its own connections.** Silence can also mean that the NameNode is the process that is cut off. So
-//!    `declare_failed_members_dead` acts on silence only if at least half of the members were heard during the health check.
+//!    `declare_failed_members_dead` acts on silence only if at least half of the members have sent a heartbeat or were reached by a
+//!    probe during the health check.
 //!
-//! 5. **The NameNode promotes B.** For each slot of A, `fail_over` looks for an in-sync replica that was heard after the health check
-//!    began. An earlier heartbeat does not count, because the replica may have failed together with A. `promote` makes B the owner
-//!    under the next epoch. No slot depends on A any more, so `declare_dead` removes A from the members.
+//! 5. **The NameNode promotes B.** For each slot of A, `fail_over` looks for an in-sync replica that has sent a heartbeat since the
+//!    health check began. An earlier heartbeat does not count, because the replica may have failed together with A. `promote` makes B
+//!    the owner under the next epoch. No slot depends on A any more, so `declare_dead` removes A from the members.
 //!
 //! 6. **The decision is stored, and then published.** [`Coordinator::step`] emits [`Effect::Persist`] before [`Effect::Publish`]. The
 //!    NameNode sends the new [`Config`] to the DataNodes only when the decision is durable. So a restart of the NameNode cannot undo
@@ -70,7 +72,8 @@
 //!   seen (I14).
 //! - A failover promotes only an in-sync replica (R8). An outdated copy from disk is promoted only with an operator's consent (R19).
 //! - A promoted replica serves only after its leases to the former owner have ended (R16).
-//! - A process that was declared dead never returns under the same incarnation (R9).
+//! - A process that was declared dead never returns under the same *incarnation* (R9). An incarnation is a random number that a node
+//!   draws when it starts, and again when it joins as a new node.
 //!
 //! # Modules
 //!

@@ -8,8 +8,9 @@
 //! ```text
 //!      worker of the client              log writer           sender of the stream         replica
 //!  1   locks the slot, runs SET
-//!  2   seals the change record -------> log queue
-//!                              -----------------------------> stream
+//!  2   seals the change record,
+//!      appends it to -----------------> log queue
+//!      and to -----------------------------------------------> stream
 //!  3   takes a ticket, unlocks
 //!  4   holds the reply, and goes on
 //!  5                                    writes the file       sends RECORDS -------------> applies and logs the record
@@ -27,7 +28,8 @@
 //! 5. The log writer writes the record to the file, and syncs it if `fsync` is `always`. On a healthy disk the worker writes a small
 //!    batch itself. Meanwhile the stream's sender sends the record, and the replica applies it and writes it to its own log.
 //! 6. Both report their progress to the [reply gate](gate).
-//! 7. When the log and all replicas have the record, the ticket passes. The gate wakes the connection, which sends the reply.
+//! 7. When the log and all replicas have the record, the ticket *passes*, which means that the reply may be sent. The gate wakes the
+//!    connection, which sends the reply.
 //!
 //! # Reads
 //!
@@ -39,10 +41,12 @@
 //!
 //! # When something fails
 //!
+//! The gate *revokes* a ticket when the write can no longer be confirmed. A revoked ticket never passes.
+//!
 //! | event | what happens to the held reply |
 //! |---|---|
 //! | A replica is slow. | The reply waits. When the stream's backlog is full, further writes wait before they run. |
-//! | A replica is silent. | The owner asks the NameNode to remove it. The reply is sent when the replica is removed from all slots of this node, and the log has that removal. |
+//! | A replica is silent. | The owner asks the NameNode to remove the replica from all of the owner's slots. The owner writes that removal to its log, and then sends the reply. |
 //! | That removal leaves fewer replicas than `min-replicas-to-write`. | The ticket is revoked, and the client gets an error. |
 //! | A replica is silent, and the NameNode does not remove it. | After some seconds the client gets an error. |
 //! | This node loses the slot. | The ticket is revoked, and the client gets an error. |
@@ -55,7 +59,8 @@
 //! # What checks this
 //!
 //! The gate's rules are a pure state machine, [`annulet_cluster::gate`], which the model check runs through every order of events.
-//! Loom checks what threads share without a lock ([`positions`], [`gate`]). The simulator and `scripts/nemesis` check the whole.
+//! Loom tries the interleavings of threads in three files only: [`gate`], [`positions`] and `pubsub/pending_messages.rs`. The log's
+//! queue and the streams are not among them. The simulator and `scripts/nemesis` test all parts together.
 
 pub(crate) mod dedup;
 pub(crate) mod gate;
