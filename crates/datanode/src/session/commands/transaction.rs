@@ -24,7 +24,7 @@ use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::Connection;
 use crate::session::connection::request::{BatchFlow, Request};
-use crate::session::connection::state::ConnectionState;
+use crate::session::connection::state::{ConnectionState, encode};
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split, start};
@@ -33,9 +33,11 @@ use crate::state::stats::CallReport;
 /// The queued commands of a transaction may take at most this many bytes, because they may have to be forwarded to another node in one
 /// message. They also count towards `maxmemory-clients`.
 const BYTES_MAX: usize = 512 * 1024 * 1024;
-/// The most bytes of replies that keyless commands, such as INFO, may produce in one transaction. Beyond this limit, the transaction's
-/// remaining keyless commands get an error instead of running.
+/// The most bytes of replies that keyless commands, such as INFO, may produce in one transaction. Beyond this limit, the remaining
+/// commands still run, but an error replaces each long reply.
 const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// A keyless reply is long if it exceeds the size of its request by this many bytes. Commands that change something have shorter ones.
+const LONG_REPLY_BYTES: usize = 256;
 
 /// Returns whether a command runs immediately even after MULTI, instead of being queued. This is true of RESET and QUIT.
 pub(crate) fn runs_at_once(spec: &Spec) -> bool {
@@ -267,6 +269,7 @@ async fn finish(
             QueuedCommand::Split(split) => split.replies.merge(&mut replies, reply),
             QueuedCommand::Denied(error) => reply.error(&error),
             QueuedCommand::Session(spec, args) => {
+                let request_bytes = args.memory_bytes();
                 let args = args.as_args();
                 let calls = &shared.node.stats.calls;
                 monitor::show_command(shared, spec, args);
@@ -275,15 +278,15 @@ async fn finish(
                     // UNWATCH has no effect inside a transaction.
                     Run::Transaction(_) => Ok(BytesMut::from("+OK\r\n")),
                     Run::Keys(_) => Err(no_script()),
-                    _ if keyless_bytes > keyless_bytes_max => {
-                        let text =
-                            "ERR not run: the replies of the transaction take too much memory";
-                        Err(Error::Other(text.to_owned()))
-                    }
                     _ => keyless::run(shared, spec, args, version, Placement::InTransaction).await,
                 };
-                let bytes = outcome
-                    .unwrap_or_else(|error| crate::session::connection::state::encode(&error));
+                let mut bytes = outcome.unwrap_or_else(|error| encode(&error));
+                if keyless_bytes > keyless_bytes_max
+                    && bytes.len() > request_bytes + LONG_REPLY_BYTES
+                {
+                    let text = "ERR the command has run, but its reply was dropped: the replies of the transaction take too much memory. Use smaller transactions";
+                    bytes = encode(&Error::Other(text.to_owned()));
+                }
                 let report = CallReport {
                     timing: calls.stop_timer(spec, args, began),
                     ..CallReport::default()
