@@ -88,9 +88,7 @@ impl ScriptCache {
             return Ok(script);
         }
         if is_loaded && state.loaded_bytes + bytes > LOADED_BYTES_MAX {
-            return Err(Error::Other(format!(
-                "OOM loaded scripts may take at most {LOADED_BYTES_MAX} bytes; remove them with SCRIPT FLUSH, and pass values as arguments"
-            )));
+            return Err(too_many_loaded(LOADED_BYTES_MAX));
         }
         state.evict(sha1);
         state.sequence += 1;
@@ -107,6 +105,19 @@ impl ScriptCache {
             state.evict_to_limit();
         }
         Ok(script)
+    }
+
+    /// Checks that the loaded scripts would take at most `bytes_max` bytes with `text` among them. It is for a limit below the
+    /// one of [`insert`](Self::insert).
+    ///
+    /// # Errors
+    /// When they would take more, and `text` is not loaded already.
+    pub fn check_room_to_load(&self, text: &[u8], bytes_max: usize) -> Result<(), Error> {
+        let bytes = self.read().loaded_bytes + text.len() + OVERHEAD_BYTES;
+        if bytes > bytes_max && !self.find_text(text).is_some_and(|known| known.is_loaded) {
+            return Err(too_many_loaded(bytes_max.min(LOADED_BYTES_MAX)));
+        }
+        Ok(())
     }
 
     /// Returns the scripts whose [sequence number](CachedScript::sequence) is above `sequence`, in that order.
@@ -151,6 +162,12 @@ impl ScriptCache {
     fn write(&self) -> RwLockWriteGuard<'_, CacheState> {
         self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn too_many_loaded(bytes_max: usize) -> Error {
+    Error::Other(format!(
+        "OOM loaded scripts may take at most {bytes_max} bytes; remove them with SCRIPT FLUSH, and pass values as arguments"
+    ))
 }
 
 impl CacheState {
@@ -204,6 +221,14 @@ mod tests {
         assert!((0..4).all(|byte| insert(byte, false)));
         assert_eq!(cache.count(), 2);
         assert_eq!((0..23).filter(|byte| insert(*byte, true)).count(), 21);
+    }
+
+    #[test]
+    fn a_lower_limit_refuses_new_scripts_only() {
+        let cache = ScriptCache::default();
+        cache.insert(b"return 1", true).unwrap();
+        let fits = |text: &[u8], bytes_max| cache.check_room_to_load(text, bytes_max).is_ok();
+        assert!(fits(b"return 1", 0) && fits(b"return 2", 1000) && !fits(b"return 2", 300));
     }
 
     #[test]

@@ -71,6 +71,8 @@ pub(super) async fn exists(
 pub(super) async fn load(shared: &ConnectionState, args: Args<'_>) -> Result<BytesMut, Error> {
     let node = &shared.node;
     compile(node, args.at(2)).await?;
+    let bytes_max = node.memory.budget.command_bytes_max();
+    node.scripts.cache.check_room_to_load(args.at(2), bytes_max as usize)?;
     let sha1 = node.scripts.cache.insert(args.at(2), true)?.sha1();
     if let Some(cached) = node.scripts.cache.find(sha1) {
         shared.peers().broadcast(&StoreScript(ScriptText::of(&cached))).await;
