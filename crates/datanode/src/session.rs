@@ -52,6 +52,7 @@ pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
 use self::commands::{client_pause, tracking, user_refresh};
 use self::connection::Connection;
+use self::connection::large_request::{self, LargeRequest};
 use self::connection::state::ConnectionState;
 use self::dispatch::RequestDispatcher;
 use self::routing::start;
@@ -111,6 +112,7 @@ pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream:
             buffers,
             parser,
             missing_bytes: 0,
+            large_request: None,
             counters: ConnectionCounters::default(),
             must_wait: false,
             full: false,
@@ -145,6 +147,8 @@ struct ConnectionLoop {
     parser: RequestParser,
     /// The number of bytes that are still missing from the request that is being received.
     missing_bytes: usize,
+    /// The admission of the request that is being received, if that request is large.
+    large_request: Option<Box<LargeRequest>>,
     counters: ConnectionCounters,
     /// True if the next request has to wait for earlier requests of this connection.
     must_wait: bool,
@@ -221,6 +225,7 @@ impl ConnectionLoop {
             self.connection.shared.rest();
             let read = !self.connection.shared.has_hung_up()
                 && if ending { self.discard_input() } else { self.may_read(has_room) };
+            self.update_admission(read && !ending && has_room && !self.must_wait);
             let limit = match self.connection.shared.has_hung_up()
                 || ending && self.connection.shared.is_idle()
             {
@@ -249,7 +254,25 @@ impl ConnectionLoop {
                 Err(_) => return,
             }
         }
+        self.large_request = None;
         self.finish().await;
+    }
+
+    /// Asks for admission if the connection is about to read a large request. `is_next` is true if the socket will be read, and the
+    /// request can start as soon as it is complete. Otherwise [`may_read`](Self::may_read) limits what is read.
+    #[inline(always)]
+    fn update_admission(&mut self, is_next: bool) {
+        if !is_next {
+            self.large_request = None;
+        } else if self.missing_bytes >= large_request::MISSING_BYTES_MIN
+            && self.large_request.is_none()
+            && self.connection.session.authenticated
+            && self.connection.socket.input.len() + self.parser.large_received_bytes()
+                >= large_request::RECEIVED_BYTES_MIN
+        {
+            let request = LargeRequest::new(&self.connection.shared.node, self.missing_bytes);
+            self.large_request = Some(Box::new(request));
+        }
     }
 
     /// Returns whether a client whose connection has failed may have sent writes that should still run. Returns false if replies are
@@ -301,7 +324,8 @@ impl ConnectionLoop {
     fn idle_timeout(&self) -> Option<Duration> {
         (self.idle_timeout_s > 0
             && self.connection.shared.is_idle()
-            && !self.dispatcher.subscriber.is_active())
+            && !self.dispatcher.subscriber.is_active()
+            && !self.large_request.as_ref().is_some_and(|it| it.is_waiting()))
         .then(|| Duration::from_secs(self.idle_timeout_s.into()))
     }
 
@@ -318,8 +342,16 @@ impl ConnectionLoop {
         std::future::poll_fn(|cx| self.poll_wait(cx, read)).await
     }
 
-    fn poll_wait(&mut self, cx: &mut Context<'_>, read: bool) -> Poll<io::Result<IoOutcome>> {
+    fn poll_wait(&mut self, cx: &mut Context<'_>, mut read: bool) -> Poll<io::Result<IoOutcome>> {
         client_pause::confirm(&self.connection);
+        // This comes before every early return, because the large requests of other connections may queue behind this one.
+        if let Some(request) = self.large_request.as_mut().filter(|it| it.is_waiting()) {
+            if request.poll_admitted(cx).is_ready() {
+                // The wait begins again, now with the idle timeout.
+                return Poll::Ready(Ok(IoOutcome::Progress));
+            }
+            read = false;
+        }
         if self.connection.record.is_closing() && !self.connection.session.closing {
             // Requests under way are answered; no further one is accepted.
             self.connection.session.closing = true;
@@ -430,6 +462,7 @@ impl ConnectionLoop {
     /// Closes a connection that was evicted to free memory, and tells the client why. The error is left out while replies are
     /// outstanding, because the client would take it for a part of them.
     async fn close_evicted(&mut self) {
+        self.large_request = None;
         self.connection.socket.input = BytesMut::new();
         if self.connection.socket.unsent_bytes() > 0 || !self.connection.shared.is_idle() {
             return;

@@ -33,6 +33,11 @@ impl LargeArg {
         self.length - self.bytes.len()
     }
 
+    /// Returns the number of bytes that have arrived.
+    pub(crate) fn received_bytes(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Returns the memory that the argument takes so far, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.bytes.capacity()

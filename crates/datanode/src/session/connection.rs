@@ -7,6 +7,7 @@ pub(super) mod failover;
 pub(super) mod features;
 pub(super) mod frame;
 pub(super) mod held_replies;
+pub(super) mod large_request;
 pub(super) mod order;
 pub(super) mod replies;
 pub(super) mod request;

@@ -2,6 +2,7 @@
 
 mod output_limit_exemptions;
 pub(crate) mod pause;
+pub(crate) mod request_admission;
 mod unblock;
 
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub(crate) use self::output_limit_exemptions::BufferUsage;
+use self::request_admission::RequestAdmission;
 use self::unblock::BlockState;
 use super::buffer_budget::{BufferBudget, BufferClass};
 use super::stats;
@@ -150,6 +152,8 @@ impl Client {
 pub(crate) struct Clients {
     /// The state of CLIENT PAUSE.
     pub(crate) pause: pause::PauseState,
+    /// Makes large requests wait in their sockets while there is no memory for them.
+    pub(crate) request_admission: Arc<RequestAdmission>,
     issued: AtomicU64,
     /// The setting `maxclients`.
     max: AtomicUsize,
@@ -222,6 +226,7 @@ impl Clients {
         }
         Self {
             pause: pause::PauseState::default(),
+            request_admission: Arc::default(),
             issued: AtomicU64::new(random::u64() % FIRST_ID_MAX),
             max: AtomicUsize::new(clients_max.min(ceiling)),
             ceiling,

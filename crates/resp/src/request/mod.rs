@@ -176,6 +176,11 @@ impl RequestParser {
         self.large.as_mut().filter(|large| large.missing_bytes() > 0)
     }
 
+    /// Returns how many bytes of the current request have arrived in the buffer of a [large](RequestParser::large) argument.
+    pub fn large_received_bytes(&self) -> usize {
+        self.large.as_ref().map_or(0, LargeArg::received_bytes)
+    }
+
     /// Returns the memory that the current request takes beside the input, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let large = self.large.as_ref().map_or(0, LargeArg::memory_bytes);
