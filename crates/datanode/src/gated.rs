@@ -4,7 +4,7 @@
 //! the other nodes. A [`Hold`] names both.
 //!
 //! The layer `exec` never returns a reply without its hold. It returns a [`Gated`] value, which can be opened only by waiting. On the
-//! fast path it returns an [`Executed`], and the caller gets the command's report only together with the hold.
+//! fast path it returns an [`Executed`], and the caller gets the command's report only by matching on a [`ReplyState`].
 
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use annulet_resp::Error;
@@ -36,6 +36,16 @@ pub(crate) struct Executed {
     report: CallReport,
     /// Most commands have no hold. The box keeps this type small, so that it costs them only one comparison.
     hold: ColdBox<Hold>,
+}
+
+/// Whether the reply of an [`Executed`] command may be sent. Both cases carry the command's report, so that a caller who needs the
+/// report has to handle the held case too.
+#[must_use = "a held reply must be taken out of the buffer"]
+pub(crate) enum ReplyState<'a> {
+    /// The reply may be sent now.
+    Ready(&'a CallReport),
+    /// The caller must keep the reply from being sent until the hold is released.
+    Held(&'a CallReport, &'a Hold),
 }
 
 /// A value, such as a reply, that a client must not see yet. It is paired with the conditions for showing it, for example that the
@@ -89,10 +99,13 @@ impl Executed {
         Self { report, hold }
     }
 
-    /// Returns the command's report, and the conditions that its reply has to wait for. The reply may be sent now if there are none.
+    /// Returns whether the command's reply may be sent now, together with the command's report.
     #[inline(always)]
-    pub(crate) fn report_and_hold(&self) -> (&CallReport, Option<&Hold>) {
-        (&self.report, self.hold.as_deref())
+    pub(crate) fn reply_state(&self) -> ReplyState<'_> {
+        match self.hold.as_deref() {
+            None => ReplyState::Ready(&self.report),
+            Some(hold) => ReplyState::Held(&self.report, hold),
+        }
     }
 
     /// Combines this result with the bytes of the command's reply. The returned value gives out the reply only when it may be sent.

@@ -28,7 +28,7 @@ use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
 use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::run;
-use crate::gated::Hold;
+use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::state::stall::Stall;
 use crate::state::stats::Completion;
@@ -359,8 +359,13 @@ impl FrameHeader {
                 None if is_over => DeferReason::Full,
                 None => match run::execute_buffered(node, &call, &slots, out, self.version) {
                     Ok(executed) => {
-                        let (report, hold) = executed.report_and_hold();
-                        hold.inspect(|hold| pending.hold.merge(hold));
+                        let report = match executed.reply_state() {
+                            ReplyState::Ready(report) => report,
+                            ReplyState::Held(report, hold) => {
+                                pending.hold.merge(hold);
+                                report
+                            }
+                        };
                         results.complete(out, index, start, report);
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {

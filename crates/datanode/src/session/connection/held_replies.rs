@@ -15,8 +15,7 @@ use bytes::{Buf, BytesMut};
 use super::replies::ReplyIndex;
 use super::state::{ConnectionState, encode};
 use crate::durability::TicketWait;
-use crate::gated::{Executed, Hold, failure_error};
-use crate::state::stats::CallReport;
+use crate::gated::{Executed, Hold, ReplyState, failure_error};
 
 /// When no reply is held back for an acknowledgement any more, a connection keeps the buffers for such replies only if they take at
 /// most this many bytes.
@@ -54,22 +53,19 @@ impl HeldReplies {
 }
 
 impl ConnectionState {
-    /// Returns the statistics of a command that has run, and the acknowledgements for which its reply must wait. The second value is
-    /// `None` if the reply can be sent now. Otherwise the caller passes it to [`hold`](Self::hold).
+    /// Returns whether this connection may send the reply of a command that has run. The caller passes a held reply to
+    /// [`hold`](Self::hold).
     #[inline(always)]
-    pub(crate) fn report_and_hold<'e>(
-        &self,
-        executed: &'e Executed,
-    ) -> (&'e CallReport, Option<&'e Hold>) {
-        match executed.report_and_hold() {
-            (report, Some(hold))
+    pub(crate) fn reply_state<'e>(&self, executed: &'e Executed) -> ReplyState<'e> {
+        match executed.reply_state() {
+            ReplyState::Held(report, hold)
                 if hold.ticket.is_empty() && !self.node.pubsub.broker.has_trackers() =>
             {
                 // The command has published messages, but no invalidations. Only the connection's next command waits for them.
                 self.note_published(hold.last_message);
-                (report, None)
+                ReplyState::Ready(report)
             }
-            report_and_hold => report_and_hold,
+            state => state,
         }
     }
 

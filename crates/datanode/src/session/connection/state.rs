@@ -24,7 +24,7 @@ use super::{Connection, routes};
 use crate::exec::accounting;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::outcome_unknown;
-use crate::gated::Executed;
+use crate::gated::{Executed, ReplyState};
 use crate::node::Node;
 use crate::peer::PeerLink;
 use crate::peer::requests::Peers;
@@ -293,10 +293,13 @@ impl ConnectionState {
         reply: &[u8],
     ) {
         let spec = command.head.spec;
-        let (report, hold) = self.report_and_hold(executed);
-        match hold.filter(|_| !self.closing.is_abandoned.get()) {
-            None => self.answer(command, report, reply),
-            Some(hold) => {
+        match self.reply_state(executed) {
+            ReplyState::Ready(report) => self.answer(command, report, reply),
+            // The reply is dropped, so it need not wait.
+            ReplyState::Held(report, _) if self.is_abandoned() => {
+                self.answer(command, report, reply)
+            }
+            ReplyState::Held(report, hold) => {
                 self.record(spec, RequestArgs::Encoded(&command.request), report, reply);
                 self.hold(command.reply_index, spec, hold, reply);
             }

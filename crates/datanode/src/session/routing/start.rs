@@ -15,7 +15,7 @@ use super::{forward, offload};
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::Call;
 use crate::exec::run;
-use crate::gated::Hold;
+use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::session::connection::Connection;
 use crate::session::connection::order::PendingCommand;
@@ -57,17 +57,16 @@ pub(crate) fn run_or_queue(
             let mut reply = connection.socket.reply(version);
             let start = reply.position();
             if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
-                let (report, hold) = connection.shared.report_and_hold(executed);
-                record(
-                    node,
-                    connection.session.id,
-                    spec,
-                    RequestArgs::Parsed(args),
-                    report,
-                    reply.since(start),
-                );
-                if let Some(hold) = hold {
-                    hold_output(connection, spec, hold, start);
+                let client_id = connection.session.id;
+                let args = RequestArgs::Parsed(args);
+                match connection.shared.reply_state(executed) {
+                    ReplyState::Ready(report) => {
+                        record(node, client_id, spec, args, report, reply.since(start));
+                    }
+                    ReplyState::Held(report, hold) => {
+                        record(node, client_id, spec, args, report, reply.since(start));
+                        hold_output(connection, spec, hold, start);
+                    }
                 }
                 return;
             }
@@ -93,11 +92,16 @@ fn run_behind_replies(
         else {
             return false;
         };
-        let (report, hold) = connection.shared.report_and_hold(&executed);
-        connection.shared.record(call.spec, RequestArgs::Parsed(call.args), report, &out[start..]);
-        if let Some(hold) = hold {
-            held = Some((hold.clone(), SmallVec::from_slice(&out[start..])));
-            out.truncate(start);
+        let args = RequestArgs::Parsed(call.args);
+        match connection.shared.reply_state(&executed) {
+            ReplyState::Ready(report) => {
+                connection.shared.record(call.spec, args, report, &out[start..]);
+            }
+            ReplyState::Held(report, hold) => {
+                connection.shared.record(call.spec, args, report, &out[start..]);
+                held = Some((hold.clone(), SmallVec::from_slice(&out[start..])));
+                out.truncate(start);
+            }
         }
         true
     });

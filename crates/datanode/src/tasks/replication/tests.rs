@@ -21,7 +21,7 @@ use crate::exec::blocking::{self, WaitOutcome};
 use crate::exec::call::{OwnedCall, RequestHead, Slots, slots_of};
 use crate::exec::offload;
 use crate::exec::run::execute_buffered;
-use crate::gated::Executed;
+use crate::gated::{Executed, ReplyState};
 use crate::state::slots::busy::OffloadedCall;
 use crate::tests::member::{FakePeer, Member, decision, subscribe, until};
 use crate::util::notify::Cancellation;
@@ -305,5 +305,8 @@ async fn a_blocking_command_that_has_never_seen_its_key_does_not_time_out() {
 }
 
 fn ticket_of(executed: Executed) -> Ticket {
-    executed.report_and_hold().1.map(|hold| hold.ticket.clone()).unwrap_or_default()
+    match executed.reply_state() {
+        ReplyState::Ready(_) => Ticket::default(),
+        ReplyState::Held(_, hold) => hold.ticket.clone(),
+    }
 }
