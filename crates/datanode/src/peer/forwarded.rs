@@ -88,8 +88,7 @@ impl DeferredSlots {
     }
 }
 
-/// The result of one pass over a batch of forwarded commands. It has the commands that could not run yet, for example because their
-/// slot is migrating. It also says which acknowledgements must arrive before the replies of the other commands may be sent.
+/// The commands of a forwarded batch that could not run yet, for example because their slot is migrating.
 #[derive(Debug, Default)]
 pub(crate) struct PendingRequests {
     /// The commands that could not run yet, in RESP, one after the other.
@@ -99,9 +98,6 @@ pub(crate) struct PendingRequests {
     indices: Vec<(u32, Option<Stall>)>,
     /// The first slow command that must run on a background thread: its byte range in `requests`, and its index in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
-    /// What must happen before the replies may be sent: replicas or the disk acknowledge the writes, and other nodes receive the
-    /// published messages.
-    hold: Hold,
     /// The slots on which a command could not run. Later commands of the same batch must not overtake it on these slots.
     deferred: DeferredSlots,
     /// The encoded ids by which retries are deduplicated, for all commands of the forwarded batch. Empty if no command is left to run.
@@ -111,8 +107,19 @@ pub(crate) struct PendingRequests {
 /// The replies to a batch of forwarded commands, which must not be sent yet. They are held back until replicas or the disk have
 /// acknowledged the writes, and until published messages have reached the other nodes.
 pub(crate) struct HeldAnswer {
-    pub(crate) bytes: BytesMut,
-    pub(crate) hold: Hold,
+    bytes: BytesMut,
+    hold: Hold,
+}
+
+impl HeldAnswer {
+    /// Removes the answer in `out[start..]` and returns it, if it has to wait for `hold`. Returns `None` if it may be sent now.
+    fn take(out: &mut BytesMut, start: usize, hold: Hold) -> Option<Self> {
+        (!hold.is_empty()).then(|| {
+            let bytes = BytesMut::from(&out[start..]);
+            out.truncate(start);
+            Self { bytes, hold }
+        })
+    }
 }
 
 impl PendingRequests {
@@ -133,16 +140,6 @@ impl PendingRequests {
 
     pub(crate) fn bytes(&self) -> usize {
         self.requests.len()
-    }
-
-    /// Removes the replies in `out[start..]` and returns them, if they must be held back until writes are acknowledged or published
-    /// messages are delivered. Returns `None` if the replies may be sent now.
-    pub(crate) fn hold_answer(&self, out: &mut BytesMut, start: usize) -> Option<HeldAnswer> {
-        (!self.hold.is_empty()).then(|| {
-            let bytes = BytesMut::from(&out[start..]);
-            out.truncate(start);
-            HeldAnswer { bytes, hold: self.hold.clone() }
-        })
     }
 
     /// Returns whether some command waits for a slot that is only temporarily unavailable, for example during a migration. The batch
@@ -172,6 +169,19 @@ struct ForwardedRequest {
     /// Whether a later command of the same forwarded batch may write to the slot of this command. If so, the reply is recorded even
     /// for a read, because a retry would see the later write.
     precedes_write: bool,
+}
+
+impl ForwardedRequest {
+    /// Returns the slots of the command's keys. For a command with a single key, it reuses the slot that parsing has computed.
+    #[inline(always)]
+    fn slots(&self, db: Db, args: Args<'_>) -> Slots {
+        match self.first_key {
+            Some((slot, _)) if self.spec.keys.is_single() && self.spec.group != Group::Generic => {
+                Slots::from_buf_and_len([slot; 2], 1)
+            }
+            _ => slots_of(self.spec, db, args),
+        }
+    }
 }
 
 /// The parsed commands of one batch that another node has forwarded.
@@ -207,32 +217,31 @@ impl FrameHeader {
         Self { id, count, db, version, topology, origin, tracker_id }
     }
 
-    /// Runs a newly arrived batch of forwarded commands, and appends the answer to `out`. Returns the commands that cannot run yet,
-    /// for example because their slot is migrating.
+    /// Runs a newly arrived batch of forwarded commands. Returns the commands that cannot run yet, for example because their slot is
+    /// migrating. If `may_wait` is false, such commands are rejected as overloaded instead.
     ///
-    /// The caller must call [`PendingRequests::hold_answer`] before it sends the answer, because writes may still need
-    /// acknowledgements. If `may_wait` is false, commands that cannot run yet are rejected as overloaded instead.
+    /// The answer is appended to `out` only if it may be sent now. Otherwise it is returned as a [`HeldAnswer`].
     pub(crate) fn run(
         &self,
         node: &Node,
         forward: &ForwardRequest<'_>,
         may_wait: bool,
         out: &mut BytesMut,
-    ) -> PendingRequests {
+    ) -> (PendingRequests, Option<HeldAnswer>) {
         self.answer(node, forward.requests, forward.ids, 0..self.count, may_wait, out)
     }
 
-    /// Retries the forwarded commands that could not run earlier, and returns those that still cannot run. Appends an answer to `out`
-    /// only if some command has run or was rejected.
+    /// Retries the forwarded commands that could not run earlier, and returns those that still cannot run. There is an answer only if
+    /// some command has run or was rejected. As in [`Self::run`], it is either appended to `out` or returned.
     pub(crate) fn run_pending(
         &self,
         node: &Node,
         pending: PendingRequests,
         out: &mut BytesMut,
-    ) -> PendingRequests {
+    ) -> (PendingRequests, Option<HeldAnswer>) {
         let start = out.len();
         let before = pending.indices.len();
-        let pending = self.answer(
+        let (pending, held) = self.answer(
             node,
             &pending.requests,
             &pending.ids,
@@ -243,7 +252,7 @@ impl FrameHeader {
         if pending.indices.len() == before {
             out.truncate(start);
         }
-        pending
+        (pending, held)
     }
 
     /// Runs the first slow command in `pending` on a background thread. Returns the command's position in the forwarded batch, and its
@@ -304,8 +313,8 @@ impl FrameHeader {
         }
     }
 
-    /// Runs those forwarded commands in `requests` that can run now, and appends the answer to `out`. Returns the commands that must
-    /// be tried again later on this node.
+    /// Runs those forwarded commands in `requests` that can run now, and returns those that must be tried again later on this node.
+    /// The answer is appended to `out` if it may be sent now, and is returned otherwise.
     ///
     /// `indices` has the position of each command in the batch as it was forwarded.
     fn answer(
@@ -316,13 +325,15 @@ impl FrameHeader {
         mut indices: impl Iterator<Item = u32>,
         may_wait: bool,
         out: &mut BytesMut,
-    ) -> PendingRequests {
+    ) -> (PendingRequests, Option<HeldAnswer>) {
+        let answer_start = out.len();
         let results = ResultWriter::begin(out, self.id, self.count);
         let first = out.len();
         let began_micros = clock::unix_micros();
         let mut is_over = false;
         let mut untimed_bytes = 0;
         let mut pending = PendingRequests::default();
+        let mut answer_hold = Hold::default();
         let mut parsed = PARSED.take();
         parsed.read(node, self.db, requests);
         if !ids.is_empty() {
@@ -345,12 +356,7 @@ impl FrameHeader {
                 tracker_id: self.tracker_id,
                 routed_by: self.topology,
             };
-            let slots = match request.first_key {
-                Some((slot, _)) if spec.keys.is_single() && spec.group != Group::Generic => {
-                    Slots::from_buf_and_len([slot; 2], 1)
-                }
-                _ => slots_of(spec, self.db, args),
-            };
+            let slots = request.slots(self.db, args);
             is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
             // The earlier commands are checked first. Their slot may have become available by now, and this command must not
             // overtake them.
@@ -362,7 +368,7 @@ impl FrameHeader {
                         let report = match executed.reply_state() {
                             ReplyState::Ready(report) => report,
                             ReplyState::Held(report, hold) => {
-                                pending.hold.merge(hold);
+                                answer_hold.merge(hold);
                                 report
                             }
                         };
@@ -406,7 +412,7 @@ impl FrameHeader {
         }
         parsed.batch.clear();
         PARSED.set(parsed);
-        pending
+        (pending, HeldAnswer::take(out, answer_start, answer_hold))
     }
 }
 

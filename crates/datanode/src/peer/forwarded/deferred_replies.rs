@@ -179,12 +179,10 @@ impl DeferredReplies {
     pub(crate) fn add_answer(
         &self,
         frame: FrameHeader,
-        run: impl FnOnce(&mut BytesMut) -> PendingRequests,
+        run: impl FnOnce(&mut BytesMut) -> (PendingRequests, Option<HeldAnswer>),
     ) -> (PendingRequests, Option<HeldAnswer>) {
         self.ready.borrow_mut().add(frame.id, |out| {
-            let start = out.len();
-            let pending = run(out);
-            let held = pending.hold_answer(out, start);
+            let (pending, held) = run(out);
             self.held_bytes
                 .set(self.held_bytes.get() + held.as_ref().map_or(0, |it| it.bytes.len()));
             (pending, held)
