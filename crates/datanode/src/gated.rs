@@ -116,8 +116,16 @@ impl Executed {
 }
 
 impl<T> Gated<T> {
+    /// Pairs a value with the hold of the commands that have produced it.
     pub(crate) fn new(value: T, hold: Hold) -> Self {
         Self { value, hold }
+    }
+
+    /// Waits until a client may see the value, and returns it. Returns the error for the client instead if the replicas or the log
+    /// fail to acknowledge the writes that the value depends on.
+    pub(crate) async fn open(self, pubsub: &PubSub, is_write: bool) -> Result<T, Error> {
+        self.hold.released(pubsub).await.map_err(|failure| failure_error(failure, is_write))?;
+        Ok(self.value)
     }
 }
 

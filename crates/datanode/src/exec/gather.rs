@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use annulet_cluster::gate::Ticket;
 use annulet_commands::{PartialResult, Run};
 use annulet_net::{clock, random};
 use annulet_resp::Error;
@@ -13,7 +12,7 @@ use super::admission::{Refusal, admit, no_replicas};
 use super::call::{Call, NotRun};
 use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invoke::Invocation;
-use crate::gated::failure_error;
+use crate::gated::{Gated, Hold};
 use crate::node::Node;
 use crate::state::stall::Stall;
 use crate::util::lazy_free::free;
@@ -66,10 +65,8 @@ pub(crate) async fn gather_local(
     let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
     let mut time_slice = TimeSlice::new();
-    let mut ticket = Ticket::default();
-    let pass_gate = async |ticket: Ticket| {
-        node.durability.wait(&ticket).await.map_err(|it| failure_error(it, call.spec.is_write()))
-    };
+    let mut hold = Hold::default();
+    let is_write = call.spec.is_write();
     let flush = (call.spec.is_flush() && !slots.is_empty())
         .then(|| FlushGuard { node, keyspace: call.db.kind() });
     for slot in slots.iter() {
@@ -80,7 +77,7 @@ pub(crate) async fn gather_local(
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
                 locked.step(call, position, random, |it| run(it, call.args, &mut part.gather))
             });
-            ticket.merge(&invocation.finish().ticket);
+            hold.merge(&invocation.finish());
             match stepped.or_else(|refusal| {
                 node.slots.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
             }) {
@@ -119,13 +116,14 @@ pub(crate) async fn gather_local(
                 free(std::mem::take(&mut part.gather.garbage));
                 let is_much = next.is_none() && part.gather.items_bytes() >= PART_BYTES_MAX;
                 if is_much || clock::boot_millis() >= reported_at + PROGRESS_INTERVAL_MS {
-                    pass_gate(std::mem::take(&mut ticket)).await?;
                     // In the middle of a slot only a sign of life, without results.
-                    progress(if next.is_none() {
+                    let results = if next.is_none() {
                         std::mem::take(&mut part)
                     } else {
                         PartialGather::default()
-                    });
+                    };
+                    let results = Gated::new(results, std::mem::take(&mut hold));
+                    progress(results.open(&node.pubsub, is_write).await?);
                     reported_at = clock::boot_millis();
                 }
             }
@@ -136,6 +134,5 @@ pub(crate) async fn gather_local(
         drop(flush);
         node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;
     }
-    pass_gate(ticket).await?;
-    Ok(part)
+    Gated::new(part, hold).open(&node.pubsub, is_write).await
 }

@@ -1,6 +1,5 @@
 //! Runs a part of a SCAN on the slots of this node.
 
-use annulet_cluster::gate::Ticket;
 use annulet_commands::{ScanArgs, ScanPage};
 use annulet_resp::Error;
 use annulet_ring::Slot;
@@ -8,7 +7,7 @@ use annulet_ring::Slot;
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
-use crate::gated::failure_error;
+use crate::gated::{Gated, Hold};
 use crate::node::Node;
 use crate::state::slots::busy::busy_error;
 use crate::util::time_slice::TimeSlice;
@@ -29,7 +28,7 @@ pub(crate) async fn scan_local(
     page: &mut ScanPage,
 ) -> Result<Option<NotRun>, Error> {
     let mut slice = TimeSlice::new();
-    let mut ticket = Ticket::default();
+    let mut hold = Hold::default();
     let mut obstacle = None;
     while let Some(cursor) = page.next
         && cursor.slot() <= last
@@ -39,7 +38,7 @@ pub(crate) async fn scan_local(
         let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {
             locked.step(call, 0, 0, |slot| scan.step(slot, page))
         });
-        ticket.merge(&invocation.finish().ticket);
+        hold.merge(&invocation.finish());
         match stepped {
             Ok(()) => {}
             Err(_) if node.slots.busy.is_irrelevant_to(cursor.slot(), call.db) => {
@@ -56,6 +55,5 @@ pub(crate) async fn scan_local(
         }
         slice.step().await;
     }
-    node.durability.wait(&ticket).await.map_err(|failure| failure_error(failure, false))?;
-    Ok(obstacle)
+    Gated::new(obstacle, hold).open(&node.pubsub, false).await
 }
