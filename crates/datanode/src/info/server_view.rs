@@ -211,6 +211,8 @@ impl Server for ServerView<'_> {
     }
 
     fn served_keys(&self, slot: Slot) -> Option<u64> {
+        // Unlike `slot_len`, this does not wait for the replicas or the log. CLUSTER SLOT-STATS reports statistics about many slots at
+        // once, so a count may include writes that a failover can still undo.
         let stats = self.node.slots.stats(slot);
         stats.serves.then(|| Db::default().siblings().map(|db| stats.database(db).keys).sum())
     }
