@@ -121,6 +121,11 @@ impl<T> Gated<T> {
         Self { value, hold }
     }
 
+    /// Wraps a value that has already waited for its hold, such as the reply of an offloaded command. It opens at once.
+    pub(crate) fn already_released(value: T) -> Self {
+        Self::new(value, Hold::default())
+    }
+
     /// Waits until a client may see the value, and returns it. Returns the error for the client instead if the replicas or the log
     /// fail to acknowledge the writes that the value depends on.
     pub(crate) async fn open(self, pubsub: &PubSub, is_write: bool) -> Result<T, Error> {

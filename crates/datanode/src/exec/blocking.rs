@@ -216,7 +216,7 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<
     let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         // An offloaded command has waited for its hold already.
-        Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::new(done, Hold::default())),
+        Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::already_released(done)),
         Ok(_) => WaitOutcome::Again(request.args.clone()),
         Err(_) => WaitOutcome::NotRun,
     }
