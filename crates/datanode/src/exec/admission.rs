@@ -192,6 +192,7 @@ fn lock_all<'n>(
     call: &Call<'_>,
     slots: &[Slot],
 ) -> Result<Vec<SlotLock<'n>>, Refusal> {
+    debug_assert!(slots.is_sorted_by(|a, b| a < b), "slots must be locked in ascending order");
     let mut guards = Vec::with_capacity(slots.len());
     let mut first_stall = None;
     for &slot in slots {

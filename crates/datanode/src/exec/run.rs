@@ -28,6 +28,7 @@ pub(crate) fn execute(
     slots: &[Slot],
     reply: &mut Reply<'_>,
 ) -> Result<Executed, NotRun> {
+    let start = reply.position();
     let mut invocation = Invocation::new(node);
     let result = match *slots {
         [slot] if call.spec.is_short() && call.args.len() <= FEW_ARGUMENTS_MAX => {
@@ -35,6 +36,16 @@ pub(crate) fn execute(
         }
         _ => run_any(&mut invocation, call, slots, reply),
     };
+    debug_assert!(
+        result.is_ok() || reply.position() == start,
+        "a command that has not run has written a reply"
+    );
+    // An error drops the hold. A command that needs an offload was admitted, so it may have a hold for the slots that it has looked
+    // at. Dropping that hold is safe, because there is no reply, and the next attempt gets a hold of its own.
+    debug_assert!(
+        matches!(result, Ok(()) | Err(NotRun::NeedsOffload)) || invocation.hold.is_none(),
+        "a command that was not admitted has a hold"
+    );
     let executed = invocation.finish_in_place();
     result.map(|()| executed)
 }
