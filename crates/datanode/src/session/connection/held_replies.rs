@@ -73,6 +73,10 @@ impl ConnectionState {
     /// other nodes.
     #[inline(never)]
     pub(crate) fn hold(&self, reply_index: ReplyIndex, spec: &Spec, hold: &Hold, reply: &[u8]) {
+        debug_assert!(
+            reply_index >= self.replies.borrow().first_missing(),
+            "a reply is held after its place in the queue of replies has been passed"
+        );
         let mut held = self.held.borrow_mut();
         let held = held.get_or_insert_default();
         let is_write = spec.is_write();

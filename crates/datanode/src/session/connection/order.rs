@@ -207,6 +207,10 @@ impl<O: PartialEq> CommandOrder<O> {
                 self.ready.push_back(*slot);
                 SlotQueue::held(SlotQueueState::Ready)
             });
+            debug_assert!(
+                slot_queue.queue.back().is_none_or(|last| last.reply_index < command.reply_index),
+                "a command is queued behind a later command of its slot"
+            );
             slot_queue.queue.push_back(Rc::clone(&command));
         }
         command
@@ -417,6 +421,10 @@ impl<O: PartialEq> CommandOrder<O> {
         frame.unsettled -= 1;
         let sent = *sent;
         let Some(slot_queue) = self.slot_queues.get_mut(&sent.slot) else { return };
+        debug_assert!(
+            matches!(slot_queue.state, SlotQueueState::Frame { id: awaited, .. } if awaited == id),
+            "a slot's queue has gone on while one of its commands was in a frame"
+        );
         let SlotQueueState::Frame { commands, .. } = &mut slot_queue.state else { return };
         *commands -= 1;
         let is_free = *commands == 0;
@@ -487,7 +495,11 @@ impl<O: PartialEq> CommandOrder<O> {
         self.forget(command);
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
-                slot_queue.queue.pop_front();
+                let first = slot_queue.queue.pop_front();
+                debug_assert!(
+                    first.is_some_and(|first| first.reply_index == command.reply_index),
+                    "a command has run before an earlier command of its slot"
+                );
             }
             self.hold(*slot, SlotQueueState::Ready);
             self.free(*slot);
