@@ -216,6 +216,7 @@ async fn ask(
     let ids = sent
         .map(|sent| shared.encode_ids(sent, std::iter::once(command.reply_index)))
         .unwrap_or_default();
+    shared.debug_assert_retries_have_ids([command.reply_index], &ids);
     let answer = exchange(&route.owner, deadline, |id, out| {
         request_id = id;
         let db = head.db;

@@ -55,6 +55,10 @@ impl ConnectionState {
         commands: impl Iterator<Item = ReplyIndex> + Clone,
     ) -> EncodedIds {
         let answered_below = self.replies.borrow().first_missing();
+        debug_assert!(
+            commands.clone().all(|index| index >= answered_below),
+            "a command is forwarded although it has been answered"
+        );
         let mut in_doubt = self.in_doubt.borrow_mut();
         if let Some(attempts) = in_doubt.as_mut() {
             attempts.retain(|index, _| *index >= answered_below);
@@ -69,6 +73,22 @@ impl ConnectionState {
         let header =
             IdsHeader { client: self.client_id, answered_below: answered_below.get(), sent };
         header.encode(commands.map(ReplyIndex::get), &first_attempts)
+    }
+
+    /// Asserts that a command which may have run is forwarded again only with an id for deduplication. `ids` has the encoded ids that
+    /// are sent with `commands`. Does nothing in a release build.
+    #[inline(always)]
+    pub(crate) fn debug_assert_retries_have_ids(
+        &self,
+        commands: impl IntoIterator<Item = ReplyIndex>,
+        ids: &[u8],
+    ) {
+        let is_in_doubt =
+            |index| self.in_doubt.borrow().as_ref().is_some_and(|it| it.contains_key(&index));
+        debug_assert!(
+            !ids.is_empty() || !commands.into_iter().any(is_in_doubt),
+            "a command that may have run is sent again without an id"
+        );
     }
 
     /// Records that the response to a forwarded command was lost, so that the command may or may not have run. If the response to an

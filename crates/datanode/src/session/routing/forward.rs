@@ -279,10 +279,9 @@ fn send(shared: &Rc<ConnectionState>, id: FrameId) {
         stats::add(&shared.node.stats.forwarded, frame.commands.len() as u64);
         let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
         frame.retryable_since.set(shared.retryable_send_time());
-        let ids = frame
-            .retryable_since
-            .get()
-            .map(|sent| shared.encode_ids(sent, frame.commands.iter().map(|it| it.reply_index)));
+        let commands = frame.commands.iter().map(|it| it.reply_index);
+        let ids = frame.retryable_since.get().map(|sent| shared.encode_ids(sent, commands.clone()));
+        shared.debug_assert_retries_have_ids(commands, ids.as_deref().unwrap_or_default());
         frame.owner.ask((handler, id), frame.deadline, |id, out| {
             ForwardRequest {
                 id,

@@ -174,6 +174,7 @@ async fn round(
     let ids = retryable
         .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
         .unwrap_or_default();
+    shared.debug_assert_retries_have_ids(retry_as, &ids);
     for (route, keys) in remote {
         let owner = Rc::clone(&route.owner);
         sent.push((
