@@ -26,9 +26,8 @@ const EARLIER_INCARNATIONS_MAX: usize = 16;
 
 /// Adds the node's incarnation to the identity file, if there is a data directory. Blocks.
 pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
-    let (Some(persistence), me) = (&node.durability.persistence, node.topology.me()) else {
-        return Ok(());
-    };
+    let Some(persistence) = &node.durability.persistence else { return Ok(()) };
+    let me = node.topology.me();
     let new = || Identity { node_id: me.id.clone(), cluster: None, incarnations: Vec::new() };
     let mut identity = persistence.identity.lock().clone().unwrap_or_else(new);
     if identity.incarnations.last() == Some(&me.inc) {

@@ -178,7 +178,8 @@ async fn move_key(
 /// Makes every node that keeps `db` on disk fsync its log. MOVE calls this before it deletes the original key. Otherwise a power loss
 /// could undo the new copy and keep the deletion.
 async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
-    let (view, Some(slot)) = (shared.node.topology.view(), db.slot()) else { return Ok(()) };
+    let Some(slot) = db.slot() else { return Ok(()) };
+    let view = shared.node.topology.view();
     let holds = |member: &&MemberInfo| {
         view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
     };

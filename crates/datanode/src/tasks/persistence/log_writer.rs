@@ -72,9 +72,8 @@ struct Writer<'a> {
 
 /// Writes the log until the node stops.
 pub(super) async fn run(node: Arc<Node>, log: LogWriter, mut rotations: mpsc::Receiver<Rotation>) {
-    let (Some(queue), mut stop) = (node.durability.log(), node.lifecycle.stop.subscribe()) else {
-        return;
-    };
+    let Some(queue) = node.durability.log() else { return };
+    let mut stop = node.lifecycle.stop.subscribe();
     let mut syncs = SyncState {
         begun: log.position(),
         unsynced_since_ms: clock::boot_millis(),

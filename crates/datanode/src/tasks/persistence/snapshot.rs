@@ -38,11 +38,8 @@ const CATCH_UP_BYTES_MAX: usize = 1024 * 1024;
 
 /// Writes a snapshot whenever one is requested or the log has grown, until the node stops.
 pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
-    let (Some(persistence), mut stop) =
-        (&node.durability.persistence, node.lifecycle.stop.subscribe())
-    else {
-        return;
-    };
+    let Some(persistence) = &node.durability.persistence else { return };
+    let mut stop = node.lifecycle.stop.subscribe();
     let work = async {
         let mut measured_at = None;
         let mut retry_ms = 0;
