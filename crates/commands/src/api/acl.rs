@@ -5,6 +5,7 @@
 //! so its request carries the permissions: see [`script_user`].
 
 mod log;
+mod rule_error;
 pub(crate) mod script_user;
 mod selector;
 mod user;

@@ -2,6 +2,7 @@
 
 use annulet_catalogue::is_subcommand;
 
+use super::rule_error::RuleProblem;
 use super::{DenialReason, is_separator};
 use crate::api::key_spec::KeySpec;
 use crate::api::prelude::*;
@@ -14,9 +15,6 @@ pub(crate) const COMMANDS_MAX: usize = 640;
 /// The bits of the access to a key.
 const READ: u8 = 1;
 const WRITE: u8 = 2;
-
-pub(super) const SYNTAX_ERROR: &str = "Syntax error";
-const UNKNOWN_NAME: &str = "Unknown command or category name in ACL";
 
 /// Permissions that together have to cover a request. The default value allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -68,10 +66,10 @@ impl Selector {
         }
     }
 
-    /// Applies one rule. The error is the reason, worded as in Redis.
-    pub(super) fn apply(&mut self, table: &dyn Dispatcher, rule: &str) -> Result<(), &'static str> {
+    /// Applies one rule.
+    pub(super) fn apply(&mut self, table: &dyn Dispatcher, rule: &str) -> Result<(), RuleProblem> {
         if rule.bytes().any(is_separator) {
-            return Err(SYNTAX_ERROR);
+            return Err(RuleProblem::Syntax);
         }
         let lower = rule.to_ascii_lowercase();
         match (lower.as_str(), rule.bytes().next()) {
@@ -86,7 +84,7 @@ impl Selector {
             (_, Some(b'~' | b'%')) => self.add_key_pattern(rule)?,
             (_, Some(b'&')) => self.add_channel_pattern(&rule[1..])?,
             (_, Some(b'+' | b'-')) => self.add_command_rule(table, lower)?,
-            _ => return Err(SYNTAX_ERROR),
+            _ => return Err(RuleProblem::Syntax),
         }
         Ok(())
     }
@@ -102,7 +100,7 @@ impl Selector {
         &mut self,
         table: &dyn Dispatcher,
         rule: String,
-    ) -> Result<(), &'static str> {
+    ) -> Result<(), RuleProblem> {
         let is_allowed = rule.starts_with('+');
         let name = &rule[1..];
         let mut specs = Vec::new();
@@ -110,18 +108,20 @@ impl Selector {
             specs.extend(
                 table.specs().iter().filter(|spec| spec.categories().any(|it| it == category)),
             );
-            specs.first().ok_or(UNKNOWN_NAME)?;
+            specs.first().ok_or(RuleProblem::UnknownName)?;
         } else if let Some(spec) = table.find(name.as_bytes()) {
             specs = [&[spec], table.subcommands(spec)].concat();
         } else if !table.is_unsupported(name) {
             let (command, argument) =
-                name.rsplit_once('|').filter(|_| is_allowed).ok_or(UNKNOWN_NAME)?;
-            match table.find(command.as_bytes()).ok_or(UNKNOWN_NAME)? {
+                name.rsplit_once('|').filter(|_| is_allowed).ok_or(RuleProblem::UnknownName)?;
+            match table.find(command.as_bytes()).ok_or(RuleProblem::UnknownName)? {
                 spec if is_subcommand(spec.name) => {
-                    return Err("Allowing first-arg of a subcommand is not supported");
+                    return Err(RuleProblem::FirstArgOfSubcommand);
                 }
-                _ if argument.is_empty() => return Err(SYNTAX_ERROR),
-                spec if spec.flags.contains(Flags::CONTAINER) => return Err(UNKNOWN_NAME),
+                _ if argument.is_empty() => return Err(RuleProblem::Syntax),
+                spec if spec.flags.contains(Flags::CONTAINER) => {
+                    return Err(RuleProblem::UnknownName);
+                }
                 spec => self.first_args.push(AllowedFirstArg {
                     command: table.number(spec),
                     argument: argument.to_owned(),
@@ -141,21 +141,19 @@ impl Selector {
         Ok(())
     }
 
-    fn add_key_pattern(&mut self, rule: &str) -> Result<(), &'static str> {
+    fn add_key_pattern(&mut self, rule: &str) -> Result<(), RuleProblem> {
         if self.has_all_keys {
-            return Err(
-                "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. Try 'resetkeys' to start with an empty list of patterns",
-            );
+            return Err(RuleProblem::PatternAfterAllKeys);
         }
         let (prefix, pattern) = rule.split_once('~').unwrap_or((rule, ""));
         let access = prefix.bytes().skip(1).try_fold(0, |access, letter| match letter {
             b'R' | b'r' => Ok(access | READ),
             b'W' | b'w' => Ok(access | WRITE),
-            _ => Err(SYNTAX_ERROR),
+            _ => Err(RuleProblem::Syntax),
         });
         let access = match prefix {
             "" => READ | WRITE,
-            "%" => return Err(SYNTAX_ERROR),
+            "%" => return Err(RuleProblem::Syntax),
             _ => access?,
         };
         match self.keys.iter_mut().find(|it| it.pattern == pattern) {
@@ -165,11 +163,9 @@ impl Selector {
         Ok(())
     }
 
-    fn add_channel_pattern(&mut self, pattern: &str) -> Result<(), &'static str> {
+    fn add_channel_pattern(&mut self, pattern: &str) -> Result<(), RuleProblem> {
         if self.has_all_channels {
-            return Err(
-                "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. Try 'resetchannels' to start with an empty list of channels",
-            );
+            return Err(RuleProblem::PatternAfterAllChannels);
         }
         if !self.channels.iter().any(|it| it == pattern) {
             self.channels.push(checked_pattern(pattern)?);
@@ -263,10 +259,10 @@ impl Selector {
     }
 }
 
-fn checked_pattern(pattern: &str) -> Result<String, &'static str> {
+fn checked_pattern(pattern: &str) -> Result<String, RuleProblem> {
     Glob::new(pattern.as_bytes())
         .map(|_| pattern.to_owned())
-        .map_err(|_| "The pattern is too complex")
+        .map_err(|_| RuleProblem::ComplexPattern)
 }
 
 fn matches(pattern: &str, text: &[u8]) -> bool {

@@ -5,7 +5,7 @@ use std::sync::{Arc, LazyLock};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-use super::selector::SYNTAX_ERROR;
+use super::rule_error::{RuleError, RuleProblem};
 use super::{DEFAULT_USER, Denial, DenialReason, Selector};
 use crate::api::prelude::*;
 use crate::api::spec::ChannelKind;
@@ -26,24 +26,6 @@ pub struct User {
     pub(crate) selectors: Vec<Selector>,
     /// Derived from name and selectors: see [`Self::permissions`]. Empty if the user is unrestricted.
     permissions: String,
-}
-
-/// A rule that cannot be applied. It may contain a password.
-#[derive(Debug)]
-pub(crate) struct RuleError {
-    pub(super) rule: String,
-    pub(super) reason: &'static str,
-}
-
-const UNMATCHED_PARENTHESIS: &str = "Unmatched parenthesis in acl selector";
-
-impl From<RuleError> for Error {
-    fn from(RuleError { rule, reason }: RuleError) -> Self {
-        Self::Other(match reason {
-            UNMATCHED_PARENTHESIS => format!("ERR {reason} starting at '{rule}'."),
-            _ => format!("ERR Error in ACL SETUSER modifier '{rule}': {reason}"),
-        })
-    }
 }
 
 impl User {
@@ -157,7 +139,9 @@ impl User {
             let mut rule = first.to_vec();
             while rule.starts_with(b"(") && !rule.ends_with(b")") {
                 rule.push(b' ');
-                rule.extend(words.next().ok_or_else(|| error(first, UNMATCHED_PARENTHESIS))?);
+                rule.extend(
+                    words.next().ok_or_else(|| error(first, RuleProblem::UnmatchedParenthesis))?,
+                );
             }
             rules.push(rule);
         }
@@ -177,11 +161,8 @@ impl User {
         self.password_hashes = Vec::from_iter(password.map(hash));
     }
 
-    fn apply(&mut self, table: &dyn Dispatcher, rule: &[u8]) -> Result<(), &'static str> {
-        let text = |bytes| {
-            std::str::from_utf8(bytes)
-                .map_err(|_| "A rule must be UTF-8; in a pattern, ? matches any byte")
-        };
+    fn apply(&mut self, table: &dyn Dispatcher, rule: &[u8]) -> Result<(), RuleProblem> {
+        let text = |bytes| std::str::from_utf8(bytes).map_err(|_| RuleProblem::NotUtf8);
         match &rule.to_ascii_lowercase()[..] {
             b"" => {}
             b"on" => self.is_enabled = true,
@@ -202,11 +183,7 @@ impl User {
             [b'<' | b'!', ..] => {
                 let hash = hash_of_rule(rule)?;
                 let index = self.password_hashes.iter().position(|it| *it == hash);
-                self.password_hashes.remove(
-                    index.ok_or(
-                        "The password you are trying to remove from the user does not exist",
-                    )?,
-                );
+                self.password_hashes.remove(index.ok_or(RuleProblem::UnknownPassword)?);
             }
             [b'(', .., b')'] => {
                 let mut selector = Selector::default();
@@ -215,7 +192,7 @@ impl User {
                 if rules.contains(['"', '\''])
                     || rules.split_ascii_whitespace().any(|it| it.ends_with(')'))
                 {
-                    return Err(SYNTAX_ERROR);
+                    return Err(RuleProblem::Syntax);
                 }
                 rules.split_ascii_whitespace().try_for_each(|rule| selector.apply(table, rule))?;
                 self.selectors.push(selector);
@@ -264,7 +241,7 @@ fn hash(password: &[u8]) -> String {
 }
 
 /// Returns the hash that a rule adds or removes.
-fn hash_of_rule(rule: &[u8]) -> Result<String, &'static str> {
+fn hash_of_rule(rule: &[u8]) -> Result<String, RuleProblem> {
     match rule {
         [b'>' | b'<', password @ ..] => Ok(hash(password)),
         [_, hash @ ..]
@@ -273,8 +250,6 @@ fn hash_of_rule(rule: &[u8]) -> Result<String, &'static str> {
         {
             Ok(String::from_utf8_lossy(hash).into_owned())
         }
-        _ => Err(
-            "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters",
-        ),
+        _ => Err(RuleProblem::InvalidHash),
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::rule_error::RuleProblem;
 use super::{User, is_separator};
 use crate::api::prelude::*;
 
@@ -23,7 +24,7 @@ enum UserError {
     #[error("Duplicate user '{0}' found")]
     Duplicate(String),
     #[error("{0}")]
-    InvalidRule(&'static str),
+    InvalidRule(RuleProblem),
     #[error("The rules of a user may take at most {USER_BYTES_MAX} bytes; use broader patterns")]
     TooLarge,
 }
