@@ -68,6 +68,6 @@ pub use families::transactions::{
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{
-    CommandArgs, RdbDialect, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord, RestorePlan,
-    SUSPENDED_DEADLINES, has_idempotent_ids, printable, read_libraries,
+    CommandArgs, RdbDialect, RdbEncodeError, RdbEncoder, RdbError, RdbKey, RdbReader, RdbRecord,
+    RestorePlan, SUSPENDED_DEADLINES, has_idempotent_ids, printable, read_libraries,
 };

@@ -121,7 +121,7 @@ fn a_suspended_deadline_is_not_written() {
     let hash = AnyCollection::from(hash);
     for (deadline, value) in [(deadline, Value::String(b"text")), (None, Value::Large(&hash))] {
         let records = RdbEncoder::new(RdbDialect::Redis).key(0, b"k", deadline, value);
-        assert!(records.unwrap_err().contains("RESUMEEXPIRY"));
+        assert!(records.unwrap_err().to_string().contains("RESUMEEXPIRY"));
     }
 }
 

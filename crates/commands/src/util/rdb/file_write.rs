@@ -20,6 +20,19 @@ pub enum RdbDialect {
     Valkey,
 }
 
+/// Why a key cannot be written to an RDB file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RdbEncodeError {
+    /// A restore or an import has suspended the deadline of the key or of one of its fields.
+    #[error(
+        "its expiry is suspended (years 3871 to 4188); wait for the restore or import, or if that was killed, run RESUMEEXPIRY in each database"
+    )]
+    SuspendedDeadline,
+    /// Fields of the hash have deadlines, which the dialect cannot hold.
+    #[error("Redis 7.0 has no expiry times for hash fields; leave out --for redis7")]
+    FieldDeadlines,
+}
+
 /// Encodes keys for an RDB file, and finds the lowest version that has all their types. A copy is a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct RdbEncoder {
@@ -88,21 +101,19 @@ impl RdbEncoder {
     /// Returns the records of a key.
     ///
     /// # Errors
-    /// The reason, when the dialect cannot hold the value, or a deadline is suspended.
+    /// When the dialect cannot hold the value, or a deadline is suspended.
     pub fn key(
         &mut self,
         db: u8,
         key: &[u8],
         expires_at: Option<UnixMillis>,
         value: Value<'_>,
-    ) -> Result<Vec<u8>, &'static str> {
+    ) -> Result<Vec<u8>, RdbEncodeError> {
         let hash = value.view::<Hash>().filter(|hash| hash.next_deadline().is_some());
         let fields = hash.into_iter().flat_map(|hash| hash.iter(UnixMillis(0)));
         let mut deadlines = fields.filter_map(|field| field.deadline).chain(expires_at);
         if deadlines.any(|deadline| SUSPENDED_DEADLINES.contains(&deadline.0)) {
-            return Err(
-                "its expiry is suspended (years 3871 to 4188); wait for the restore or import, or if that was killed, run RESUMEEXPIRY in each database",
-            );
+            return Err(RdbEncodeError::SuspendedDeadline);
         }
         let mut out = PayloadWriter::new(usize::MAX);
         if self.db != Some(db) {
@@ -118,9 +129,7 @@ impl RdbEncoder {
         write_value(&mut out, value, UnixMillis(0), self.dialect);
         let version = match (out[start], self.dialect) {
             (types::HASH_WITH_DEADLINES, RdbDialect::Redis7) => {
-                return Err(
-                    "Redis 7.0 has no expiry times for hash fields; leave out --for redis7",
-                );
+                return Err(RdbEncodeError::FieldDeadlines);
             }
             (types::STREAM, _) => 10,
             (types::STREAM_WITH_ACTIVE_TIMES, _) => 11,
