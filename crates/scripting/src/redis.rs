@@ -98,7 +98,16 @@ fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua:
     }
 }
 
-/// Puts the arguments of a command into the state's request. Returns the text of the error reply if they are invalid.
+/// Why the arguments that a script has passed are not a command. The messages are worded as in Redis.
+#[derive(Debug, thiserror::Error)]
+enum RequestError {
+    #[error("Please specify at least one argument for this redis lib call")]
+    NoArguments,
+    #[error("Lua redis lib command arguments must be strings or integers")]
+    WrongType,
+}
+
+/// Puts the arguments of a command into the state's request. Returns the inner error if they are invalid.
 ///
 /// # Errors
 /// When they exceed a limit, or the script must stop.
@@ -106,9 +115,9 @@ fn read_request(
     lua: &Lua,
     state: &EngineState,
     args: MultiValue,
-) -> mlua::Result<Result<(), &'static str>> {
+) -> mlua::Result<Result<(), RequestError>> {
     if args.is_empty() {
-        return Ok(Err("Please specify at least one argument for this redis lib call"));
+        return Ok(Err(RequestError::NoArguments));
     }
     if args.len() > ARGUMENTS_MAX {
         let reason = "The command has too many arguments; pass at most 7900 at a time";
@@ -133,7 +142,7 @@ fn read_request(
             Value::Number(0.0) => push(b"0")?,
             Value::Number(number) if number.is_nan() && number.is_sign_negative() => push(b"-nan")?,
             Value::Number(number) => push(format_double(*number).as_bytes())?,
-            _ => return Ok(Err("Lua redis lib command arguments must be strings or integers")),
+            _ => return Ok(Err(RequestError::WrongType)),
         }
     }
     Ok(Ok(()))

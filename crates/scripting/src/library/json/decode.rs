@@ -231,7 +231,7 @@ impl Decoder<'_> {
                 }
                 Some(b'\\') => match escape(&self.text[at + 1..], &mut string) {
                     Ok(len) => at += 1 + len,
-                    Err(reason) => return (Token::Invalid(reason), at),
+                    Err(error) => return (error.token(), at),
                 },
                 _ => return (Token::Invalid("unexpected end of string"), at),
             }
@@ -239,8 +239,25 @@ impl Decoder<'_> {
     }
 }
 
+/// What is wrong with the characters after a backslash in a string.
+#[derive(Clone, Copy)]
+enum EscapeError {
+    UnknownCode,
+    InvalidUnicode,
+}
+
+impl EscapeError {
+    /// Returns the token that reports this error in the words of cjson.
+    fn token(self) -> Token {
+        Token::Invalid(match self {
+            Self::UnknownCode => "invalid escape code",
+            Self::InvalidUnicode => "invalid unicode escape code",
+        })
+    }
+}
+
 /// Appends what the escape before `text` stands for; returns its length without the backslash.
-fn escape(text: &[u8], string: &mut Vec<u8>) -> Result<usize, &'static str> {
+fn escape(text: &[u8], string: &mut Vec<u8>) -> Result<usize, EscapeError> {
     string.push(match text.first() {
         Some(&byte @ (b'"' | b'\\' | b'/')) => byte,
         Some(b'b') => 0x08,
@@ -249,11 +266,11 @@ fn escape(text: &[u8], string: &mut Vec<u8>) -> Result<usize, &'static str> {
         Some(b'f') => 0x0C,
         Some(b'r') => b'\r',
         Some(b'u') => {
-            let (character, len) = unicode(text).ok_or("invalid unicode escape code")?;
+            let (character, len) = unicode(text).ok_or(EscapeError::InvalidUnicode)?;
             string.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             return Ok(len);
         }
-        _ => return Err("invalid escape code"),
+        _ => return Err(EscapeError::UnknownCode),
     });
     Ok(1)
 }
