@@ -12,7 +12,7 @@ const MODEL_CHECK: &str = "crates/cluster/src/model";
 pub(crate) fn check_source(source: &Source<'_>, findings: &mut Vec<Finding>) {
     if needs_typed_errors(source) {
         for at in string_errors(&source.code) {
-            let message = "a String as the error type; define an error type with thiserror";
+            let message = "a string as the error type; define an error type with thiserror";
             findings.push(source.finding(at, message.to_owned()));
         }
     }
@@ -31,14 +31,19 @@ fn needs_typed_errors(source: &Source<'_>) -> bool {
         && !PROGRAM_CRATES.iter().any(|name| path.starts_with(&format!("crates/{name}/")))
 }
 
-/// Returns the offsets of `Result<_, String>`, also when it is written as `Ok::<_, String>` or `Err::<_, String>`.
+/// Returns the offsets of `Result<_, String>` and `Result<_, &str>`, also when they are written with `Ok::` or `Err::`.
 fn string_errors(code: &str) -> impl Iterator<Item = usize> {
     ["Result", "Ok", "Err"].into_iter().flat_map(move |name| {
         words(code, name).filter(move |at| {
             let rest = code[at + name.len()..].trim_start_matches("::");
-            matches!(type_arguments(rest)[..], [_, "String", ..])
+            matches!(type_arguments(rest)[..], [_, error, ..] if is_string(error))
         })
     })
+}
+
+/// Returns whether a type is `String`, or `&str` with or without a lifetime.
+fn is_string(name: &str) -> bool {
+    matches!(name, "String" | "&str") || name.starts_with("&'") && name.ends_with(" str")
 }
 
 /// Returns the arguments between the angle brackets with which `code` begins. Returns none if it begins otherwise.
@@ -100,6 +105,8 @@ mod tests {
             "fn a() -> Option<Result<(Vec<u8>, [u8; 2]), String>> {}",
             "type A = Result<\n    Box<dyn Fn(u8, u8) -> u8>,\n    String,\n>;",
             "fn a() { Ok::<_, String>(1) }",
+            "fn a(b: &str) -> Result<(), &str> {}",
+            "fn a() -> mlua::Result<Result<(), &'static str>> {}",
         ] {
             assert_eq!(lines(LIBRARY, code), [2], "{code}");
         }
@@ -109,6 +116,7 @@ mod tests {
     fn a_string_that_is_no_error_is_accepted() {
         for code in [
             "fn a() -> Result<String, Error> {}",
+            "fn a() -> Result<&'static str, &'static Error> {}",
             "fn a() -> io::Result<BTreeMap<String, String>> {}",
             "fn a(b: Map<Result<u8, Error>, String>) {}",
             "/// Not `Result<(), String>`.",
