@@ -52,7 +52,7 @@ pub(crate) const SORT: Spec = Spec {
         .and(Flags::DANGEROUS)
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE),
-    run: Run::Keys(run),
+    run: Run::Keys(|cx, args, reply| run(cx, args, reply, true)),
 };
 
 pub(crate) const SORT_RO: Spec = Spec {
@@ -61,14 +61,15 @@ pub(crate) const SORT_RO: Spec = Spec {
     since: "7.0.0",
     keys: Keys::Sort { stores: false },
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::SORTS).and(Flags::DANGEROUS),
+    run: Run::Keys(|cx, args, reply| run(cx, args, reply, false)),
     ..SORT
 };
 
 /// Without `maxmemory`, a stored result may be this many bytes larger than all values of its slot.
 const GROWTH_BYTES_MAX: u64 = 512 << 20;
 
-fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let options = SortOptions::parse(cx, args)?;
+fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, may_store: bool) -> Outcome {
+    let options = SortOptions::parse(cx, args, may_store)?;
     let key = args.at(1);
     let source =
         cx.value(key).map(|value| value.collection().ok_or(Error::WrongType)).transpose()?;

@@ -22,11 +22,11 @@ pub(super) struct SortOptions<'a> {
 }
 
 impl<'a> SortOptions<'a> {
-    /// Reads the arguments.
+    /// Reads the arguments. STORE is an unknown option unless `may_store` is true.
     ///
     /// # Errors
     /// Unknown options, and patterns whose keys may be in other slots than the key that is sorted.
-    pub(super) fn parse(cx: &Context<'_>, args: Args<'a>) -> Result<Self, Error> {
+    pub(super) fn parse(cx: &Context<'_>, args: Args<'a>, may_store: bool) -> Result<Self, Error> {
         let mut sort = Self {
             by: None,
             is_sorted: true,
@@ -37,7 +37,6 @@ impl<'a> SortOptions<'a> {
             offset: 0,
             count: -1,
         };
-        let stores = args.name().eq_ignore_ascii_case(b"sort");
         let mut at = 2;
         while let Some(option) = args.get(at) {
             let first = args.get(at + 1);
@@ -60,7 +59,7 @@ impl<'a> SortOptions<'a> {
                     sort.count = parse_integer(count).ok_or(Error::NotAnInteger)?;
                     3
                 }
-                (b"store", Some(destination), _) if stores => {
+                (b"store", Some(destination), _) if may_store => {
                     sort.destination = Some(destination);
                     2
                 }
