@@ -106,6 +106,12 @@ impl Flags {
     pub const LOADS_OWN_VALUE: Self = Self(1 << 44);
     /// Is a write that never changes the value of its key, only its deadline.
     pub const KEEPS_VALUE: Self = Self(1 << 45);
+    /// Any argument may be a password, so the slow log and MONITOR show none.
+    pub const SECRET_ARGUMENTS: Self = Self(1 << 46);
+    /// Any argument after the first may be a password. The name of a subcommand counts as the first argument.
+    pub const SECRET_OPTIONS: Self = Self(1 << 47);
+    /// The arguments of this container's subcommands are settings, and the values of some settings are passwords.
+    pub const SECRET_SETTINGS: Self = Self(1 << 48);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {

@@ -32,7 +32,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::ALLOW_BUSY)
         .and(Flags::CONNECTION)
         .and(Flags::ENDS_BATCH)
-        .and(Flags::BEFORE_MULTI),
+        .and(Flags::BEFORE_MULTI)
+        .and(Flags::SECRET_ARGUMENTS),
     run: Run::Session(run),
 };
 

@@ -18,7 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(2),
     keys: Keys::None,
-    flags: Flags::CONTAINER,
+    flags: Flags::CONTAINER.and(Flags::SECRET_SETTINGS),
     run: Run::Session(container::run),
 };
 

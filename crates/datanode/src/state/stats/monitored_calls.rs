@@ -3,7 +3,7 @@
 use annulet_commands::{Flags, Spec, command_name};
 use annulet_resp::Args;
 
-use super::may_be_password;
+use super::password_test;
 
 /// Length in bytes at which a line is cut.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -53,11 +53,12 @@ impl MonitoredCalls {
 
 /// Quotes and escapes the arguments of a request as Redis does, without passwords and permissions.
 fn quote(args: Args<'_>) -> Vec<u8> {
+    let may_be_password = password_test(args);
     let mut text = Vec::new();
     for index in 0..args.len() {
         let word = match index {
             0 => command_name(args),
-            _ if may_be_password(args, index) => b"(redacted)",
+            _ if may_be_password(index) => b"(redacted)",
             _ => args.at(index),
         };
         text.push(b'"');

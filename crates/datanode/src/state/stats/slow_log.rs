@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
-use annulet_commands::{Flags, SlowLogEntry, Spec, command_name};
+use annulet_commands::{Flags, SlowLogEntry, Spec, command_name, find};
 use annulet_resp::Args;
 use parking_lot::Mutex;
 
@@ -104,9 +104,10 @@ fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
             [&word[..WORD_BYTES_MAX], more.as_bytes()].concat()
         }
     };
+    let may_be_password = password_test(args);
     let shown = |index| match index {
         0 => word(command_name(args)),
-        _ if may_be_password(args, index) => b"(redacted)".to_vec(),
+        _ if may_be_password(index) => b"(redacted)".to_vec(),
         _ => word(args.at(index)),
     };
     let mut words: Vec<Vec<u8>> = (0..kept).map(shown).collect();
@@ -116,14 +117,24 @@ fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
     words
 }
 
-/// Returns whether the argument at `index`, which is not 0, may be a password.
-pub(crate) fn may_be_password(args: Args<'_>, index: usize) -> bool {
-    let is = |index, word: &[u8]| args.at(index).eq_ignore_ascii_case(word);
-    let takes_passwords =
-        is(0, b"hello") || is(0, b"acl") && (is(1, b"setuser") || is(1, b"dryrun"));
-    is(0, b"auth")
-        || takes_passwords && index > 1
-        || is(0, b"config") && PASSWORD_SETTINGS.iter().any(|name| is(index - 1, name.as_bytes()))
+/// Returns a function that tells whether the argument at an index, which is not 0, may be a password.
+///
+/// The rows are looked up without checking the request, so that the passwords in an invalid request are found too.
+pub(crate) fn password_test(args: Args<'_>) -> impl Fn(usize) -> bool {
+    let flags_of = |name: &[u8]| find(name).map_or(Flags::NONE, |spec| spec.flags);
+    let mut flags = flags_of(args.name());
+    if flags.contains(Flags::CONTAINER)
+        && let Some(subcommand) = args.get(1)
+    {
+        flags = flags.and(flags_of(&[args.name(), b"|", subcommand].concat()));
+    }
+    let takes_password =
+        |word: &[u8]| PASSWORD_SETTINGS.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
+    move |index| {
+        flags.contains(Flags::SECRET_ARGUMENTS)
+            || flags.contains(Flags::SECRET_OPTIONS) && index > 1
+            || flags.contains(Flags::SECRET_SETTINGS) && takes_password(args.at(index - 1))
+    }
 }
 
 #[cfg(test)]
@@ -159,6 +170,22 @@ mod tests {
         enter(&log, &["CONFIG", "SET", "MasterAuth", "a", "timeout", "5", "requirepass", "b"]);
         let shown = log.latest(1)[0].args[2..].join(&b' ');
         assert_eq!(shown, b"MasterAuth (redacted) timeout 5 requirepass (redacted)");
+    }
+
+    #[test]
+    fn passwords_are_redacted_in_valid_and_in_invalid_requests() {
+        for (request, expected) in [
+            ("auth a b c", "auth (redacted) (redacted) (redacted)"),
+            ("HELLO 3 AUTH", "HELLO 3 (redacted)"),
+            ("ACL SetUser a >b", "ACL SetUser (redacted) (redacted)"),
+            ("ACL DRYRUN a", "ACL DRYRUN (redacted)"),
+            ("ACL GETUSER a", "ACL GETUSER a"),
+            ("CONFIG NOSUCH requirepass a", "CONFIG NOSUCH requirepass (redacted)"),
+            ("NOSUCH requirepass a", "NOSUCH requirepass a"),
+        ] {
+            let args = OwnedArgs::from_iter(request.split(' '));
+            assert_eq!(shortened(args.as_args()).join(&b' '), expected.as_bytes());
+        }
     }
 
     #[test]

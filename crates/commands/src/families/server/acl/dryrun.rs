@@ -21,7 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(4),
     keys: Keys::None,
-    flags: ACL_FLAGS.and(Flags::ADMIN),
+    flags: ACL_FLAGS.and(Flags::ADMIN).and(Flags::SECRET_OPTIONS),
     run: Run::Session(run),
 };
 

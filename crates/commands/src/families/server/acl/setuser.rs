@@ -18,7 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Server,
     arity: Arity::AtLeast(3),
     keys: Keys::None,
-    flags: ACL_FLAGS.and(Flags::ADMIN),
+    flags: ACL_FLAGS.and(Flags::ADMIN).and(Flags::SECRET_OPTIONS),
     run: Run::Node(NodeCommand::ChangeUsers, run),
 };
 
