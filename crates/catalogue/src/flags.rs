@@ -112,6 +112,10 @@ impl Flags {
     pub const SECRET_OPTIONS: Self = Self(1 << 47);
     /// The arguments of this container's subcommands are settings, and the values of some settings are passwords.
     pub const SECRET_SETTINGS: Self = Self(1 << 48);
+    /// Takes the arguments of MOVE, and moves a key to another database, which may be on another node.
+    pub const MOVES_TO_DATABASE: Self = Self(1 << 49);
+    /// Takes the arguments of COPY, and may copy a key to another database, which may be on another node.
+    pub const COPIES_TO_DATABASE: Self = Self(1 << 50);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {

@@ -28,6 +28,8 @@ fn no_row_inherits_a_flag_that_is_meant_for_another_command() {
         (Flags::SECRET_ARGUMENTS, "auth"),
         (Flags::SECRET_OPTIONS, "acl|dryrun acl|setuser hello"),
         (Flags::SECRET_SETTINGS, "config"),
+        (Flags::MOVES_TO_DATABASE, "move"),
+        (Flags::COPIES_TO_DATABASE, "copy"),
     ] {
         assert_eq!(commands_with(flag).join(" "), expected);
     }

@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::AtLeast(3),
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::OVERWRITE.and(Flags::UPDATE)),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE).and(Flags::COPIES_TO_DATABASE),
     run: Run::Keys(run),
 };
 

@@ -26,7 +26,12 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(3),
     keys: Keys::At(1),
-    flags: Flags::WRITE.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::ACCESS).and(Flags::UPDATE),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::KEYSPACE)
+        .and(Flags::ACCESS)
+        .and(Flags::UPDATE)
+        .and(Flags::MOVES_TO_DATABASE),
     run: Run::Keys(run),
 };
 

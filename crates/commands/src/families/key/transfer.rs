@@ -45,19 +45,17 @@ impl<'a> CrossDbTransfer<'a> {
         if !db.is_unsharded() {
             return None;
         }
-        let transfer = match spec.name {
-            "move" => {
-                let key = args.at(1);
-                let target = database::parse(args.at(2), db).ok()?;
-                Self { key, new: key, target, moves: true, replaces: false }
-            }
-            "copy" => {
-                let CopyOptions { db: target, replace } = CopyOptions::parse(args, db).ok()?;
-                let key = args.at(1);
-                let new = args.at(2);
-                Self { key, new, target: target?, moves: false, replaces: replace }
-            }
-            _ => return None,
+        let transfer = if spec.flags.contains(Flags::MOVES_TO_DATABASE) {
+            let key = args.at(1);
+            let target = database::parse(args.at(2), db).ok()?;
+            Self { key, new: key, target, moves: true, replaces: false }
+        } else if spec.flags.contains(Flags::COPIES_TO_DATABASE) {
+            let CopyOptions { db: target, replace } = CopyOptions::parse(args, db).ok()?;
+            let key = args.at(1);
+            let new = args.at(2);
+            Self { key, new, target: target?, moves: false, replaces: replace }
+        } else {
+            return None;
         };
         (transfer.target != db).then_some(transfer)
     }
@@ -78,7 +76,10 @@ const STORE: Spec = Spec {
     arity: Arity::Exactly(4),
     keys: Keys::Every { first: 1, step: 3 },
     flags: Flags::WRITE.and(Flags::DENY_OOM),
-    run: Run::Split { run: store, merge: MergePolicy::Values },
+    run: Run::Split {
+        run: |cx, args, reply| store(cx, args, reply, false),
+        merge: MergePolicy::Values,
+    },
     ..READ
 };
 
@@ -89,7 +90,14 @@ pub static VALUE: Spec = READ;
 pub static COPY_TO: Spec = Spec { name: "*copy-to", ..STORE };
 
 /// Stores the value of a key that is moved.
-pub static MOVE_TO: Spec = Spec { name: "*move-to", ..STORE };
+pub static MOVE_TO: Spec = Spec {
+    name: "*move-to",
+    run: Run::Split {
+        run: |cx, args, reply| store(cx, args, reply, true),
+        merge: MergePolicy::Values,
+    },
+    ..STORE
+};
 
 /// Removes a key that was moved.
 pub static MOVE_FROM: Spec = Spec {
@@ -117,8 +125,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     Ok(())
 }
 
-fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let moves = args.name() == MOVE_TO.name.as_bytes();
+fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, moves: bool) -> Outcome {
     let watcher = moves.then(|| parse_watcher(args.at(2))).transpose()?;
     let key = args.at(1);
     let replaces = !moves && !args.at(2).is_empty();
