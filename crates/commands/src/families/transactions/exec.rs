@@ -149,13 +149,12 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
 }
 
 /// Returns the scripts that a request runs by their SHA1: that of an EVALSHA, or those in a transaction.
-pub fn scripts_named_by(args: Args<'_>) -> Vec<Sha1> {
+pub fn scripts_named_by(table: &dyn Dispatcher, spec: &Spec, args: Args<'_>) -> Vec<Sha1> {
     let sha1 = |args: Args<'_>| {
         let sha1 = Sha1::from_hex(args.get(1)?)?;
-        let is_called = |spec: &Spec| command_name(args).eq_ignore_ascii_case(spec.name.as_bytes());
-        (is_called(&eval::EVALSHA) || is_called(&eval::EVALSHA_RO)).then_some(sha1)
+        table.find(command_name(args))?.flags.contains(Flags::SCRIPT_BY_SHA1).then_some(sha1)
     };
-    if args.name() != EXEC_PARTS.name.as_bytes() {
+    if !spec.flags.contains(Flags::TRANSACTION_PARTS) {
         return Vec::from_iter(sha1(args));
     }
     let requests = args.iter().skip(2).step_by(2).filter(|part| names_script(part));

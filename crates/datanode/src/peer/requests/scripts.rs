@@ -14,7 +14,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{CachedScript, Group, KillOutcome, RunningFunction, Sha1, no_script};
+use annulet_commands::{
+    CachedScript, CommandTable, Group, KillOutcome, RunningFunction, Sha1, no_script,
+};
 use annulet_resp::{Error, OwnedArgs};
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
@@ -223,7 +225,8 @@ pub(crate) async fn fetch_and_offload(
     slots: Slots,
     deadline: impl Fn() -> u64,
 ) -> Result<Completion, NotRun> {
-    let named = annulet_commands::scripts_named_by(call.args.as_args());
+    let named =
+        annulet_commands::scripts_named_by(&CommandTable, call.head.spec, call.args.as_args());
     let is_evalsha = !named.is_empty() && call.head.spec.group == Group::Scripting;
     // Held until the command has run, so that the cache does not evict them.
     let scripts = fetch(node, named).await;
