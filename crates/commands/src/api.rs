@@ -18,6 +18,7 @@ pub(crate) mod database;
 pub(crate) mod dispatcher;
 pub(crate) mod events;
 pub(crate) mod expiry;
+pub(crate) mod extras;
 pub(crate) mod functions;
 pub(crate) mod group;
 pub(crate) mod key_spec;

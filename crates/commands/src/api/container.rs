@@ -30,6 +30,7 @@ pub(crate) const HELP: Spec = Spec {
         help(cx.dispatcher, args.at(0), reply);
         Ok(())
     }),
+    extras: &Extras::NONE,
 };
 
 /// Writes one line about the container with this name, and two about each of its subcommands.

@@ -4,7 +4,6 @@ use annulet_catalogue::{Flags, Keys};
 use annulet_resp::Args;
 
 use crate::api::spec::Spec;
-use crate::api::value_condition::{set_compares_value, set_has_option};
 
 /// One way to find keys: where to begin, how to continue, and what the command does to the keys found.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -116,8 +115,12 @@ impl KeySpec {
 
     /// Returns the flags of the key with this index among all keys of a request.
     pub(crate) fn access(spec: &Spec, args: Args<'_>, index: usize) -> Flags {
+        if spec.flags.contains(Flags::VARIABLE)
+            && let Some(key_access) = spec.extras.key_access
+        {
+            return key_access(args);
+        }
         match spec.keys {
-            _ if spec.flags.contains(Flags::VARIABLE) => access_by_options(spec, args),
             Keys::Two(first, _) if index == 0 => first,
             Keys::Two(_, second) => second,
             Keys::Into(_) | Keys::IntoCounted if index > 0 => READ,
@@ -125,19 +128,5 @@ impl KeySpec {
             Keys::Streams(_) => READ,
             _ => spec.flags,
         }
-    }
-}
-
-/// Returns the flags of the key of SET, DELEX or BITFIELD.
-fn access_by_options(spec: &Spec, args: Args<'_>) -> Flags {
-    let has_option = |option: &[u8]| args.iter().skip(2).any(|it| it.eq_ignore_ascii_case(option));
-    match spec.name {
-        "set" if set_has_option(args, "get") => Flags::ACCESS.and(Flags::UPDATE),
-        "set" if set_compares_value(args) => Flags::UPDATE,
-        "set" => Flags::OVERWRITE.and(Flags::UPDATE),
-        "delex" if args.len() > 2 => Flags::WRITE.and(Flags::DELETE),
-        "delex" => Flags::KEYSPACE.and(Flags::DELETE),
-        _ if has_option(b"set") || has_option(b"incrby") => Flags::ACCESS.and(Flags::UPDATE),
-        _ => Flags::READ.and(Flags::ACCESS),
     }
 }

@@ -6,6 +6,7 @@ use annulet_store::Db;
 
 use crate::api::blocking::WakeCondition;
 use crate::api::context::{Context, SlotContext};
+use crate::api::extras::Extras;
 use crate::api::group::Group;
 use crate::api::node_command::NodeCommand;
 use crate::api::partial_result::PartialResult;
@@ -31,6 +32,8 @@ pub struct Spec {
     pub flags: Flags,
     /// The function that runs the command, by what it needs.
     pub run: Run,
+    /// What sets the command apart from most others.
+    pub(crate) extras: &'static Extras,
 }
 
 /// The result of a command. After an error the caller drops the written reply and answers the error.

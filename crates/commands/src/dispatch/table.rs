@@ -142,6 +142,14 @@ mod tests {
     }
 
     #[test]
+    fn exactly_the_rows_with_variable_flags_compute_the_access_to_their_key() {
+        for spec in TABLE {
+            let is_variable = spec.flags.contains(Flags::VARIABLE);
+            assert_eq!(spec.extras.key_access.is_some(), is_variable, "{}", spec.name);
+        }
+    }
+
+    #[test]
     fn every_row_has_its_place_as_its_number() {
         for (place, spec) in TABLE.iter().enumerate() {
             assert_eq!(number(spec), place);

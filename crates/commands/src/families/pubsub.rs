@@ -19,6 +19,7 @@ const SUBSCRIBE: Spec = Spec {
     keys: Keys::None,
     flags: SUBSCRIBING,
     run: Run::PubSub(PubSub::Subscribe(ChannelKind::Named)),
+    extras: &Extras::NONE,
 };
 
 const PSUBSCRIBE: Spec = Spec {

@@ -34,6 +34,7 @@ pub(crate) const BITFIELD: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::VARIABLE),
     run: Run::Keys(run),
+    extras: &Extras { key_access: Some(key_access), ..Extras::NONE },
 };
 
 pub(crate) const BITFIELD_RO: Spec = Spec {
@@ -42,6 +43,7 @@ pub(crate) const BITFIELD_RO: Spec = Spec {
     since: "6.0.0",
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(run_read_only),
+    extras: &Extras::NONE,
     ..BITFIELD
 };
 
@@ -58,6 +60,18 @@ enum BitfieldAction {
     Get,
     Set(i64),
     Increment(i64),
+}
+
+/// Returns what a request does to its key.
+fn key_access(args: Args<'_>) -> Flags {
+    if writes(args) { Flags::ACCESS.and(Flags::UPDATE) } else { Flags::READ.and(Flags::ACCESS) }
+}
+
+/// Returns whether a request has an operation that writes.
+fn writes(args: Args<'_>) -> bool {
+    args.iter()
+        .skip(2)
+        .any(|it| it.eq_ignore_ascii_case(b"set") || it.eq_ignore_ascii_case(b"incrby"))
 }
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

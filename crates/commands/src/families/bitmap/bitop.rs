@@ -25,6 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Into(2),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// Shortest result that is stored without copying it, in bytes.

@@ -15,6 +15,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CLUSTER_FLAGS,
     run: Run::Node(NodeCommand::Deferred, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -14,4 +14,5 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CLUSTER_FLAGS,
     run: Run::Session(myid::run),
+    extras: &Extras::NONE,
 };

@@ -14,4 +14,5 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CLUSTER_FLAGS.and(Flags::ADMIN),
     run: Run::Session(replicas::run),
+    extras: &Extras::NONE,
 };

@@ -17,6 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CLUSTER_FLAGS.and(Flags::LOADING),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 /// The number of slots that ORDERBY returns without LIMIT.

@@ -36,6 +36,7 @@ const fn managed(name: &'static str, since: &'static str, arity: Arity) -> Spec 
         keys: Keys::None,
         flags: REFUSED.and(Flags::NO_ASYNC_LOADING),
         run: Run::Session(run),
+        extras: &Extras::NONE,
     }
 }
 

@@ -30,6 +30,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::BEFORE_MULTI)
         .and(Flags::SECRET_OPTIONS),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

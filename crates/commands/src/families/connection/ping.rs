@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::FAST.and(Flags::CONNECTION).and(Flags::ALLOW_SUBSCRIBED),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -24,6 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::ENDS_BATCH)
         .and(Flags::ALLOW_SUBSCRIBED),
     run: Run::Node(NodeCommand::Quit, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

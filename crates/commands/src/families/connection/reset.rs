@@ -28,6 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::ENDS_BATCH)
         .and(Flags::ALLOW_SUBSCRIBED),
     run: Run::Node(NodeCommand::Reset, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -24,6 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::ENDS_BATCH)
         .and(Flags::BEFORE_MULTI),
     run: Run::Node(NodeCommand::Select, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -28,6 +28,7 @@ pub(crate) const GEORADIUS: Spec = Spec {
     keys: Keys::Radius(6),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| around_point(cx, args, true, reply)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const GEORADIUS_RO: Spec = Spec {

@@ -32,6 +32,7 @@ pub(crate) const GEOSEARCH: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| run(cx, args, None, reply)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const GEOSEARCHSTORE: Spec = Spec {

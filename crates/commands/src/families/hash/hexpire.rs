@@ -34,6 +34,7 @@ pub(crate) const HEXPIRE: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::InSeconds, "hexpire", reply)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HPEXPIRE: Spec = Spec {

@@ -36,6 +36,7 @@ pub(crate) const HGET: Spec = Spec {
         }
         Ok(())
     }),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HMGET: Spec = Spec {

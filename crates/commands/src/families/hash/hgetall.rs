@@ -43,6 +43,7 @@ pub(crate) const HGETALL: Spec = Spec {
             },
         )
     }),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HKEYS: Spec = Spec {

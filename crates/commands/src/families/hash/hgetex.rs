@@ -32,6 +32,7 @@ pub(crate) const HGETEX: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, parse)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HGETDEL: Spec = Spec {

@@ -28,6 +28,7 @@ pub(crate) const HINCRBY: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::ACCESS).and(Flags::UPDATE),
     run: Run::Keys(add_integer),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HINCRBYFLOAT: Spec = Spec {

@@ -35,6 +35,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// Finding a field by its position costs as much as iterating over this many fields.

@@ -31,6 +31,7 @@ pub(crate) const HSET: Spec = Spec {
         reply.integer(added as i64);
         Ok(())
     }),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HMSET: Spec = Spec {

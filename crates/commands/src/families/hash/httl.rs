@@ -33,6 +33,7 @@ pub(crate) const HTTL: Spec = Spec {
         let now = cx.now();
         each(cx, args, reply, |deadline| seconds(deadline.0.saturating_sub(now.0)))
     }),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const HPTTL: Spec = Spec {

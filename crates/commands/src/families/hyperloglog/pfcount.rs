@@ -22,6 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::MAY_REPLICATE),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -30,6 +30,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::OVERWRITE.and(Flags::UPDATE)),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE).and(Flags::COPIES_TO_DATABASE),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

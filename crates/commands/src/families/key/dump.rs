@@ -22,6 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::KEYSPACE),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// Encoding a value and computing its checksum takes as long as reading it this many times.

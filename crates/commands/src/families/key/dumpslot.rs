@@ -29,6 +29,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_MULTI)
         .and(Flags::READS_UNNAMED_KEYS),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// The old values that all dumps of a node keep may take this part of `maxmemory`, or [`DUMP_LIMIT_BYTES_MIN`] if that is more.

@@ -33,6 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: EXPIRE_FLAGS,
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// The flags of the four commands that set a deadline.

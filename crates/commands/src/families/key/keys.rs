@@ -21,6 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::READ.and(Flags::KEYSPACE).and(Flags::DANGEROUS).and(Flags::VISITS_ALL_KEYS),
     run: Run::Slots { check: |args| Glob::new(args.at(1)).map(Some), slot, finish: None },
+    extras: &Extras::NONE,
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {

@@ -24,6 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::CONTAINER,
     run: Run::Session(container::run),
+    extras: &Extras::NONE,
 };
 
 /// Returns the number in a field of INFO; 0 if there is none.

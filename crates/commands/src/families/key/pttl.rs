@@ -23,6 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::ACCESS),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

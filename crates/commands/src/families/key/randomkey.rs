@@ -26,6 +26,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::READ.and(Flags::KEYSPACE),
     run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+    extras: &Extras::NONE,
 };
 
 /// Length of the time at the beginning of an item, in bytes, whose order is that of the times. The key follows.

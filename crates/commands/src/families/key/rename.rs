@@ -22,6 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(SOURCE, Flags::OVERWRITE.and(Flags::UPDATE)),
     flags: Flags::WRITE.and(Flags::KEYSPACE),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// The flags of the key that loses its name.

@@ -37,6 +37,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_SCRIPT)
         .and(Flags::VISITS_ALL_KEYS),
     run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+    extras: &Extras::NONE,
 };
 
 /// A call on a slot ends when it has changed this many hash fields.

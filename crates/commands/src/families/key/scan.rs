@@ -36,6 +36,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::READ.and(Flags::KEYSPACE),
     run: Run::Scan,
+    extras: &Extras::NONE,
 };
 
 /// Entries that a call looks at without COUNT.

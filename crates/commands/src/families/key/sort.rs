@@ -53,6 +53,7 @@ pub(crate) const SORT: Spec = Spec {
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, true)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const SORT_RO: Spec = Spec {

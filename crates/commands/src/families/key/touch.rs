@@ -18,6 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE),
     run: Run::Split { run, merge: MergePolicy::Sum },
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -70,6 +70,7 @@ const READ: Spec = Spec {
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Split { run: read, merge: MergePolicy::Values },
+    extras: &Extras::NONE,
 };
 
 const STORE: Spec = Spec {

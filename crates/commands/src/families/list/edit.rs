@@ -33,6 +33,7 @@ pub(crate) const LSET: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE),
     run: Run::Keys(set),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const LINSERT: Spec = Spec {

@@ -30,6 +30,7 @@ pub(crate) const LMPOP: Spec = Spec {
     keys: Keys::Counted(1),
     flags: Flags::WRITE.and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| pop_many(cx, args, 1, reply)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const BLMPOP: Spec = Spec {

@@ -24,6 +24,7 @@ pub(crate) const LPOP: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, ListEnd::Left)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const RPOP: Spec = Spec {

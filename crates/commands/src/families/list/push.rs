@@ -29,6 +29,7 @@ pub(crate) const LPUSH: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::INSERT),
     run: Run::Keys(|cx, args, reply| push(cx, args, reply, ListEnd::Left)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const RPUSH: Spec = Spec {

@@ -32,6 +32,7 @@ pub(crate) const LLEN: Spec = Spec {
         reply.integer(len as i64);
         Ok(())
     }),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const LINDEX: Spec = Spec {

@@ -44,6 +44,7 @@ pub(crate) const EVAL: Spec = Spec {
     keys: Keys::Counted(2),
     flags: INSIDE.and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, (text, false))),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const EVALSHA: Spec = Spec {

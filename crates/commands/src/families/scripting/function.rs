@@ -34,6 +34,7 @@ pub(crate) const FUNCTION: Spec = Spec {
     keys: Keys::None,
     flags: Flags::CONTAINER,
     run: Run::Session(container::run),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const FLUSH: Spec = Spec {

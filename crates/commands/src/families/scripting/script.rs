@@ -23,6 +23,7 @@ pub(crate) const SCRIPT: Spec = Spec {
     keys: Keys::None,
     flags: Flags::CONTAINER,
     run: Run::Session(container::run),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const LOAD: Spec = Spec {

@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_ASYNC_LOADING)
         .and(Flags::AFTER_EARLIER_REPLIES),
     run: Run::Node(NodeCommand::Deferred, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

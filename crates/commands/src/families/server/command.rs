@@ -22,6 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: COMMAND_FLAGS.and(Flags::CONTAINER),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 const COMMAND_FLAGS: Flags = Flags::LOADING.and(Flags::STALE).and(Flags::CONNECTION);

@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::CONTAINER.and(Flags::SECRET_SETTINGS),
     run: Run::Session(container::run),
+    extras: &Extras::NONE,
 };
 
 /// The flags that all subcommands share.

@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE),
     run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+    extras: &Extras::NONE,
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {

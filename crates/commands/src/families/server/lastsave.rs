@@ -24,6 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::AFTER_EARLIER_REPLIES)
         .and(Flags::NEEDS_CLUSTER),
     run: Run::Node(NodeCommand::Deferred, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -26,6 +26,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::CONTAINER,
     run: Run::Session(container::run),
+    extras: &Extras::NONE,
 };
 
 /// The flags that all subcommands share.

@@ -17,6 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::READ.and(Flags::FAST),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

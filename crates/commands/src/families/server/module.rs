@@ -20,4 +20,5 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::CONTAINER,
     run: Run::Session(container::run),
+    extras: &Extras::NONE,
 };

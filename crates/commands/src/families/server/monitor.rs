@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::AFTER_EARLIER_REPLIES)
         .and(Flags::NEEDS_CLUSTER),
     run: Run::Node(NodeCommand::Monitor, run),
+    extras: &Extras::NONE,
 };
 
 /// Refuses MONITOR within a transaction. Outside of one the DataNode runs it, which knows the subscribers.

@@ -23,6 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::LOADING)
         .and(Flags::STALE),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

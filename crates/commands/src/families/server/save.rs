@@ -21,6 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::NO_MULTI)
         .and(Flags::AFTER_EARLIER_REPLIES),
     run: Run::Node(NodeCommand::Deferred, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -27,6 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::ALLOW_BUSY)
         .and(Flags::AFTER_EARLIER_REPLIES),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, _reply: &mut Reply<'_>) -> Outcome {

@@ -34,6 +34,7 @@ pub(crate) const SADD: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::INSERT),
     run: Run::Keys(|cx, args, reply| change(cx, args, reply, |member| SetEdit::Add(member))),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const SREM: Spec = Spec {

@@ -30,6 +30,7 @@ pub(crate) const SPOP: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(pop),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const SRANDMEMBER: Spec = Spec {

@@ -34,6 +34,7 @@ pub(crate) const SINTER: Spec = Spec {
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, intersection)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const SUNION: Spec = Spec {

@@ -27,6 +27,7 @@ pub(crate) const ZADD: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(add),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const ZINCRBY: Spec = Spec {

@@ -27,6 +27,7 @@ pub(crate) const ZCOUNT: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| count(cx, args, reply, RangeKind::Score)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const ZLEXCOUNT: Spec = Spec {

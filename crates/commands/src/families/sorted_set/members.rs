@@ -41,6 +41,7 @@ pub(crate) const ZREM: Spec = Spec {
         reply.integer(change.removed as i64);
         Ok(())
     }),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const ZSCORE: Spec = Spec {

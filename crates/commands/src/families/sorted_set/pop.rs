@@ -35,6 +35,7 @@ pub(crate) const ZPOPMIN: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| pop(cx, args, PopSide::Min, reply)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const ZPOPMAX: Spec = Spec {

@@ -36,6 +36,7 @@ pub(crate) const ZRANGE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         list(cx, args, reply, ImpliedOptions { by: None, reversed: None })
     }),
+    extras: &Extras::NONE,
 };
 
 const fn legacy(name: &'static str, summary: &'static str, since: &'static str) -> Spec {

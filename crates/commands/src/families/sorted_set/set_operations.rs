@@ -41,6 +41,7 @@ pub(crate) const ZUNION: Spec = Spec {
     keys: Keys::Counted(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zunion", SetOperation::Union)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const ZINTER: Spec = Spec {

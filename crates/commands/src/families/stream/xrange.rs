@@ -30,6 +30,7 @@ pub(crate) const XRANGE: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| range(cx, args, reply, false)),
+    extras: &Extras::NONE,
 };
 
 pub(crate) const XREVRANGE: Spec = Spec {

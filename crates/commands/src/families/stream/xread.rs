@@ -38,6 +38,7 @@ pub(crate) const SPEC: Spec = Spec {
         pin: Some(pin),
         awaits: WakeCondition::Value(Type::Stream),
     }),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -24,7 +24,17 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::DELETE).and(Flags::VARIABLE),
     run: Run::Keys(run),
+    extras: &Extras { key_access: Some(key_access), ..Extras::NONE },
 };
+
+/// Returns what a request does to its key.
+fn key_access(args: Args<'_>) -> Flags {
+    if args.len() > 2 {
+        Flags::WRITE.and(Flags::DELETE)
+    } else {
+        Flags::KEYSPACE.and(Flags::DELETE)
+    }
+}
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);

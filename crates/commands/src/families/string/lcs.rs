@@ -34,6 +34,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::READ.and(Flags::ACCESS)),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// The options of a request.

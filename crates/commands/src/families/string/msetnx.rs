@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Every { first: 1, step: 2 },
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::INSERT),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -29,6 +29,7 @@
 
 use super::set_options::{SetCondition, SetOptions};
 use crate::api::prelude::*;
+use crate::api::value_condition::{set_compares_value, set_has_option};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "set",
@@ -43,7 +44,19 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::VARIABLE),
     run: Run::Keys(run),
+    extras: &Extras { key_access: Some(key_access), ..Extras::NONE },
 };
+
+/// Returns what a request does to its key.
+fn key_access(args: Args<'_>) -> Flags {
+    if set_has_option(args, "get") {
+        Flags::ACCESS.and(Flags::UPDATE)
+    } else if set_compares_value(args) {
+        Flags::UPDATE
+    } else {
+        Flags::OVERWRITE.and(Flags::UPDATE)
+    }
+}
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.len() > 3 {

@@ -24,6 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::OVERWRITE)
         .and(Flags::INSERT),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

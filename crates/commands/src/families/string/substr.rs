@@ -19,4 +19,5 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(getrange::run),
+    extras: &Extras::NONE,
 };

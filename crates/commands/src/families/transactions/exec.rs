@@ -22,6 +22,7 @@ pub const EXEC_PARTS: Spec = Spec {
     keys: Keys::Every { first: 1, step: 2 },
     flags: Flags::WRITE.and(Flags::TRANSACTION_PARTS),
     run: Run::Split { run, merge: MergePolicy::Values },
+    extras: &Extras::NONE,
 };
 
 const REQUEST: u8 = b'*';

@@ -17,6 +17,7 @@ const MULTI: Spec = Spec {
     keys: Keys::None,
     flags: FLAGS.and(Flags::FAST).and(Flags::ALLOW_BUSY),
     run: Run::Transaction(Transaction::Multi),
+    extras: &Extras::NONE,
 };
 
 const EXEC: Spec = Spec {

@@ -15,6 +15,7 @@ const WATCH: Spec = Spec {
     // Like a write it has to wait while the slot is frozen: the watchers have been sent to the next owner by then.
     flags: Flags::WRITE.and(Flags::FAST),
     run: Run::Split { run: watch, merge: MergePolicy::Ok },
+    extras: &Extras::NONE,
 };
 
 /// Registers a watcher for each key.

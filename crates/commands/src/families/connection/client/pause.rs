@@ -23,6 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: OWN_FLAGS.and(Flags::ADMIN).and(Flags::AFTER_EARLIER_REPLIES).and(Flags::NEEDS_CLUSTER),
     run: Run::Node(NodeCommand::Deferred, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -25,6 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: OWN_FLAGS.and(Flags::AFTER_EARLIER_REPLIES).and(Flags::BEFORE_MULTI),
     run: Run::Node(NodeCommand::Tracking, run),
+    extras: &Extras::NONE,
 };
 
 /// Most prefixes of one connection, and their total length in bytes. Every node stores them.

@@ -17,6 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: OWN_FLAGS.and(Flags::ADMIN).and(Flags::NEEDS_CLUSTER),
     run: Run::Node(NodeCommand::Unpause, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -14,6 +14,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::NONE,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 /// Overhead is reported from this many bytes on, if it is also a quarter of the memory in use.

@@ -17,6 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::NONE,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 /// The value of one field.

@@ -21,6 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: ACL_FLAGS,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

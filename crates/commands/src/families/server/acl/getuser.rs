@@ -18,6 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: ACL_FLAGS.and(Flags::ADMIN),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -20,6 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: ACL_FLAGS.and(Flags::ADMIN).and(Flags::SECRET_OPTIONS),
     run: Run::Node(NodeCommand::ChangeUsers, run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

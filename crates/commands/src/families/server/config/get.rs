@@ -21,6 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CONFIG_FLAGS,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 /// Most patterns of a request: each is compared with every setting.

@@ -17,6 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CONFIG_FLAGS,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, _reply: &mut Reply<'_>) -> Outcome {

@@ -25,6 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CONFIG_FLAGS,
     run: Run::Node(NodeCommand::Deferred, run),
+    extras: &Extras::NONE,
 };
 
 /// Settings that Redis never changes at run time.

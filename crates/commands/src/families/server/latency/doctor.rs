@@ -16,6 +16,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: LATENCY_FLAGS,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

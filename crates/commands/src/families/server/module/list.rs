@@ -16,6 +16,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::ADMIN.and(Flags::NO_SCRIPT),
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 fn run(_cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

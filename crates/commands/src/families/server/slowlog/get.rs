@@ -19,6 +19,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: SLOWLOG_FLAGS,
     run: Run::Session(run),
+    extras: &Extras::NONE,
 };
 
 /// Entries that are shown when no number is given.

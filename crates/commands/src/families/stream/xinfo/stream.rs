@@ -21,6 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(2),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(run),
+    extras: &Extras::NONE,
 };
 
 /// Entries, and pending ones of each group and consumer, that FULL shows unless it is told otherwise.

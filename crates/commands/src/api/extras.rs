@@ -1,0 +1,17 @@
+//! The part of a command's row that only few commands need.
+
+use annulet_catalogue::Flags;
+use annulet_resp::Args;
+
+/// What sets a command apart from most others. A row that inherits from another row also inherits its extras.
+///
+/// A row refers to its extras and does not contain them, so that the rows which every request reads stay small.
+pub(crate) struct Extras {
+    /// Returns what a request does to its key. Every command with [`Flags::VARIABLE`] has this function.
+    pub(crate) key_access: Option<fn(Args<'_>) -> Flags>,
+}
+
+impl Extras {
+    /// The extras of a command that has none.
+    pub(crate) const NONE: Self = Self { key_access: None };
+}
