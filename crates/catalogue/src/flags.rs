@@ -116,6 +116,8 @@ impl Flags {
     pub const MOVES_TO_DATABASE: Self = Self(1 << 49);
     /// Takes the arguments of COPY, and may copy a key to another database, which may be on another node.
     pub const COPIES_TO_DATABASE: Self = Self(1 << 50);
+    /// Never looks at the values of its keys, so values that were spilled to disk are not loaded for it.
+    pub const IGNORES_VALUES: Self = Self(1 << 51);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {

@@ -9,9 +9,11 @@ use annulet_resp::Args;
 pub(crate) struct Extras {
     /// Returns what a request does to its key. Every command with [`Flags::VARIABLE`] has this function.
     pub(crate) key_access: Option<fn(Args<'_>) -> Flags>,
+    /// Returns whether a request looks at the values of its keys, for a command whose options decide that.
+    pub(crate) needs_values: Option<fn(Args<'_>) -> bool>,
 }
 
 impl Extras {
     /// The extras of a command that has none.
-    pub(crate) const NONE: Self = Self { key_access: None };
+    pub(crate) const NONE: Self = Self { key_access: None, needs_values: None };
 }

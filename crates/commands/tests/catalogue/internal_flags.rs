@@ -30,6 +30,10 @@ fn no_row_inherits_a_flag_that_is_meant_for_another_command() {
         (Flags::SECRET_SETTINGS, "config"),
         (Flags::MOVES_TO_DATABASE, "move"),
         (Flags::COPIES_TO_DATABASE, "copy"),
+        (
+            Flags::IGNORES_VALUES,
+            "del dumpslot exists expire expireat expiretime mset msetex msetnx object|freq object|idletime object|refcount persist pexpire pexpireat pexpiretime psetex pttl restore setex setnx touch ttl type unlink",
+        ),
     ] {
         assert_eq!(commands_with(flag).join(" "), expected);
     }

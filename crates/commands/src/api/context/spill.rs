@@ -10,7 +10,6 @@ use annulet_store::{Db, Entries, SpilledValue, UnreadableValue, ValuePin};
 
 use super::Context;
 use crate::api::spec::{Outcome, Spec};
-use crate::api::value_condition::{set_compares_value, set_has_option};
 
 /// Returns the error for a request that needs more than the [load limit](super::CommandLimits::load_bytes_max).
 pub fn load_too_large() -> Error {
@@ -53,20 +52,9 @@ pub struct PromotionBudget {
 impl Spec {
     /// Returns whether a request may look at the values of its keys. The commands of a script or a transaction decide for themselves.
     pub fn needs_values(&self, args: Args<'_>) -> bool {
-        match self.name {
-            "set" => set_has_option(args, "get") || set_compares_value(args),
-            "delex" => args.len() > 2,
-            "setex" | "psetex" | "setnx" | "mset" | "msetex" | "msetnx" => false,
-            "restore" | "del" | "unlink" => false,
-            "exists" | "type" | "touch" | "object|idletime" | "object|freq" | "object|refcount" => {
-                false
-            }
-            "ttl" | "pttl" | "expiretime" | "pexpiretime" | "persist" => false,
-            "expire" | "pexpire" | "expireat" | "pexpireat" => false,
-            "*watch" | "*unwatch" | "*copy-to" | "*move-to" | "*move-from" => false,
-            // Its key only names a slot.
-            "dumpslot" => false,
-            _ => !self.runs_other_commands(),
+        match self.extras.needs_values {
+            Some(needs_values) => needs_values(args),
+            None => !self.flags.contains(Flags::IGNORES_VALUES) && !self.runs_other_commands(),
         }
     }
 

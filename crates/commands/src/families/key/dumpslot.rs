@@ -27,7 +27,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DANGEROUS)
         .and(Flags::NO_SCRIPT)
         .and(Flags::NO_MULTI)
-        .and(Flags::READS_UNNAMED_KEYS),
+        .and(Flags::READS_UNNAMED_KEYS)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

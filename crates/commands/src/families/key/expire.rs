@@ -31,7 +31,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::AtLeast(3),
     keys: Keys::At(1),
-    flags: EXPIRE_FLAGS,
+    flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -20,7 +20,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::WRITE.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::UPDATE),
+    flags: Flags::WRITE
+        .and(Flags::FAST)
+        .and(Flags::KEYSPACE)
+        .and(Flags::UPDATE)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -27,7 +27,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::KEYSPACE)
         .and(Flags::DANGEROUS)
         .and(Flags::OVERWRITE)
-        .and(Flags::UPDATE),
+        .and(Flags::UPDATE)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -76,7 +76,7 @@ const READ: Spec = Spec {
 const STORE: Spec = Spec {
     arity: Arity::Exactly(4),
     keys: Keys::Every { first: 1, step: 3 },
-    flags: Flags::WRITE.and(Flags::DENY_OOM),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::IGNORES_VALUES),
     run: Run::Split {
         run: |cx, args, reply| store(cx, args, reply, false),
         merge: MergePolicy::Values,
@@ -105,7 +105,7 @@ pub static MOVE_FROM: Spec = Spec {
     name: "*move-from",
     arity: Arity::Exactly(3),
     keys: Keys::Every { first: 1, step: 2 },
-    flags: Flags::WRITE,
+    flags: Flags::WRITE.and(Flags::IGNORES_VALUES),
     run: Run::Split { run: remove, merge: MergePolicy::Values },
     ..READ
 };

@@ -18,7 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(2),
     keys: Keys::At(1),
-    flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE),
+    flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

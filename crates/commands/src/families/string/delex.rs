@@ -24,7 +24,11 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::DELETE).and(Flags::VARIABLE),
     run: Run::Keys(run),
-    extras: &Extras { key_access: Some(key_access), ..Extras::NONE },
+    extras: &Extras {
+        key_access: Some(key_access),
+        needs_values: Some(|args| args.len() > 2),
+        ..Extras::NONE
+    },
 };
 
 /// Returns what a request does to its key.

@@ -16,7 +16,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::Pairs(3),
     keys: Keys::Every { first: 1, step: 2 },
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
+    flags: Flags::WRITE
+        .and(Flags::DENY_OOM)
+        .and(Flags::OVERWRITE)
+        .and(Flags::UPDATE)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Split { run, merge: MergePolicy::Ok },
     extras: &Extras::NONE,
 };

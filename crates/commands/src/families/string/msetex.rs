@@ -26,7 +26,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::AtLeast(4),
     keys: Keys::CountedPairs,
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
+    flags: Flags::WRITE
+        .and(Flags::DENY_OOM)
+        .and(Flags::OVERWRITE)
+        .and(Flags::UPDATE)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -18,7 +18,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::String,
     arity: Arity::Pairs(3),
     keys: Keys::Every { first: 1, step: 2 },
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::INSERT),
+    flags: Flags::WRITE
+        .and(Flags::DENY_OOM)
+        .and(Flags::OVERWRITE)
+        .and(Flags::INSERT)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

@@ -44,7 +44,11 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::VARIABLE),
     run: Run::Keys(run),
-    extras: &Extras { key_access: Some(key_access), ..Extras::NONE },
+    extras: &Extras {
+        key_access: Some(key_access),
+        needs_values: Some(|args| set_has_option(args, "get") || set_compares_value(args)),
+        ..Extras::NONE
+    },
 };
 
 /// Returns what a request does to its key.

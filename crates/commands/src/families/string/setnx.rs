@@ -22,7 +22,8 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DENY_OOM)
         .and(Flags::FAST)
         .and(Flags::OVERWRITE)
-        .and(Flags::INSERT),
+        .and(Flags::INSERT)
+        .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

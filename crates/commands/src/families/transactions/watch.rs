@@ -13,7 +13,7 @@ const WATCH: Spec = Spec {
     arity: Arity::Pairs(3),
     keys: Keys::Every { first: 1, step: 2 },
     // Like a write it has to wait while the slot is frozen: the watchers have been sent to the next owner by then.
-    flags: Flags::WRITE.and(Flags::FAST),
+    flags: Flags::WRITE.and(Flags::FAST).and(Flags::IGNORES_VALUES),
     run: Run::Split { run: watch, merge: MergePolicy::Ok },
     extras: &Extras::NONE,
 };

@@ -16,7 +16,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(3),
     keys: Keys::At(2),
-    flags: OBJECT_FLAGS,
+    flags: OBJECT_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };
