@@ -3,6 +3,8 @@
 use annulet_catalogue::Flags;
 use annulet_resp::Args;
 
+use crate::api::spec::KeysRun;
+
 /// What sets a command apart from most others. A row that inherits from another row also inherits its extras.
 ///
 /// A row refers to its extras and does not contain them, so that the rows which every request reads stay small.
@@ -11,9 +13,12 @@ pub(crate) struct Extras {
     pub(crate) key_access: Option<fn(Args<'_>) -> Flags>,
     /// Returns whether a request looks at the values of its keys, for a command whose options decide that.
     pub(crate) needs_values: Option<fn(Args<'_>) -> bool>,
+    /// Runs a command without keys in a script or a transaction, where there is no session. `None` if it needs the session.
+    pub(crate) without_session: Option<KeysRun>,
 }
 
 impl Extras {
     /// The extras of a command that has none.
-    pub(crate) const NONE: Self = Self { key_access: None, needs_values: None };
+    pub(crate) const NONE: Self =
+        Self { key_access: None, needs_values: None, without_session: None };
 }

@@ -7,9 +7,7 @@ use crate::api::context::{Context, Cost, PubSubMessage, SlotContext};
 use crate::api::database::check_nested_flushall;
 use crate::api::partial_result::PartialResult;
 use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
-use crate::families::connection::ping;
 use crate::families::key::scan::{ScanArgs, ScanCursor, ScanPage};
-use crate::families::server::{lolwut, time};
 use crate::util::glob::Glob;
 
 /// Bytes of keys that are compared at a time.
@@ -107,27 +105,12 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
         Run::PubSub(command @ (PubSub::Channels(_) | PubSub::Count(_) | PubSub::Patterns)) => {
             cx.nested()?.supervisor.inspect_channels(command, args, reply)
         }
-        Run::Session(_) | Run::Node(..) => without_session(cx, spec, args, reply),
+        Run::Session(_) | Run::Node(..) => match spec.extras.without_session {
+            Some(run) => run(cx, args, reply),
+            None => Err(needs_connection(spec)),
+        },
         Run::Transaction(_) | Run::PubSub(_) => Err(needs_connection(spec)),
     }
-}
-
-/// Runs a command without keys whose reply does not depend on the connection.
-fn without_session(
-    cx: &mut Context<'_>,
-    spec: &Spec,
-    args: Args<'_>,
-    reply: &mut Reply<'_>,
-) -> Outcome {
-    match spec.name {
-        "ping" => ping::write(args, reply)?,
-        "lolwut" => lolwut::write(args, reply)?,
-        "info" => reply.verbatim("txt", &cx.info(args)?),
-        "echo" => reply.bulk(args.at(1)),
-        "time" => time::write(cx.nested()?.supervisor.unix_micros().max(cx.now().0 * 1000), reply),
-        _ => return Err(needs_connection(spec)),
-    }
-    Ok(())
 }
 
 fn needs_connection(spec: &Spec) -> Error {

@@ -4,7 +4,7 @@ pub(crate) mod auth;
 pub(crate) mod client;
 pub(crate) mod echo;
 pub(crate) mod hello;
-pub(crate) mod ping;
+mod ping;
 pub(crate) mod quit;
 pub(crate) mod reset;
 pub(crate) mod select;

@@ -11,14 +11,14 @@ pub(crate) mod flushdb;
 pub(crate) mod info;
 pub(crate) mod lastsave;
 pub(crate) mod latency;
-pub(crate) mod lolwut;
+mod lolwut;
 pub(crate) mod module;
 pub(crate) mod monitor;
 pub(crate) mod role;
 pub(crate) mod save;
 pub(crate) mod shutdown;
 pub(crate) mod slowlog;
-pub(crate) mod time;
+mod time;
 
 use crate::api::spec::Spec;
 

@@ -16,8 +16,13 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::FAST.and(Flags::LOADING).and(Flags::STALE).and(Flags::CONNECTION),
     run: Run::Session(run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(without_session), ..Extras::NONE },
 };
+
+fn without_session(_cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.bulk(args.at(1));
+    Ok(())
+}
 
 fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.bulk(args.at(1));

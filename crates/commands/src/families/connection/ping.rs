@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::FAST.and(Flags::CONNECTION).and(Flags::ALLOW_SUBSCRIBED),
     run: Run::Session(run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(|_, args, reply| write(args, reply)), ..Extras::NONE },
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -34,7 +34,7 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
 }
 
 /// Writes the reply for a client without subscriptions.
-pub(crate) fn write(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn write(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match args.len() {
         1 => reply.simple("PONG"),
         2 => reply.bulk(args.at(1)),

@@ -14,8 +14,13 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::LOADING.and(Flags::STALE).and(Flags::DANGEROUS),
     run: Run::Node(NodeCommand::Info, run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(without_session), ..Extras::NONE },
 };
+
+fn without_session(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    reply.verbatim("txt", &cx.info(args)?);
+    Ok(())
+}
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let text = cx.server.info(&|heading, is_usual| is_info_section_wanted(heading, is_usual, args));

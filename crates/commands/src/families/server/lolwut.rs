@@ -17,7 +17,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::READ.and(Flags::FAST),
     run: Run::Session(run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(|_, args, reply| write(args, reply)), ..Extras::NONE },
 };
 
 fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -25,7 +25,7 @@ fn run(_cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
 }
 
 /// Writes the reply to LOLWUT.
-pub(crate) fn write(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn write(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if let Some(version) = args.get(2)
         && args.at(1).eq_ignore_ascii_case(b"version")
     {

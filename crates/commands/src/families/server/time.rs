@@ -17,8 +17,13 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: Flags::FAST.and(Flags::LOADING).and(Flags::STALE),
     run: Run::Session(run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(without_session), ..Extras::NONE },
 };
+
+fn without_session(cx: &mut Context<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    write(cx.nested()?.supervisor.unix_micros().max(cx.now().0 * 1000), reply);
+    Ok(())
+}
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     write(cx.now_micros, reply);
@@ -26,7 +31,7 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
 }
 
 /// Writes the reply to TIME, for a time in microseconds since the epoch.
-pub(crate) fn write(now_micros: u64, reply: &mut Reply<'_>) {
+fn write(now_micros: u64, reply: &mut Reply<'_>) {
     reply.array(2);
     for number in [now_micros / 1_000_000, now_micros % 1_000_000] {
         reply.bulk(itoa::Buffer::new().format(number).as_bytes());
