@@ -1,10 +1,11 @@
 //! Keyspace notifications: which events the changes of a command are.
 //!
-//! The store collects the changes of keys. After each command they become events, by a table from command to name:
+//! The store collects the changes of keys. After each command they become events, by the rule in the command's row:
 //! commands do not report their changes themselves.
 
 mod classes;
 mod names;
+mod rules;
 
 use annulet_resp::Args;
 use annulet_store::{ChangeKind, Db, KeyChange};
@@ -12,6 +13,8 @@ use annulet_store::{ChangeKind, Db, KeyChange};
 use crate::api::spec::Spec;
 
 pub use classes::{EventClass, EventClasses};
+pub(crate) use names::has_option;
+pub(crate) use rules::{EventRule, MissRule};
 
 /// An event of a key, as subscribers see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +67,11 @@ impl EventCollector {
         if self.misses.last().is_none_or(|last| (last.0, &*last.1) != (db, key)) {
             self.misses.push((db, key.into()));
         }
+    }
+
+    /// Forgets the keys that the running command has read and that do not exist.
+    pub(crate) fn discard_misses(&mut self) {
+        self.misses.clear();
     }
 
     /// Adds an event that follows those of the changes of the running command.

@@ -3,6 +3,7 @@
 use annulet_catalogue::Flags;
 use annulet_resp::Args;
 
+use crate::api::events::{EventRule, MissRule};
 use crate::api::spec::KeysRun;
 
 /// What sets a command apart from most others. A row that inherits from another row also inherits its extras.
@@ -15,10 +16,19 @@ pub(crate) struct Extras {
     pub(crate) needs_values: Option<fn(Args<'_>) -> bool>,
     /// Runs a command without keys in a script or a transaction, where there is no session. `None` if it needs the session.
     pub(crate) without_session: Option<KeysRun>,
+    /// The events for the keys that the command has changed.
+    pub(crate) events: EventRule,
+    /// When the command reports a key that does not exist.
+    pub(crate) misses: MissRule,
 }
 
 impl Extras {
     /// The extras of a command that has none.
-    pub(crate) const NONE: Self =
-        Self { key_access: None, needs_values: None, without_session: None };
+    pub(crate) const NONE: Self = Self {
+        key_access: None,
+        needs_values: None,
+        without_session: None,
+        events: EventRule::LikeCommand,
+        misses: MissRule::UnlessWrite,
+    };
 }

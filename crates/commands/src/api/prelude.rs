@@ -7,6 +7,7 @@ pub(crate) use annulet_store::UnixMillis;
 pub(crate) use crate::api::blocking::WakeCondition;
 pub(crate) use crate::api::context::{Context, Cost, SlotContext};
 pub(crate) use crate::api::dispatcher::Dispatcher;
+pub(crate) use crate::api::events::{EventRule, MissRule};
 pub(crate) use crate::api::expiry::Expiry;
 pub(crate) use crate::api::extras::Extras;
 pub(crate) use crate::api::group::Group;

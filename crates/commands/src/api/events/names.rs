@@ -1,8 +1,8 @@
-//! The names of events, by command. Most events are called like their command, and belong to its type.
+//! The names of events, by the rule in a command's row. Most events are called like their command, and belong to its type.
 
 use annulet_resp::Args;
 
-use super::{ChangedKey, EventClass, EventCollector};
+use super::{ChangedKey, EventClass, EventCollector, EventRule, MissRule};
 use crate::api::group::Group;
 use crate::api::spec::Spec;
 use crate::api::value_condition::set_has_option;
@@ -17,33 +17,32 @@ pub(super) fn add(
     args: Args<'_>,
     changed: &[ChangedKey<'_>],
 ) {
-    match (spec.name, changed) {
-        // A flush has no events. Readers of a group report new consumers themselves.
-        ("flushall" | "flushdb" | "xack" | "xautoclaim" | "xclaim" | "xreadgroup", _) => {}
-        ("rename" | "renamenx", [first, second]) => {
+    match (spec.extras.events, changed) {
+        (EventRule::Silent, _) => {}
+        (EventRule::Rename, [first, second]) => {
             let (from, to) = if first.is_removed { (first, second) } else { (second, first) };
             events.add(EventClass::New, to.db, "new", to.key);
             events.add(EventClass::Generic, from.db, "rename_from", from.key);
             events.add(EventClass::Generic, to.db, "rename_to", to.key);
         }
         // Each database may be in a slot of its own, or on another node.
-        ("move", _) => {
+        (EventRule::Move, _) => {
             let (from, to): (Vec<_>, Vec<_>) = changed.iter().partition(|it| it.is_removed);
             to.iter().for_each(|it| events.add(EventClass::New, it.db, "new", it.key));
             from.iter().for_each(|it| events.add(EventClass::Generic, it.db, "move_from", it.key));
             to.iter().for_each(|it| events.add(EventClass::Generic, it.db, "move_to", it.key));
         }
-        ("copy", [to]) => {
+        (EventRule::Copy, [to]) => {
             events.add(EventClass::New, to.db, "new", to.key);
             events.add(EventClass::Generic, to.db, "copy_to", to.key);
         }
-        ("lmove" | "blmove" | "rpoplpush" | "brpoplpush", [source, ..]) => {
+        (EventRule::ListMove, [source, ..]) => {
             let (pop, push) = ends_of_move(args);
             let destination = changed.last().unwrap_or(source);
             add_change(events, destination, &[(EventClass::List, push)]);
             add_change(events, source, &[(EventClass::List, pop)]);
         }
-        ("smove", [source, rest @ ..]) => {
+        (EventRule::SetMove, [source, rest @ ..]) => {
             add_change(events, source, &[(EventClass::Set, "srem")]);
             rest.iter().for_each(|it| add_change(events, it, &[(EventClass::Set, "sadd")]));
         }
@@ -72,39 +71,23 @@ fn add_change(events: &mut EventCollector, change: &ChangedKey<'_>, names: &[Eve
 
 /// Returns the event of a command that has changed the value of a key.
 fn name(spec: &Spec, args: Args<'_>) -> EventName {
-    let name = match spec.name {
-        "setnx" | "setex" | "psetex" | "getset" | "mset" | "msetex" | "msetnx" | "bitop" => "set",
-        "incr" | "decr" | "decrby" => "incrby",
-        "bitfield" => "setbit",
-        "pfmerge" => "pfadd",
-        "getex" if is_word(args, 2, "persist") => return (EventClass::Generic, "persist"),
-        "getex" => return (EventClass::Generic, "expire"),
-        "expireat" | "pexpire" | "pexpireat" => "expire",
-        "sort" => return (EventClass::List, "sortstore"),
-        "hmset" | "hsetnx" | "hsetex" => "hset",
-        "hgetdel" => "hdel",
-        "hgetex" if is_word(args, 2, "persist") => "hpersist",
-        "hgetex" | "hexpireat" | "hpexpire" | "hpexpireat" => "hexpire",
-        "lpushx" => "lpush",
-        "rpushx" => "rpush",
-        "blpop" => "lpop",
-        "brpop" => "rpop",
-        "lmpop" | "blmpop" if is_word(args, after_keys(spec, args), "left") => "lpop",
-        "lmpop" | "blmpop" => "rpop",
-        "zmpop" | "bzmpop" if is_word(args, after_keys(spec, args), "min") => "zpopmin",
-        "zmpop" | "bzmpop" | "bzpopmax" => "zpopmax",
-        "bzpopmin" => "zpopmin",
-        "zincrby" => "zincr",
-        "zadd" if is_increment(args) => "zincr",
-        "geoadd" => "zadd",
-        "georadius" | "georadiusbymember" => "georadiusstore",
-        "xdelex" | "xackdel" => "xdel",
-        "xgroup|create" => "xgroup-create",
-        "xgroup|createconsumer" => "xgroup-createconsumer",
-        "xgroup|delconsumer" => "xgroup-delconsumer",
-        "xgroup|destroy" => "xgroup-destroy",
-        "xgroup|setid" => "xgroup-setid",
-        name => name,
+    let name = match spec.extras.events {
+        EventRule::Named(name) => name,
+        EventRule::SetAndExpire | EventRule::SetOneKey | EventRule::SetManyKeys => "set",
+        EventRule::SetFields => "hset",
+        EventRule::KeyDeadline if is_word(args, 2, "persist") => {
+            return (EventClass::Generic, "persist");
+        }
+        EventRule::KeyDeadline => return (EventClass::Generic, "expire"),
+        EventRule::FieldDeadline if is_word(args, 2, "persist") => "hpersist",
+        EventRule::FieldDeadline => "hexpire",
+        EventRule::SortStore => return (EventClass::List, "sortstore"),
+        EventRule::ListPop if is_word(args, after_keys(spec, args), "left") => "lpop",
+        EventRule::ListPop => "rpop",
+        EventRule::SortedSetPop if is_word(args, after_keys(spec, args), "min") => "zpopmin",
+        EventRule::SortedSetPop => "zpopmax",
+        EventRule::SortedSetAdd if is_increment(args) => "zincr",
+        _ => spec.name,
     };
     let class = match spec.group {
         Group::String | Group::Bitmap | Group::HyperLogLog => EventClass::String,
@@ -122,15 +105,15 @@ fn name(spec: &Spec, args: Args<'_>) -> EventName {
 fn deadline(spec: &Spec, args: Args<'_>) -> Option<EventName> {
     let options = ["ex", "px", "exat", "pxat"];
     let has_deadline = |from| options.iter().any(|it| has_option(args, from, it));
-    match spec.name {
-        "setex" | "psetex" => Some((EventClass::Generic, "expire")),
-        "set" if options.iter().any(|it| set_has_option(args, it)) => {
+    match spec.extras.events {
+        EventRule::SetAndExpire => Some((EventClass::Generic, "expire")),
+        EventRule::SetOneKey if options.iter().any(|it| set_has_option(args, it)) => {
             Some((EventClass::Generic, "expire"))
         }
-        "msetex" if has_deadline(after_keys(spec, args) + 1) => {
+        EventRule::SetManyKeys if has_deadline(after_keys(spec, args) + 1) => {
             Some((EventClass::Generic, "expire"))
         }
-        "hsetex" if has_deadline(2) => Some((EventClass::Hash, "hexpire")),
+        EventRule::SetFields if has_deadline(2) => Some((EventClass::Hash, "hexpire")),
         _ => None,
     }
 }
@@ -150,7 +133,7 @@ fn is_word(args: Args<'_>, at: usize, word: &str) -> bool {
 }
 
 /// Returns whether one of the options from `from` on is this word.
-fn has_option(args: Args<'_>, from: usize, word: &str) -> bool {
+pub(crate) fn has_option(args: Args<'_>, from: usize, word: &str) -> bool {
     let mut options = (from..args.len()).take_while(|at| !is_word(args, *at, "fields"));
     options.any(|at| is_word(args, at, word))
 }
@@ -166,17 +149,12 @@ fn after_keys(spec: &Spec, args: Args<'_>) -> usize {
     spec.keys.positions(args).last().map_or(args.len(), |last| last + 1)
 }
 
-/// Returns whether the command reports a key that it has looked for and that does not exist. Commands that only write to it do
-/// not.
+/// Returns whether the command reports a key that it has looked for and that does not exist.
 pub(super) fn reports_miss(spec: &Spec, args: Args<'_>, key: &[u8]) -> bool {
-    match spec.name {
-        "getset" | "getdel" | "getex" | "bitop" | "pfmerge" | "sort" => true,
-        "set" => set_has_option(args, "get"),
-        "bitfield" => !has_option(args, 2, "set") && !has_option(args, 2, "incrby"),
-        "copy" => args.get(1) == Some(key) && args.name().eq_ignore_ascii_case(b"copy"),
-        "georadius" | "georadiusbymember" => true,
-        "memory|usage" => false,
-        name if name.starts_with("object|") => false,
-        name => !spec.is_write() || name.ends_with("store"),
+    match spec.extras.misses {
+        MissRule::UnlessWrite => !spec.is_write(),
+        MissRule::Always => true,
+        MissRule::Never => false,
+        MissRule::If(reports) => reports(args, key),
     }
 }

@@ -18,6 +18,7 @@
 
 use super::integer::{IntegerType, Overflow};
 use super::{checked_offset, parse_offset};
+use crate::api::events::has_option;
 use crate::api::prelude::*;
 use crate::families::string::overwrite::overwrite;
 
@@ -34,7 +35,14 @@ pub(crate) const BITFIELD: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::VARIABLE),
     run: Run::Keys(run),
-    extras: &Extras { key_access: Some(key_access), ..Extras::NONE },
+    extras: &Extras {
+        key_access: Some(key_access),
+        events: EventRule::Named("setbit"),
+        misses: MissRule::If(|args, _| {
+            !has_option(args, 2, "set") && !has_option(args, 2, "incrby")
+        }),
+        ..Extras::NONE
+    },
 };
 
 pub(crate) const BITFIELD_RO: Spec = Spec {

@@ -25,7 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Into(2),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("set"), misses: MissRule::Always, ..Extras::NONE },
 };
 
 /// Shortest result that is stored without copying it, in bytes.

@@ -28,7 +28,11 @@ pub(crate) const GEORADIUS: Spec = Spec {
     keys: Keys::Radius(6),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| around_point(cx, args, true, reply)),
-    extras: &Extras::NONE,
+    extras: &Extras {
+        events: EventRule::Named("georadiusstore"),
+        misses: MissRule::Always,
+        ..Extras::NONE
+    },
 };
 
 pub(crate) const GEORADIUS_RO: Spec = Spec {
@@ -37,6 +41,7 @@ pub(crate) const GEORADIUS_RO: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| around_point(cx, args, false, reply)),
+    extras: &Extras::NONE,
     ..GEORADIUS
 };
 
@@ -55,6 +60,7 @@ pub(crate) const GEORADIUSBYMEMBER_RO: Spec = Spec {
     keys: Keys::At(1),
     flags: GEORADIUS_RO.flags,
     run: Run::Keys(|cx, args, reply| around_member(cx, args, false, reply)),
+    extras: &Extras::NONE,
     ..GEORADIUSBYMEMBER
 };
 

@@ -42,6 +42,7 @@ pub(crate) const GEOSEARCHSTORE: Spec = Spec {
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     run: Run::Keys(|cx, args, reply| run(cx, args, Some(args.at(1)), reply)),
+    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
     ..GEOSEARCH
 };
 

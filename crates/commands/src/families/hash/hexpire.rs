@@ -41,6 +41,7 @@ pub(crate) const HPEXPIRE: Spec = Spec {
     name: "hpexpire",
     summary: "Sets how long fields of a hash will live, in milliseconds.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::InMillis, "hpexpire", reply)),
+    extras: &Extras { events: EventRule::Named("hexpire"), ..Extras::NONE },
     ..HEXPIRE
 };
 
@@ -48,6 +49,7 @@ pub(crate) const HEXPIREAT: Spec = Spec {
     name: "hexpireat",
     summary: "Sets the expiry times of fields of a hash, in seconds since the epoch.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::AtSeconds, "hexpireat", reply)),
+    extras: &Extras { events: EventRule::Named("hexpire"), ..Extras::NONE },
     ..HEXPIRE
 };
 
@@ -55,6 +57,7 @@ pub(crate) const HPEXPIREAT: Spec = Spec {
     name: "hpexpireat",
     summary: "Sets the expiry times of fields of a hash, in milliseconds since the epoch.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::AtMillis, "hpexpireat", reply)),
+    extras: &Extras { events: EventRule::Named("hexpire"), ..Extras::NONE },
     ..HEXPIRE
 };
 

@@ -32,7 +32,7 @@ pub(crate) const HGETEX: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, parse)),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::FieldDeadline, ..Extras::NONE },
 };
 
 pub(crate) const HGETDEL: Spec = Spec {
@@ -40,6 +40,7 @@ pub(crate) const HGETDEL: Spec = Spec {
     summary: "Returns the values of fields of a hash and removes the fields.",
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, |_, _| Ok((TtlOption::Remove, 2)))),
+    extras: &Extras { events: EventRule::Named("hdel"), ..Extras::NONE },
     ..HGETEX
 };
 

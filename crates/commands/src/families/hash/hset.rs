@@ -42,6 +42,7 @@ pub(crate) const HMSET: Spec = Spec {
         reply.ok();
         Ok(())
     }),
+    extras: &Extras { events: EventRule::Named("hset"), ..Extras::NONE },
     ..HSET
 };
 
@@ -51,6 +52,7 @@ pub(crate) const HSETNX: Spec = Spec {
     arity: Arity::Exactly(4),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::INSERT),
     run: Run::Keys(set_if_missing),
+    extras: &Extras { events: EventRule::Named("hset"), ..Extras::NONE },
     ..HSET
 };
 

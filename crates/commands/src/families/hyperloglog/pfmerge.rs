@@ -23,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Into(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::ACCESS).and(Flags::INSERT),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("pfadd"), misses: MissRule::Always, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

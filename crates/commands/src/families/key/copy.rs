@@ -30,7 +30,11 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::OVERWRITE.and(Flags::UPDATE)),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE).and(Flags::COPIES_TO_DATABASE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras {
+        events: EventRule::Copy,
+        misses: MissRule::If(|args, key| args.get(1) == Some(key)),
+        ..Extras::NONE
+    },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

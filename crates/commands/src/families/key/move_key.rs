@@ -33,7 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::MOVES_TO_DATABASE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Move, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

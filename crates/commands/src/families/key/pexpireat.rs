@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("expire"), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(SOURCE, Flags::OVERWRITE.and(Flags::UPDATE)),
     flags: Flags::WRITE.and(Flags::KEYSPACE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Rename, ..Extras::NONE },
 };
 
 /// The flags of the key that loses its name.

@@ -23,7 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(SOURCE, Flags::OVERWRITE.and(Flags::INSERT)),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::KEYSPACE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Rename, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -53,7 +53,7 @@ pub(crate) const SORT: Spec = Spec {
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, true)),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::SortStore, misses: MissRule::Always, ..Extras::NONE },
 };
 
 pub(crate) const SORT_RO: Spec = Spec {
@@ -63,6 +63,7 @@ pub(crate) const SORT_RO: Spec = Spec {
     keys: Keys::Sort { stores: false },
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::SORTS).and(Flags::DANGEROUS),
     run: Run::Keys(|cx, args, reply| run(cx, args, reply, false)),
+    extras: &Extras::NONE,
     ..SORT
 };
 

@@ -118,6 +118,8 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         )));
     }
     let value = cx.cloned(key);
+    // This step gets the events of COPY, but must not report a missing key as COPY does.
+    cx.discard_miss_events();
     reply.array(1);
     match value {
         Some((value, expiry)) => reply.bulk(&encode(&value, expiry, cx.now())),
@@ -132,6 +134,8 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, moves: boo
     let replaces = !moves && !args.at(2).is_empty();
     let damaged = || Error::Other("ERR a value was damaged on its way".to_owned());
     let is_free = replaces || !cx.exists(key);
+    // The key is the destination, so its absence is no miss.
+    cx.discard_miss_events();
     let value = is_free.then(|| decode(args.at(3), cx.now()).ok_or_else(damaged)).transpose()?;
     reply.array(1);
     match value {

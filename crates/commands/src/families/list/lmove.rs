@@ -30,7 +30,7 @@ pub(crate) const LMOVE: Spec = Spec {
     keys: Keys::Two(Flags::ACCESS.and(Flags::DELETE), Flags::INSERT),
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     run: Run::Keys(move_named),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::ListMove, ..Extras::NONE },
 };
 
 pub(crate) const RPOPLPUSH: Spec = Spec {

@@ -30,7 +30,7 @@ pub(crate) const LMPOP: Spec = Spec {
     keys: Keys::Counted(1),
     flags: Flags::WRITE.and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| pop_many(cx, args, 1, reply)),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::ListPop, ..Extras::NONE },
 };
 
 pub(crate) const BLMPOP: Spec = Spec {
@@ -65,6 +65,7 @@ pub(crate) const BLPOP: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::List),
     }),
+    extras: &Extras { events: EventRule::Named("lpop"), ..Extras::NONE },
     ..LMPOP
 };
 
@@ -77,6 +78,7 @@ pub(crate) const BRPOP: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::List),
     }),
+    extras: &Extras { events: EventRule::Named("rpop"), ..Extras::NONE },
     ..BLPOP
 };
 

@@ -44,6 +44,7 @@ pub(crate) const LPUSHX: Spec = Spec {
     summary: "Adds elements to the head of a list that exists.",
     since: "2.2.0",
     run: Run::Keys(|cx, args, reply| push_if_exists(cx, args, reply, ListEnd::Left)),
+    extras: &Extras { events: EventRule::Named("lpush"), ..Extras::NONE },
     ..LPUSH
 };
 
@@ -52,6 +53,7 @@ pub(crate) const RPUSHX: Spec = Spec {
     summary: "Adds elements to the tail of a list that exists.",
     since: "2.2.0",
     run: Run::Keys(|cx, args, reply| push_if_exists(cx, args, reply, ListEnd::Right)),
+    extras: &Extras { events: EventRule::Named("rpush"), ..Extras::NONE },
     ..LPUSH
 };
 

@@ -25,7 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::FLUSH)
         .and(Flags::ALL_DATABASES),
     run: Run::Slots { check, slot, finish: Some(finish) },
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {

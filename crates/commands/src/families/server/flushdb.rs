@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::FLUSH)
         .and(Flags::VISITS_ALL_KEYS),
     run: Run::Slots { check, slot, finish: Some(finish) },
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
 };
 
 /// Checks the options of FLUSHDB and FLUSHALL.

@@ -58,6 +58,7 @@ pub(crate) const SINTERSTORE: Spec = Spec {
     keys: Keys::Into(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, intersection)),
+    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
     ..SINTER
 };
 

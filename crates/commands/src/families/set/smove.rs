@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::Two(Flags::ACCESS.and(Flags::DELETE), Flags::INSERT),
     flags: Flags::WRITE.and(Flags::FAST),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::SetMove, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

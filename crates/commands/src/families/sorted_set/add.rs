@@ -27,7 +27,7 @@ pub(crate) const ZADD: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(add),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::SortedSetAdd, ..Extras::NONE },
 };
 
 pub(crate) const ZINCRBY: Spec = Spec {
@@ -46,6 +46,7 @@ pub(crate) const ZINCRBY: Spec = Spec {
         let options = ZaddOptions { increments: true, ..ZaddOptions::default() };
         run(cx, args.at(1), &options, &pair, reply)
     }),
+    extras: &Extras { events: EventRule::Named("zincr"), ..Extras::NONE },
     ..ZADD
 };
 

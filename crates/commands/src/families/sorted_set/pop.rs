@@ -57,6 +57,7 @@ pub(crate) const BZPOPMIN: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::SortedSet),
     }),
+    extras: &Extras { events: EventRule::Named("zpopmin"), ..Extras::NONE },
     ..ZPOPMIN
 };
 
@@ -69,6 +70,7 @@ pub(crate) const BZPOPMAX: Spec = Spec {
         pin: None,
         awaits: WakeCondition::Value(Type::SortedSet),
     }),
+    extras: &Extras { events: EventRule::Named("zpopmax"), ..Extras::NONE },
     ..BZPOPMIN
 };
 
@@ -80,6 +82,7 @@ pub(crate) const ZMPOP: Spec = Spec {
     keys: Keys::Counted(1),
     flags: Flags::WRITE.and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(|cx, args, reply| pop_many(cx, args, 1, reply)),
+    extras: &Extras { events: EventRule::SortedSetPop, ..Extras::NONE },
     ..ZPOPMIN
 };
 

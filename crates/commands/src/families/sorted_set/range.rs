@@ -90,6 +90,7 @@ pub(crate) const ZRANGESTORE: Spec = Spec {
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
     flags: Flags::WRITE.and(Flags::DENY_OOM),
     run: Run::Keys(store),
+    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
     ..ZRANGE
 };
 

@@ -66,6 +66,7 @@ pub(crate) const ZUNIONSTORE: Spec = Spec {
     keys: Keys::IntoCounted,
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, "zunionstore", SetOperation::Union)),
+    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
     ..ZUNION
 };
 

@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -34,7 +34,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::DELETE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
 };
 
 /// Entries of one call unless it says otherwise.

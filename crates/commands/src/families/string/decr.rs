@@ -19,7 +19,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: ADD_FLAGS,
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("incrby"), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

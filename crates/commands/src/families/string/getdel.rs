@@ -20,7 +20,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::DELETE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

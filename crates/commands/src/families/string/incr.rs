@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: ADD_FLAGS,
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("incrby"), ..Extras::NONE },
 };
 
 /// The flags of INCR, DECR, INCRBY and DECRBY.

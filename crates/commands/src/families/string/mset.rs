@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::IGNORES_VALUES),
     run: Run::Split { run, merge: MergePolicy::Ok },
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("set"), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

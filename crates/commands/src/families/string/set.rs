@@ -47,6 +47,8 @@ pub(crate) const SPEC: Spec = Spec {
     extras: &Extras {
         key_access: Some(key_access),
         needs_values: Some(|args| set_has_option(args, "get") || set_compares_value(args)),
+        events: EventRule::SetOneKey,
+        misses: MissRule::If(|args, _| set_has_option(args, "get")),
         ..Extras::NONE
     },
 };

@@ -25,7 +25,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::INSERT)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("set"), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

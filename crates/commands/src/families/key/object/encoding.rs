@@ -37,7 +37,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(2),
     flags: OBJECT_FLAGS,
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { misses: MissRule::Never, ..Extras::NONE },
 };
 
 /// The longest string that Redis keeps embedded in its object, in bytes.

@@ -18,7 +18,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(2),
     flags: OBJECT_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { misses: MissRule::Never, ..Extras::NONE },
 };
 
 const NOT_TRACKED: &str = "ERR An LFU maxmemory policy is not selected, so accesses are not counted; set maxmemory-policy to allkeys-lfu or volatile-lfu";

@@ -21,7 +21,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(2),
     flags: OBJECT_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { misses: MissRule::Never, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -24,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(2),
     flags: Flags::WRITE.and(Flags::UPDATE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { events: EventRule::Named("xgroup-setid"), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
