@@ -6,20 +6,14 @@ use super::source::{Source, is_word, words};
 /// The folders to which the rule applies.
 const CHECKED: [&str; 2] = ["crates/commands/src/", "crates/datanode/src/"];
 /// The folders in which the first argument of a request is the name of a command. Elsewhere it may be the kind of a frame.
-const CLIENT_REQUESTS: [&str; 2] = ["crates/datanode/src/exec/", "crates/datanode/src/session/"];
-/// The files of `crates/commands/src` that may compare names.
-const EXEMPT: [&str; 8] = [
-    // These look up a command by the name in a request.
-    "dispatch/table.rs",
-    "families/transactions.rs",
-    "families/transactions/exec.rs",
-    // These have one `match` that is a table by itself, with different code for each command.
-    "api/context/spill.rs",
-    "api/events/names.rs",
-    "api/key_spec.rs",
-    "dispatch/call.rs",
-    "families/key/transfer.rs",
+const CLIENT_REQUESTS: [&str; 4] = [
+    "crates/commands/src/",
+    "crates/datanode/src/exec/",
+    "crates/datanode/src/session/",
+    "crates/datanode/src/state/",
 ];
+/// The files of `crates/commands/src` that may compare names, because they look up a command by its name.
+const EXEMPT: [&str; 2] = ["dispatch/table.rs", "families/transactions.rs"];
 /// The code with which a comparison may end before its operand.
 const BEFORE: [&str; 7] =
     ["==", "!=", "match", "matches!", ".contains", ".starts_with", ".eq_ignore_ascii_case"];
@@ -35,7 +29,7 @@ pub(crate) fn check_source(source: &Source<'_>, findings: &mut Vec<Finding>) {
         return;
     }
     let code = &source.code;
-    // Each operand is the offset of its last dot, and the offset of its end.
+    // Each operand is the offset of its last dot (or of its start, if it has none), and the offset of its end.
     let mut operands = Vec::new();
     for at in words(code, "name") {
         let end = at + "name".len();
@@ -51,10 +45,12 @@ pub(crate) fn check_source(source: &Source<'_>, findings: &mut Vec<Finding>) {
             let found = code.match_indices(call);
             operands.extend(found.map(|(at, _)| (at + "args".len(), at + call.len())));
         }
+        let call = "command_name(args)";
+        operands.extend(code.match_indices(call).map(|(at, _)| (at, at + call.len())));
     }
     for (dot, end) in operands {
         if is_compared(&code[..dot], &code[end..]) {
-            let message = "a command is recognised by its name; give its row a flag or a `NodeCommand`, and test that";
+            let message = "a command is recognised by its name; give its row a flag, an extra or a `NodeCommand`, and test that";
             findings.push(source.finding(dot, message.to_owned()));
         }
     }
@@ -104,8 +100,11 @@ mod tests {
             r#"impl Spec { fn f(&self) -> bool { self.name == "get" } }"#,
             r#"args.at(0).eq_ignore_ascii_case(b"get")"#,
             r#"match request.args.name() {}"#,
+            r#"command_name(args).eq_ignore_ascii_case(b"evalsha")"#,
         ] {
-            assert_eq!(count(SESSION, text), 1, "{text}");
+            for path in [SESSION, "datanode/src/state/a.rs", "commands/src/api/key_spec.rs"] {
+                assert_eq!(count(path, text), 1, "{path}: {text}");
+            }
         }
     }
 
