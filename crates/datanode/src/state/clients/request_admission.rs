@@ -6,11 +6,11 @@
 //!
 //! Admission only smooths peaks. The limit itself is still enforced by closing clients, so every wait here may end early.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 /// The largest reservation, in bytes. It bounds the delay that a client causes by announcing a huge value and not sending it.
 const RESERVATION_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -61,12 +61,12 @@ impl RequestAdmission {
         memory: impl Fn() -> RequestMemory,
     ) -> Reservation {
         let _first_in_queue = self.queue.lock().await;
-        let deadline = Instant::now() + FIRST_WAIT_MAX;
+        let mut deadline = pin!(tokio::time::sleep(FIRST_WAIT_MAX));
+        let mut is_overdue = false;
         loop {
             let RequestMemory { limit_bytes, waiting_bytes } = memory();
             // A request of any size fits when there are no others. A third of the limit is left for small requests and for replies.
             let bytes = missing_bytes.min(limit_bytes / 2).min(RESERVATION_BYTES_MAX);
-            let is_overdue = Instant::now() >= deadline;
             {
                 let mut reserved = self.reservations.lock();
                 let fits = reserved.bytes + waiting_bytes + bytes <= limit_bytes / 3 * 2;
@@ -79,7 +79,7 @@ impl RequestAdmission {
                     return Reservation { admission: Arc::clone(&self), bytes, generation };
                 }
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            is_overdue = tokio::time::timeout(CHECK_INTERVAL, &mut deadline).await.is_ok();
         }
     }
 }
@@ -95,6 +95,8 @@ impl Drop for Reservation {
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::Instant;
+
     use super::*;
 
     const LIMIT: usize = 3000;
