@@ -225,7 +225,7 @@ impl ConnectionLoop {
             self.connection.shared.rest();
             let read = !self.connection.shared.has_hung_up()
                 && if ending { self.discard_input() } else { self.may_read(has_room) };
-            self.update_admission(read && !ending && has_room && !self.must_wait);
+            self.update_admission(read && !ending && has_room);
             let limit = match self.connection.shared.has_hung_up()
                 || ending && self.connection.shared.is_idle()
             {
@@ -258,19 +258,26 @@ impl ConnectionLoop {
         self.finish().await;
     }
 
-    /// Asks for admission if the connection is about to read a large request. `is_next` is true if the socket will be read, and the
-    /// request can start as soon as it is complete. Otherwise [`may_read`](Self::may_read) limits what is read.
+    /// Asks for admission if the connection is about to read a large request that can start as soon as it is complete. `may_start` is
+    /// true if the socket will be read, and the connection has room for another command.
+    ///
+    /// A request that cannot start leaves the queue, and only [`may_read`](Self::may_read) limits how much of it is read. For example,
+    /// a blocked client has to be read so that the end of its connection is noticed.
     #[inline(always)]
-    fn update_admission(&mut self, is_next: bool) {
-        if !is_next {
-            self.large_request = None;
-        } else if self.missing_bytes >= large_request::MISSING_BYTES_MIN
-            && self.large_request.is_none()
+    fn update_admission(&mut self, may_start: bool) {
+        if self.missing_bytes < large_request::MISSING_BYTES_MIN {
+            return;
+        }
+        let shared = &self.connection.shared;
+        let received_bytes =
+            self.connection.socket.input.len() + self.parser.large_received_bytes();
+        if !may_start || self.must_wait || shared.barrier.is_running.get() {
+            self.large_request.take_if(|request| request.is_waiting());
+        } else if self.large_request.is_none()
             && self.connection.session.authenticated
-            && self.connection.socket.input.len() + self.parser.large_received_bytes()
-                >= large_request::RECEIVED_BYTES_MIN
+            && received_bytes >= large_request::RECEIVED_BYTES_MIN
         {
-            let request = LargeRequest::new(&self.connection.shared.node, self.missing_bytes);
+            let request = LargeRequest::new(&shared.node.clients, self.missing_bytes);
             self.large_request = Some(Box::new(request));
         }
     }
@@ -345,12 +352,13 @@ impl ConnectionLoop {
     fn poll_wait(&mut self, cx: &mut Context<'_>, mut read: bool) -> Poll<io::Result<IoOutcome>> {
         client_pause::confirm(&self.connection);
         // This comes before every early return, because the large requests of other connections may queue behind this one.
-        if let Some(request) = self.large_request.as_mut().filter(|it| it.is_waiting()) {
-            if request.poll_admitted(cx).is_ready() {
+        if let Some(request) = &mut self.large_request {
+            let was_waiting = request.is_waiting();
+            read &= request.poll_admitted(cx).is_ready();
+            if was_waiting && !request.is_waiting() {
                 // The wait begins again, now with the idle timeout.
                 return Poll::Ready(Ok(IoOutcome::Progress));
             }
-            read = false;
         }
         if self.connection.record.is_closing() && !self.connection.session.closing {
             // Requests under way are answered; no further one is accepted.

@@ -6,7 +6,7 @@ use bytes::BufMut;
 
 /// Shortest argument that gets a buffer of its own, in bytes.
 pub(crate) const LARGE_ARG_BYTES_MIN: usize = 32 << 10;
-/// First size of the buffer, while little of the argument has arrived, in bytes.
+/// The least size of the buffer once more of the argument is read into it, in bytes.
 const ROOM_BYTES_MIN: usize = 64 << 10;
 
 /// A large argument that is being received.
@@ -23,7 +23,9 @@ pub struct LargeArg {
 impl LargeArg {
     pub(crate) fn new(index: usize, length: usize, arrived: &[u8]) -> Self {
         debug_assert!(arrived.len() < length);
-        let mut bytes = Vec::with_capacity(length.min(ROOM_BYTES_MIN.max(arrived.len())));
+        // The caller may wait before it reads more, so a long argument gets no spare room yet.
+        let capacity = if length <= ROOM_BYTES_MIN { length } else { arrived.len() };
+        let mut bytes = Vec::with_capacity(capacity);
         bytes.extend_from_slice(arrived);
         Self { index, length, bytes }
     }
@@ -47,7 +49,8 @@ impl LargeArg {
     pub fn spare(&mut self) -> impl BufMut + '_ {
         let missing = self.missing_bytes();
         if self.bytes.len() == self.bytes.capacity() {
-            self.bytes.reserve_exact(missing.min(self.bytes.len()));
+            let capacity = self.length.min(ROOM_BYTES_MIN.max(2 * self.bytes.len()));
+            self.bytes.reserve_exact(capacity - self.bytes.len());
         }
         (&mut self.bytes).limit(missing)
     }

@@ -62,6 +62,31 @@ fn clients_that_read_nothing_are_closed_when_their_requests_fill_the_room_of_all
 }
 
 #[test]
+fn clients_that_write_large_values_at_the_same_moment_take_turns_and_none_is_closed() {
+    let mut cluster = Cluster::start(1);
+    let port = cluster.next_port();
+    let limit = ("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "8000000");
+    let namenode = cluster.namenode_address();
+    cluster.start_node_by(port, &namenode, &[limit]);
+    let value = "v".repeat(2_000_000);
+    let start = std::sync::Barrier::new(20);
+    std::thread::scope(|threads| {
+        for number in 0..20 {
+            let value = &value;
+            let start = &start;
+            threads.spawn(move || {
+                let mut client = Client::connect(port);
+                let set = request(&["SET", &format!("key:{number}"), value]);
+                start.wait();
+                client.send(&set).expect("the connection stays open");
+                assert_eq!(client.read().expect("a reply"), Value::ok());
+            });
+        }
+    });
+    assert_eq!(info(port, "evicted_clients"), 0);
+}
+
+#[test]
 fn large_replies_arrive_through_every_node_and_evict_nothing() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();

@@ -6,7 +6,7 @@ use annulet_resp::Args;
 use crate::api::events::{EventRule, MissRule};
 use crate::api::spec::KeysRun;
 
-/// What sets a command apart from most others. A row that inherits from another row also inherits its extras.
+/// A command's optional rules for key access, spilled values and events. A row that inherits from another row also inherits its extras.
 ///
 /// A row refers to its extras and does not contain them, so that the rows which every request reads stay small.
 pub(crate) struct Extras {

@@ -107,8 +107,8 @@ impl ScriptCache {
         Ok(script)
     }
 
-    /// Checks that the loaded scripts would take at most `bytes_max` bytes with `text` among them. It is for a limit below the
-    /// one of [`insert`](Self::insert).
+    /// Checks that the loaded scripts would take at most `bytes_max` bytes with `text` among them. [`insert`](Self::insert)
+    /// enforces a fixed limit, and this function checks a lower one.
     ///
     /// # Errors
     /// When they would take more, and `text` is not loaded already.

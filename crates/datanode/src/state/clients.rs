@@ -63,6 +63,8 @@ struct ClientBuffers {
     bytes: usize,
     /// Bytes of [protected](protected_replies) replies.
     protected_bytes: usize,
+    /// The part of `bytes` that is not for replies.
+    request_bytes: usize,
     /// Some of the unread replies answer writes.
     answers_writes: bool,
     /// The client has unread replies.
@@ -302,7 +304,7 @@ impl Clients {
                 return;
             }
             if buffers.is_unauthenticated && !is_unauthenticated {
-                stats::adjust(&self.unauthenticated.bytes, buffers.bytes, 0);
+                self.release(&mut buffers);
                 *buffers = ClientBuffers::default();
             }
             let account = self.account(buffers.is_unauthenticated);
@@ -311,6 +313,9 @@ impl Clients {
             stats::adjust(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
             buffers.protected_bytes = protected_bytes;
             buffers.answers_writes = usage.answers_writes;
+            if !buffers.is_unauthenticated {
+                self.set_request_bytes(&mut buffers, usage.bytes - usage.reply_bytes);
+            }
             let bytes = usage.bytes - protected_bytes;
             stats::adjust(&account.bytes, buffers.bytes, bytes);
             if bytes >= buffers.bytes + LARGE_GROWTH_BYTES {
@@ -331,6 +336,11 @@ impl Clients {
             self.next_check_ms.store(now_ms + CHECK_INTERVAL_MS, Ordering::Relaxed);
             self.keep_to_limit();
         }
+    }
+
+    fn set_request_bytes(&self, buffers: &mut ClientBuffers, bytes: usize) {
+        stats::adjust(&self.request_admission.request_bytes, buffers.request_bytes, bytes);
+        buffers.request_bytes = bytes;
     }
 
     fn note_large_request(&self, bytes: usize) {
@@ -416,6 +426,7 @@ impl Clients {
     fn release(&self, buffers: &mut ClientBuffers) -> usize {
         stats::adjust(&self.account(buffers.is_unauthenticated).bytes, buffers.bytes, 0);
         stats::adjust(&self.protected_bytes, buffers.protected_bytes, 0);
+        self.set_request_bytes(buffers, 0);
         std::mem::take(&mut buffers.bytes) + std::mem::take(&mut buffers.protected_bytes)
     }
 

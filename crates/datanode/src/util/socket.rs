@@ -314,6 +314,8 @@ impl Socket {
                 count
             }
             ReadTarget::Large(large) => {
+                // The next request is probably large too. Little of it should be read before it is admitted.
+                self.reads_more = false;
                 let mut rest = large.spare();
                 ready!(pin!(self.stream.read_buf(&mut rest)).poll(cx))?
             }

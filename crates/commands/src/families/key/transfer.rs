@@ -118,7 +118,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         )));
     }
     let value = cx.cloned(key);
-    // This step gets the events of COPY, but must not report a missing key as COPY does.
+    // COPY reports a missing key. This step uses COPY's rules for events, but must not report one.
     cx.discard_miss_events();
     reply.array(1);
     match value {

@@ -36,7 +36,8 @@ const BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The most bytes of replies that keyless commands, such as INFO, may produce in one transaction. Beyond this limit, the remaining
 /// commands still run, but an error replaces each long reply.
 const KEYLESS_REPLIES_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// A keyless reply is long if it exceeds the size of its request by this many bytes. Commands that change something have shorter ones.
+/// A keyless reply is long if it exceeds the size of its request by this many bytes. The reply of a command that changes something is
+/// never long, so it is never dropped.
 const LONG_REPLY_BYTES: usize = 256;
 
 /// Returns whether a command runs immediately even after MULTI, instead of being queued. This is true of RESET and QUIT.
@@ -284,7 +285,7 @@ async fn finish(
                 if keyless_bytes > keyless_bytes_max
                     && bytes.len() > request_bytes + LONG_REPLY_BYTES
                 {
-                    let text = "ERR the command has run, but its reply was dropped: the replies of the transaction take too much memory. Use smaller transactions";
+                    let text = "ERR this reply was dropped: the replies of the transaction take too much memory. Use smaller transactions";
                     bytes = encode(&Error::Other(text.to_owned()));
                 }
                 let report = CallReport {

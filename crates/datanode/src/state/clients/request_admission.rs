@@ -4,92 +4,75 @@
 //! closed. So a connection reserves memory before it reads the rest of a large request. While there is none, the request stays in the
 //! socket, and TCP makes the client wait.
 //!
-//! Admission only smooths peaks. The limit itself is still enforced by closing clients, so every wait here may end early.
+//! Admission only smooths peaks. The limit itself is enforced by closing clients, so a request may be admitted although there is no
+//! room. Nothing is published through the counters, so all accesses are relaxed.
 
-use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use crate::state::stats;
 
-/// The largest reservation, in bytes. It bounds the delay that a client causes by announcing a huge value and not sending it.
+/// A request is admitted after this time even if there is no room.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// The largest reservation, in bytes. It limits the room that a client takes by announcing a huge value and not sending it.
 const RESERVATION_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// The first request in the queue is admitted after this time even if there is no room, and all reservations are revoked. So neither
-/// clients that stop in the middle of a request nor commands that wait for a slow script can stop the other large requests.
-const FIRST_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often the first request in the queue checks whether there is room.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The large requests that a node is receiving, and those that wait for their turn.
+/// The memory of the requests of all clients, and the queue of large requests that wait for memory.
 #[derive(Debug, Default)]
 pub(crate) struct RequestAdmission {
     /// Held by the first waiting request. The lock is fair, so requests are admitted in the order of their arrival.
     queue: tokio::sync::Mutex<()>,
-    reservations: Mutex<Reservations>,
+    /// The bytes that the buffers of all clients take, without their replies.
+    pub(super) request_bytes: AtomicU64,
+    /// The sum of all reservations, in bytes.
+    reserved_bytes: AtomicUsize,
 }
 
-/// What a node's memory for client buffers looks like at one moment.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RequestMemory {
-    /// The limit for the buffers of all clients, in bytes.
-    pub(crate) limit_bytes: usize,
-    /// The bytes of the commands that were received and wait for a slot or for another node.
-    pub(crate) waiting_bytes: usize,
-}
-
-#[derive(Debug, Default)]
-struct Reservations {
-    /// The sum of the reservations of the current generation.
-    bytes: usize,
-    /// Grows by one when all reservations are revoked.
-    generation: u64,
-}
-
-/// The permission to read one large request. Dropping it releases the reserved memory.
+/// Memory that is reserved for the rest of one large request. Dropping it releases the memory.
 #[derive(Debug)]
 pub(crate) struct Reservation {
     admission: Arc<RequestAdmission>,
     bytes: usize,
-    generation: u64,
 }
 
 impl RequestAdmission {
-    /// Waits until the `missing_bytes` of a request may be read. `memory` is called for each check. Cancel safe.
+    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. `limit_bytes` is the limit for the buffers of
+    /// all clients. Returns `None` if there is still no room after [`WAIT_MAX`]. Cancel safe.
     pub(crate) async fn reserve(
         self: Arc<Self>,
         missing_bytes: usize,
-        memory: impl Fn() -> RequestMemory,
-    ) -> Reservation {
-        let _first_in_queue = self.queue.lock().await;
-        let mut deadline = pin!(tokio::time::sleep(FIRST_WAIT_MAX));
-        let mut is_overdue = false;
-        loop {
-            let RequestMemory { limit_bytes, waiting_bytes } = memory();
-            // A request of any size fits when there are no others. A third of the limit is left for small requests and for replies.
-            let bytes = missing_bytes.min(limit_bytes / 2).min(RESERVATION_BYTES_MAX);
-            {
-                let mut reserved = self.reservations.lock();
-                let fits = reserved.bytes + waiting_bytes + bytes <= limit_bytes / 3 * 2;
-                if !fits && is_overdue {
-                    *reserved = Reservations { bytes: 0, generation: reserved.generation + 1 };
-                }
-                if fits || is_overdue {
-                    reserved.bytes += bytes;
-                    let generation = reserved.generation;
-                    return Reservation { admission: Arc::clone(&self), bytes, generation };
-                }
+        limit_bytes: usize,
+    ) -> Option<Reservation> {
+        let bytes = missing_bytes.min(RESERVATION_BYTES_MAX);
+        let reserve = async {
+            // Only the holder of this lock adds reservations, so two requests cannot take the same room.
+            let _first_in_queue = self.queue.lock().await;
+            while !self.has_room(bytes, limit_bytes) {
+                tokio::time::sleep(CHECK_INTERVAL).await;
             }
-            is_overdue = tokio::time::timeout(CHECK_INTERVAL, &mut deadline).await.is_ok();
-        }
+            self.reserved_bytes.fetch_add(bytes, Relaxed);
+            Reservation { admission: Arc::clone(&self), bytes }
+        };
+        tokio::time::timeout(WAIT_MAX, reserve).await.ok()
+    }
+
+    fn has_room(&self, bytes: usize, limit_bytes: usize) -> bool {
+        let request_bytes = stats::get(&self.request_bytes) as usize;
+        let reserved_bytes = self.reserved_bytes.load(Relaxed);
+        // A quarter of the limit is left for replies.
+        let fits = request_bytes + reserved_bytes + bytes <= limit_bytes / 4 * 3;
+        // A request that is too large for that is received alone.
+        let is_alone = reserved_bytes == 0 && request_bytes <= limit_bytes / 2;
+        fits || is_alone
     }
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        let mut reserved = self.admission.reservations.lock();
-        if reserved.generation == self.generation {
-            reserved.bytes -= self.bytes;
-        }
+        self.admission.reserved_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -99,55 +82,43 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: usize = 3000;
+    const LIMIT: usize = 4000;
 
     /// Reserves `bytes`, and returns the reservation and the virtual time that it took.
     async fn reserve(
         admission: &Arc<RequestAdmission>,
         bytes: usize,
-        waiting_bytes: usize,
-    ) -> (Reservation, Duration) {
+    ) -> (Option<Reservation>, Duration) {
         let began = Instant::now();
-        let memory = || RequestMemory { limit_bytes: LIMIT, waiting_bytes };
-        (Arc::clone(admission).reserve(bytes, memory).await, began.elapsed())
+        (Arc::clone(admission).reserve(bytes, LIMIT).await, began.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_that_fit_and_a_single_one_of_any_size_do_not_wait() {
         let admission = Arc::default();
-        assert_eq!(reserve(&admission, 100 * LIMIT, 10).await.1, Duration::ZERO);
-        let (_first, _) = reserve(&admission, 1000, 0).await;
-        assert_eq!(reserve(&admission, 1000, 0).await.1, Duration::ZERO);
+        assert_eq!(reserve(&admission, 100 * LIMIT).await.1, Duration::ZERO);
+        let (_first, _) = reserve(&admission, 1500).await;
+        assert_eq!(reserve(&admission, 1500).await.1, Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_request_is_admitted_when_an_earlier_one_is_complete() {
         let admission = Arc::default();
-        let (earlier, _) = reserve(&admission, 1500, 0).await;
+        let (earlier, _) = reserve(&admission, 2000).await;
         let completion = async {
-            tokio::time::sleep(FIRST_WAIT_MAX / 2).await;
+            tokio::time::sleep(WAIT_MAX / 2).await;
             drop(earlier);
         };
-        let ((_, waited), ()) = tokio::join!(reserve(&admission, 1500, 0), completion);
-        assert!((FIRST_WAIT_MAX / 2..FIRST_WAIT_MAX).contains(&waited), "{waited:?}");
+        let ((reservation, waited), ()) = tokio::join!(reserve(&admission, 2000), completion);
+        assert!(reservation.is_some() && waited >= WAIT_MAX / 2, "{waited:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn clients_that_stop_sending_delay_the_others_only_once() {
-        let admission = Arc::default();
-        let stalled = [reserve(&admission, 1000, 0).await, reserve(&admission, 1000, 0).await];
-        let (_next, waited) = reserve(&admission, 1000, 0).await;
-        assert_eq!(waited, FIRST_WAIT_MAX);
-        assert_eq!(reserve(&admission, 1000, 0).await.1, Duration::ZERO);
-        drop(stalled);
-        assert_eq!(admission.reservations.lock().bytes, 1000, "nothing is released twice");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn while_waiting_commands_fill_the_memory_requests_are_admitted_one_at_a_time() {
-        let admission = Arc::default();
-        let (first, second) =
-            tokio::join!(reserve(&admission, 100, LIMIT), reserve(&admission, 100, LIMIT));
-        assert_eq!([first.1, second.1], [FIRST_WAIT_MAX, 2 * FIRST_WAIT_MAX]);
+    async fn the_wait_is_limited_for_every_place_in_the_queue() {
+        let admission = Arc::<RequestAdmission>::default();
+        stats::add(&admission.request_bytes, LIMIT as u64);
+        let (first, second) = tokio::join!(reserve(&admission, 100), reserve(&admission, 100));
+        assert_eq!([first.1, second.1], [WAIT_MAX; 2]);
+        assert_eq!(admission.reserved_bytes.load(Relaxed), 0);
     }
 }
