@@ -277,7 +277,8 @@ impl ConnectionLoop {
             && self.connection.session.authenticated
             && received_bytes >= large_request::RECEIVED_BYTES_MIN
         {
-            let request = LargeRequest::new(&shared.node.clients, self.missing_bytes);
+            let held_bytes = self.usage.bytes - self.usage.reply_bytes;
+            let request = LargeRequest::new(&shared.node.clients, held_bytes, self.missing_bytes);
             self.large_request = Some(Box::new(request));
         }
     }

@@ -27,6 +27,8 @@ pub(crate) struct RequestAdmission {
     queue: tokio::sync::Mutex<()>,
     /// The bytes that the buffers of all clients take, without their replies.
     pub(super) request_bytes: AtomicU64,
+    /// The part of `request_bytes` that the connections in the queue hold.
+    queued_bytes: AtomicUsize,
     /// The sum of all reservations, in bytes.
     reserved_bytes: AtomicUsize,
 }
@@ -38,15 +40,22 @@ pub(crate) struct Reservation {
     bytes: usize,
 }
 
+/// Counts bytes in [`RequestAdmission::queued_bytes`] until it is dropped.
+struct QueuedBytes<'a>(&'a AtomicUsize, usize);
+
 impl RequestAdmission {
-    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. `limit_bytes` is the limit for the buffers of
-    /// all clients. Returns `None` if there is still no room after [`WAIT_MAX`]. Cancel safe.
+    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. `held_bytes` is the memory that the requests of
+    /// this connection take already, and `limit_bytes` is the limit for the buffers of all clients. Returns `None` if there is still
+    /// no room after [`WAIT_MAX`]. Cancel safe.
     pub(crate) async fn reserve(
         self: Arc<Self>,
+        held_bytes: usize,
         missing_bytes: usize,
         limit_bytes: usize,
     ) -> Option<Reservation> {
         let bytes = missing_bytes.min(RESERVATION_BYTES_MAX);
+        self.queued_bytes.fetch_add(held_bytes, Relaxed);
+        let _queued = QueuedBytes(&self.queued_bytes, held_bytes);
         let reserve = async {
             // Only the holder of this lock adds reservations, so two requests cannot take the same room.
             let _first_in_queue = self.queue.lock().await;
@@ -64,9 +73,16 @@ impl RequestAdmission {
         let reserved_bytes = self.reserved_bytes.load(Relaxed);
         // A quarter of the limit is left for replies.
         let fits = request_bytes + reserved_bytes + bytes <= limit_bytes / 4 * 3;
-        // A request that is too large for that is received alone.
-        let is_alone = reserved_bytes == 0 && request_bytes <= limit_bytes / 2;
+        // Otherwise requests are received one at a time. Those in the queue do not count, because only admission frees their memory.
+        let other_bytes = request_bytes.saturating_sub(self.queued_bytes.load(Relaxed));
+        let is_alone = reserved_bytes == 0 && other_bytes <= limit_bytes / 4;
         fits || is_alone
+    }
+}
+
+impl Drop for QueuedBytes<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
     }
 }
 
@@ -90,7 +106,7 @@ mod tests {
         bytes: usize,
     ) -> (Option<Reservation>, Duration) {
         let began = Instant::now();
-        (Arc::clone(admission).reserve(bytes, LIMIT).await, began.elapsed())
+        (Arc::clone(admission).reserve(0, bytes, LIMIT).await, began.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
@@ -111,6 +127,15 @@ mod tests {
         };
         let ((reservation, waited), ()) = tokio::join!(reserve(&admission, 2000), completion);
         assert!(reservation.is_some() && waited >= WAIT_MAX / 2, "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn requests_in_the_queue_do_not_wait_for_their_own_memory() {
+        let admission = Arc::<RequestAdmission>::default();
+        stats::add(&admission.request_bytes, LIMIT as u64);
+        let reserve = async || Arc::clone(&admission).reserve(LIMIT / 2, 100, LIMIT).await;
+        let (first, second) = tokio::join!(reserve(), reserve());
+        assert!(first.is_some() && second.is_none(), "one is admitted, and keeps its reservation");
     }
 
     #[tokio::test(start_paused = true)]
