@@ -328,9 +328,9 @@ async fn a_large_string_grows_and_is_taken_while_no_thread_waits_for_its_slot() 
         ("APPEND text y", ":50000003\r\n"),
         ("SETBIT text 400000031 1", ":0\r\n"),
         ("GETRANGE text -4 -1", "$4\r\nwxy\u{1}\r\n"),
-        ("EXPIRE text 100", ":1\r\n"),
+        ("EXPIREAT text 9000000000", ":1\r\n"),
         ("SETRANGE text 60000000 z", ":60000001\r\n"),
-        ("TTL text", ":100\r\n"),
+        ("EXPIRETIME text", ":9000000000\r\n"),
         ("GETDEL text", "$60000001\r\n"),
     ] {
         client.send(&request(&command.split(' ').collect::<Vec<_>>())).await;
