@@ -145,7 +145,7 @@ impl Member {
     fn crowd(&self, is_crowded: bool) {
         let most = BufferClass::WaitingCommands.ceiling_bytes() as usize;
         let (before, now) = if is_crowded { (0, most) } else { (most, 0) };
-        stats::adjust(&self.node.stats.waiting_bytes, before, now);
+        stats::adjust(&self.node.stats.peer_waiting_bytes, before, now);
     }
 
     /// Waits until this many clients are connected.
@@ -304,7 +304,7 @@ async fn when_too_much_waits_a_client_lets_one_command_wait_and_is_not_read_beyo
     waiting.receives(b":1\r\n:2\r\n$-1\r\n:3\r\n").await;
     member.waits(0).await;
     member.crowd(false);
-    assert_eq!(stats::get(&member.node.stats.waiting_bytes), 0);
+    assert_eq!(member.node.stats.waiting_bytes(), 0);
 }
 
 #[tokio::test]
@@ -313,7 +313,7 @@ async fn while_there_is_room_all_commands_of_a_client_wait_even_when_it_leaves()
     let mut waiting = Wire::to(&member.client).await;
     waiting.send(&[CLOSED, CLOSED, OPEN, CLOSED].concat()).await;
     member.waits(3).await;
-    assert_eq!(stats::get(&member.node.stats.waiting_bytes), 3 * CLOSED.len() as u64);
+    assert_eq!(member.node.stats.waiting_bytes(), 3 * CLOSED.len() as u64);
     drop(waiting);
     // What was sent before the link closed still runs, once.
     member.thaw();
@@ -321,7 +321,19 @@ async fn while_there_is_room_all_commands_of_a_client_wait_even_when_it_leaves()
     let mut other = Wire::to(&member.client).await;
     other.send(b"*2\r\n$6\r\nSTRLEN\r\n$1\r\na\r\n").await;
     other.receives(b":3\r\n").await;
-    assert_eq!(stats::get(&member.node.stats.waiting_bytes), 0);
+    assert_eq!(member.node.stats.waiting_bytes(), 0);
+}
+
+#[tokio::test]
+async fn what_another_node_forwards_may_wait_however_much_this_node_has_forwarded() {
+    let member = Member::new();
+    let most = BufferClass::WaitingCommands.ceiling_bytes() as usize;
+    stats::adjust(&member.node.stats.client_waiting_bytes, 0, most);
+    let mut link = Wire::link(&member).await;
+    link.send(&forward(1, &[CLOSED, OPEN])).await;
+    link.receives(&answer(1, &[0, 5], b"$-1\r\n")).await;
+    member.thaw();
+    link.receives(&answer(1, &[4, 0], b":1\r\n")).await;
 }
 
 #[tokio::test]
@@ -331,7 +343,7 @@ async fn when_too_much_waits_what_another_node_forwards_goes_back_and_the_link_i
     link.send(&forward(1, &[CLOSED, OPEN])).await;
     link.receives(&answer(1, &[0, 5], b"$-1\r\n")).await;
     member.waits(1).await;
-    assert_eq!(stats::get(&member.node.stats.waiting_bytes), CLOSED.len() as u64);
+    assert_eq!(member.node.stats.waiting_bytes(), CLOSED.len() as u64);
     member.crowd(true);
     link.send(&forward(2, &[OPEN, CLOSED, CLOSED])).await;
     link.receives(&answer(2, &[5, -4, -4], b"$-1\r\n")).await;
@@ -342,7 +354,7 @@ async fn when_too_much_waits_what_another_node_forwards_goes_back_and_the_link_i
     link.receives(&answer(1, &[4, 0], b":1\r\n")).await;
     member.waits(0).await;
     member.crowd(false);
-    assert_eq!(stats::get(&member.node.stats.waiting_bytes), 0);
+    assert_eq!(member.node.stats.waiting_bytes(), 0);
 }
 
 #[tokio::test]

@@ -213,19 +213,23 @@ fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>)
             stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
             let frame = FrameHeader::new(&forward, deferred.origin());
             let budget_ms = forward.budget_ms;
-            let may_wait = node.stats.has_room_to_wait(&node.memory.budget)
+            let may_wait = node.stats.has_room_for_peers(&node.memory.budget)
                 && deferred.frames.get() < WAITING_FRAMES_MAX;
             let (pending, held) =
                 deferred.add_answer(frame, |out| frame.run(node, &forward, may_wait, out));
             if held.is_some() || !pending.is_empty() {
                 // Counted before the next frame is read.
-                stats::adjust(&node.stats.waiting_bytes, 0, pending.bytes());
+                stats::adjust(&node.stats.peer_waiting_bytes, 0, pending.bytes());
                 let node = Arc::clone(node);
                 let mut deadline = clock::boot_millis() + budget_ms;
                 spawn(deferred, async move |deferred| {
                     if let Some(held) = held {
                         if !deferred.add_held(&node, frame, held).await {
-                            return stats::adjust(&node.stats.waiting_bytes, pending.bytes(), 0);
+                            return stats::adjust(
+                                &node.stats.peer_waiting_bytes,
+                                pending.bytes(),
+                                0,
+                            );
                         }
                         // The answer extends the sender's deadline as much.
                         deadline = clock::boot_millis() + budget_ms;

@@ -56,8 +56,10 @@ pub(crate) struct Stats {
     pub(crate) peer_commands_received: AtomicU64,
     /// Number of commands that wait for a slot or for another node.
     pub(crate) waiting: AtomicU64,
-    /// Bytes of those commands.
-    pub(crate) waiting_bytes: AtomicU64,
+    /// Bytes of the waiting commands of this node's clients.
+    pub(crate) client_waiting_bytes: AtomicU64,
+    /// Bytes of the waiting commands that other nodes have forwarded.
+    pub(crate) peer_waiting_bytes: AtomicU64,
     /// Number of clients that watch keys.
     pub(crate) watching_clients: AtomicU64,
     /// Number of keys that clients watch. A key counts once for each client.
@@ -197,9 +199,22 @@ impl ConnectionCounters {
 }
 
 impl Stats {
-    /// Returns whether more commands may wait on this node for a slot or for another node.
+    /// Returns the bytes of all commands that wait on this node for a slot or for another node.
+    pub(crate) fn waiting_bytes(&self) -> u64 {
+        get(&self.client_waiting_bytes) + get(&self.peer_waiting_bytes)
+    }
+
+    /// Returns whether more commands of this node's clients may wait.
     pub(crate) fn has_room_to_wait(&self, budget: &BufferBudget) -> bool {
-        get(&self.waiting_bytes) < budget.limit(BufferClass::WaitingCommands)
+        self.waiting_bytes() < budget.limit(BufferClass::WaitingCommands)
+    }
+
+    /// Returns whether more commands that other nodes have forwarded may wait.
+    ///
+    /// The commands of this node's clients do not count. They may be waiting for the node that asks, so two nodes that counted them
+    /// could refuse each other's commands for ever.
+    pub(crate) fn has_room_for_peers(&self, budget: &BufferBudget) -> bool {
+        get(&self.peer_waiting_bytes) < budget.limit(BufferClass::WaitingCommands)
     }
 
     /// The number of commands from clients and from other nodes.

@@ -3,7 +3,6 @@
 use super::MetricRow;
 use crate::memory::spill;
 use crate::state::buffer_budget::BufferClass;
-use crate::state::stats;
 
 /// Returns a row in bytes. Its name for Prometheus follows from that in INFO.
 macro_rules! row {
@@ -38,7 +37,7 @@ pub(super) const BUFFERS: &[MetricRow] = &[
     row!("protected_replies_max", "Limit for the unread replies to writes", |it| {
         it.node.clients.protected_bytes_max() as u64
     }),
-    row!("waiting_commands", "Commands that wait", |it| stats::get(&it.node.stats.waiting_bytes)),
+    row!("waiting_commands", "Commands that wait", |it| it.node.stats.waiting_bytes()),
     limit!("waiting_commands", WaitingCommands, "the commands that wait"),
     row!("lazy_free", "Removed values that are not freed yet", |it| {
         it.node.memory.lazy_free.waiting_bytes()

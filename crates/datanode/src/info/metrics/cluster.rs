@@ -168,7 +168,7 @@ pub(super) const ANNULET: &[MetricRow] = &[
     ),
     MetricRow::gauge("annulet_commands_waiting", |it| get(&it.node.stats.waiting))
         .exported("annulet_commands_waiting", "Commands that wait for a slot or for another node"),
-    MetricRow::gauge("annulet_commands_waiting_bytes", |it| get(&it.node.stats.waiting_bytes))
+    MetricRow::gauge("annulet_commands_waiting_bytes", |it| it.node.stats.waiting_bytes())
         .exported("annulet_commands_waiting_bytes", "Bytes of the commands that wait"),
 ];
 

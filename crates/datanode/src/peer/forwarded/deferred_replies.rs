@@ -342,7 +342,7 @@ pub(crate) async fn run_pending(
             }
             deadline = deadline.max(clock::boot_millis() + timeout_ms);
         }
-        stats::adjust(&node.stats.waiting_bytes, bytes, pending.bytes());
+        stats::adjust(&node.stats.peer_waiting_bytes, bytes, pending.bytes());
         bytes = pending.bytes();
         if deferred.ready.borrow().len() > before {
             deferred.wake.raise();
@@ -367,7 +367,7 @@ pub(crate) async fn run_pending(
             break;
         }
     }
-    stats::adjust(&node.stats.waiting_bytes, bytes, 0);
+    stats::adjust(&node.stats.peer_waiting_bytes, bytes, 0);
     node.stats.waiting.fetch_sub(1, Ordering::Relaxed);
 }
 

@@ -363,7 +363,7 @@ impl ConnectionState {
         let before = self.counted.replace(now);
         let stats = &self.node.stats;
         stats::adjust(&stats.waiting, before.0, now.0);
-        stats::adjust(&stats.waiting_bytes, before.1, now.1);
+        stats::adjust(&stats.client_waiting_bytes, before.1, now.1);
     }
 
     /// Frees the connection's spare memory if all of its requests have finished. It is called before the connection waits for more
