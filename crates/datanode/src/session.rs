@@ -57,7 +57,7 @@ use self::connection::state::ConnectionState;
 use self::dispatch::RequestDispatcher;
 use self::routing::start;
 use crate::state::clients::BufferUsage;
-use crate::state::stats::ConnectionCounters;
+use crate::state::stats::{self, ConnectionCounters};
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
 
@@ -277,8 +277,10 @@ impl ConnectionLoop {
             && self.connection.session.authenticated
             && received_bytes >= large_request::RECEIVED_BYTES_MIN
         {
-            let held_bytes = self.usage.bytes - self.usage.reply_bytes;
-            let request = LargeRequest::new(&shared.node.clients, held_bytes, self.missing_bytes);
+            let node = Arc::clone(&shared.node);
+            let waiting_bytes = move || stats::get(&node.stats.client_waiting_bytes) as usize;
+            let request =
+                LargeRequest::new(&shared.node.clients, self.missing_bytes, waiting_bytes);
             self.large_request = Some(Box::new(request));
         }
     }

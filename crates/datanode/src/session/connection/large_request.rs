@@ -28,12 +28,16 @@ pub(crate) enum LargeRequest {
 }
 
 impl LargeRequest {
-    /// Asks for admission to read the `missing_bytes` of a request. The connection's requests take `held_bytes` so far. Nothing
-    /// happens until the result is polled.
-    pub(crate) fn new(clients: &Clients, held_bytes: usize, missing_bytes: usize) -> Self {
+    /// Asks for admission to read the `missing_bytes` of a request. Nothing happens until the result is polled. `waiting_bytes`
+    /// returns the size of the clients' commands that wait for a slot or for another node.
+    pub(crate) fn new(
+        clients: &Clients,
+        missing_bytes: usize,
+        waiting_bytes: impl Fn() -> usize + 'static,
+    ) -> Self {
         let admission = Arc::clone(&clients.request_admission);
         let limit_bytes = clients.buffer_bytes_max();
-        Self::Waiting(Box::pin(admission.reserve(held_bytes, missing_bytes, limit_bytes)))
+        Self::Waiting(Box::pin(admission.reserve(missing_bytes, limit_bytes, waiting_bytes)))
     }
 
     /// Returns whether the request still waits for admission.
@@ -68,7 +72,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_client_that_stops_sending_loses_its_reservation() {
         let clients = Clients::new(10, 10, 1 << 20);
-        let [mut stalled, mut next] = [(); 2].map(|()| LargeRequest::new(&clients, 0, 1 << 20));
+        let [mut stalled, mut next] = [(); 2].map(|()| LargeRequest::new(&clients, 1 << 20, || 0));
         let began = tokio::time::Instant::now();
         poll_fn(|cx| {
             assert!(stalled.poll_admitted(cx).is_ready());

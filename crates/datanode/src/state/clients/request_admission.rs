@@ -27,8 +27,6 @@ pub(crate) struct RequestAdmission {
     queue: tokio::sync::Mutex<()>,
     /// The bytes that the buffers of all clients take, without their replies.
     pub(super) request_bytes: AtomicU64,
-    /// The part of `request_bytes` that the connections in the queue hold.
-    queued_bytes: AtomicUsize,
     /// The sum of all reservations, in bytes.
     reserved_bytes: AtomicUsize,
 }
@@ -40,26 +38,23 @@ pub(crate) struct Reservation {
     bytes: usize,
 }
 
-/// Counts bytes in [`RequestAdmission::queued_bytes`] until it is dropped.
-struct QueuedBytes<'a>(&'a AtomicUsize, usize);
-
 impl RequestAdmission {
-    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. `held_bytes` is the memory that the requests of
-    /// this connection take already, and `limit_bytes` is the limit for the buffers of all clients. Returns `None` if there is still
-    /// no room after [`WAIT_MAX`]. Cancel safe.
+    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. Returns `None` if there is still no room after
+    /// [`WAIT_MAX`]. Cancel safe.
+    ///
+    /// `limit_bytes` is the limit for the buffers of all clients. `waiting_bytes` returns the size of the clients' commands that wait
+    /// for a slot or for another node.
     pub(crate) async fn reserve(
         self: Arc<Self>,
-        held_bytes: usize,
         missing_bytes: usize,
         limit_bytes: usize,
+        waiting_bytes: impl Fn() -> usize,
     ) -> Option<Reservation> {
         let bytes = missing_bytes.min(RESERVATION_BYTES_MAX);
-        self.queued_bytes.fetch_add(held_bytes, Relaxed);
-        let _queued = QueuedBytes(&self.queued_bytes, held_bytes);
         let reserve = async {
             // Only the holder of this lock adds reservations, so two requests cannot take the same room.
             let _first_in_queue = self.queue.lock().await;
-            while !self.has_room(bytes, limit_bytes) {
+            while !self.may_admit(bytes, limit_bytes, waiting_bytes()) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
             self.reserved_bytes.fetch_add(bytes, Relaxed);
@@ -68,21 +63,15 @@ impl RequestAdmission {
         tokio::time::timeout(WAIT_MAX, reserve).await.ok()
     }
 
-    fn has_room(&self, bytes: usize, limit_bytes: usize) -> bool {
+    fn may_admit(&self, bytes: usize, limit_bytes: usize, waiting_bytes: usize) -> bool {
         let request_bytes = stats::get(&self.request_bytes) as usize;
         let reserved_bytes = self.reserved_bytes.load(Relaxed);
         // A quarter of the limit is left for replies.
         let fits = request_bytes + reserved_bytes + bytes <= limit_bytes / 4 * 3;
-        // Otherwise requests are received one at a time. Those in the queue do not count, because only admission frees their memory.
-        let other_bytes = request_bytes.saturating_sub(self.queued_bytes.load(Relaxed));
-        let is_alone = reserved_bytes == 0 && other_bytes <= limit_bytes / 4;
-        fits || is_alone
-    }
-}
-
-impl Drop for QueuedBytes<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Relaxed);
+        // Waiting helps only if memory is about to be freed, by a request that is being received or by a waiting command. It does not
+        // help against an open transaction, a client that has stopped sending, or the requests in the queue itself.
+        let is_waiting_useless = reserved_bytes == 0 && waiting_bytes <= limit_bytes / 4;
+        fits || is_waiting_useless
     }
 }
 
@@ -106,7 +95,7 @@ mod tests {
         bytes: usize,
     ) -> (Option<Reservation>, Duration) {
         let began = Instant::now();
-        (Arc::clone(admission).reserve(0, bytes, LIMIT).await, began.elapsed())
+        (Arc::clone(admission).reserve(bytes, LIMIT, || 0).await, began.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
@@ -130,20 +119,20 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn requests_in_the_queue_do_not_wait_for_their_own_memory() {
+    async fn a_request_does_not_wait_for_memory_that_nothing_is_about_to_free() {
         let admission = Arc::<RequestAdmission>::default();
         stats::add(&admission.request_bytes, LIMIT as u64);
-        let reserve = async || Arc::clone(&admission).reserve(LIMIT / 2, 100, LIMIT).await;
-        let (first, second) = tokio::join!(reserve(), reserve());
-        assert!(first.is_some() && second.is_none(), "one is admitted, and keeps its reservation");
+        let (first, second) = tokio::join!(reserve(&admission, 100), reserve(&admission, 100));
+        assert_eq!([first.1, second.1], [Duration::ZERO, WAIT_MAX], "one is received at a time");
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_wait_is_limited_for_every_place_in_the_queue() {
         let admission = Arc::<RequestAdmission>::default();
         stats::add(&admission.request_bytes, LIMIT as u64);
-        let (first, second) = tokio::join!(reserve(&admission, 100), reserve(&admission, 100));
-        assert_eq!([first.1, second.1], [WAIT_MAX; 2]);
-        assert_eq!(admission.reserved_bytes.load(Relaxed), 0);
+        let began = Instant::now();
+        let reserve = || Arc::clone(&admission).reserve(100, LIMIT, || LIMIT);
+        assert!(matches!(tokio::join!(reserve(), reserve()), (None, None)));
+        assert_eq!(began.elapsed(), WAIT_MAX);
     }
 }
