@@ -160,8 +160,9 @@ impl ConnectionLoop {
         buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
-            // A large request is complete now, and the next one needs an admission of its own.
-            self.large_request = None;
+            if let Some(request) = self.large_request.take() {
+                request.complete();
+            }
             self.counters.commands += ran as u64;
             self.connection.session.active_at_micros = now_micros;
         }

@@ -22,7 +22,7 @@ pub(crate) enum LargeRequest {
     /// The connection reads nothing until this future ends.
     Waiting(Pin<Box<dyn Future<Output = Option<Reservation>>>>),
     /// The connection reads the rest of the request, and memory is reserved for it until `expiry`.
-    Reserved { _reservation: Reservation, expiry: Pin<Box<Sleep>> },
+    Reserved { reservation: Reservation, expiry: Pin<Box<Sleep>> },
     /// The connection reads the rest of the request without a reservation.
     Unreserved,
 }
@@ -40,6 +40,14 @@ impl LargeRequest {
         Self::Waiting(Box::pin(admission.reserve(missing_bytes, limit_bytes, waiting_bytes)))
     }
 
+    /// Ends the admission because the request has been received.
+    #[cold]
+    pub(crate) fn complete(self) {
+        if let Self::Reserved { reservation, .. } = self {
+            reservation.complete();
+        }
+    }
+
     /// Returns whether the request still waits for admission.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self, Self::Waiting(_))
@@ -51,7 +59,7 @@ impl LargeRequest {
         if let Self::Waiting(admission) = self {
             *self = ready!(admission.as_mut().poll(cx)).map_or(Self::Unreserved, |reservation| {
                 let expiry = Box::pin(tokio::time::sleep(RESERVATION_TIME));
-                Self::Reserved { _reservation: reservation, expiry }
+                Self::Reserved { reservation, expiry }
             });
         }
         if let Self::Reserved { expiry, .. } = self
@@ -70,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stops_sending_loses_its_reservation() {
+    async fn a_client_that_stops_sending_loses_itsreservation() {
         let clients = Clients::new(10, 10, 1 << 20);
         let [mut stalled, mut next] = [(); 2].map(|()| LargeRequest::new(&clients, 1 << 20, || 0));
         let began = tokio::time::Instant::now();
