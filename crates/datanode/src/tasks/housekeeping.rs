@@ -29,6 +29,8 @@ const EXPIRY_MS_MAX: u64 = 25;
 const SLOTS_PER_TURN_MAX: usize = 256;
 /// Old allocations that are freed together while entries are defragmented; see `Entries::defrag`.
 const DEFRAG_ENTRIES_MAX: usize = 8192;
+/// The most bytes of those allocations. They exist twice until they are freed, at a time when the node is short of memory.
+const DEFRAG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Entries are defragmented when at least one was migrated for every ten that are left.
 const DEFRAG_RATIO: u64 = 10;
 /// Defragmentation has helped if it has freed this part of the resident memory.
@@ -253,10 +255,11 @@ fn defrag(node: &Arc<Node>) -> usize {
 fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(Slot, usize)>) {
     let mut old: Vec<DetachedEntries> = Vec::new();
     let mut entries = 0;
+    let mut bytes = 0;
     let mut bucket = bucket;
     for slot in Slot::all().skip(first.index()) {
         loop {
-            if entries >= DEFRAG_ENTRIES_MAX {
+            if entries >= DEFRAG_ENTRIES_MAX || bytes >= DEFRAG_BYTES_MAX {
                 free_here(old);
                 return (entries, Some((slot, bucket)));
             }
@@ -267,6 +270,7 @@ fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(
                     .unwrap_or_default()
             });
             entries += detached.len();
+            bytes += detached.bytes();
             old.push(detached);
             task::preemption_point();
             bucket = next.unwrap_or(0);
