@@ -443,7 +443,10 @@ impl ConnectionLoop {
 
     /// Measures the memory of the connection's buffers, and reports a change to the registry of clients.
     fn measure(&mut self) {
-        let bytes = self.connection.socket.memory_bytes()
+        // Measured only once, because another thread may drop a shared value, which raises this connection's share of it.
+        let output_bytes = self.connection.socket.output_memory_bytes();
+        let bytes = self.connection.socket.input.capacity()
+            + output_bytes
             + self.parser.memory_bytes()
             + self.connection.shared.memory_bytes()
             // The registry of clients has copies of the names.
@@ -453,7 +456,7 @@ impl ConnectionLoop {
         let replies = self.connection.shared.replies.borrow();
         self.connection.has_written &=
             unsent_bytes > 0 || !replies.is_empty() || self.dispatcher.transaction.is_open();
-        let reply_bytes = self.connection.socket.output_memory_bytes() + replies.memory_bytes();
+        let reply_bytes = output_bytes + replies.memory_bytes();
         let usage = BufferUsage {
             bytes,
             reply_bytes,

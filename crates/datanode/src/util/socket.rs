@@ -128,17 +128,12 @@ impl Socket {
         self.output_queue.bytes() + self.output.len() + self.attached.bytes()
     }
 
-    /// Bytes of memory that the buffers take. A value that several connections are sending counts in equal parts.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.input.capacity() + self.output_memory_bytes()
-    }
-
-    /// Returns the part of [`memory_bytes`](Self::memory_bytes) that replies take.
+    /// Returns the bytes of memory that unsent replies take. A value that several connections are sending counts in equal parts.
     pub(crate) fn output_memory_bytes(&self) -> usize {
         self.output.capacity() + self.output_queue.memory_bytes()
     }
 
-    /// Whether [`memory_bytes`](Self::memory_bytes) may grow without a read or a write.
+    /// Whether [`output_memory_bytes`](Self::output_memory_bytes) may grow without a read or a write.
     pub(crate) fn is_sharing(&self) -> bool {
         self.output_queue.is_shared()
     }
