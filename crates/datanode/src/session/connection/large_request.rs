@@ -23,7 +23,7 @@ pub(crate) enum LargeRequest {
     Waiting(Pin<Box<dyn Future<Output = Option<Reservation>>>>),
     /// The connection reads the rest of the request, and memory is reserved for it until `expiry`.
     Reserved { reservation: Reservation, expiry: Pin<Box<Sleep>> },
-    /// The connection reads the rest of the request without a reservation.
+    /// The connection reads the rest of the request without a reservation, because the queue has stalled.
     Unreserved,
 }
 
@@ -62,10 +62,10 @@ impl LargeRequest {
                 Self::Reserved { reservation, expiry }
             });
         }
-        if let Self::Reserved { expiry, .. } = self
+        if let Self::Reserved { reservation, expiry } = self
             && expiry.as_mut().poll(cx).is_ready()
         {
-            *self = Self::Unreserved;
+            reservation.expire();
         }
         Poll::Ready(())
     }

@@ -31,7 +31,7 @@ pub(crate) struct RequestAdmission {
     pub(super) request_bytes: AtomicU64,
     /// The sum of all reservations, in bytes.
     reserved_bytes: AtomicUsize,
-    /// The number of requests that were received completely while they had a reservation.
+    /// The number of requests that were received completely after their turn in the queue.
     received: AtomicU64,
 }
 
@@ -86,6 +86,11 @@ impl RequestAdmission {
 }
 
 impl Reservation {
+    /// Releases the memory although the request is still being received.
+    pub(crate) fn expire(&mut self) {
+        self.admission.reserved_bytes.fetch_sub(std::mem::take(&mut self.bytes), Relaxed);
+    }
+
     /// Releases the memory because the request has been received.
     pub(crate) fn complete(self) {
         stats::add(&self.admission.received, 1);
@@ -94,7 +99,7 @@ impl Reservation {
 
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.admission.reserved_bytes.fetch_sub(self.bytes, Relaxed);
+        self.expire();
     }
 }
 
