@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_client_that_stops_sending_loses_itsreservation() {
+    async fn a_client_that_stops_sending_loses_its_reservation() {
         let clients = Clients::new(10, 10, 1 << 20);
         let [mut stalled, mut next] = [(); 2].map(|()| LargeRequest::new(&clients, 1 << 20, || 0));
         let began = tokio::time::Instant::now();
