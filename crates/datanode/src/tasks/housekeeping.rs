@@ -29,7 +29,8 @@ const EXPIRY_MS_MAX: u64 = 25;
 const SLOTS_PER_TURN_MAX: usize = 256;
 /// Old allocations that are freed together while entries are defragmented; see `Entries::defrag`.
 const DEFRAG_ENTRIES_MAX: usize = 8192;
-/// A batch also ends once those allocations take this many bytes. They exist twice until they are freed, at a time when the node is short of memory.
+/// A batch of defragmentation also ends once its old allocations take this many bytes. Until they are freed, each entry takes its
+/// memory twice.
 const DEFRAG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Entries are defragmented when at least one was migrated for every ten that are left.
 const DEFRAG_RATIO: u64 = 10;

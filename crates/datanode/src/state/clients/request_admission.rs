@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use crate::state::stats;
 
-/// A request is admitted without room if no large request has been received for this long. While the queue moves, it keeps its place,
-/// because a node that is only slow would run out of memory if it read all requests at once.
+/// The queue has stalled if no large request has been received for this long. The waiting requests are then admitted without room.
+/// While the queue moves they wait on, because a slow node could run out of memory if it read them all at once.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// The largest reservation, in bytes. It limits the room that a client takes by announcing a huge value and not sending it.
 const RESERVATION_BYTES_MAX: usize = 16 * 1024 * 1024;
