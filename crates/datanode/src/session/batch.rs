@@ -160,9 +160,8 @@ impl ConnectionLoop {
         buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
-            if let Some(request) = self.large_request.take() {
-                request.complete();
-            }
+            // A large request is complete now, and the next one needs an admission of its own.
+            self.large_request = None;
             self.counters.commands += ran as u64;
             self.connection.session.active_at_micros = now_micros;
         }

@@ -22,8 +22,8 @@ pub(crate) enum LargeRequest {
     /// The connection reads nothing until this future ends.
     Waiting(Pin<Box<dyn Future<Output = Option<Reservation>>>>),
     /// The connection reads the rest of the request, and memory is reserved for it until `expiry`.
-    Reserved { reservation: Reservation, expiry: Pin<Box<Sleep>> },
-    /// The connection reads the rest of the request without a reservation, because the queue has stalled.
+    Reserved { _reservation: Reservation, expiry: Pin<Box<Sleep>> },
+    /// The connection reads the rest of the request without a reservation, because its wait or its reservation has timed out.
     Unreserved,
 }
 
@@ -40,14 +40,6 @@ impl LargeRequest {
         Self::Waiting(Box::pin(admission.reserve(missing_bytes, limit_bytes, waiting_bytes)))
     }
 
-    /// Ends the admission because the request has been received.
-    #[cold]
-    pub(crate) fn complete(self) {
-        if let Self::Reserved { reservation, .. } = self {
-            reservation.complete();
-        }
-    }
-
     /// Returns whether the request still waits for admission.
     pub(crate) fn is_waiting(&self) -> bool {
         matches!(self, Self::Waiting(_))
@@ -59,13 +51,13 @@ impl LargeRequest {
         if let Self::Waiting(admission) = self {
             *self = ready!(admission.as_mut().poll(cx)).map_or(Self::Unreserved, |reservation| {
                 let expiry = Box::pin(tokio::time::sleep(RESERVATION_TIME));
-                Self::Reserved { reservation, expiry }
+                Self::Reserved { _reservation: reservation, expiry }
             });
         }
-        if let Self::Reserved { reservation, expiry } = self
+        if let Self::Reserved { expiry, .. } = self
             && expiry.as_mut().poll(cx).is_ready()
         {
-            reservation.expire();
+            *self = Self::Unreserved;
         }
         Poll::Ready(())
     }

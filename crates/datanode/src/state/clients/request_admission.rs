@@ -7,16 +7,14 @@
 //! Admission only smooths peaks. The limit itself is enforced by closing clients, so a request may be admitted although there is no
 //! room. Nothing is published through the counters, so all accesses are relaxed.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::state::stats;
 
-/// The queue has stalled if no large request has been received for this long. The waiting requests are then admitted without room.
-/// While the queue moves they wait on, because a slow node could run out of memory if it read them all at once.
-const STALL_MAX: Duration = Duration::from_secs(5);
+/// A request is admitted after this time even if there is no room.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 /// The largest reservation, in bytes. It limits the room that a client takes by announcing a huge value and not sending it.
 const RESERVATION_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// How often the first request in the queue checks whether there is room.
@@ -31,8 +29,6 @@ pub(crate) struct RequestAdmission {
     pub(super) request_bytes: AtomicU64,
     /// The sum of all reservations, in bytes.
     reserved_bytes: AtomicUsize,
-    /// The number of requests that were received completely after their turn in the queue.
-    received: AtomicU64,
 }
 
 /// Memory that is reserved for the rest of one large request. Dropping it releases the memory.
@@ -43,8 +39,8 @@ pub(crate) struct Reservation {
 }
 
 impl RequestAdmission {
-    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. Returns `None` if the queue has stalled for
-    /// [`STALL_MAX`]. Cancel safe.
+    /// Waits until there is room for the `missing_bytes` of a request, and reserves it. Returns `None` if there is still no room after
+    /// [`WAIT_MAX`]. Cancel safe.
     ///
     /// `limit_bytes` is the limit for the buffers of all clients. `waiting_bytes` returns the size of the clients' commands that wait
     /// for a slot or for another node.
@@ -55,7 +51,7 @@ impl RequestAdmission {
         waiting_bytes: impl Fn() -> usize,
     ) -> Option<Reservation> {
         let bytes = missing_bytes.min(RESERVATION_BYTES_MAX);
-        let mut reserve = pin!(async {
+        let reserve = async {
             // Only the holder of this lock adds reservations, so two requests cannot take the same room.
             let _first_in_queue = self.queue.lock().await;
             while !self.may_admit(bytes, limit_bytes, waiting_bytes()) {
@@ -63,14 +59,8 @@ impl RequestAdmission {
             }
             self.reserved_bytes.fetch_add(bytes, Relaxed);
             Reservation { admission: Arc::clone(&self), bytes }
-        });
-        loop {
-            let received = stats::get(&self.received);
-            let reservation = tokio::time::timeout(STALL_MAX, &mut reserve).await.ok();
-            if reservation.is_some() || stats::get(&self.received) == received {
-                return reservation;
-            }
-        }
+        };
+        tokio::time::timeout(WAIT_MAX, reserve).await.ok()
     }
 
     fn may_admit(&self, bytes: usize, limit_bytes: usize, waiting_bytes: usize) -> bool {
@@ -85,21 +75,9 @@ impl RequestAdmission {
     }
 }
 
-impl Reservation {
-    /// Releases the memory although the request is still being received.
-    pub(crate) fn expire(&mut self) {
-        self.admission.reserved_bytes.fetch_sub(std::mem::take(&mut self.bytes), Relaxed);
-    }
-
-    /// Releases the memory because the request has been received.
-    pub(crate) fn complete(self) {
-        stats::add(&self.admission.received, 1);
-    }
-}
-
 impl Drop for Reservation {
     fn drop(&mut self) {
-        self.expire();
+        self.admission.reserved_bytes.fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -133,11 +111,11 @@ mod tests {
         let admission = Arc::default();
         let (earlier, _) = reserve(&admission, 2000).await;
         let completion = async {
-            tokio::time::sleep(STALL_MAX / 2).await;
+            tokio::time::sleep(WAIT_MAX / 2).await;
             drop(earlier);
         };
         let ((reservation, waited), ()) = tokio::join!(reserve(&admission, 2000), completion);
-        assert!(reservation.is_some() && waited >= STALL_MAX / 2, "{waited:?}");
+        assert!(reservation.is_some() && waited >= WAIT_MAX / 2, "{waited:?}");
     }
 
     #[tokio::test(start_paused = true)]
@@ -145,29 +123,16 @@ mod tests {
         let admission = Arc::<RequestAdmission>::default();
         stats::add(&admission.request_bytes, LIMIT as u64);
         let (first, second) = tokio::join!(reserve(&admission, 100), reserve(&admission, 100));
-        assert_eq!([first.1, second.1], [Duration::ZERO, STALL_MAX], "one is received at a time");
+        assert_eq!([first.1, second.1], [Duration::ZERO, WAIT_MAX], "one is received at a time");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_keeps_its_place_while_the_queue_moves() {
-        let admission = Arc::default();
-        let slow_request = async || {
-            let (reservation, waited) = reserve(&admission, LIMIT).await;
-            tokio::time::sleep(STALL_MAX * 3 / 4).await;
-            reservation.expect("there was room").complete();
-            waited
-        };
-        let (_, _, waited) = tokio::join!(slow_request(), slow_request(), slow_request());
-        assert!(waited > STALL_MAX, "{waited:?}");
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_stall_ends_the_wait_at_every_place_in_the_queue() {
+    async fn the_wait_is_limited_for_every_place_in_the_queue() {
         let admission = Arc::<RequestAdmission>::default();
         stats::add(&admission.request_bytes, LIMIT as u64);
         let began = Instant::now();
         let reserve = || Arc::clone(&admission).reserve(100, LIMIT, || LIMIT);
         assert!(matches!(tokio::join!(reserve(), reserve()), (None, None)));
-        assert_eq!(began.elapsed(), STALL_MAX);
+        assert_eq!(began.elapsed(), WAIT_MAX);
     }
 }
