@@ -275,6 +275,9 @@ impl EventLoop {
         group.sort_by_key(|input| matches!(input, LoopInput::Event(Event::Tick)));
         for input in group.drain(..) {
             let event = match input {
+                // The node has stopped waiting and will register again, so this registration is treated as lost. A registration
+                // reads every slot several times. A slow NameNode that handled the abandoned ones would never catch up.
+                LoopInput::Open { outgoing, .. } if outgoing.is_closed() => continue,
                 LoopInput::Open { link, registration, outgoing } => {
                     self.dispatcher.links.insert(link, outgoing);
                     Event::Registered { link, registration }

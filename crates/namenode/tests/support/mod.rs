@@ -146,6 +146,8 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct FakeNodeState {
     pub(crate) view: Arc<View>,
+    /// Heartbeats that were due. The first one follows the registration at once.
+    pub(crate) heartbeats: u32,
     pub(crate) welcomes: u32,
     pub(crate) migrations: u32,
     pub(crate) leaving: Option<ToNode>,
@@ -319,6 +321,7 @@ impl Link {
                 Some(message) = self.said.recv() => outbox.push(message),
                 _ = beats.tick() => {
                     sequence += 1;
+                    self.seen.lock().expect("no panic").heartbeats += 1;
                     outbox.push(self.heartbeat(sequence));
                 }
             }
