@@ -287,6 +287,18 @@ fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Config;
+    use crate::tests::member::Member;
+
+    #[tokio::test]
+    async fn a_batch_of_the_defragmentation_is_limited_by_its_bytes() {
+        let (member, _listener) = Member::new(1, Config::default());
+        let value = [0; 16_000];
+        let fitting = DEFRAG_BYTES_MAX as usize / value.len();
+        (0..4 * fitting).for_each(|key| member.put(&key.to_string(), &value));
+        let (entries, next) = defrag_batch(&member.node, (Slot::FIRST, 0));
+        assert!(next.is_some() && (fitting / 2..2 * fitting).contains(&entries), "{entries}");
+    }
 
     /// The slots that are examined when these stay due, as in a slot that another node owns.
     fn looks(due: &[u16], first: u16) -> Vec<u16> {
