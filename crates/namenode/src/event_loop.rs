@@ -275,9 +275,15 @@ impl EventLoop {
         group.sort_by_key(|input| matches!(input, LoopInput::Event(Event::Tick)));
         for input in group.drain(..) {
             let event = match input {
-                // The node has stopped waiting and will register again, so this registration is treated as lost. A registration
-                // reads every slot several times. A slow NameNode that handled the abandoned ones would never catch up.
-                LoopInput::Open { outgoing, .. } if outgoing.is_closed() => continue,
+                // The connection has ended, so the registration is treated as lost. A running node registers again.
+                // Registrations are expensive, and a slow NameNode that also handled abandoned ones would never catch up.
+                LoopInput::Open { registration, outgoing, .. } if outgoing.is_closed() => {
+                    static LOG: LogRateLimiter = LogRateLimiter::new();
+                    LOG.log(|suppressed| {
+                        tracing::warn!(node = %registration.node, suppressed, "a node has closed its connection before its registration was handled; this NameNode may be overloaded");
+                    });
+                    continue;
+                }
                 LoopInput::Open { link, registration, outgoing } => {
                     self.dispatcher.links.insert(link, outgoing);
                     Event::Registered { link, registration }

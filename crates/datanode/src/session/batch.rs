@@ -160,7 +160,7 @@ impl ConnectionLoop {
         buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
-            // A large request is complete now, and the next one needs an admission of its own.
+            // If a large request was being received, it is complete now. The next one needs its own admission.
             self.large_request = None;
             self.counters.commands += ran as u64;
             self.connection.session.active_at_micros = now_micros;

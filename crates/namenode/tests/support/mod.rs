@@ -146,7 +146,7 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct FakeNodeState {
     pub(crate) view: Arc<View>,
-    /// Heartbeats that were due. The first one follows the registration at once.
+    /// The number of heartbeats queued. Above 0, the registration has been sent.
     pub(crate) heartbeats: u32,
     pub(crate) welcomes: u32,
     pub(crate) migrations: u32,

@@ -40,7 +40,7 @@ pub(crate) struct Reservation {
 
 impl RequestAdmission {
     /// Waits until there is room for the `missing_bytes` of a request, and reserves it. Returns `None` if there is still no room after
-    /// [`WAIT_MAX`]. Cancel safe.
+    /// [`WAIT_MAX`]. The request is then read without a reservation. Cancel safe.
     ///
     /// `limit_bytes` is the limit for the buffers of all clients. `waiting_bytes` returns the size of the clients' commands that wait
     /// for a slot or for another node.
