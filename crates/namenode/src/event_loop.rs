@@ -469,3 +469,48 @@ fn ring_json(coordinator: &Coordinator) -> Bytes {
     let arcs: Vec<_> = ring.arcs().into_iter().map(arc).collect();
     json(&serde_json::json!({ "tokens": ring, "arcs": arcs, "shares": ring.shares() }))
 }
+
+#[cfg(test)]
+mod tests {
+    use annulet_cluster::coordinator::{DurableState, Options};
+    use annulet_ring::{Generation, Incarnation};
+
+    use super::*;
+    use crate::MemoryStore;
+
+    fn registration(id: &str) -> Registration {
+        let addresses =
+            serde_json::json!({ "client": "a:1", "cluster": "", "peer": "a:2", "drain": "" });
+        let node = NodeRef { id: NodeId::new(id).unwrap(), inc: Incarnation(1) };
+        serde_json::from_value(serde_json::json!({
+            "protocol": 0, "node": node, "addresses": addresses, "weight": 100, "pid": 1,
+            "release": "", "epoch_max": 0, "generation_max": 0, "version": 0,
+        }))
+        .unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_registration_whose_connection_has_ended_is_not_handled() {
+        let stored = DurableState { generation: Generation(1), ..DurableState::default() };
+        let coordinator = Coordinator::new(stored, Options::default(), 1, 0);
+        let publisher = TopologyPublisher::new(String::new(), &coordinator.full_config());
+        let stop = watch::channel(false).1;
+        let mut event_loop = EventLoop {
+            coordinator,
+            store: Box::new(MemoryStore::default()),
+            replication_counted_at: None,
+            publisher: Arc::new(publisher),
+            dispatcher: EffectDispatcher::new(mpsc::channel(1).0, stop, TlsContext::default()),
+        };
+        let open = |link, id, outgoing| LoopInput::Open {
+            link: LinkId(link),
+            registration: registration(id),
+            outgoing,
+        };
+        let (connected, _messages) = mpsc::channel(1);
+        let (ended, _) = mpsc::channel(1);
+        event_loop.decide(&mut vec![open(1, "gone", ended), open(2, "waiting", connected)]);
+        let members = event_loop.coordinator.full_config().members;
+        assert_eq!(Vec::from_iter(members.iter().map(|it| it.node.id.to_string())), ["waiting"]);
+    }
+}

@@ -76,18 +76,3 @@ async fn a_request_that_follows_a_slow_write_shares_the_next_one_with_those_that
     welcomed(&following).await;
     assert_eq!(writes.load(Ordering::SeqCst), 2);
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_registration_that_its_node_has_abandoned_is_not_handled() {
-    let (name_node, _first, _) = in_slow_write(60_000).await;
-    let impatient = start_node(&name_node, "b").await;
-    eventually("it has sent its registration", async || {
-        impatient.seen.lock().unwrap().heartbeats > 0
-    })
-    .await;
-    drop(impatient);
-    let patient = start_node(&name_node, "c").await;
-    welcomed(&patient).await;
-    let mut client = Client::connect(&name_node.local_address().to_string()).await;
-    assert_eq!(client.call(&["STATUS"]).await.json()["members"], 2);
-}

@@ -146,8 +146,6 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct FakeNodeState {
     pub(crate) view: Arc<View>,
-    /// The number of heartbeats queued. Above 0, the registration has been sent.
-    pub(crate) heartbeats: u32,
     pub(crate) welcomes: u32,
     pub(crate) migrations: u32,
     pub(crate) leaving: Option<ToNode>,
@@ -321,7 +319,6 @@ impl Link {
                 Some(message) = self.said.recv() => outbox.push(message),
                 _ = beats.tick() => {
                     sequence += 1;
-                    self.seen.lock().expect("no panic").heartbeats += 1;
                     outbox.push(self.heartbeat(sequence));
                 }
             }
