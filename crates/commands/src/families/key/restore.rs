@@ -30,7 +30,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
+    extras: &Extras::NONE,
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
