@@ -13,7 +13,6 @@ use annulet_store::{ChangeKind, Db, KeyChange};
 use crate::api::spec::Spec;
 
 pub use classes::{EventClass, EventClasses};
-pub(crate) use names::has_option;
 pub(crate) use rules::{EventRule, MissRule};
 
 /// An event of a key, as subscribers see it.

@@ -133,7 +133,7 @@ fn is_word(args: Args<'_>, at: usize, word: &str) -> bool {
 }
 
 /// Returns whether one of the options from `from` on is this word.
-pub(crate) fn has_option(args: Args<'_>, from: usize, word: &str) -> bool {
+fn has_option(args: Args<'_>, from: usize, word: &str) -> bool {
     let mut options = (from..args.len()).take_while(|at| !is_word(args, *at, "fields"));
     options.any(|at| is_word(args, at, word))
 }

@@ -18,7 +18,6 @@
 
 use super::integer::{IntegerType, Overflow};
 use super::{checked_offset, parse_offset};
-use crate::api::events::has_option;
 use crate::api::prelude::*;
 use crate::families::string::overwrite::overwrite;
 
@@ -38,9 +37,7 @@ pub(crate) const BITFIELD: Spec = Spec {
     extras: &Extras {
         key_access: Some(key_access),
         events: EventRule::Named("setbit"),
-        misses: MissRule::If(|args, _| {
-            !has_option(args, 2, "set") && !has_option(args, 2, "incrby")
-        }),
+        misses: MissRule::If(|args, _| !writes(args)),
         ..Extras::NONE
     },
 };
