@@ -23,7 +23,7 @@ pub(crate) use self::errors::ErrorCounts;
 pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, ReadKeys, Timing};
-pub(crate) use self::slow_log::{SlowCall, SlowLog, password_test};
+pub(crate) use self::slow_log::{SlowCall, SlowLog, password_predicate};
 use super::stall::Stall;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::util::histogram::Histogram;

@@ -3,7 +3,7 @@
 use annulet_commands::{Flags, Spec, command_name};
 use annulet_resp::Args;
 
-use super::password_test;
+use super::password_predicate;
 
 /// Length in bytes at which a line is cut.
 const LINE_BYTES_MAX: usize = 1024 * 1024;
@@ -53,7 +53,7 @@ impl MonitoredCalls {
 
 /// Quotes and escapes the arguments of a request as Redis does, without passwords and permissions.
 fn quote(args: Args<'_>) -> Vec<u8> {
-    let may_be_password = password_test(args);
+    let may_be_password = password_predicate(args);
     let mut text = Vec::new();
     for index in 0..args.len() {
         let word = match index {

@@ -104,7 +104,7 @@ fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
             [&word[..WORD_BYTES_MAX], more.as_bytes()].concat()
         }
     };
-    let may_be_password = password_test(args);
+    let may_be_password = password_predicate(args);
     let shown = |index| match index {
         0 => word(command_name(args)),
         _ if may_be_password(index) => b"(redacted)".to_vec(),
@@ -120,7 +120,7 @@ fn shortened(args: Args<'_>) -> Vec<Vec<u8>> {
 /// Returns a function that tells whether the argument at an index, which is not 0, may be a password.
 ///
 /// The rows are looked up without checking the request, so that the passwords in an invalid request are found too.
-pub(crate) fn password_test(args: Args<'_>) -> impl Fn(usize) -> bool {
+pub(crate) fn password_predicate(args: Args<'_>) -> impl Fn(usize) -> bool {
     let flags_of = |name: &[u8]| find(name).map_or(Flags::NONE, |spec| spec.flags);
     let mut flags = flags_of(args.name());
     if flags.contains(Flags::CONTAINER)
