@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, key_of_each};
+use crate::support::cluster::{Cluster, Variable, key_of_each};
 use crate::support::process::PeakMemory;
 use crate::support::resp::request;
 use crate::support::{Client, Value};
@@ -12,8 +12,11 @@ use crate::unsharded::UNSHARDED;
 const TABLE: &str = include_str!("malicious_commands.txt");
 /// How long another client may wait. The machine may be busy.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The most memory of a node. A reply may take 512 MiB, and its buffer doubles as it grows.
-const MEMORY_MIB_MAX: usize = 1536;
+/// The most memory of a node. A reply may take 512 MiB, and it exists twice while it is copied to a larger buffer.
+const MEMORY_MIB_MAX: usize = 2 * 512 + 128;
+/// Makes jemalloc return freed pages at once. By default it keeps them for a second, so the peak would include the
+/// memory of earlier commands, and would be the higher the faster the machine is.
+const KEEPS_NO_FREE_PAGES: Variable = ("_RJEM_MALLOC_CONF", "dirty_decay_ms:0");
 /// Requests that are sent before the first reply is read.
 const PIPELINE: usize = 1000;
 
@@ -104,7 +107,7 @@ fn wrong_replies(port: u16) -> String {
 
 #[test]
 fn hostile_commands_are_answered_as_the_table_says_and_harm_no_other_client() {
-    let mut cluster = Cluster::start_alone(2);
+    let mut cluster = Cluster::start_alone_with(2, &[KEEPS_NO_FREE_PAGES]);
     let ports = cluster.ports();
     let memory = [0, 1].map(|index| PeakMemory::watch(cluster.node(ports[index]).pid()));
     let port = ports[0] + UNSHARDED;

@@ -87,7 +87,12 @@ impl Cluster {
 
     /// Starts a cluster for a test that measures time: no other test cluster runs at the same time.
     pub(crate) fn start_alone(nodes: u16) -> Self {
-        Self::start_on(PortRange::take_all(), nodes, None, &[])
+        Self::start_alone_with(nodes, &[])
+    }
+
+    /// Starts a cluster that runs alone, and whose processes have these environment variables.
+    pub(crate) fn start_alone_with(nodes: u16, variables: &[Variable]) -> Self {
+        Self::start_on(PortRange::take_all(), nodes, None, variables)
     }
 
     fn start_on(
