@@ -14,8 +14,8 @@ const TABLE: &str = include_str!("malicious_commands.txt");
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The most memory of a node. A reply may take 512 MiB, and it exists twice while it is copied to a larger buffer.
 const MEMORY_MIB_MAX: usize = 2 * 512 + 128;
-/// Makes jemalloc return freed pages at once. By default it keeps them for a second, so the peak would include the
-/// memory of earlier commands, and would be the higher the faster the machine is.
+/// Makes jemalloc return freed pages at once. By default it keeps them for a second. The peak would then include the
+/// memory of earlier commands, and so depend on timing.
 const KEEPS_NO_FREE_PAGES: Variable = ("_RJEM_MALLOC_CONF", "dirty_decay_ms:0");
 /// Requests that are sent before the first reply is read.
 const PIPELINE: usize = 1000;
