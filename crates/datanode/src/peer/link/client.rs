@@ -285,6 +285,9 @@ impl PeerLink {
                 () = self.wake.raised(), if !more => {}
                 turn = socket.turn(true, missing) => {
                     let turn = turn?;
+                    if !socket.input.is_empty() {
+                        node.pubsub.broker.note_answers_from(self.peer());
+                    }
                     missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut fragments))?;
                     if turn == IoOutcome::Closed {
                         return Err(LinkError::Closed);

@@ -15,6 +15,7 @@ use super::batch::{
     SubscriptionDelta,
 };
 use super::table::ChannelTable;
+use super::tracking::REMOTE_REDIRECT;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 
 /// How long a lease lasts, from when the batch was sent whose acknowledgement grants it.
@@ -119,6 +120,8 @@ pub(crate) struct PubSubPeer {
     pub(crate) delivered: u64,
     /// When the last acknowledged batch was sent, whose answer has given `announced`.
     announced_ms: u64,
+    /// Whether the peer has answered a request since the caches were last invalidated for its lag.
+    pub(super) has_answered: bool,
     /// Measured while clients of this node have caches.
     lag: Option<DeliveryLag>,
 }
@@ -319,10 +322,19 @@ impl PubSubPeer {
             (lag.heartbeat_sent_ms, lag.awaited) = (self.announced_ms, self.announced);
         }
         let is_late = now_ms >= lag.caught_up_ms + CACHE_LAG_MS_MAX;
-        if is_late {
-            lag.caught_up_ms = now_ms;
+        if !is_late {
+            return false;
         }
-        is_late
+        lag.caught_up_ms = now_ms;
+        // A cache gets the peer's values through this node, or from a connection to the peer that redirects its invalidations here.
+        // So a peer that is down leaves nothing to invalidate after the first time.
+        std::mem::take(&mut self.has_answered)
+            || self.counts.of(ChannelKind::Tracking).contains_key(REMOTE_REDIRECT)
+    }
+
+    /// Returns whether the peer has acknowledged this version of this node's subscriptions.
+    pub(super) fn knows_subscriptions(&self, version: u64) -> bool {
+        self.stale_since_ms.is_none() || self.replicated_version >= version
     }
 
     /// Returns whether the peer gets a batch every [`HEARTBEAT_MS`].

@@ -286,7 +286,10 @@ fn caches_are_invalidated_when_a_node_answers_but_its_changes_do_not_arrive() {
     let is_late_at = |now_ms| {
         a.change("key");
         b.send(&a, now_ms);
-        b.peer(|peer, _| peer.check_lag(true, now_ms))
+        b.peer(|peer, _| {
+            peer.has_answered = true;
+            peer.check_lag(true, now_ms)
+        })
     };
     for now_ms in (100..5000).step_by(100) {
         assert!(!is_late_at(now_ms));

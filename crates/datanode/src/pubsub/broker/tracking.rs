@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use annulet_commands::{ChannelKind, TrackingMode, TrackingOptions};
 use annulet_net::task;
+use annulet_ring::NodeRef;
 use annulet_store::DbKind;
 
 use self::pending::{Invalidation, KeyBatch, PendingInvalidations};
@@ -36,6 +37,9 @@ const REDIRECT_BYTES_MAX: usize = 512 * 1024;
 const KEYS_PER_LOCK_MAX: usize = 256;
 /// Keys that one call evicts from a table whose limits were lowered.
 const EVICTIONS_MAX: usize = 4096;
+
+/// A tracker that redirects to a client of another node subscribes to this prefix too. No key has it, because it names no keyspace.
+pub(super) const REMOTE_REDIRECT: &[u8] = &[u8::MAX];
 
 /// Returns a key or a prefix behind one byte for its keyspace. As in Redis, the database does not count.
 fn qualified(keyspace: DbKind, key: &[u8]) -> Vec<u8> {
@@ -71,6 +75,8 @@ struct Tracker {
     options: Arc<TrackingOptions>,
     keyspace: DbKind,
     is_redirect_broken: bool,
+    /// Whether the client to which it redirects is on another node.
+    is_redirect_remote: bool,
     /// The position of the history before the request whose reads are [reported](PubSubBroker::expect_reads).
     report_since: Option<u64>,
 }
@@ -130,7 +136,8 @@ impl Tracker {
     fn prefixes(&self) -> impl Iterator<Item = Arc<[u8]>> {
         let whole = self.options.prefixes.is_empty().then_some(&[][..]);
         let prefixes = self.options.prefixes.iter().map(Vec::as_slice).chain(whole);
-        prefixes.map(|prefix| qualified(self.keyspace, prefix).into())
+        let prefixes = prefixes.map(|prefix| qualified(self.keyspace, prefix).into());
+        prefixes.chain(self.is_redirect_remote.then(|| REMOTE_REDIRECT.into()))
     }
 }
 
@@ -323,7 +330,9 @@ impl PubSubState {
         for prefix in new.iter().flat_map(Tracker::prefixes) {
             let subscription = self.tracking.subscriptions.entry(Arc::clone(&prefix)).or_default();
             subscription.trackers += 1;
-            subscription.broadcast.extend(is_broadcast.then_some(id));
+            subscription
+                .broadcast
+                .extend((is_broadcast && *prefix != *REMOTE_REDIRECT).then_some(id));
             if subscription.trackers == 1 {
                 self.tracking.subscription_bytes += RECORD_BYTES + prefix.len();
                 self.replicate(&prefix_count(prefix, 1));
@@ -361,15 +370,40 @@ impl PubSubBroker {
         keyspace: DbKind,
         options: Option<Arc<TrackingOptions>>,
     ) {
+        let mut state = self.state.lock();
+        let is_remote = |target| !state.tracking.recipients.contains_key(&target);
         let tracker = options.map(|options| Tracker {
+            is_redirect_remote: options.redirect.is_some_and(is_remote),
             options,
             keyspace,
             is_redirect_broken: false,
             report_since: None,
         });
-        let mut state = self.state.lock();
         state.set_tracker(id, tracker);
         self.update_flags(&state);
+    }
+
+    /// Waits until the other nodes report changes for a new tracker. Returns false if the tracker redirects to a node that does not
+    /// answer. That node would not know that the cache of its client depends on this one.
+    pub(crate) async fn confirm_tracker(&self, id: u64) -> bool {
+        let version = self.state.lock().version;
+        self.replicated().await;
+        let state = self.state.lock();
+        let tracker = state.tracking.trackers.get(&id).filter(|it| it.is_redirect_remote);
+        let Some(target) = tracker.and_then(|it| it.options.redirect) else { return true };
+        let channel = redirect_channel(target);
+        state.peers.values().all(|peer| {
+            peer.counts.receivers(ChannelKind::Redirect, &channel) == 0
+                || peer.knows_subscriptions(version)
+        })
+    }
+
+    /// Notes that another node has answered requests of this one, whose results a client may cache.
+    #[inline]
+    pub(crate) fn note_answers_from(&self, node: &NodeRef) {
+        if self.has_trackers() {
+            self.state.lock().peers.get_mut(node).into_iter().for_each(|it| it.has_answered = true);
+        }
     }
 
     /// Forgets a client whose connection has ended.

@@ -112,8 +112,12 @@ pub(super) async fn run(
         NodeCommand::Tracking => {
             let reply = run_function().await?;
             // The client's next read may go to any node, which must report changes by then.
-            node.pubsub.broker.replicated().await;
-            Ok(reply)
+            match node.pubsub.broker.confirm_tracker(shared.tracker_id.get()).await {
+                true => Ok(reply),
+                false => Err(Error::Other(
+                    "TRYAGAIN The node of the client to redirect to does not answer".to_owned(),
+                )),
+            }
         }
         NodeCommand::Unblock => {
             let reply = run_function().await?;

@@ -205,6 +205,40 @@ fn a_silent_node_invalidates_all_keys_even_ahead_of_a_reply_that_waits_for_it() 
 }
 
 #[test]
+fn a_member_that_is_down_invalidates_all_keys_once() {
+    let [a, b] = cluster::with().data_dirs().start();
+    let key = a.key();
+    let mut cache = Cache::new(a.connect(), &[]);
+    cache.get(&key).is(NIL);
+    b.kill();
+    cache.wait_until_empty();
+    cache.get(&key).is(NIL);
+    run_for(Duration::from_secs(5));
+    cache.catch_up();
+    assert_eq!(cache.values.len(), 1);
+}
+
+#[test]
+fn a_cache_that_is_filled_through_a_node_behind_a_partition_is_invalidated_again_and_again() {
+    let [a, b] = cluster::with().data_dirs().start();
+    let mut target = Cache::new(a.connect(), &["OPTIN"]);
+    let start = &*format!("CLIENT TRACKING ON REDIRECT {}", target.call("CLIENT ID").integer());
+    target.call("SUBSCRIBE __redis__:invalidate").succeeds();
+    let mut tracker = b.connect();
+    tracker.call(start).ok();
+    a.partition_from(b);
+    let key = b.key();
+    for _ in 0..3 {
+        target.values.insert(key.clone(), tracker.call(["GET", &key]));
+        b.call(["INCR", &key]).succeeds();
+        target.wait_until_empty();
+    }
+    drop(tracker);
+    run_for(Duration::from_millis(100));
+    b.call(start).fails("TRYAGAIN");
+}
+
+#[test]
 fn a_partition_from_the_owner_invalidates_all_keys_and_tracking_goes_on_after_it() {
     let [a, b] = cluster::start();
     let key = b.key();
