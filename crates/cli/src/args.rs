@@ -42,7 +42,7 @@ pub(crate) enum Command {
     Ring(AdminArgs),
     /// Migrate the keys of a node to the other nodes, then stop it
     Drain(DrainArgs),
-    /// Remove a failed node permanently: its slots go on from another node's disk, or start empty
+    /// Stop waiting for a failed node: its replicas are rebuilt, and its other slots go on from another node's disk or start empty
     Forget(ForgetArgs),
     /// Migrate slots until every node has the share that its weight says, or show what would migrate
     Rebalance(RebalanceArgs),

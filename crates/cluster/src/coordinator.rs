@@ -20,6 +20,7 @@
 //! - only an in-sync replica is promoted, and the last copy of a replicated slot is given up only when it is known to be gone (R8);
 //! - a slot whose last copy is in a data directory waits for it (R19).
 
+mod absence;
 mod admin_error;
 mod demotion;
 mod divergence;
@@ -30,6 +31,7 @@ mod event;
 mod failover;
 mod failure_detector;
 mod fallback_replicas;
+mod handover;
 mod health;
 mod member;
 mod migrations;
@@ -58,6 +60,8 @@ use crate::message::{ClusterId, ToNameNode};
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
+pub use absence::Absence;
+use absence::TimedAbsence;
 pub use admin_error::AdminError;
 pub use demotion::HealthTotals;
 use demotion::RelapseHistory;
@@ -97,6 +101,8 @@ pub const SLOTS_PER_BATCH_MAX: usize = match SLOT_COUNT / 128 {
 /// The largest number of slots in a batch while its source is busy: writes to them wait while they change hands, so
 /// that smaller batches affect fewer clients.
 pub const SLOTS_PER_BUSY_BATCH_MAX: usize = 32;
+/// The largest number of slots in a batch of a handover, which copies no entries and has only a few seconds.
+pub const SLOTS_PER_HANDOVER_BATCH_MAX: usize = 4 * SLOTS_PER_BATCH_MAX;
 /// Commands per second above which a source is busy.
 pub const BUSY_COMMANDS_PER_SECOND: u64 = 1000;
 /// Target for the bytes of a batch, estimated from the average slot of its source: less has to be repeated after a
@@ -224,8 +230,8 @@ pub struct Coordinator {
     restored_check_ms: u64,
     /// When the synced positions of the members may be stored next.
     positions_due_ms: u64,
-    /// Until when migrations wait for a dead member to restart.
-    restart_deadline_ms: u64,
+    /// The places of the nodes that have failed or stopped recently.
+    absences: BTreeMap<NodeId, TimedAbsence>,
     last_tick_ms: u64,
     output: StepOutput,
 }
@@ -237,6 +243,7 @@ impl Coordinator {
         let is_new = is_current && stored.slots.iter().all(|it| it.epoch == Epoch::default());
         let awaits_members = is_current && !stored.members.is_empty();
         let member = |stored| Member::new(stored, now_ms + GRACE_MS);
+        let absence = |(id, absence)| (id, TimedAbsence { absence, since_ms: now_ms });
         let mut coordinator = Self {
             options,
             identity: Identity {
@@ -273,7 +280,7 @@ impl Coordinator {
             survivors_until_ms: None,
             restored_check_ms: 0,
             positions_due_ms: 0,
-            restart_deadline_ms: 0,
+            absences: stored.absences.into_iter().map(absence).collect(),
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };
@@ -331,6 +338,8 @@ impl Coordinator {
         self.check_health(now_ms);
         if !self.are_decisions_paused() {
             self.update_demotions(now_ms);
+            self.remove_restarting_replicas();
+            self.update_absences(now_ms);
         }
         self.promote_returned_replicas();
         self.resume_trimming();
@@ -353,7 +362,8 @@ impl Coordinator {
             ToNameNode::Register(_) => {}
             ToNameNode::Heartbeat { sequence, version, load } => {
                 self.record_stall(now_ms, &node.id, load.health);
-                self.heartbeat(link, &node, sequence, version, load)
+                self.heartbeat(link, &node, sequence, version, load);
+                self.follow_restart(now_ms, &node.id)
             }
             // Their senders repeat these requests.
             ToNameNode::Commit { .. }

@@ -178,6 +178,9 @@ pub struct MemberInfo {
     /// Whether the node has no slots and cannot answer other nodes. These do not wait for it, and it refuses the commands of its clients.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_out_of_service: bool,
+    /// Whether the node is about to stop, and is expected to return with its data directory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
 }
 
 impl MemberInfo {
@@ -295,6 +298,11 @@ pub struct Load {
     /// Whether the process ends soon, so that keys which do not move are lost.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_stopping: bool,
+    /// Whether the node asks to hand its slots to their replicas, because it is about to stop and keeps its data directory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
+    /// The node's setting `min-replicas-to-write`.
+    pub min_replicas_to_write: usize,
     /// Bytes of changes that the node's slowest replica has not acknowledged.
     pub replication_lag_bytes: u64,
     /// Whether the node holds replies for its replicas, and these have everything that it acknowledged before it did so.
@@ -521,6 +529,8 @@ pub enum ToNode {
         overcommit_bytes: u64,
         /// Whether the target is to accept the slots although its spill file is unwritable: they would be lost otherwise.
         is_urgent: bool,
+        /// Whether the target may evict keys to make room for evictable keys. Otherwise they must fit into its free memory.
+        may_evict: bool,
     },
     /// `GRANT`: answer to a heartbeat.
     Grant {
@@ -555,7 +565,7 @@ pub enum ToNode {
         /// The slots.
         slots: SlotSet,
     },
-    /// `DRAINED`: the node has no slots any more, and every other member knows it. It may stop.
+    /// `DRAINED`: the node has no slots any more, and every other member knows it. It may stop. This also ends a handover.
     Drained,
 }
 

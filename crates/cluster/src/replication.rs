@@ -27,6 +27,8 @@ pub const LEASE_GRACE_PERIOD_MS: u64 = 500;
 pub const LEASE_RENEWAL_MS: u64 = 100;
 /// The values of `cluster-node-timeout`, in milliseconds.
 pub const NODE_TIMEOUTS_MS: RangeInclusive<u64> = 1000..=3_600_000;
+/// The values of `replica-rebuild-delay`, in milliseconds.
+pub const REBUILD_DELAYS_MS: RangeInclusive<u64> = 0..=86_400_000;
 /// The number of former members that a replica remembers, in order to fence them.
 const DEPARTED_MAX: usize = 256;
 
@@ -42,6 +44,9 @@ pub enum PolicyError {
     /// The value of `cluster-node-timeout` is invalid.
     #[error("argument must be between {} and {} inclusive", NODE_TIMEOUTS_MS.start(), NODE_TIMEOUTS_MS.end())]
     NodeTimeout,
+    /// The value of `replica-rebuild-delay` is invalid.
+    #[error("argument must be between 0 and {} inclusive", REBUILD_DELAYS_MS.end())]
+    RebuildDelay,
 }
 
 /// When a write is acknowledged to its client.
@@ -75,7 +80,7 @@ impl fmt::Display for ReplicationMode {
     }
 }
 
-/// The cluster's settings `replicas`, `replication` and `cluster-node-timeout`.
+/// The cluster's settings `replicas`, `replication`, `cluster-node-timeout` and `replica-rebuild-delay`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicationPolicy {
@@ -85,17 +90,25 @@ pub struct ReplicationPolicy {
     pub mode: ReplicationMode,
     /// How long a node may be silent before it is declared dead, in milliseconds.
     pub node_timeout_ms: u64,
+    /// How long the cluster waits for an absent node before it evicts keys to replace that node's copies, in milliseconds.
+    pub rebuild_delay_ms: u64,
 }
 
 impl Default for ReplicationPolicy {
     fn default() -> Self {
-        Self { replicas: 0, mode: ReplicationMode::default(), node_timeout_ms: 1500 }
+        Self {
+            replicas: 0,
+            mode: ReplicationMode::default(),
+            node_timeout_ms: 1500,
+            rebuild_delay_ms: 300_000,
+        }
     }
 }
 
 impl ReplicationPolicy {
     /// The names of the settings. They hold for the whole cluster, never for one node.
-    pub const SETTINGS: [&str; 3] = ["replicas", "replication", "cluster-node-timeout"];
+    pub const SETTINGS: [&str; 4] =
+        ["replicas", "replication", "cluster-node-timeout", "replica-rebuild-delay"];
 
     /// Returns the policy with a new value of a setting. Other names than [`Self::SETTINGS`], and [`DEFAULT`], change nothing.
     ///
@@ -113,14 +126,22 @@ impl ReplicationPolicy {
                 let timeout_ms = value.parse().ok().filter(|ms| NODE_TIMEOUTS_MS.contains(ms));
                 Self { node_timeout_ms: timeout_ms.ok_or(PolicyError::NodeTimeout)?, ..self }
             }
+            "replica-rebuild-delay" => {
+                let delay_ms = value.parse().ok().filter(|ms| REBUILD_DELAYS_MS.contains(ms));
+                Self { rebuild_delay_ms: delay_ms.ok_or(PolicyError::RebuildDelay)?, ..self }
+            }
             _ => self,
         })
     }
 
     /// Returns names and values of the settings.
     pub fn values(self) -> impl Iterator<Item = (&'static str, String)> {
-        let values =
-            [self.replicas.to_string(), self.mode.to_string(), self.node_timeout_ms.to_string()];
+        let values = [
+            self.replicas.to_string(),
+            self.mode.to_string(),
+            self.node_timeout_ms.to_string(),
+            self.rebuild_delay_ms.to_string(),
+        ];
         Self::SETTINGS.into_iter().zip(values)
     }
 

@@ -14,7 +14,8 @@
 //!
 //!   Replica --Config of a failover--> Promoting --Activate--> Owner
 //!
-//!   Restored --Config of a failover--> Promoting;  --attached by an owner--> Replica;  --DiscardRestored, StartImport--> (dropped)
+//!   Restored --Config of a failover--> Promoting;  --attached by an owner--> Replica;  --StartImport--> Importing;
+//!            --DiscardRestored--> (dropped)
 //! ```
 //!
 //! Invariants
@@ -494,11 +495,9 @@ impl Slot {
             SlotState::None if epoch >= self.epoch => {}
             // The source has received a decision that takes this node out of the in-sync replicas.
             SlotState::Replica { .. } if epoch > self.epoch => effects.push(SlotEffect::DropData),
+            // The entries stay. The source either continues them or has them removed.
             SlotState::Restored { is_in_sync, .. }
-                if epoch > self.epoch || epoch == self.epoch && !is_in_sync =>
-            {
-                effects.push(SlotEffect::DropData);
-            }
+                if epoch > self.epoch || epoch == self.epoch && !is_in_sync => {}
             SlotState::Importing { attempt: older, .. }
                 if epoch >= self.epoch && *older < attempt =>
             {

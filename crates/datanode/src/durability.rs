@@ -69,6 +69,7 @@ pub(crate) mod persistence;
 pub(crate) mod positions;
 pub(crate) mod replica;
 pub(crate) mod replication;
+pub(crate) mod resync_backlog;
 #[cfg(test)]
 mod tests;
 
@@ -89,6 +90,7 @@ use self::log_queue::LogQueue;
 use self::persistence::Persistence;
 use self::replica::ReplicaState;
 use self::replication::Replication;
+use self::resync_backlog::ResyncBacklogs;
 use crate::config::Config;
 use crate::state::buffer_budget::BufferBudget;
 use crate::state::slots::{LocalSlots, SlotLock};
@@ -101,6 +103,8 @@ pub(crate) struct Durability {
     pub(crate) gate: Arc<ReplyGate>,
     /// The replication streams, which send the writes of this node's slots to their replicas.
     pub(crate) replication: Replication,
+    /// The changes that replicas miss while their node restarts.
+    pub(crate) resync_backlogs: ResyncBacklogs,
     /// The state that this node keeps as a replica of other nodes' slots.
     pub(crate) replica: ReplicaState,
     /// The ids and replies of recent forwarded writes, so that a retry after a failover does not run a write twice.
@@ -130,6 +134,7 @@ impl ChangeSink for Durability {
     fn append(&self, record: ChangeRecord<'_>, is_replicated: bool) {
         if let Some(log) = &self.log {
             log.append_changes(record);
+            self.resync_backlogs.append(&record);
         }
         if is_replicated {
             self.replication.append(record);
@@ -146,6 +151,7 @@ impl Durability {
     fn with_log(log: Option<Arc<LogQueue>>, budget: Arc<BufferBudget>) -> Self {
         let gate = Arc::new(ReplyGate::new(log.as_ref().map(|it| Arc::clone(&it.positions))));
         Self {
+            resync_backlogs: ResyncBacklogs::new(Arc::clone(&budget)),
             replication: Replication::new(Arc::clone(&gate), log.clone(), budget),
             gate,
             replica: ReplicaState::default(),

@@ -3,13 +3,17 @@
 //! Entries and their tables count. Requests, replies and scripts are limited by the [`BufferBudget`], and no key is evicted for them.
 //! A background thread keeps some memory free, so that writes do not wait. A write that finds none free evicts keys itself.
 //!
+//! [Expired keys](expiry) go first: before a key is evicted or a write is refused, the slots that have any are scanned.
+//!
 //! A node that [spills](spill) evicts only when that frees no memory.
 //!
 //! The sharded and the unsharded keyspace share the limit. Each has its own policy, and a reserve that the other cannot
 //! take (decision 0045).
 
+pub(crate) mod access_reports;
 pub(crate) mod capacity;
 pub(crate) mod database_sizes;
+mod expiry;
 mod headroom;
 pub(crate) mod replicas;
 mod resident;
@@ -33,6 +37,7 @@ use annulet_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use self::expiry::ExpiredSearch;
 use self::headroom::EvictionHeadroom;
 use self::replicas::SharedEviction;
 use self::resident::ResidentMemory;
@@ -71,8 +76,6 @@ const EVICTING_WRITE_MS: u64 = 250;
 const READ_REPLY_BYTES_MIN: usize = 64 * 1024 * 1024;
 /// The most that one round of eviction frees, in bytes.
 const ROUND_BYTES_MAX: u64 = 1024 * 1024;
-/// Entries are not defragmented if that can free less than 1/50 of the limit.
-const DEFRAG_GAIN_SHARE: u64 = 50;
 /// Under a lower limit even an empty node is full, as a Redis is. Tools set such a limit to provoke `-OOM`.
 const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 
@@ -90,6 +93,9 @@ pub(crate) struct Memory {
     /// The eviction of each keyspace, by its [`DbKind`].
     evictions: [KeyspaceEviction; 2],
     samples: AtomicU32,
+    expired_search: Mutex<ExpiredSearch>,
+    /// The [reports of accesses](access_reports) have covered the time before this one, in Unix milliseconds.
+    accesses_reported_until: AtomicU64,
     /// Wakes the idle background thread when a write has found no free memory.
     shortage: Notify,
     /// Number of evicted keys.
@@ -173,6 +179,8 @@ impl Memory {
             ],
             shortage: Notify::new(),
             samples: AtomicU32::new(config.maxmemory_samples),
+            expired_search: Mutex::default(),
+            accesses_reported_until: AtomicU64::new(clock::unix_millis()),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             resident: ResidentMemory::default(),
@@ -421,8 +429,12 @@ impl Memory {
         )
     }
 
-    /// Runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has to be evicted, or none can be.
+    /// Removes some expired keys, or else runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has
+    /// to be evicted, or none can be.
     fn evict_from(&self, kind: DbKind, policy: EvictionPolicy, bytes: u64) -> bool {
+        if bytes > 0 && self.reclaim_expired().is_some() {
+            return true;
+        }
         let eviction = &self.evictions[kind as usize];
         let Some(rule) = policy.rule() else { return false };
         let rule = EvictionRule { skips_spilled: spill::is_unwritable(self), ..rule };
@@ -463,6 +475,9 @@ impl Memory {
 
     /// Counts and frees evicted entries, and publishes their events.
     fn dispose_of_evicted(&self, round: EvictionResult) {
+        if round.bytes > 0 {
+            self.expired_search.lock().note_eviction();
+        }
         stats::add(&self.evicted, round.garbage.len() as u64);
         stats::add(&self.evicted_bytes, round.bytes);
         self.pubsub.publish_evicted(round.garbage.evicted());
@@ -500,7 +515,7 @@ impl Memory {
             }
             let max = self.max();
             if max == 0 {
-                self.resident.measure_waste(0, 0, max, || 0);
+                self.resident.set_wasted(0);
                 continue;
             }
             if is_idle {
@@ -527,44 +542,6 @@ impl Memory {
                 }
             }
         }
-    }
-
-    /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
-    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
-    fn check_resident_memory(&self, max: u64) {
-        let mut now = process::resident_bytes();
-        let used = self.used_bytes();
-        let own = if self.settings.initial.shares_process { used } else { now };
-        let resident = &self.resident;
-        if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
-            process::release_free_memory();
-            now = process::resident_bytes();
-            resident.released(now);
-        }
-        let mut lasting = None;
-        if self.slots.busy.has_temporary_memory() {
-            lasting = resident
-                .lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis());
-            if lasting.is_none() {
-                return;
-            }
-        }
-        let may_waste = !self.settings.initial.shares_process && used >= max / 4;
-        resident.measure_waste(if may_waste { now } else { 0 }, used, max, || {
-            lasting.unwrap_or_else(process::fragmentation_bytes)
-        });
-    }
-
-    /// Returns whether entries should be defragmented because evictions have left room in many pages. To be called about once a
-    /// second.
-    pub(crate) fn is_defrag_due(&self) -> bool {
-        let max = self.max();
-        let now = process::resident_bytes();
-        let knows = max > 0 && !self.settings.initial.shares_process;
-        knows
-        && self.resident.is_defrag_due(now, self.used_bytes(), max, clock::boot_millis())
-        // Resident memory includes the caches of the spill file, which defragmentation cannot free.
-        && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
     }
 }
 

@@ -7,13 +7,15 @@
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
 //! | [`persistence`] | two of its own | loads the data directory; writes the log and the snapshots |
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
+//! | [`handover`] | control | hands the slots to their replicas before a planned restart |
 //! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
-//! | [`housekeeping`] | its own | active expiry, defragmentation, measurements |
+//! | [`housekeeping`] | its own | active expiry, reports of accesses, defragmentation, measurements |
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 
 pub(crate) mod control;
 pub(crate) mod drain;
+pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod migration;
 pub(crate) mod persistence;

@@ -119,6 +119,7 @@ impl Member {
             members: vec![MemberInfo {
                 is_persistent: false,
                 is_out_of_service: false,
+                is_restarting: false,
                 domain: Default::default(),
                 node,
                 addresses,

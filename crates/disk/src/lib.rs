@@ -29,6 +29,6 @@ pub use directory::{ClusterIdentity, DataDirectory, DiskUsage, Identity};
 pub use error::DiskError;
 pub use load::{LoadProgress, LogEnd, TornTail};
 pub use log::{LogWriter, PendingSync};
-pub use record::Record;
+pub use record::{NO_TERM, Record};
 pub use snapshot::{SNAPSHOT_FILES, SnapshotWriter, slots_of_snapshot};
 pub use spill_file::{SPILL_FILE_BYTES_MIN, open_value_store};

@@ -9,6 +9,9 @@ const TERM: u64 = 3;
 const TOPOLOGY: u64 = 4;
 const CHECKPOINT: u64 = 5;
 
+/// The term in a [`Record::Term`] that removes the term of a slot and keeps its entries. No slot has an owner in this epoch.
+pub const NO_TERM: Epoch = Epoch(0);
+
 /// One record. It is applied whole or not at all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Record<'a> {

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
 use annulet_cluster::replication::{
-    NODE_TIMEOUTS_MS, PolicyError, REPLICAS_MAX, ReplicationMode, ReplicationPolicy,
+    NODE_TIMEOUTS_MS, PolicyError, REBUILD_DELAYS_MS, REPLICAS_MAX, ReplicationMode,
+    ReplicationPolicy,
 };
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::{Secret, SecretError};
@@ -56,6 +57,9 @@ annulet_net::settings! {
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
         /// How long a DataNode may be silent before it is declared dead, in milliseconds. CONFIG SET on a DataNode overrides it.
         cluster_node_timeout: u64 = ReplicationPolicy::default().node_timeout_ms, node_timeout;
+        /// How long the cluster waits for an absent DataNode before it evicts keys to replace that node's copies, in milliseconds.
+        /// CONFIG SET on a DataNode overrides it.
+        replica_rebuild_delay: u64 = ReplicationPolicy::default().rebuild_delay_ms, rebuild_delay;
         /// The number of replicas of each slot, besides its owner. CONFIG SET on a DataNode overrides it.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
@@ -167,6 +171,7 @@ impl Config {
                 replicas: self.replicas,
                 mode: self.replication.parse().unwrap_or_default(),
                 node_timeout_ms: self.cluster_node_timeout,
+                rebuild_delay_ms: self.replica_rebuild_delay,
             },
             is_on_network: !tcp::is_loopback(&self.listen).unwrap_or(false),
             ..Options::default()
@@ -197,6 +202,10 @@ fn single_address(text: &str) -> Result<String, ValueError> {
 fn node_timeout(text: &str) -> Result<u64, ValueError> {
     let (min, max) = NODE_TIMEOUTS_MS.into_inner();
     integer::<u64>(min.cast_signed()..=max.cast_signed())(text)
+}
+
+fn rebuild_delay(text: &str) -> Result<u64, ValueError> {
+    integer::<u64>(0..=REBUILD_DELAYS_MS.end().cast_signed())(text)
 }
 
 fn replication_mode(text: &str) -> Result<String, PolicyError> {

@@ -13,9 +13,9 @@ pub use self::redb::RedbStore;
 use crate::etcd::EtcdError;
 
 /// Version of the stored state, in the file and in etcd.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
-const _: () = assert!(FORMAT == 3 && annulet_cluster::message::PROTOCOL_VERSION == 20);
+const _: () = assert!(FORMAT == 4 && annulet_cluster::message::PROTOCOL_VERSION == 21);
 
 /// Why the store cannot be read or written.
 #[derive(Debug, thiserror::Error)]

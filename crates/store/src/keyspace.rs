@@ -157,6 +157,12 @@ impl<S> Keyspace<S> {
         }
     }
 
+    /// Returns whether a slot may have an expired key or hash field, although no scan may be [due](Self::due) yet. Takes no lock.
+    pub fn may_have_expired(&self, now: UnixMillis, slot: Slot) -> bool {
+        self.shared.earliest_deadlines.of(slot).load(Ordering::Relaxed) <= now.0
+            && self.may_hold(slot, true)
+    }
+
     /// Returns the first slot from `from` on that active expiry should scan. Takes no lock.
     pub fn due(&self, now: UnixMillis, from: Slot) -> Option<Slot> {
         let hints = self.next_expiry.iter().enumerate().skip(from.index());

@@ -36,8 +36,9 @@ pub use log::{
 pub use primitives::cpu_cache::prefetch_value;
 pub use primitives::{ClockShift, ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
-    ChangeKind, CollectionEditor, EffectInputs, Entries, ExportProgress, KeyChange, OwnedEntries,
-    ScanStep, SlotGuard, SpilledEntries, WatchToken, WrongType,
+    AccessSweep, ChangeKind, CollectionEditor, EffectInputs, Entries, ExpiryProgress,
+    ExportProgress, KeyChange, OwnedEntries, ScanStep, SlotGuard, SpilledEntries, WatchToken,
+    WrongType,
 };
 pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use table::DetachedEntries;

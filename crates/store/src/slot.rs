@@ -17,6 +17,7 @@
 //! - An expired entry is never returned.
 //! - The target of an export that is up to date has the same entries.
 
+mod access_report;
 mod checkout;
 mod defrag;
 mod dump;
@@ -37,10 +38,12 @@ mod spill;
 mod undo;
 mod watch;
 
+pub use access_report::AccessSweep;
 pub use checkout::OwnedEntries;
 pub use dump::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use edit::{CollectionEditor, WrongType};
 pub use entries::Entries;
+pub use expiry::ExpiryProgress;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
 pub use scan::ScanStep;

@@ -50,8 +50,9 @@ pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
             node.close().await.map_err(unsynced_error)
         } else if node.is_persistent() {
             tracing::info!(
-                "{signal}: syncing the log and stopping; the node stays a member, \"annulet drain\" removes one"
+                "{signal}: syncing the log and stopping; the cluster waits for this node to return, \"annulet drain\" removes one"
             );
+            node.hand_over().await;
             node.close().await.map_err(unsynced_error)
         } else {
             tracing::info!(

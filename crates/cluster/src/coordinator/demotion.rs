@@ -199,6 +199,7 @@ impl Coordinator {
         if let Some(other) = self.demoted().map(|member| member.node().id.clone()) {
             self.end_demotion(now_ms, &other);
         }
+        self.begin_absence(&node.id);
         let factor = 2_u64.saturating_pow(relapses.saturating_sub(1));
         let delay_ms = DELAY_FIRST_MS.saturating_mul(factor).min(DELAY_MAX_MS);
         let Some(member) = self.members.get_mut(&node.id) else { return };

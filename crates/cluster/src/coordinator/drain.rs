@@ -99,7 +99,9 @@ impl Coordinator {
             let is_empty = self.slots.owned(id) + self.slots.replicated(id) + member.restored.len()
                 == 0
                 && !self.plan.touches(id);
-            if member.info.state == MemberState::Draining && is_empty {
+            let is_leaving =
+                member.info.state == MemberState::Draining || member.info.is_restarting;
+            if is_leaving && is_empty {
                 emptied.push((id.clone(), *member.empty_at_version.get_or_insert(version)));
             }
         }
@@ -125,7 +127,7 @@ impl Coordinator {
             return;
         }
         let node = member.node().clone();
-        if member.stay {
+        if member.stay && !member.info.is_restarting {
             member.info.state = MemberState::Drained;
             let info = member.info.clone();
             self.put_member(&info, true);
@@ -135,7 +137,10 @@ impl Coordinator {
             self.members.remove(id);
             self.links.remove(&link);
             self.remove_member(&DepartedNode::drained(&info));
-            self.log_info(format!("{node}: drained; it has left the cluster"));
+            self.log_info(match info.is_restarting {
+                true => format!("{node}: has handed over its slots, and stops"),
+                false => format!("{node}: drained; it has left the cluster"),
+            });
         }
         self.send(link, ToNode::Drained);
     }

@@ -6,6 +6,7 @@ use std::fmt;
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotMap, SlotSet};
 use serde::{Deserialize, Serialize};
 
+use super::Absence;
 use crate::message::{AttemptId, ClusterId, MemberInfo, SlotsConfig};
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
@@ -89,7 +90,7 @@ pub struct StoredMember {
 pub struct DepartedNode {
     /// The node's id and incarnation.
     pub node: NodeRef,
-    /// Whether the node was declared dead; else it left after a drain.
+    /// Whether the node was declared dead; else it left after a drain or a handover.
     pub dead: bool,
     /// Whether the node had a data directory.
     #[serde(default)]
@@ -186,6 +187,8 @@ pub enum Decision {
     Timelines(TimelineHistory),
     /// All settings of the whole cluster.
     Settings(Settings),
+    /// The places of all absent nodes.
+    Absences(BTreeMap<NodeId, Absence>),
 }
 
 /// The error for a decision that does not fit the stored state: another process has written to the store.
@@ -242,6 +245,8 @@ pub struct DurableState {
     pub slots: SlotMap<SlotRecord>,
     /// The settings of the whole cluster.
     pub settings: Settings,
+    /// The places of the nodes that have failed or stopped recently.
+    pub absences: BTreeMap<NodeId, Absence>,
 }
 
 impl Default for DurableState {
@@ -262,6 +267,7 @@ impl Default for DurableState {
             departed: VecDeque::new(),
             slots: SlotMap::filled(SlotRecord::default()),
             settings: Settings::default(),
+            absences: BTreeMap::new(),
         }
     }
 }
@@ -285,6 +291,7 @@ impl DurableState {
             departed,
             slots,
             settings,
+            absences,
         } = self;
         let mut decisions = vec![
             Decision::Identity { cluster_id: cluster_id.clone(), hash_seed: *hash_seed },
@@ -297,6 +304,7 @@ impl DurableState {
             Decision::Timelines(timelines.clone()),
             Decision::Ring(ring.clone()),
             Decision::Settings(settings.clone()),
+            Decision::Absences(absences.clone()),
         ];
         decisions.extend(members.values().cloned().map(Decision::MemberPut));
         decisions.extend(departed.iter().cloned().map(Decision::Departed));
@@ -349,6 +357,7 @@ impl DurableState {
             Decision::Established(is_established) => self.is_established = *is_established,
             Decision::Timelines(timelines) => self.timelines.clone_from(timelines),
             Decision::Settings(settings) => self.settings.clone_from(settings),
+            Decision::Absences(absences) => self.absences.clone_from(absences),
         }
         Ok(())
     }

@@ -5,7 +5,7 @@
 //! replica that are cut off together go on acknowledging writes. So such slots wait until a copy returns, every holder has restarted
 //! empty, or an administrator gives the holders up (R8).
 
-use annulet_ring::{NodeId, NodeRef, SLOT_COUNT, SlotSet, without_crashed};
+use annulet_ring::{NodeId, NodeRef, Ring, SLOT_COUNT, SlotSet, without_crashed};
 
 use super::{
     AdminError, AdminReply, Coordinator, DepartedNode, Effect, Member, RequestId, SlotRecord,
@@ -26,6 +26,9 @@ impl Coordinator {
         let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
         let is_silent = member.health_check.as_ref().is_some_and(|check| !check.has_proof());
         let may_return = member.info.is_persistent || self.replication().replicas > 0;
+        if member.failure_checked_ms.is_none() {
+            self.begin_absence(id);
+        }
         let has_changed = self.fail_over(&node, suspected_ms, |_| true);
         let awaited = self.slots.slots_where(|record| {
             (may_return || !record.replicas.is_empty()) && record.holders().any(|it| *it == node)
@@ -153,6 +156,10 @@ impl Coordinator {
     pub(super) fn forget_requested(&mut self, request: RequestId, id: &NodeId) {
         let answer = if self.forget_survivor(id) {
             Ok(0)
+        } else if !self.members.contains_key(id) && self.end_absence(id) {
+            self.log_info(format!("{id}: forgotten by an administrator"));
+            self.replan();
+            Ok(0)
         } else if !self.members.contains_key(id) {
             Err(AdminError::UnknownNode(id.clone()))
         } else if let Some(slots) = self.forget_during_rebuild(id) {
@@ -176,11 +183,12 @@ impl Coordinator {
 
     /// Gives a member up for an administrator. Returns the number of slots of which it had the last in-sync copy.
     pub(super) fn forget(&mut self, id: &NodeId) -> usize {
+        self.end_absence(id);
         self.declare_dead(id, "forgotten by an administrator", true)
     }
 
     /// Declares a member dead. The slots of which it had the last in-sync copy are reassigned at once: to a stale copy if there is one
-    /// and `accepts_stale`, else empty. Its migrations are void, and a rebalance is planned. Returns the number of those slots.
+    /// and `accepts_stale`, else empty. Its migrations are void, and a new plan is made. Returns the number of those slots.
     fn declare_dead(&mut self, id: &NodeId, reason: &str, accepts_stale: bool) -> usize {
         let Some(member) = self.members.remove(id) else { return 0 };
         let node = member.node().clone();
@@ -203,10 +211,12 @@ impl Coordinator {
             ),
         };
         self.record_death(text, &member, &lost);
-        if !accepts_stale {
-            self.await_restart(&member);
-        }
-        self.set_ring(without_crashed(&self.ring, id));
+        let successors = without_crashed(&self.ring, id);
+        self.set_ring(Ring::of_owners(|slot| {
+            let promoted = self.slots.get(slot).holders().map(|it| &it.id).find(|it| *it != id);
+            let promoted = promoted.filter(|_| self.ring.owner(slot) == Some(id));
+            promoted.or_else(|| successors.owner(slot)).cloned()
+        }));
         self.assign(&lost);
         self.replan();
         last_copies

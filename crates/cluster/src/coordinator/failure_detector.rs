@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use annulet_ring::{NodeId, NodeRef};
 
 use super::{
-    Coordinator, Effect, GRACE_MS, HealthCheck, LinkId, PROCESS_STALL_MS, ProbeId, ProbeOutcome,
-    RECHECK_MS, SILENCE_MS,
+    Coordinator, Effect, GRACE_MS, HealthCheck, LinkId, Member, PROCESS_STALL_MS, ProbeId,
+    ProbeOutcome, RECHECK_MS, SILENCE_MS,
 };
 use crate::message::Load;
 
@@ -45,7 +45,9 @@ impl Coordinator {
         if let Some(member) = self.members.get_mut(&node.id) {
             member.acknowledged = version;
             member.synced_position = member.synced_position.max(load.synced_position);
-            let was_spill_unwritable = member.is_spill_unwritable();
+            let disk_faults =
+                |it: &Member| (it.is_spill_unwritable(), it.load.disk_error.is_some());
+            let disk_faults_before = disk_faults(member);
             member.load = load;
             member.health_check = None;
             member.absence_noted = false;
@@ -53,7 +55,7 @@ impl Coordinator {
             if member.failure_checked_ms.take().is_some() {
                 self.log_info(format!("{node}: is back"));
                 self.replan();
-            } else if member.is_spill_unwritable() != was_spill_unwritable {
+            } else if disk_faults(member) != disk_faults_before {
                 self.replan();
             }
         }

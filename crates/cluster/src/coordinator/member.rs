@@ -53,6 +53,10 @@ pub(super) struct Member {
     pub(super) pending_reports: usize,
     /// The slots in which its copy from disk was kept as a replica. The owner may not have attached it yet.
     pub(super) restored_replicas: SlotSet,
+    /// Whether the node was left with copies from disk that wait for a partial sync.
+    pub(super) has_kept_copies: bool,
+    /// When the node reported that it has closed its clients for a restart.
+    pub(super) clients_closed_ms: Option<u64>,
 }
 
 impl Member {
@@ -82,6 +86,8 @@ impl Member {
             restored_ms: 0,
             pending_reports: 0,
             restored_replicas: SlotSet::new(),
+            has_kept_copies: false,
+            clients_closed_ms: None,
         }
     }
 
@@ -97,6 +103,7 @@ impl Member {
     /// Returns whether the node is a poor target for the slots of a drain: its disk does not work, or it cannot serve.
     pub(super) fn is_impaired(&self) -> bool {
         self.is_spill_unwritable()
+            || self.load.disk_error.is_some()
             || self.health.problem().is_some_and(|it| it != HealthProblem::Stalling)
     }
 
@@ -104,7 +111,9 @@ impl Member {
     pub(super) fn has_share(&self) -> bool {
         match self.info.state {
             MemberState::Joining | MemberState::Active => {
-                self.failure_checked_ms.is_none() && self.demotion.is_none()
+                self.failure_checked_ms.is_none()
+                    && self.demotion.is_none()
+                    && !self.info.is_restarting
             }
             MemberState::Draining | MemberState::Drained => false,
         }

@@ -11,6 +11,7 @@ use super::{
     BATCH_BYTES, BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET,
     BUSY_COMMANDS_PER_SECOND, Coordinator, DRAIN_BACKOFF_MAX_MS, LinkId, MIGRATION_BACKOFF_MAX_MS,
     MIGRATION_OVERDUE_MS, Member, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX,
+    SLOTS_PER_HANDOVER_BATCH_MAX,
 };
 use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
@@ -37,9 +38,6 @@ enum CommitError {
 impl Coordinator {
     /// Starts as many batches as the limits of sources and targets allow.
     pub(super) fn start_migrations(&mut self, now_ms: u64) {
-        if self.is_awaiting_restart(now_ms) {
-            return;
-        }
         while let Some(pair) = self.next_pair(now_ms) {
             self.start_batch(now_ms, pair);
         }
@@ -95,7 +93,10 @@ impl Coordinator {
 
     fn start_batch(&mut self, now_ms: u64, pair: (NodeId, NodeId)) {
         let Some(source) = self.members.get(&pair.0) else { return };
-        let slots_max = slots_per_batch(&source.load, self.slots.owned(&pair.0));
+        let slots_max = match source.info.is_restarting {
+            true => SLOTS_PER_HANDOVER_BATCH_MAX,
+            false => slots_per_batch(&source.load, self.slots.owned(&pair.0)),
+        };
         let mut slots = self.plan.take_waiting(&pair, slots_max);
         // A batch is of one kind: that of its first slot.
         let kind_of = |slot| self.next_migration(slot).map(|next| next.kind);
@@ -127,6 +128,7 @@ impl Coordinator {
         let is_urgent = kind == MigrationKind::Move
             && target.is_spill_unwritable()
             && slots.iter().any(|slot| self.are_all_holders_stopping(slot));
+        let may_evict = kind != MigrationKind::FullSync || self.may_evict_for_replica(&pair.1);
         self.plan.attempts += 1;
         let attempt =
             AttemptId { generation: self.identity.generation, number: self.plan.attempts };
@@ -139,6 +141,7 @@ impl Coordinator {
             slots: slots.clone(),
             overcommit_bytes,
             is_urgent,
+            may_evict,
         };
         let batch = MigrationBatch {
             kind,
@@ -176,6 +179,10 @@ impl Coordinator {
             return self.query(link, sender, attempt, slots);
         }
         let Some(batch) = self.plan.under_way.remove(&attempt) else { return };
+        if let Some(member) = self.members.get_mut(&target.id) {
+            // The import has replaced these copies from disk.
+            batch.slots.iter().for_each(|slot| _ = member.restored.remove(&slot));
+        }
         for slot in batch.slots.iter() {
             let mut record = self.slots.get(slot).clone();
             if batch.kind == MigrationKind::FullSync {

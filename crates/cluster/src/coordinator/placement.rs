@@ -38,10 +38,13 @@ pub(super) struct Placement {
 }
 
 impl Coordinator {
-    /// Returns the ring for the members, with these weights instead of their own.
-    pub(super) fn place(&self, weights: &BTreeMap<NodeId, u32>) -> (Ring, Placement) {
-        let places = self.projected_ring();
-        let ring = self.preferred_ring(&places, weights);
+    /// Returns the ring for the members. `rebalance` has the new weights if an administrator asks for a rebalance, which does not
+    /// wait for absent nodes.
+    pub(super) fn place(&self, rebalance: Option<&BTreeMap<NodeId, u32>>) -> (Ring, Placement) {
+        let places = self.with_handovers(self.projected_ring());
+        let balanced = self.preferred_ring(&places, rebalance.unwrap_or(&BTreeMap::new()));
+        let kept = rebalance.is_none().then(|| self.ring_during_absences(&balanced)).flatten();
+        let ring = self.with_handovers(kept.unwrap_or(balanced));
         let ring_members = self.members.iter().filter(|(_, member)| member.has_share());
         let ids: Vec<&NodeId> = ring_members.map(|(id, _)| id).collect();
         let items = self.sized_slots(&ids, &places, &ring, SlotSize::total_bytes);
@@ -69,7 +72,7 @@ impl Coordinator {
         placement.vacating = packing.vacating().map(|bin| ids[bin].clone()).collect();
         placement.redirected = redirected.len();
         let owner = |slot| redirected.get(&slot).copied().or_else(|| ring.owner(slot)).cloned();
-        (Ring::of_owners(owner), placement)
+        (self.with_handovers(Ring::of_owners(owner)), placement)
     }
 
     /// Returns the ring by the weights, except that the slots of draining and demoted members go only to [`Self::drain_targets`].

@@ -56,6 +56,10 @@ pub(super) struct MigrationPlan {
     pub(super) placement: Placement,
     /// Whether some slots have surplus replicas that could not be removed yet.
     pub(super) is_trimming_deferred: bool,
+    /// Whether new replicas wait for the return of a node, and so take only free memory.
+    pub(super) is_rebuild_delayed: bool,
+    /// The slots that get no new replica, because the node with their missing copy is restarting.
+    pub(super) awaiting_restart: SlotSet,
     /// Number of attempts of this generation.
     pub(super) attempts: u64,
     /// Number of slots moved since the plan was last empty.
@@ -326,7 +330,7 @@ impl Coordinator {
             return;
         }
         self.cancel_drains_without_target();
-        let (ring, placement) = self.place(&BTreeMap::new());
+        let (ring, placement) = self.place(None);
         if placement.redirected > 0 && ring != self.ring {
             self.log_info(format!(
                 "{} slots are not placed by the weights: the nodes for them lack memory",
@@ -336,6 +340,7 @@ impl Coordinator {
         self.plan.placement = placement;
         self.set_ring(ring);
         self.place_replicas();
+        self.plan_rebuild();
         self.assign(&self.slots.slots_where(|record| record.holders().next().is_none()));
         self.trim_replicas();
         self.plan_migrations();

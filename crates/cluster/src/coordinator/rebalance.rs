@@ -73,12 +73,13 @@ impl Coordinator {
                 return Err(AdminError::InvalidWeight(*weight));
             }
         }
-        let (ring, _) = self.place(weights);
+        let (ring, _) = self.place(Some(weights));
         let rebalance = self.changes(&ring, weights);
         if !dry_run {
             for (id, &weight) in weights {
                 self.set_weight(id, weight);
             }
+            self.set_ring(ring);
             self.plan.reset_backoffs();
             self.replan();
         }

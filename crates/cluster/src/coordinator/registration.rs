@@ -166,7 +166,7 @@ impl Coordinator {
     fn admit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let info = member_info(registration);
         self.put_member(&info, false);
-        self.restart_deadline_ms = 0;
+        self.inherit_absence(&info.node.id);
         self.log_info(format!("{}: joins at {}", info.node, info.addresses.client));
         let member = Member::new(StoredMember { info, stay: false, synced_position: 0 }, now_ms);
         self.members.insert(registration.node.id.clone(), member);
@@ -181,8 +181,14 @@ impl Coordinator {
         let node = &registration.node;
         let Some(member) = self.members.get_mut(&node.id) else { return };
         // The weight may have changed since the process started.
-        let MemberInfo { state, weight, is_out_of_service, .. } = member.info;
-        let fresh = MemberInfo { state, weight, is_out_of_service, ..member_info(registration) };
+        let MemberInfo { state, weight, is_out_of_service, is_restarting, .. } = member.info;
+        let fresh = MemberInfo {
+            state,
+            weight,
+            is_out_of_service,
+            is_restarting,
+            ..member_info(registration)
+        };
         if member.info != fresh {
             member.info = fresh.clone();
             let stay = member.stay;
@@ -324,6 +330,7 @@ impl Coordinator {
     /// Replaces a dead process by the new one (R9). The new one inherits the copies on its disk, and replicas take over the old
     /// one's slots. The new process gets the slots without a copy, empty, under higher epochs.
     fn replace(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
+        self.begin_absence(&registration.node.id);
         let Some(member) = self.members.remove(&registration.node.id) else { return };
         let old = member.node().clone();
         if let Some(old_link) = member.link {
@@ -367,6 +374,7 @@ pub(super) fn member_info(registration: &Registration) -> MemberInfo {
         pid: registration.pid,
         is_persistent: registration.disk.is_some(),
         is_out_of_service: false,
+        is_restarting: false,
     }
 }
 

@@ -58,13 +58,17 @@ impl Coordinator {
         };
         let sharing = self.members.values().filter(|member| member.has_share());
         let candidates: Vec<ReplicaCandidate> = sharing.map(candidate).collect();
+        let returned: Vec<_> = self.returned_nodes().collect();
         let holders = |slot| {
             let arriving = self.plan.under_way.values().filter(move |it| it.slots.contains(slot));
-            self.slots.get(slot).holders().chain(arriving.map(|it| &it.target)).map(|node| &node.id)
+            let present = self.slots.get(slot).holders().chain(arriving.map(|it| &it.target));
+            let former = returned.iter().filter(move |(_, it)| it.held.contains(slot));
+            former.map(|(id, _)| *id).chain(present.map(|node| &node.id))
         };
         let replicas = self.replication().replicas;
-        self.replica_targets =
+        let targets =
             (replicas > 0).then(|| place_replicas(&self.ring, &candidates, replicas, holders));
+        self.replica_targets = targets;
     }
 
     /// Returns the nodes that should hold the replicas of a slot.
@@ -79,7 +83,10 @@ impl Coordinator {
         let owner = self.ring.owner(slot)?;
         let is_replica = |id: &NodeId| record.replicas.iter().any(|replica| replica.id == *id);
         let (kind, target) = if source == owner {
-            let mut targets = self.target_replicas(slot).iter();
+            let is_awaited = self.plan.awaiting_restart.contains(slot);
+            // A node that has returned does not wait for one that is still away.
+            let may_start = |id: &&NodeId| !is_awaited || self.absences.contains_key(*id);
+            let mut targets = self.target_replicas(slot).iter().filter(may_start);
             (MigrationKind::FullSync, targets.find(|id| !is_replica(id) && *id != source)?)
         } else if is_replica(owner) {
             (MigrationKind::Switchover, owner)
@@ -100,7 +107,8 @@ impl Coordinator {
             let mut record = self.slots.get(slot).clone();
             let owner = record.owner.as_ref().and_then(|it| self.members.get(&it.id));
             // Without an owner that answers, the replicas may be the only copies that are left.
-            if moving.contains(slot) || !owner.is_some_and(Member::can_migrate) {
+            let is_owner_up = owner.is_some_and(|it| it.can_migrate() && !it.info.is_restarting);
+            if moving.contains(slot) || !is_owner_up {
                 self.plan.is_trimming_deferred = true;
                 continue;
             }
@@ -126,6 +134,8 @@ impl Coordinator {
         while record.replicas.len() > targets.len() {
             let is_target = |id| targets.contains(id) || next_owner == Some(id);
             let surplus = record.replicas.iter().enumerate().filter(|(_, it)| !is_target(&it.id));
+            // The copy of a restarting node has to follow the slot until the node stops.
+            let surplus = surplus.filter(|(_, it)| !self.is_restarting(it));
             match surplus.min_by_key(|(_, it)| member(it).is_some_and(Member::has_share)) {
                 Some((index, _)) => _ = record.replicas.remove(index),
                 None => return,
@@ -164,11 +174,13 @@ impl Coordinator {
                     DRAIN_BACKOFF_MAX_MS,
                     reason.clone(),
                 );
-                self.remove_replica(slot, replica);
                 removed.insert(slot);
             }
         }
         if !removed.is_empty() {
+            self.begin_absence(&replica.id);
+            self.plan_rebuild();
+            removed.iter().for_each(|slot| self.remove_replica(slot, replica));
             let count = removed.len();
             self.log_warning(format!("{replica}: out of sync for {count} slots: {reason}"));
             self.abort_where(|batch| batch.slots.intersects(&removed));

@@ -1,7 +1,8 @@
 //! Copies that members have loaded from disk (R19). A disk never makes an owner: the NameNode promotes a copy, as in a failover.
 //!
 //! A new process with the data directory of a member takes that member's place among the in-sync replicas. Then, for each slot:
-//! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded.
+//! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded. After a planned restart
+//!   they stay until their migrations, which send only the missed changes.
 //! - Else it waits for all in-sync copies, and the one with the highest version is promoted. Equal ones stay replicas. No timeout ends
 //!   that wait, only `annulet forget`: a copy cannot tell whether it has lost the end of its log, or was put back from a backup.
 //! - An owner may attach an in-sync copy from disk at any time, and write to it. So when a member is gone, the others are asked which of
@@ -15,15 +16,13 @@ use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
 use super::node_reports::reported_slots;
 use super::{Coordinator, Decision, Member, SlotRecord, StoredMember};
-use crate::message::{CopyVersion, Load, MemberState, Registration, ToNode};
+use crate::message::{CopyVersion, Registration, ToNode};
 
 /// How often undecided copies are looked at, in milliseconds.
 const RECHECK_MS: u64 = 50;
 
 /// How often the synced positions of the members are stored, in milliseconds.
 const STORE_POSITIONS_MS: u64 = 1_000;
-/// How long migrations wait for a dead member with a data directory whose keys do not fit into the other members, in milliseconds.
-pub(super) const RESTART_WAIT_MS: u64 = 60_000;
 
 /// The numbers of slots that lose writes when a node is forgotten.
 #[derive(Default)]
@@ -135,6 +134,7 @@ impl Coordinator {
             self.departed.iter().filter(|it| it.dead && !self.members.contains_key(&it.node.id));
         self.replication().replicas > 0
             && (self.members.values().any(|it| it.info.is_persistent)
+                || self.absences.values().any(|it| it.absence.is_restart)
                 || dead.any(|it| it.is_persistent))
     }
 
@@ -175,32 +175,6 @@ impl Coordinator {
         members
             .filter_map(move |it| Some((*it.restored.get(&slot)?, it.node())))
             .filter(move |(it, _)| it.term >= began)
-    }
-
-    /// Pauses migrations if a dead member may restart from its disk, and new replicas of its slots would fill the other members.
-    pub(super) fn await_restart(&mut self, dead: &Member) {
-        let free_bytes = self.members.values().try_fold(0_u64, |sum, member| {
-            let Load { memory_bytes, memory_bytes_max, .. } = member.load;
-            let on_disk = member.load.spill.as_ref().map_or(0, |spill| spill.free_bytes);
-            let free = memory_bytes_max.saturating_sub(memory_bytes).saturating_add(on_disk);
-            (memory_bytes_max > 0).then(|| sum.saturating_add(free))
-        });
-        let spilled_bytes = dead.load.spill.as_ref().map_or(0, |spill| spill.value_bytes);
-        let dead_bytes = dead.load.memory_bytes.saturating_add(spilled_bytes);
-        if dead.info.is_persistent && free_bytes.is_some_and(|free| free < dead_bytes) {
-            self.restart_deadline_ms = self.last_tick_ms + RESTART_WAIT_MS;
-            self.log_info(format!(
-                "{}: its keys do not fit into the other members, so new replicas wait up to {} s for its restart",
-                dead.node(),
-                RESTART_WAIT_MS / 1000
-            ));
-        }
-    }
-
-    /// Returns whether migrations [wait for a restart](Self::await_restart). A drain does not.
-    pub(super) fn is_awaiting_restart(&self, now_ms: u64) -> bool {
-        now_ms < self.restart_deadline_ms
-            && self.members.values().all(|it| it.info.state != MemberState::Draining)
     }
 
     /// Makes a new process an in-sync replica in place of `old`, in the slots that it has on that one's disk. Returns their number.
@@ -303,7 +277,11 @@ impl Coordinator {
                     self.remove_replica(slot, &node);
                     changed.insert(slot);
                 }
-                discarded.entry(node.id).or_default().insert(slot);
+                if !self.expects_partial_sync(&node.id, slot) {
+                    discarded.entry(node.id).or_default().insert(slot);
+                } else if let Some(member) = self.members.get_mut(&node.id) {
+                    member.has_kept_copies = true;
+                }
             }
         }
         for (id, slots) in discarded {

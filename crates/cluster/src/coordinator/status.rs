@@ -342,6 +342,9 @@ impl Coordinator {
             {
                 reasons.push(format!("{id} is loading"));
             }
+            if member.info.is_restarting {
+                reasons.push(format!("{id} is restarting"));
+            }
             match member.info.state {
                 MemberState::Joining => reasons.push(format!("{id} is joining")),
                 MemberState::Draining => {
@@ -356,9 +359,7 @@ impl Coordinator {
         }
         reasons.extend(self.health_unsettled_reasons());
         reasons.extend(self.replication_unsettled_reasons());
-        if self.is_awaiting_restart(self.last_tick_ms) {
-            reasons.push("new replicas wait for a stopped node to restart".to_owned());
-        }
+        reasons.extend(self.absence_unsettled_reasons());
         for id in self.takeovers.keys() {
             reasons.push(format!("a new process claims the id {id}"));
         }

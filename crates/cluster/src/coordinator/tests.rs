@@ -3,6 +3,7 @@
 //! After every step the world checks the invariants: decisions fit the store, nothing is published before it is
 //! durable, the view of a node never has a gap, and no epoch falls.
 
+mod absence;
 mod bootstrap;
 mod concurrent_resizes;
 mod drain;

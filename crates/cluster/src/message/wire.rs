@@ -91,6 +91,8 @@ struct MigrateBody {
     overcommit_bytes: u64,
     #[serde(default)]
     is_urgent: bool,
+    #[serde(default)]
+    may_evict: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -211,9 +213,25 @@ impl ToNode {
                 ("REFUSED", json(&RefusedBody { refusal, reason }))
             }
             Self::Config(config) => ("CONFIG", json(&config)),
-            Self::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent } => (
+            Self::Migrate {
+                attempt,
+                kind,
+                target,
+                slots,
+                overcommit_bytes,
+                is_urgent,
+                may_evict,
+            } => (
                 "MOVE",
-                json(&MigrateBody { attempt, kind, target, slots, overcommit_bytes, is_urgent }),
+                json(&MigrateBody {
+                    attempt,
+                    kind,
+                    target,
+                    slots,
+                    overcommit_bytes,
+                    is_urgent,
+                    may_evict,
+                }),
             ),
             Self::Grant { sequence, problem, suspects } => {
                 ("GRANT", json(&GrantBody { sequence, problem, suspects }))
@@ -247,9 +265,24 @@ impl ToNode {
             }
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => {
-                let MigrateBody { attempt, kind, target, slots, overcommit_bytes, is_urgent } =
-                    parse(verb, body)?;
-                Self::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent }
+                let MigrateBody {
+                    attempt,
+                    kind,
+                    target,
+                    slots,
+                    overcommit_bytes,
+                    is_urgent,
+                    may_evict,
+                } = parse(verb, body)?;
+                Self::Migrate {
+                    attempt,
+                    kind,
+                    target,
+                    slots,
+                    overcommit_bytes,
+                    is_urgent,
+                    may_evict,
+                }
             }
             b"GRANT" => {
                 let GrantBody { sequence, problem, suspects } = parse(verb, body)?;

@@ -105,6 +105,7 @@ impl ModelCluster {
             let info = MemberInfo {
                 is_persistent: false,
                 is_out_of_service: false,
+                is_restarting: false,
                 node: node(n),
                 addresses: addresses(&node(n)),
                 state: MemberState::Active,

@@ -310,6 +310,12 @@ impl<'a> Context<'a> {
         self.locked[index].frequency(self.now, self.db, key)
     }
 
+    /// Gives a key that the command has written the idle time or, under an LFU policy, the frequency that it had on another server.
+    pub fn restore_access(&mut self, key: &[u8], idle_seconds: Option<u64>, frequency: Option<u8>) {
+        let index = self.index(key);
+        self.locked[index].restore_access(self.now, (self.db, key), idle_seconds, frequency);
+    }
+
     /// Returns the memory that the key and its value take, in bytes, if the key exists.
     pub fn memory_bytes(&mut self, key: &[u8]) -> Option<u64> {
         self.peek(key).map(EntryRef::memory_bytes)

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::task::{Context, Poll};
 
-use annulet_disk::{LogWriter, Record};
+use annulet_disk::{LogWriter, NO_TERM, Record};
 use annulet_net::clock;
 use annulet_resp::Error;
 use annulet_ring::SLOT_COUNT;
@@ -144,20 +144,28 @@ impl LogQueue {
 impl LogQueue {
     /// Queues a record for the log file. If the record belongs to a slot, the caller must hold that slot's lock.
     pub(crate) fn append(&self, record: Record<'_>) {
-        self.push(record, None);
+        let position = self.push(record, None, false);
+        if let Some(slot) = record.slot() {
+            self.positions.hold_slot(slot.index(), position);
+        }
     }
 
     /// Queues one command's changes to a slot for the log file, unless there are none. The caller must hold the slot's lock.
     pub(crate) fn append_changes(&self, record: ChangeRecord<'_>) {
         let ChangeRecord { slot, sequence, effects, offloaded, .. } = record;
-        if !effects.is_empty() {
-            self.push(Record::Changes { slot, sequence, effects }, offloaded);
+        if effects.is_empty() {
+            return;
+        }
+        let is_write = !record.is_access_report();
+        let position = self.push(Record::Changes { slot, sequence, effects }, offloaded, is_write);
+        if is_write {
+            self.positions.hold_slot(slot.index(), position);
         }
     }
 
     /// Appends a record to the queue. If `shared` is given, it holds the record's body, which is then queued by reference instead of
-    /// copied.
-    fn push(&self, record: Record<'_>, shared: Option<&Arc<Vec<u8>>>) {
+    /// copied. Returns the position after the record.
+    fn push(&self, record: Record<'_>, shared: Option<&Arc<Vec<u8>>>, is_write: bool) -> u64 {
         let mut pending = self.pending.lock();
         let start = pending.bytes.len();
         let body = record.encode_header(&mut pending.bytes);
@@ -169,18 +177,16 @@ impl LogQueue {
             }
             None => pending.bytes.extend_from_slice(body),
         }
-        pending.changes += u64::from(matches!(record, Record::Changes { .. }));
+        pending.changes += u64::from(is_write);
         // The position rises under the lock, so the order of positions is the order of the records in the file.
         let position = self.positions.append(length as u64);
         let is_due = shared.is_some()
             || start < PENDING_BYTES_MAX && pending.bytes.len() >= PENDING_BYTES_MAX;
         drop(pending);
-        if let Some(slot) = record.slot() {
-            self.positions.hold_slot(slot.index(), position);
-        }
         if is_due {
             self.wake.notify_one();
         }
+        position
     }
 
     /// Starts writing the log up to `position`, for a task whose reply waits for that. Returns ready when the records are written, the
@@ -271,6 +277,12 @@ impl LogQueue {
     pub(crate) fn begin_term(&self, slot: Slot, term: Epoch, sequence: u64) {
         self.set_term(slot, Some(term));
         self.append(Record::Term { slot, term, sequence });
+    }
+
+    /// Logs that the entries of a locked slot are no complete copy any more, because an import continues them.
+    pub(crate) fn end_term(&self, slot: Slot) {
+        self.set_term(slot, None);
+        self.append(Record::Term { slot, term: NO_TERM, sequence: 0 });
     }
 
     /// Logs that this node has dropped its copy of a locked slot.

@@ -96,8 +96,8 @@ impl Persistence {
     pub(crate) fn log_topology(&self, topology: &Topology, view: &View) {
         self.log.append(Record::Topology(topology.encode().as_bytes()));
         self.topology_position.store(self.log.position(), SeqCst);
-        // The end of a drain waits for this sync.
-        if view.members().iter().any(|it| it.state == MemberState::Draining) {
+        // The end of a drain or a handover waits for this sync.
+        if view.members().iter().any(|it| it.state == MemberState::Draining || it.is_restarting) {
             self.log.request_sync();
         }
     }

@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::gate::{self, Ticket};
+use annulet_cluster::message::CopyVersion;
 use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy, SlotVersion};
 use annulet_cluster::view::View;
 use annulet_net::clock;
@@ -66,8 +67,9 @@ pub(crate) struct Replication {
     slots: OnceLock<Box<[SlotCell]>>,
     /// The number of slots that this node has copied to a new replica.
     pub(crate) full_syncs: AtomicU64,
-    /// The number of times that a replication stream was resumed after a broken connection.
-    pub(crate) resumed_streams: AtomicU64,
+    /// The number of replication streams that were resumed after a broken connection, and of slots that were sent only as their missed
+    /// changes.
+    pub(crate) partial_syncs: AtomicU64,
 }
 
 /// The replication state of one slot, aligned to a cache line to avoid false sharing between slots.
@@ -116,7 +118,7 @@ impl Replication {
             streams_opened: Mutex::new(0),
             slots: OnceLock::new(),
             full_syncs: AtomicU64::new(0),
-            resumed_streams: AtomicU64::new(0),
+            partial_syncs: AtomicU64::new(0),
         }
     }
 
@@ -386,9 +388,17 @@ impl Replication {
         ticket
     }
 
+    /// Returns a ticket like [`Self::slot_ticket`] for all slots. It leaves out access reports, which a replica may well miss.
+    pub(crate) fn ticket_for_writes(&self) -> Ticket {
+        let mut ticket = Ticket::default();
+        let states = Slot::all().filter_map(|slot| self.slot_if_used(slot));
+        states.for_each(|state| state.add_to(&mut ticket));
+        ticket
+    }
+
     /// Returns a ticket, a condition that can be waited for: the replicas of all slots have acknowledged every record so far. This
     /// works in both sync and async mode.
-    pub(crate) fn ticket_for_all(&self) -> Ticket {
+    fn ticket_for_all(&self) -> Ticket {
         let _no_new_stream = self.streams_opened.lock();
         let mut ticket = Ticket::default();
         let streams = self.streams.load();
@@ -453,6 +463,12 @@ impl Replication {
             .any(|it| it.replica == *replica && it.slots.lock().contains(slot))
     }
 
+    /// Returns the version that the replicas of a locked slot have after its latest record; `None` if the slot has no replica.
+    pub(crate) fn replicated_version(&self, slot: Slot) -> Option<CopyVersion> {
+        let state = self.slot_if_used(slot).filter(|it| !it.streams.is_empty())?;
+        Some(CopyVersion { term: state.term, sequence: state.sequence })
+    }
+
     /// Returns the topology version at which a slot of this node last got a new replica; 0 if it has none.
     pub(crate) fn attached_at(&self, slot: Slot) -> u64 {
         let state = self.slot_if_used(slot);
@@ -487,14 +503,19 @@ impl SlotReplication {
             "the records of slot {} are out of order",
             record.slot
         );
-        self.append(|out| {
+        let encode = |out: &mut UnsentRecords| {
             Record::encode_changes_header(&record, term, base, &mut out.bytes);
             match record.offloaded {
                 Some(effects) => out.extend_shared(effects),
                 None => out.bytes.extend_from_slice(record.effects),
             }
             record.annotation.iter().for_each(|part| out.bytes.extend_from_slice(part));
-        });
+        };
+        match record.is_access_report() {
+            // The slot's offsets stay, so that no reply waits for this record.
+            true => self.streams().for_each(|stream| _ = stream.append(encode)),
+            false => self.append(encode),
+        }
     }
 
     /// Adds the slot's latest record to `ticket`, so that the reply waits for each replica that has not acknowledged that record yet.

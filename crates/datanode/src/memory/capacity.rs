@@ -55,6 +55,12 @@ impl<'a> ImportCapacity<'a> {
         }
     }
 
+    /// Returns the capacity for an import that must fit into the free memory. All keys count as unevictable.
+    pub(crate) fn without_eviction(self) -> Self {
+        let limit_bytes = self.limit_bytes.saturating_sub(self.memory.resident.wasted());
+        Self { limit_bytes, sharded: None, unsharded: None, ..self }
+    }
+
     /// Returns whether the process is about to run out of memory.
     pub(crate) fn is_system_exhausted(memory: &Memory) -> bool {
         // The allocator counts everything, but its figure may be a second old.

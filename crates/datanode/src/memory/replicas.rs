@@ -123,6 +123,17 @@ impl SharedEviction {
                     .or_insert_with(|| Evictor::new(kind, random::u64()));
                 let slots = stream.slots.lock().clone();
                 let until_ms = clock::boot_millis() + TIME_SLICE_MS;
+                while bytes > 0
+                    && clock::boot_millis() < until_ms
+                    && let Some(freed) = memory.reclaim_expired()
+                {
+                    bytes = bytes.saturating_sub(freed);
+                }
+                if bytes == 0 || clock::boot_millis() >= until_ms {
+                    // Expired keys have made room, or may still. Writes wait for that under any policy.
+                    stream.memory.set_can_evict(kind, true);
+                    continue;
+                }
                 // Keys of a slot that is busy or frozen can be evicted later.
                 let has_skipped = Cell::new(false);
                 let lock = |slot: Slot| {

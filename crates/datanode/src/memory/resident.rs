@@ -7,6 +7,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_net::{clock, process};
+use parking_lot::Mutex;
+
+use super::Memory;
+
 /// Free pages go back when the resident memory exceeds the memory in use by 1/20 of the limit.
 const FREE_SHARE: u64 = 20;
 /// Entries are defragmented when the resident memory exceeds the memory in use by 1/12 of the limit for a while.
@@ -18,10 +23,15 @@ const COOLDOWN_FACTOR: u64 = 20;
 /// Entries are defragmented at once when the resident memory exceeds the memory in use by 1/10 of the limit. Then the
 /// cooldown takes only as long as the last defragmentation, if that has helped.
 const URGENT_SHARE: u64 = 10;
+/// Entries are not defragmented if that can free less than 1/50 of the limit.
+const DEFRAG_GAIN_SHARE: u64 = 50;
 /// Fragmentation of this many bytes evicts nothing: the allocator has that much at times, however small the node is.
 const TOLERATED_BYTES_MIN: u64 = 8_000_000;
 /// At most this share of the limit counts as wasted.
 const WASTE_SHARE_MAX: u64 = 2;
+/// Memory counts as wasted only if this many samples in a row have found it. The figures of one sample are read one after the other, so
+/// a large reply that is freed in between looks like fragmentation.
+const SAMPLES: usize = 4;
 /// While scripts hold temporary memory, only fragmentation that lasts this many milliseconds counts.
 const WINDOW_MS: u64 = 30_000;
 
@@ -39,6 +49,8 @@ pub(crate) struct ResidentMemory {
     cooldown_until: AtomicU64,
     /// Bytes that count towards the limit because they are resident, although nothing uses them.
     wasted: AtomicU64,
+    /// The latest samples of the wasted bytes, oldest first.
+    samples: Mutex<[u64; SAMPLES]>,
     /// The least fragmentation since `window_began_ms`, in boot milliseconds; that is 0 while scripts hold no temporary memory.
     window_min: AtomicU64,
     window_began_ms: AtomicU64,
@@ -54,22 +66,33 @@ impl ResidentMemory {
         now.saturating_sub(self.empty.load(Relaxed) + used)
     }
 
-    /// Measures wasted memory: resident bytes that nothing uses, beyond a small part of the limit `max`. No more counts
+    /// Returns the wasted memory: resident bytes that nothing uses, beyond a small part of the limit `max`. No more counts
     /// than `fragmentation` returns: the rest is free pages, or memory of replies and scripts, which eviction cannot
     /// free.
-    pub(crate) fn measure_waste(
-        &self,
-        now: u64,
-        used: u64,
-        max: u64,
-        fragmentation: impl FnOnce() -> u64,
-    ) {
+    fn waste(&self, now: u64, used: u64, max: u64, fragmentation: impl FnOnce() -> u64) -> u64 {
         let excess = self.excess(now, used);
         let tolerated = (max / FREE_SHARE).max(TOLERATED_BYTES_MIN);
         let unused = if excess > tolerated { excess.min(fragmentation()) } else { 0 };
+        unused.saturating_sub(tolerated).min(max / WASTE_SHARE_MAX)
+    }
+
+    /// Adds a sample of the wasted bytes. The least of the latest samples counts.
+    fn add_sample(&self, bytes: u64) {
+        let mut samples = *self.samples.lock();
+        samples.rotate_left(1);
+        samples[SAMPLES - 1] = bytes;
+        self.set_samples(samples);
+    }
+
+    /// Sets the wasted bytes to a number that is known to last.
+    pub(crate) fn set_wasted(&self, bytes: u64) {
+        self.set_samples([bytes; SAMPLES]);
+    }
+
+    fn set_samples(&self, samples: [u64; SAMPLES]) {
+        *self.samples.lock() = samples;
         self.window_began_ms.store(0, Relaxed);
-        let wasted = unused.saturating_sub(tolerated);
-        self.wasted.store(wasted.min(max / WASTE_SHARE_MAX), Relaxed);
+        self.wasted.store(samples.into_iter().min().unwrap_or(0), Relaxed);
     }
 
     /// Takes a sample of the fragmentation while scripts hold temporary memory. Returns the least one at the end of each window.
@@ -129,6 +152,43 @@ impl ResidentMemory {
     }
 }
 
+impl Memory {
+    /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
+    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
+    pub(super) fn check_resident_memory(&self, max: u64) {
+        let mut now = process::resident_bytes();
+        let used = self.used_bytes();
+        let own = if self.settings.initial.shares_process { used } else { now };
+        let resident = &self.resident;
+        if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
+            process::release_free_memory();
+            now = process::resident_bytes();
+            resident.released(now);
+        }
+        let may_waste = !self.settings.initial.shares_process && used >= max / 4;
+        let now = if may_waste { now } else { 0 };
+        if !self.slots.busy.has_temporary_memory() {
+            resident.add_sample(resident.waste(now, used, max, process::fragmentation_bytes));
+        } else if let Some(lasting) =
+            resident.lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis())
+        {
+            resident.set_wasted(resident.waste(now, used, max, || lasting));
+        }
+    }
+
+    /// Returns whether entries should be defragmented because evictions have left room in many pages. To be called about once a
+    /// second.
+    pub(crate) fn is_defrag_due(&self) -> bool {
+        let max = self.max();
+        let now = process::resident_bytes();
+        let knows = max > 0 && !self.settings.initial.shares_process;
+        knows
+        && self.resident.is_defrag_due(now, self.used_bytes(), max, clock::boot_millis())
+        // Resident memory includes the caches of the spill file, which defragmentation cannot free.
+        && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,7 +237,7 @@ mod tests {
         let sample =
             |(second, bytes): (u64, u64)| resident.lasting_fragmentation(bytes, second * 1000);
         assert_eq!([(1, 90), (15, 20), (31, 80)].map(sample), [None, None, Some(20)]);
-        resident.measure_waste(0, 0, 60 * MB, || 20);
+        resident.set_wasted(0);
         assert_eq!([(32, 70), (62, 90)].map(sample), [None, Some(70)]);
     }
 
@@ -185,11 +245,21 @@ mod tests {
     fn memory_that_nothing_uses_counts_when_it_is_much() {
         let resident = resident();
         let wasted = |now: u64| {
-            resident.measure_waste(now * MB, 60 * MB, 60 * MB, || u64::MAX);
+            resident.set_wasted(resident.waste(now * MB, 60 * MB, 60 * MB, || u64::MAX));
             resident.wasted() / MB
         };
         assert_eq!([70, 84, 90, 200].map(wasted), [0, 0, 2, 30]);
-        resident.measure_waste(200 * MB, 60 * MB, 60 * MB, || 2 * MB);
+        resident.set_wasted(resident.waste(200 * MB, 60 * MB, 60 * MB, || 2 * MB));
         assert_eq!(resident.wasted(), 0, "a large reply is being written");
+    }
+
+    #[test]
+    fn a_single_sample_of_wasted_memory_evicts_nothing() {
+        let resident = resident();
+        let wasted_after = |sample| {
+            resident.add_sample(sample);
+            resident.wasted()
+        };
+        assert_eq!([30, 0, 30, 30, 30, 20, 40, 0].map(wasted_after), [0, 0, 0, 0, 0, 20, 20, 0]);
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::message::ClusterId;
+use annulet_cluster::message::{AttemptId, ClusterId, CopyVersion};
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::settings::ACL_RECOVERED;
 use annulet_cluster::slot::{
@@ -11,7 +11,7 @@ use annulet_cluster::slot::{
 };
 use annulet_cluster::view::{View, ViewUpdateError};
 use annulet_net::clock;
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 use annulet_store::Keyspace;
 
@@ -21,6 +21,9 @@ use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
 use crate::state::slots::SlotLock;
 use crate::state::{acl, stats};
+
+/// How long a backlog outlasts `replica-rebuild-delay`, in milliseconds.
+const RESYNC_MS_MAX: u64 = 120_000;
 
 /// Joins a cluster and creates the keyspace. Joining the same one again changes nothing.
 pub(crate) fn join(node: &Node, cluster_id: ClusterId, hash_seed: u64) {
@@ -50,6 +53,45 @@ pub(crate) fn slot_event(node: &Node, slot: Slot, event: SlotEvent) -> bool {
     }
     drop(dropped);
     !effects.contains(&SlotEffect::Refuse)
+}
+
+/// How the import of a slot has begun.
+pub(crate) enum ImportStart {
+    /// The slot's state allows no import.
+    Refused,
+    /// The slot has no entries.
+    Empty,
+    /// The slot still has the entries of a copy from disk with this version.
+    FromCopy(CopyVersion),
+}
+
+/// Begins the import of a slot whose source has it at `epoch`.
+pub(crate) fn start_import(
+    node: &Node,
+    slot: Slot,
+    attempt: AttemptId,
+    epoch: Epoch,
+) -> ImportStart {
+    let mut effects = Vec::new();
+    let mut guard = node.slots.keyspace().lock(slot);
+    let copy = match *guard.companion().state() {
+        SlotState::Restored { term, .. } => Some(CopyVersion { term, sequence: guard.sequence() }),
+        _ => None,
+    };
+    let dropped =
+        step_slot(node, &mut guard, SlotEvent::StartImport { attempt, epoch }, &mut effects);
+    let start = match copy {
+        _ if effects.contains(&SlotEffect::Refuse) => ImportStart::Refused,
+        None => ImportStart::Empty,
+        Some(version) => {
+            // After a crash, the entries with a part of the import must not pass for that version.
+            node.durability.log().inspect(|log| log.end_term(slot));
+            ImportStart::FromCopy(version)
+        }
+    };
+    drop(guard);
+    drop(dropped);
+    start
 }
 
 /// Applies an event to a locked slot, and carries out those of its `effects` that concern only the slot. Returns the entries that
@@ -105,6 +147,9 @@ pub(crate) fn assign_slot(
         // Before the slot's held replies fail, so that their senders are told to wait for the failover.
         node.lifecycle.deposed.send_replace(());
     }
+    if decision.role == Role::None && node.lifecycle.is_restarting.load(SeqCst) {
+        keep_replica_for_restart(node, guard, decision);
+    }
     let dropped = step_slot(node, guard, SlotEvent::Config(decision), effects);
     if effects.is_empty() {
         return None;
@@ -135,10 +180,48 @@ pub(crate) fn assign_slot(
     if !guard.companion().may_write() {
         node.durability.replication.detach(guard);
     }
+    if !is_owner(guard.companion()) || effects.contains(&SlotEffect::Fence) {
+        node.durability.resync_backlogs.remove(slot);
+    }
     if was_owner && !is_owner(guard.companion()) {
         node.migration.recently_migrated.note(slot, clock::boot_millis());
     }
     dropped
+}
+
+/// Turns a replica that `decision` removes into a copy as from disk, so that it is not dropped. The next process continues it.
+fn keep_replica_for_restart(node: &Node, guard: &mut SlotLock<'_>, decision: Assignment) {
+    let epoch = guard.companion().epoch();
+    if matches!(guard.companion().state(), SlotState::Replica { .. })
+        && decision.epoch > epoch
+        && let Some(term) = node.durability.log().and_then(|log| log.term(guard.slot()))
+    {
+        *guard.companion_mut() =
+            SlotRole::new(epoch, SlotState::Restored { term, is_in_sync: false });
+    }
+}
+
+/// Starts a backlog in each slot of this node that has a replica on a restarting node.
+fn start_resync_backlogs(node: &Node, view: &View, me: &NodeRef) {
+    let restarting = view.members().iter().filter(|it| it.is_restarting).map(|it| &it.node);
+    let restarting: Vec<&NodeRef> = restarting.collect();
+    if restarting.is_empty() || node.durability.log().is_none() {
+        return;
+    }
+    // A node that returns at the last moment still needs time for its migrations.
+    let until_ms = clock::boot_millis() + view.replication().rebuild_delay_ms + RESYNC_MS_MAX;
+    let is_affected = |&slot: &Slot| {
+        view.owner(slot) == Some(me)
+            && view.replicas(slot).iter().any(|it| restarting.contains(&it))
+    };
+    for slot in Slot::all().filter(is_affected) {
+        // No record can come between the version and the start.
+        let _guard = node.slots.keyspace().lock(slot);
+        if let Some(base) = node.durability.replication.replicated_version(slot) {
+            let accesses = node.memory.new_access_sweep();
+            node.durability.resync_backlogs.start(slot, base, accesses, until_ms);
+        }
+    }
 }
 
 /// Applies a configuration of the NameNode: first the slots, then the view by which requests are routed. So a replication frame
@@ -198,6 +281,7 @@ pub(crate) fn configure(
             node.topology.set_remote(slot, change.owner.as_ref() != Some(&me));
         }
     }
+    start_resync_backlogs(node, &view, &me);
     settings::apply(node, &other_settings);
     acl::apply(&node.acl, view.settings(), &node.settings.initial, &node.clients);
     node.topology.set_view(view);
@@ -341,5 +425,6 @@ pub(crate) fn detach(node: &Node, guard: &mut SlotLock<'_>) -> DetachedEntries {
         log.reset(guard.slot());
     }
     node.durability.replication.detach(guard);
+    node.durability.resync_backlogs.remove(guard.slot());
     guard.detach()
 }

@@ -11,6 +11,7 @@ use annulet_commands::Mode;
 use annulet_disk::{DataDirectory, open_value_store};
 use annulet_net::tcp::{self, DetachedTcpStream, TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, http, task};
+use annulet_ring::Slot;
 use tokio::sync::{mpsc, watch};
 
 use super::ports::{BoundPorts, ClientPort};
@@ -29,7 +30,7 @@ use crate::state::network::CONTROL_QUEUE_MESSAGES_MAX;
 use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
-use crate::tasks::{control, drain, housekeeping, replication, watchdog};
+use crate::tasks::{control, drain, handover, housekeeping, replication, watchdog};
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
 
@@ -39,6 +40,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node with a data directory stays after its last sync.
 const LAST_ANSWERS_DELAY: Duration = Duration::from_millis(20);
+/// How long a node that stops may spend on reporting the latest accesses to its log, in milliseconds.
+const ACCESS_REPORT_MS_MAX: u64 = 200;
 static NOT_ACCEPTED: LogRateLimiter = LogRateLimiter::new();
 /// How often a stopping node that cannot drain checks whether a peer is left to wait for.
 const PEER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -311,6 +314,12 @@ impl DataNode {
         self.node.durability.persistence.is_some()
     }
 
+    /// Hands the slots of a node with a data directory to their replicas, within five seconds. [`Self::close`] must follow. When the node
+    /// starts again, it gets its slots back, and receives only the changes that it has missed.
+    pub async fn hand_over(&self) {
+        handover::run(&self.node, CLOSE_TIMEOUT).await;
+    }
+
     /// Prepares a node with a data directory for the end of its process, without a drain: closes the clients, syncs the log, and lets the
     /// replicas catch up.
     ///
@@ -330,12 +339,17 @@ impl DataNode {
         else {
             return Ok(());
         };
+        // The next process evicts by what the log says about the keys. The report locks slots, so it has a thread of its own.
+        let node = Arc::clone(&self.node);
+        let _ =
+            task::blocking(move || node.memory.report_accesses(Slot::all(), ACCESS_REPORT_MS_MAX))
+                .await;
         let synced = log.close().await;
         // With the end of the log, the NameNode can tell this directory from an earlier copy.
         self.node.network.heartbeat_requested.notify_one();
         // The replicas take over, and in async mode they may lack acknowledged writes. No write begins any more.
         let replication = &self.node.durability.replication;
-        let ticket = replication.ticket_for_all();
+        let ticket = replication.ticket_for_writes();
         let caught_up = self.node.durability.wait(&ticket);
         let timeout = Duration::from_millis(self.node.settings.initial.replica_timeout_ms);
         if tokio::time::timeout(timeout, caught_up).await != Ok(Ok(()))

@@ -56,6 +56,8 @@ pub(crate) enum BufferClass {
     PinnedValues,
     /// The changes that one migration or one snapshot has not sent or written yet.
     ExportBacklog,
+    /// The changes that replicas miss while their node restarts.
+    ResyncBacklog,
 }
 
 /// What a limit applies to.
@@ -80,7 +82,7 @@ struct ClassRule {
 }
 
 impl BufferClass {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Clients,
         Self::ProtectedReplies,
         Self::WaitingCommands,
@@ -94,6 +96,7 @@ impl BufferClass {
         Self::PeerAnswers,
         Self::PinnedValues,
         Self::ExportBacklog,
+        Self::ResyncBacklog,
     ];
 
     const fn rule(self) -> ClassRule {
@@ -101,20 +104,21 @@ impl BufferClass {
         let (percent, scope, floor_mib, ceiling_mib) = match self {
             Self::Clients => (20, Node, 4, 1024),
             Self::ProtectedReplies => (25, Node, 5, 4096),
-            Self::WaitingCommands => (6, Node, 1, 64),
+            Self::WaitingCommands => (5, Node, 1, 64),
             Self::LazyFree => (3, Node, 1, 64),
             // A quarter of the floor is what workers may write without waking the log writer.
-            Self::UnsyncedLog => (8, Node, 4, 32),
-            Self::ReplicationBacklog => (8, Peer, 1, 16),
+            Self::UnsyncedLog => (7, Node, 4, 32),
+            Self::ReplicationBacklog => (7, Peer, 1, 16),
             // The floor is above the longest reply that is recorded.
             Self::Deduplication => (3, Node, 2, 32),
             // The floor is above the messages that may wait for an unresponsive replica.
             Self::HeldMessages => (3, Node, 2, 32),
             Self::PeerMessages => (2, Peer, 1, 2),
-            Self::PeerRequests => (6, Link, 2, 64),
-            Self::PeerAnswers => (6, Link, 1, 32),
+            Self::PeerRequests => (5, Link, 2, 64),
+            Self::PeerAnswers => (5, Link, 1, 32),
             Self::PinnedValues => (5, Node, 1, 64),
             Self::ExportBacklog => (5, Node, 1, 16),
+            Self::ResyncBacklog => (5, Node, 1, 1024),
         };
         ClassRule { percent, scope, floor_mib, ceiling_mib }
     }
@@ -242,7 +246,7 @@ mod tests {
         budget
     }
 
-    fn limits(budget: &BufferBudget) -> [u64; 13] {
+    fn limits(budget: &BufferBudget) -> [u64; 14] {
         BufferClass::ALL.map(|class| budget.limit(class))
     }
 

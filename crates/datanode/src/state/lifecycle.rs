@@ -51,6 +51,8 @@ pub(crate) struct Lifecycle {
     pub(crate) shutdown_requested: Notify,
     /// Whether the process ends after its drain, even if the drain fails.
     pub(crate) is_stopping: AtomicBool,
+    /// Whether the node hands its slots to their replicas, because its process ends and its data directory stays.
+    pub(crate) is_restarting: AtomicBool,
     /// Set once, when the node stops. All tasks then end.
     pub(crate) stop: watch::Sender<bool>,
 }

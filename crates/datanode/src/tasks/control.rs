@@ -454,6 +454,8 @@ impl ControlLink<'_> {
             free_bytes: node.memory.free_bytes(),
             unevictable: node.memory.unevictable.lock().clone(),
             is_stopping: node.lifecycle.is_stopping.load(Relaxed),
+            is_restarting: node.lifecycle.is_restarting.load(Relaxed),
+            min_replicas_to_write: node.durability.replication.min_replicas_to_write.load(Relaxed),
             replication_lag_bytes: node.durability.replication.lag_bytes(),
             replicates_synchronously: node.durability.replication.is_synchronous(),
             disk_error: node.durability.log().and_then(LogQueue::error),
@@ -505,10 +507,26 @@ impl ControlLink<'_> {
     /// Carries out a message other than a configuration.
     fn handle_message(&self, message: ToNode) -> Result<(), DisconnectReason> {
         match message {
-            ToNode::Migrate { attempt, kind, target, slots, overcommit_bytes, is_urgent } => {
+            ToNode::Migrate {
+                attempt,
+                kind,
+                target,
+                slots,
+                overcommit_bytes,
+                is_urgent,
+                may_evict,
+            } => {
                 source::start(
                     self.node,
-                    MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent },
+                    MigrationOrder {
+                        attempt,
+                        kind,
+                        target,
+                        slots,
+                        overcommit_bytes,
+                        is_urgent,
+                        may_evict,
+                    },
                 );
             }
             ToNode::Leaving { refused: Some(reason), .. } => {
@@ -519,6 +537,10 @@ impl ControlLink<'_> {
                     .lifecycle
                     .drain
                     .send_if_modified(|state| state.leaving(stay, evicts_bytes));
+            }
+            // The handover has ended. The node is not drained: it has yet to close its log.
+            ToNode::Drained if self.node.lifecycle.is_restarting.load(Relaxed) => {
+                return Err(DisconnectReason::Left);
             }
             ToNode::Drained => {
                 let stay = self.node.lifecycle.drain.borrow().stays();

@@ -1,4 +1,4 @@
-//! Periodic work of a node: removing expired keys, defragmenting memory after a migration, measuring the load.
+//! Periodic work of a node: removing expired keys, reporting accesses, defragmenting memory after a migration, measuring the load.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
 use annulet_store::{DetachedEntries, UnixMillis};
 
+use crate::memory::access_reports::AccessReporter;
 use crate::memory::database_sizes;
 use crate::node::Node;
 use crate::pubsub::broker::tracking::TrackingLimits;
@@ -21,7 +22,7 @@ use crate::util::lazy_free::free_here;
 
 /// How often expired keys are removed.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Buckets of a slot's table that are examined under one lock.
+/// Buckets of a slot's table that are defragmented under one lock.
 const BUCKETS_PER_LOCK_MAX: usize = 256;
 /// How long the search for expired keys may take in one interval, in milliseconds.
 const EXPIRY_MS_MAX: u64 = 25;
@@ -61,6 +62,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut expire_next = Slot::FIRST;
     let mut version = node.topology.view().version();
     let mut last_seen_ms = BTreeMap::new();
+    let mut access_reporter = AccessReporter::default();
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -84,6 +86,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             expire_next = expire(&node, expire_next).await;
             last_activity = None;
         }
+        access_reporter.step(&node.memory);
         round += 1;
         // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.
         let is_leaving =
@@ -104,6 +107,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 measure(&node);
             }
             node.clients.keep_to_limit();
+            node.durability.resync_backlogs.remove_expired(now);
             node.slots.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
             defrag_if_due(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
@@ -130,7 +134,7 @@ async fn expire(node: &Node, first: Slot) -> Slot {
     let mut rounds = ExpiryCursor { from: Some(first), found: true };
     let mut looked_at = 0;
     while let Some(slot) = rounds.next(|from| node.slots.keyspace().due(now, from)) {
-        rounds.found |= expire_slot(node, slot, now);
+        rounds.found |= node.memory.expire_due(slot, now);
         looked_at += 1;
         if looked_at % SLOTS_PER_TURN_MAX == 0 {
             if clock::boot_millis() - started >= EXPIRY_MS_MAX {
@@ -159,24 +163,6 @@ impl ExpiryCursor {
         self.from = Slot::new(next?.get() + 1);
         next
     }
-}
-
-/// Removes the expired entries of a few buckets of one slot. False: this node may not change the slot now.
-fn expire_slot(node: &Node, slot: Slot, now: UnixMillis) -> bool {
-    if node.pubsub.publishes_changes() && node.pubsub.is_publishing_paused() {
-        return false;
-    }
-    measured(&node.stats, || {
-        let Some(mut guard) = node.slots.lock(slot) else { return false };
-        // Only owners expire (R12).
-        let may_write = guard.companion().may_write();
-        if may_write {
-            node.pubsub.expire_keys(&mut guard, |entries| {
-                entries.expire_due(now, BUCKETS_PER_LOCK_MAX);
-            });
-        }
-        may_write
-    })
 }
 
 /// Removes the watchers of nodes that have left the cluster. `last_seen_ms` has the boot time at which each node was

@@ -3,13 +3,16 @@
 //! These steps also give a slot a new replica (a *full sync*), and make a replica its owner (a *switchover*, which sends no entries).
 //! They differ in what the NameNode commits.
 //!
+//! A target that has restarted may still have an earlier copy of a slot. If the source has a backlog of the changes since, it sends only
+//! those (a *partial sync*). Otherwise it has the copy removed, and sends all entries.
+//!
 //! A connection carries one batch at a time and is reused for the next.
 //!
 //! | frame | from | meaning |
 //! |---|---|---|
 //! | `SCRIPT script` | source | a script that clients may name by its SHA1 |
-//! | `LEARN attempt now-ms overcommit kind urgent (epoch:slots sizes)...` | source | an export of these slots begins |
-//! | `LEARNING` or `REFUSED cause reason` | target | the target is ready for the import, or refuses it |
+//! | `LEARN attempt now-ms overcommit kind urgent evict (epoch:slots sizes)...` | source | an export of these slots begins |
+//! | `LEARNING (slot term sequence)...` or `REFUSED cause reason` | target | the target is ready for the import and has these copies from its disk, or refuses it |
 //! | `DATA now-ms (slot effects)...` | source | what the slots hold and what has changed, in order |
 //! | `MARK number` | source | asks the target to confirm everything up to here |
 //! | `MARKED number` | target | everything before that mark is applied |

@@ -60,6 +60,7 @@ impl Member {
             pid: 1,
             is_persistent: false,
             is_out_of_service: false,
+            is_restarting: false,
         };
         (Member { node, said, info }, peer)
     }

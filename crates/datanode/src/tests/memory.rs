@@ -1,5 +1,6 @@
 //! Tests of writes to a full node.
 
+use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{Db, DbKind, UnixMillis};
 
 use super::member::until;
@@ -18,7 +19,7 @@ async fn a_node_that_evicts_nothing_refuses_writes_for_its_keys_and_not_for_unus
         ..Config::default()
     });
     member.thaw();
-    member.node.memory.resident.measure_waste(10 * LIMIT, 0, LIMIT, || u64::MAX);
+    member.node.memory.resident.set_wasted(LIMIT / 2);
     let mut client = Wire::to(&member.client).await;
     let large = "x".repeat(5_000_000);
     let refused = "-OOM command not allowed when used memory > 'maxmemory'.\r\n";
@@ -326,4 +327,44 @@ async fn the_limit_of_the_cluster_holds_before_the_first_slot_can_lose_a_key() {
         member.node.memory.max()
     });
     assert_eq!(limit, 1 << 30);
+}
+
+#[tokio::test]
+async fn expired_keys_and_fields_make_room_before_a_key_is_evicted_or_a_write_is_refused() {
+    for policy in ["noeviction", "allkeys-lru", "volatile-ttl"] {
+        let member = Member::with(Config {
+            maxmemory: LIMIT.to_string(),
+            unsharded_maxmemory_policy: policy.to_owned(),
+            ..Config::default()
+        });
+        member.thaw();
+        let node = &member.node;
+        let db = Db::unsharded(0).expect("a database");
+        let lock = || node.slots.keyspace().lock(db.slot_of(b""));
+        let mut live_keys = 0_u32;
+        while node.slots.keyspace().used_bytes() < LIMIT / 100 * 90 {
+            lock().entries().put(UnixMillis(1), db, &live_keys.to_le_bytes(), &[0; 100], None);
+            live_keys += 1;
+        }
+        // No scheduled scan runs here, and each of these values has expired when it is written.
+        let deadline = UnixMillis(2);
+        for number in 0..200 {
+            assert!(node.memory.is_below_limit(db, None) || node.memory.evict_to_fit(db, None));
+            let key = format!("result:{number}").into_bytes();
+            let value = &[0; 30_000];
+            let mut guard = lock();
+            let mut entries = guard.entries();
+            if number < 100 {
+                entries.put(UnixMillis(1), db, &key, value, Some(deadline));
+            } else {
+                let mut hash = entries.edit::<Hash>(UnixMillis(1), db, b"hash").expect("a hash");
+                hash.apply(HashEdit::Set { field: &key, value, keeps_deadline: false });
+                hash.apply(HashEdit::SetDeadline { field: &key, deadline: Some(deadline) });
+            }
+            drop(guard);
+            // The search rests for a millisecond after it has found nothing.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        assert_eq!(stats::get(&node.memory.evicted), 0, "{policy}");
+    }
 }

@@ -141,6 +141,7 @@ impl RedbStore {
             store_state: value(&path, &meta, "store_state")?.unwrap_or_default(),
             is_established: value(&path, &meta, "is_established")?.unwrap_or_default(),
             timelines: value(&path, &meta, "timelines")?.unwrap_or_default(),
+            absences: value(&path, &meta, "absences")?.unwrap_or_default(),
             ring: value(&path, &meta, "ring")?.unwrap_or_default(),
             departed: value(&path, &meta, "departed")?.unwrap_or_default(),
             settings: value(&path, &meta, "settings")?.unwrap_or_default(),
@@ -216,6 +217,7 @@ fn write_all(
             Decision::StoreState(state) => put(path, &mut meta, "store_state", state)?,
             Decision::Established(it) => put(path, &mut meta, "is_established", it)?,
             Decision::Timelines(timelines) => put(path, &mut meta, "timelines", timelines)?,
+            Decision::Absences(absences) => put(path, &mut meta, "absences", absences)?,
             Decision::Settings(settings) => put(path, &mut meta, "settings", settings)?,
             Decision::Ring(ring) => put(path, &mut meta, "ring", ring)?,
             Decision::MemberPut(member) => {

@@ -21,6 +21,15 @@ pub struct ChangeRecord<'a> {
     pub annotation: &'a [&'a [u8]],
 }
 
+impl ChangeRecord<'_> {
+    /// Returns whether the record only [tells which keys are in use](crate::Entries::record_accesses). No reply depends on such a record.
+    #[inline]
+    pub fn is_access_report(&self) -> bool {
+        // A write never begins with this effect.
+        self.effects.first() == Some(&super::effect::TOUCH)
+    }
+}
+
 /// Receives the change records of replicated and of persistent slots.
 pub trait ChangeSink: Debug + Send + Sync {
     /// Takes the next record of a slot. The slot is locked, which keeps its records in order: this must not lock a slot or wait.

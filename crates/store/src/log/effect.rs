@@ -3,6 +3,7 @@
 //! ```text
 //! effect        = [kind u8][database u8][deadline u64?][key]?[number, LEB128]?[bytes]?
 //! access        = [kind u8][statistics u32]
+//! touch         = [kind u8][database u8][key][statistics u32]
 //! key, bytes    = [length, LEB128][bytes]
 //! ```
 //!
@@ -104,8 +105,17 @@ pub enum Effect<'a> {
         /// The other key.
         source: &'a [u8],
     },
-    /// Sets idle time and frequency of the key of the preceding effect, which must be in the same chunk. Never logged.
+    /// Sets idle time and frequency of the key of the preceding effect, which must be in the same chunk.
     Access {
+        /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
+        statistics: u32,
+    },
+    /// Sets idle time and frequency of a key, if it exists. This is no write: it has no sequence number, and may be lost.
+    Touch {
+        /// The database.
+        db: Db,
+        /// The key.
+        key: &'a [u8],
         /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
         statistics: u32,
     },
@@ -141,6 +151,7 @@ const FLUSH: u8 = 7;
 const WRITE_AT: u8 = 8;
 const RESERVE: u8 = 9;
 const COPY: u8 = 10;
+pub(super) const TOUCH: u8 = 11;
 const ACCESS: u8 = 15;
 /// The kind of [`Effect::Edit`] is this number plus the number of the type.
 const EDIT: u8 = 16;
@@ -213,6 +224,11 @@ impl<'a> Effect<'a> {
                 out.push(ACCESS);
                 out.extend_from_slice(&statistics.to_le_bytes());
             }
+            Effect::Touch { db, key, statistics } => {
+                out.extend_from_slice(&[TOUCH, db.code()]);
+                put_bytes(out, key);
+                out.extend_from_slice(&statistics.to_le_bytes());
+            }
             Effect::Flush { db } => {
                 out.extend_from_slice(&[FLUSH, db.map_or(ALL_DATABASES, Db::code)]);
             }
@@ -235,6 +251,7 @@ impl<'a> Effect<'a> {
             | Effect::Expire { db, key, .. }
             | Effect::Edit { db, key, .. }
             | Effect::Copy { db, key, .. }
+            | Effect::Touch { db, key, .. }
             | Effect::Persist { db, key } => Some((db, key)),
             Effect::Access { .. } | Effect::Flush { .. } => None,
         }
@@ -253,6 +270,7 @@ impl<'a> Effect<'a> {
             | Effect::Expire { .. }
             | Effect::Persist { .. }
             | Effect::Access { .. }
+            | Effect::Touch { .. }
             | Effect::Flush { .. } => None,
         }
     }
@@ -275,6 +293,7 @@ impl<'a> Effect<'a> {
             Effect::WriteAt { offset, part, .. } => number_bytes(offset as u64) + bytes(part),
             Effect::Reserve { length, .. } => number_bytes(length as u64),
             Effect::Access { statistics } => return 1 + size_of_val(&statistics),
+            Effect::Touch { statistics, .. } => size_of_val(&statistics),
             Effect::Expire { .. } => DEADLINE_BYTES,
             Effect::Delete { .. } | Effect::Persist { .. } | Effect::Flush { .. } => 0,
         };
@@ -350,6 +369,10 @@ impl<'a> ByteReader<'a> {
                 let key = self.bytes()?;
                 let [source_db] = self.array()?;
                 Effect::Copy { db, key, source_db: Db::of_code(source_db)?, source: self.bytes()? }
+            }
+            TOUCH => {
+                let key = self.bytes()?;
+                Effect::Touch { db, key, statistics: u32::from_le_bytes(self.array()?) }
             }
             EDIT.. => {
                 let of = Type::of(kind - EDIT).filter(|of| *of != Type::String)?;

@@ -31,6 +31,13 @@ impl AccessStats {
         AccessStats(seconds(now) << HEAT_BITS | u32::from(heat))
     }
 
+    /// Returns the access bytes of an entry that has been idle for this many seconds at `now`, or for as long as can be stored.
+    pub(crate) fn idle_for(now: UnixMillis, idle_seconds: u64, heat: u8) -> AccessStats {
+        // A day is left, so that the idle time does not wrap at once.
+        let idle_seconds = idle_seconds.min(u64::from(IDLE_SECONDS_MAX - 86_400)) as u32;
+        AccessStats(seconds(now).wrapping_sub(idle_seconds) << HEAT_BITS | u32::from(heat))
+    }
+
     /// Returns the form in which the statistics are sent to another node.
     pub(crate) fn bits(self) -> u32 {
         self.0

@@ -81,6 +81,11 @@ impl EvictionScorer {
         }
     }
 
+    /// Returns whether every access counts, as under an LFU policy.
+    pub(crate) fn is_tracking_frequency(&self) -> bool {
+        self.tracks_frequency.load(Relaxed)
+    }
+
     /// Returns how often an entry has been accessed lately, on a logarithmic scale; `None` if that is not tracked.
     pub(crate) fn frequency(&self, access: AccessStats, now: UnixMillis) -> Option<u8> {
         self.tracks_frequency.load(Relaxed).then(|| (-self.coldness(access, now)).max(0) as u8)

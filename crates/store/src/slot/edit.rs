@@ -267,9 +267,12 @@ impl Entries<'_> {
                 self.metadata.add_bytes(entry.db(), entry.allocated_bytes());
             }
         }
-        if is_changed && T::TYPE == Type::Hash {
-            let deadline = entry.next_field_deadline();
-            self.note_deadline(deadline);
+        if is_changed
+            && T::TYPE == Type::Hash
+            && let Some(deadline) = entry.next_field_deadline()
+        {
+            let bytes = entry.field_bytes();
+            self.note_deadline(deadline, bytes);
         }
         if self.metadata.has_undo() {
             self.count_copied_pages(index);

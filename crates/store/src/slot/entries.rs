@@ -289,7 +289,9 @@ impl Entries<'_> {
         {
             // The length and deadline flag are unchanged, so no counter changes.
             entry.touch(now, self.shared.heat(db.kind()));
-            self.note_deadline(expires_at);
+            if let Some(deadline) = expires_at {
+                self.note_deadline(deadline, value.len() as u64);
+            }
             return;
         }
         let header = EntryHeader { db, key, expires_at, access: self.accessed(location, now) };
@@ -346,14 +348,21 @@ impl Entries<'_> {
         self.metadata.subtract(entry);
         entry.set_expiry(expires_at);
         self.metadata.add(entry);
-        self.note_deadline(expires_at);
+        if let Some(deadline) = expires_at {
+            let bytes = entry.allocated_bytes();
+            self.note_deadline(deadline, bytes);
+        }
     }
 
     /// Stores an entry: replaces the one in its bucket, or inserts it.
     pub(crate) fn set(&mut self, location: KeyLocation, entry: Entry) {
         self.metadata.add(&entry);
-        self.note_deadline(entry.expires_at());
-        self.note_deadline(entry.next_field_deadline());
+        if let Some(deadline) = entry.expires_at() {
+            self.note_deadline(deadline, entry.allocated_bytes());
+        }
+        if let Some(deadline) = entry.next_field_deadline() {
+            self.note_deadline(deadline, entry.field_bytes());
+        }
         if let Some(old) = location.bucket.and_then(|index| self.tables.get_mut(index)) {
             self.metadata.subtract(old);
             let old = std::mem::replace(old, entry);

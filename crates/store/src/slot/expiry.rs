@@ -1,16 +1,24 @@
 //! Active expiry: removes expired entries that are never accessed again. Slots without deadlines cost nothing.
 //!
-//! Each slot stores when its next scan is worthwhile. A scan visits all buckets, a limited number per call, removes
-//! expired entries and samples the other deadlines. From the sample it computes the next scan: when enough entries will
-//! have expired to pay for it, or when the first of them has waited long enough. So the work is proportional to the
-//! number of expired entries, and none stays much longer than a minute.
+//! A scan visits all buckets of a slot, a limited number per call. Each slot stores when its next scan is worthwhile: when about a
+//! sixteenth of its buckets or of its bytes has expired, or when the first expired entry has waited long enough. So the work is
+//! proportional to what has expired, and no expired entry stays much longer than a minute.
+//!
+//! No slot keeps a sum of its deadlines. Instead, each deadline schedules a scan with a probability that is proportional to the size of
+//! its entry. The first of these scans then comes, on average, when that sixteenth has expired.
+//!
+//! A node that is short of memory does not wait for the schedule. It scans the slots whose [earliest deadline](EarliestDeadlines) has
+//! passed.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use annulet_ring::Slot;
 
 use crate::entry::Entry;
 use crate::log::Effect;
 use crate::primitives::UnixMillis;
 use crate::slot::{ChangeKind, Entries};
+use crate::table::prefetch;
 use crate::table::scan_position::SCAN_POSITIONS;
 use crate::table::tables::index_of;
 use crate::value::Hash;
@@ -18,15 +26,45 @@ use crate::value::Hash;
 /// Marks a slot in which nothing expires.
 pub(crate) const NO_EXPIRY: u64 = u64::MAX;
 
-/// A scan is worthwhile when one entry has expired per this many buckets.
-const BUCKETS_PER_EXPIRED: usize = 16;
+/// A scan is worthwhile when 1/16 of a slot's buckets or bytes has expired.
+const EXPIRED_SHARE: u64 = 16;
+/// The bytes that a bucket counts for, so that a table with few entries left is not scanned for each of them.
+const BYTES_PER_BUCKET: u64 = 16;
 /// A table with at most this many buckets is scanned as soon as anything expires.
 const PROMPT_BUCKETS_MAX: usize = 64;
 /// In a larger table, a single expired entry waits this long per bucket before a scan starts.
 const DELAY_PER_BUCKET_MS: u64 = 16;
 /// Longest time that an expired entry waits for a scan.
 const DELAY_MS_MAX: u64 = 60_000;
-const SAMPLES_MAX: usize = 64;
+
+/// For each slot, a time before which none of its keys or hash fields expires. A removal does not raise it, only the next scan does.
+#[derive(Debug)]
+pub(crate) struct EarliestDeadlines(Box<[AtomicU64]>);
+
+impl Default for EarliestDeadlines {
+    fn default() -> Self {
+        Self(Slot::all().map(|_| AtomicU64::new(NO_EXPIRY)).collect())
+    }
+}
+
+impl EarliestDeadlines {
+    pub(crate) fn of(&self, slot: Slot) -> &AtomicU64 {
+        &self.0[slot.index()]
+    }
+}
+
+/// What one call of [`Entries::remove_expired`] has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ExpiryProgress {
+    /// The number of buckets that were visited.
+    pub buckets: usize,
+    /// The number of keys that were removed.
+    pub keys: usize,
+    /// The memory of the removed keys and hash fields, in bytes.
+    pub bytes: u64,
+    /// Whether the scan has reached the end of the slot.
+    pub is_complete: bool,
+}
 
 /// The state of a scan of one slot.
 pub(crate) struct ExpiryScan {
@@ -38,45 +76,18 @@ pub(crate) struct ExpiryScan {
     bucket: usize,
     /// The earliest deadline that the scan has passed or that was set meanwhile.
     earliest: u64,
-    /// Number of deadlines that the scan has passed.
-    seen: usize,
-    /// Every `stride`th deadline is sampled. Doubles when the sample is full.
-    stride: usize,
-    sample: Vec<u64>,
+    /// The earliest scan that those deadlines have scheduled.
+    next_scan: u64,
 }
 
 impl ExpiryScan {
     fn new() -> ExpiryScan {
-        let sample = Vec::with_capacity(SAMPLES_MAX);
-        let start = 0;
-        let generation = 0;
-        let bucket = 0;
-        ExpiryScan { start, generation, bucket, earliest: NO_EXPIRY, seen: 0, stride: 1, sample }
+        ExpiryScan { start: 0, generation: 0, bucket: 0, earliest: NO_EXPIRY, next_scan: NO_EXPIRY }
     }
 
-    fn sample_deadline(&mut self, deadline: UnixMillis) {
-        self.earliest = self.earliest.min(deadline.0);
-        if self.seen.is_multiple_of(self.stride) {
-            if self.sample.len() == SAMPLES_MAX {
-                let mut position = 0_usize;
-                self.sample.retain(|_| {
-                    position += 1;
-                    !position.is_multiple_of(2)
-                });
-                self.stride *= 2;
-            }
-            self.sample.push(deadline.0);
-        }
-        self.seen += 1;
-    }
-
-    /// Returns when to scan a table with `buckets` buckets again, if an expired entry may wait for `delay_ms_max`.
-    fn next_scan(&mut self, buckets: usize, delay_ms_max: u64) -> u64 {
-        self.sample.sort_unstable();
-        // The index in the sample that corresponds to the number of expired entries that pays for a scan.
-        let rank = buckets / BUCKETS_PER_EXPIRED * self.sample.len() / self.seen.max(1);
-        let worth_it = self.sample.get(rank).copied().unwrap_or(NO_EXPIRY);
-        worth_it.min(self.earliest.saturating_add(delay_ms_max))
+    fn note(&mut self, deadline: u64, scan_at: u64) {
+        self.earliest = self.earliest.min(deadline);
+        self.next_scan = self.next_scan.min(scan_at);
     }
 }
 
@@ -104,6 +115,11 @@ impl Entry {
     pub(crate) fn next_field_deadline(&self) -> Option<UnixMillis> {
         self.value().view::<Hash>()?.next_deadline()
     }
+
+    /// Returns the average memory of a field if the entry is a hash, and else the memory of the entry, in bytes.
+    pub(crate) fn field_bytes(&self) -> u64 {
+        self.allocated_bytes() / self.value().view::<Hash>().map_or(1, |it| it.len().max(1) as u64)
+    }
 }
 
 impl Entries<'_> {
@@ -114,24 +130,30 @@ impl Entries<'_> {
         if hint == NO_EXPIRY || hint > now.0 {
             return 0;
         }
+        self.remove_expired(now, buckets_max).keys
+    }
+
+    /// Removes expired entries from up to `buckets_max` buckets, whether the slot is due or not. The next call continues the scan.
+    pub fn remove_expired(&mut self, now: UnixMillis, buckets_max: usize) -> ExpiryProgress {
         let mut scan = self.metadata.take_scan().unwrap_or_else(|| Box::new(ExpiryScan::new()));
         let expired_before = self.metadata.expired_total;
-        let mut buckets_left = buckets_max;
-        let is_complete = loop {
-            let examined = self.expire_in_table(now, &mut scan, buckets_left);
-            buckets_left -= examined;
-            match scan.start {
-                SCAN_POSITIONS => break true,
-                _ if buckets_left == 0 => break false,
-                _ => {}
-            }
-        };
+        let bytes_before = self.metadata.entry_bytes;
+        let mut buckets = 0;
+        while scan.start < SCAN_POSITIONS && buckets < buckets_max {
+            buckets += self.expire_in_table(now, &mut scan, buckets_max - buckets);
+        }
+        let is_complete = scan.start == SCAN_POSITIONS;
         if is_complete {
-            let next = scan.next_scan(self.tables.buckets(), self.delay_ms_max());
-            self.next_expiry.store(next, Ordering::Relaxed);
+            self.next_expiry.store(scan.next_scan, Ordering::Relaxed);
+            self.shared.earliest_deadlines.of(self.slot).store(scan.earliest, Ordering::Relaxed);
         }
         self.metadata.set_scan((!is_complete).then_some(scan));
-        (self.metadata.expired_total - expired_before) as usize
+        ExpiryProgress {
+            buckets,
+            keys: (self.metadata.expired_total - expired_before) as usize,
+            bytes: bytes_before.saturating_sub(self.metadata.entry_bytes),
+            is_complete,
+        }
     }
 
     /// Continues the scan in one table, then moves on to the next table. Returns the number of buckets visited.
@@ -153,11 +175,16 @@ impl Entries<'_> {
         let start = scan.bucket;
         while scan.bucket < end {
             let index = index_of(number, scan.bucket);
+            if let Some(table) = self.tables.table(number) {
+                prefetch::head_ahead_of(table.rows, scan.bucket);
+            }
             match self.expire_entry(now, index) {
                 // The entry has more expired fields: continue with it in the next call.
-                Some(deadline) if deadline <= now => return buckets_max,
-                Some(deadline) => scan.sample_deadline(deadline),
-                None => {}
+                Some((deadline, _)) if deadline <= now => return buckets_max,
+                Some((UnixMillis(deadline), bytes)) if deadline < scan.next_scan => {
+                    scan.note(deadline, self.scan_time(deadline, bytes, index as u64));
+                }
+                Some(_) | None => {}
             }
             scan.bucket += 1;
         }
@@ -170,9 +197,9 @@ impl Entries<'_> {
     }
 
     /// Removes the entry in this bucket if it has expired, or expired fields of its hash. Returns the entry's next
-    /// deadline, which has passed if more fields must be removed.
-    fn expire_entry(&mut self, now: UnixMillis, index: usize) -> Option<UnixMillis> {
-        let entry = self.tables.get(index)?;
+    /// deadline with the bytes that expire then. That deadline has passed if more fields must be removed.
+    fn expire_entry(&mut self, now: UnixMillis, index: usize) -> Option<(UnixMillis, u64)> {
+        let entry = self.tables.get(index).filter(|entry| entry.may_expire())?;
         let own = entry.expires_at();
         let fields = entry.next_field_deadline();
         let has_passed = |deadline: Option<UnixMillis>| deadline.is_some_and(|at| at <= now);
@@ -181,7 +208,9 @@ impl Entries<'_> {
             return None;
         }
         let fields = if has_passed(fields) { self.expire_fields(now, index) } else { fields };
-        own.into_iter().chain(fields).min()
+        let entry = self.tables.get(index)?;
+        let own = own.map(|deadline| (deadline, entry.allocated_bytes()));
+        own.into_iter().chain(fields.map(|deadline| (deadline, entry.field_bytes()))).min()
     }
 
     /// Removes the expired entry in this bucket and logs it as deleted.
@@ -193,23 +222,38 @@ impl Entries<'_> {
         self.discard(Some(entry));
     }
 
-    /// Returns how long an expired entry may wait for a scan.
-    fn delay_ms_max(&self) -> u64 {
-        match self.shared.expires_promptly.load(Ordering::Relaxed) {
-            true => 0,
-            false => delay_ms_max(self.tables.buckets()),
-        }
+    /// Returns the latest time for a scan if `bytes` expire at `deadline`. `salt` makes the choices for equal deadlines independent.
+    fn scan_time(&self, deadline: u64, bytes: u64, salt: u64) -> u64 {
+        let mixed = (deadline ^ salt.rotate_left(32)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let random = (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93);
+        let random_below = |bound: u64| ((u128::from(random) * u128::from(bound)) >> 64) as u64;
+        let buckets = self.tables.buckets();
+        let slot_bytes = self.metadata.entry_bytes + buckets as u64 * BYTES_PER_BUCKET;
+        let is_chosen = random_below(buckets as u64) < EXPIRED_SHARE
+            || random_below(slot_bytes) < EXPIRED_SHARE * bytes
+            || self.shared.expires_promptly.load(Ordering::Relaxed);
+        if is_chosen { deadline } else { deadline.saturating_add(delay_ms_max(buckets)) }
     }
 
-    /// Schedules the next scan early enough for a new deadline.
-    pub(crate) fn note_deadline(&mut self, deadline: Option<UnixMillis>) {
-        let Some(UnixMillis(deadline)) = deadline else { return };
-        if let Some(scan) = self.metadata.scan_mut() {
-            scan.earliest = scan.earliest.min(deadline);
+    /// Schedules the next scan early enough for a new deadline, at which `bytes` expire.
+    pub(crate) fn note_deadline(&mut self, UnixMillis(deadline): UnixMillis, bytes: u64) {
+        let next_scan = self.next_expiry.load(Ordering::Relaxed);
+        if deadline >= next_scan && self.metadata.scan_mut().is_none() {
+            // The next scan is not before the earliest deadline, so this deadline lowers neither of them.
+            return;
         }
-        let scan_at = deadline.saturating_add(self.delay_ms_max());
-        if scan_at < self.next_expiry.load(Ordering::Relaxed) {
+        // An import does not count its writes, but each of them adds bytes.
+        let salt = self.metadata.sequence ^ self.metadata.entry_bytes << 8;
+        let scan_at = self.scan_time(deadline, bytes, salt);
+        if let Some(scan) = self.metadata.scan_mut() {
+            scan.note(deadline, scan_at);
+        }
+        if scan_at < next_scan {
             self.next_expiry.store(scan_at, Ordering::Relaxed);
+        }
+        let earliest = self.shared.earliest_deadlines.of(self.slot);
+        if deadline < earliest.load(Ordering::Relaxed) {
+            earliest.fetch_min(deadline, Ordering::Relaxed);
         }
     }
 }

@@ -116,6 +116,15 @@ impl Entries<'_> {
         self.metadata.set_stage(ExportStage::Running);
     }
 
+    /// Starts an export for a target that has all entries as they are now. It consists of the later writes alone.
+    pub fn start_export_of_changes(&mut self) {
+        self.start_export();
+        if let Some(mut export) = self.metadata.take_export() {
+            export.cursor = SCAN_POSITIONS;
+            self.metadata.set_export(export);
+        }
+    }
+
     /// Returns the id of the export under way, by which its reader notices that it was stopped or replaced.
     pub fn export_id(&self) -> Option<u64> {
         self.metadata.export().map(|export| export.id)
@@ -349,7 +358,10 @@ impl Entries<'_> {
             }
             // These are saved where the value, the entry or the tables are taken out.
             Effect::Edit { .. } | Effect::Delete { .. } | Effect::Flush { .. } => {}
-            Effect::Reserve { .. } | Effect::Access { .. } | Effect::Copy { .. } => {}
+            Effect::Reserve { .. }
+            | Effect::Access { .. }
+            | Effect::Touch { .. }
+            | Effect::Copy { .. } => {}
         }
         let is_removal = matches!(effect, Effect::Delete { .. });
         let kind = if is_removal { ChangeKind::Removed } else { ChangeKind::Changed };
@@ -459,7 +471,10 @@ impl Entries<'_> {
                     return later.push(effect, budget);
                 }
             }
-            Effect::Reserve { .. } | Effect::Access { .. } | Effect::Copy { .. } => {}
+            Effect::Reserve { .. }
+            | Effect::Access { .. }
+            | Effect::Touch { .. }
+            | Effect::Copy { .. } => {}
         }
         log.push(effect, budget)
     }

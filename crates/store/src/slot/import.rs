@@ -95,7 +95,14 @@ impl Entries<'_> {
                 return Some(());
             }
             Effect::Reserve { .. } => self.add_to_record(effect),
-            Effect::Access { .. } => {}
+            // The effect that it refers to is the last one in the record too.
+            Effect::Access { statistics } => {
+                self.add_to_record(Effect::access(AccessStats::received(statistics, shift)));
+            }
+            Effect::Touch { db, key, statistics } => {
+                let statistics = AccessStats::received(statistics, shift).bits();
+                self.record_received(Effect::Touch { db, key, statistics });
+            }
             Effect::Append { .. }
             | Effect::WriteAt { .. }
             | Effect::Delete { .. }
@@ -159,9 +166,10 @@ impl Entries<'_> {
             }
             Effect::Access { statistics } => {
                 let (db, key) = previous?.identity()?;
-                if let Some(entry) = self.find(db, key).and_then(|at| self.tables.get_mut(at)) {
-                    entry.set_access(AccessStats::received(statistics, shift));
-                }
+                self.set_access(db, key, AccessStats::received(statistics, shift));
+            }
+            Effect::Touch { db, key, statistics } => {
+                self.set_access(db, key, AccessStats::received(statistics, shift));
             }
             Effect::Flush { db } => {
                 let all = self.take_all(db);

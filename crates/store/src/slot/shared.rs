@@ -9,6 +9,7 @@ use crate::log::backlog::SlotLogBudget;
 use crate::primitives::DbKind;
 use crate::primitives::eviction_scorer::EvictionScorer;
 use crate::slot::dump::DumpUsage;
+use crate::slot::expiry::EarliestDeadlines;
 
 /// Number of per-thread counters. With more threads, some share a counter.
 const PARTS: usize = 16;
@@ -30,6 +31,7 @@ pub(crate) struct SharedState {
     pub(crate) unsharded_used: MemoryCounter,
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
+    pub(crate) earliest_deadlines: EarliestDeadlines,
     /// Number of checkouts and exports so far, which gives each its id.
     pub(crate) ids: AtomicU64,
     /// The memory that the dumps of all slots take.

@@ -200,7 +200,7 @@ impl Entries<'_> {
             self.table_address.set(&self.tables);
             self.metadata.copy_counts(&flushed.counts);
             // One scan finds the deadlines again.
-            self.note_deadline(Some(now));
+            self.note_deadline(now, self.metadata.entry_bytes);
         }
         undo.keys.into_iter().for_each(|saved| self.restore(now, saved));
         for ((db, key), watchers) in undo.watchers {

@@ -31,6 +31,7 @@ impl Owned {
             7 => Effect::WriteAt { db, key, offset: self.number, part: value },
             8 => Effect::Reserve { db, key, length: self.number },
             9 => Effect::Access { statistics: self.deadline as u32 },
+            10 => Effect::Touch { db, key, statistics: self.deadline as u32 },
             _ => Effect::Flush { db: None },
         }
     }
@@ -39,7 +40,7 @@ impl Owned {
 fn owned() -> impl Strategy<Value = Owned> {
     let bytes = || prop::collection::vec(any::<u8>(), 0..200);
     let number = || prop_oneof![0..300_usize, 0..=usize::MAX >> 1];
-    (0..11_u8, 0..16_u8, bytes(), bytes(), any::<u64>(), number()).prop_map(
+    (0..12_u8, 0..16_u8, bytes(), bytes(), any::<u64>(), number()).prop_map(
         |(kind, database, key, value, deadline, number)| Owned {
             kind,
             db: db(database),

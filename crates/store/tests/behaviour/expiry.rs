@@ -120,7 +120,7 @@ fn a_look_removes_all_that_has_expired_and_leaves_a_hint() {
     assert_eq!(entries.expire_due(UnixMillis(999), usize::MAX), 0, "not due: no look");
     assert_eq!(entries.expire_due(UnixMillis(1_099), usize::MAX), 100);
     let due = next_due(&keyspace, 1_099, 2_000);
-    assert!((1_150..1_350).contains(&due), "some hundred have expired at {due}");
+    assert!((1_110..1_500).contains(&due), "a part has expired at {due}");
     assert_eq!(entries.expire_due(UnixMillis(u64::MAX - 1), usize::MAX), 900);
     assert_eq!(keyspace.due(UnixMillis(u64::MAX), first()), None, "nothing left to expire");
     assert_eq!((entries.total_len(), entries.expired_total()), (1, 1_000));
@@ -169,8 +169,8 @@ fn one_that_expires_among_many_that_do_not_waits_a_minute_at_most() {
     }
 }
 
-/// Advances the clock over `keys` deadlines. Returns the number of buckets visited per deadline, and the largest share
-/// of expired entries that were not removed yet.
+/// Advances the clock over `keys` deadlines. Returns the number of buckets visited per deadline, and the share of entries that
+/// had expired but were not removed yet. Scans are scheduled at random, so that share is the average over all deadlines.
 fn expire_all(keys: usize, deadline: impl Fn(u64) -> u64) -> (f64, f64) {
     const PLACES: usize = 256;
     let keyspace = keyspace();
@@ -182,7 +182,8 @@ fn expire_all(keys: usize, deadline: impl Fn(u64) -> u64) -> (f64, f64) {
     }
     deadlines.sort_unstable();
     let mut looked = 0;
-    let mut worst = 0.0_f64;
+    let mut mean_waiting = 0.0;
+    let mut gone_before = 0;
     let mut now = 0;
     while entries.total_len() > 0 {
         now += 100;
@@ -192,20 +193,21 @@ fn expire_all(keys: usize, deadline: impl Fn(u64) -> u64) -> (f64, f64) {
         }
         let gone = deadlines.partition_point(|deadline| *deadline <= now);
         let waiting = gone - (keys - entries.total_len());
-        worst = worst.max(waiting as f64 / keys as f64);
+        let weight = (gone - std::mem::replace(&mut gone_before, gone)) as f64 / keys as f64;
+        mean_waiting += weight * waiting as f64 / keys as f64;
     }
-    (looked as f64 / keys as f64, worst)
+    (looked as f64 / keys as f64, mean_waiting)
 }
 
 #[test]
 fn the_work_is_a_few_places_for_each_that_expires_however_deadlines_are_spread() {
     let spread = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
     let (evenly, waiting) = expire_all(20_000, |number| 60_000 + spread(number) % 300_000);
-    assert!(evenly < 40.0 && waiting < 0.2, "{evenly} places each, {waiting} waiting");
+    assert!(evenly < 40.0 && waiting < 0.125, "{evenly} places each, {waiting} waiting");
     let (at_once, waiting) = expire_all(20_000, |number| 60_000 + spread(number) % 100);
-    assert!(at_once < 40.0 && waiting < 0.2, "{at_once} places each, {waiting} waiting");
+    assert!(at_once < 40.0 && waiting < 0.125, "{at_once} places each, {waiting} waiting");
     let (skewed, waiting) = expire_all(20_000, |number| 60_000 + (1 << (spread(number) % 18)));
-    assert!(skewed < 40.0 && waiting < 0.2, "{skewed} places each, {waiting} waiting");
+    assert!(skewed < 40.0 && waiting < 0.125, "{skewed} places each, {waiting} waiting");
 }
 
 #[test]
@@ -225,4 +227,21 @@ fn keys_that_expire_are_deleted_for_the_target() {
         effects,
         [Effect::Delete { db: one.0, key: &one.1 }, Effect::Delete { db: two.0, key: &two.1 }]
     );
+}
+
+#[test]
+fn large_values_among_many_small_keys_are_removed_before_they_add_up() {
+    let keyspace = keyspace();
+    let mut guard = keyspace.lock(slot());
+    let mut entries = guard.entries();
+    (0..50_000).for_each(|number| entries.put(DAWN, db(0), &key(number), b"small", None));
+    let small_bytes = entries.used_bytes();
+    let value = vec![0; 20_000];
+    // Ten values are alive at a time.
+    for number in 0..2_000 {
+        let now = UnixMillis(1000 + 10 * number as u64);
+        entries.put(now, db(0), &key(50_000 + number), &value, Some(UnixMillis(now.0 + 100)));
+        entries.expire_due(now, usize::MAX);
+        assert!(entries.used_bytes() < 2 * small_bytes, "after {number} values");
+    }
 }

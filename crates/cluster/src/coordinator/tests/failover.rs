@@ -49,7 +49,7 @@ fn the_replicas_of_a_killed_node_take_over_and_are_rebuilt() {
     assert_eq!(world.state("a"), None);
     world.let_go();
     world.settle();
-    world.assert_replicated(&["b", "c"], 1);
+    world.assert_copies_on(&["b", "c"], 1);
     assert!(world.emptied().is_empty() && world.has_note("no slot is lost"));
 }
 
@@ -88,7 +88,7 @@ fn two_replicas_survive_two_nodes_that_are_killed_together() {
     world.kill("a");
     world.kill("b");
     world.settle();
-    world.assert_replicated(&["c", "d"], 1);
+    world.assert_copies_on(&["c", "d"], 1);
     assert!(world.emptied().is_empty());
 }
 
@@ -108,7 +108,7 @@ fn slots_whose_copies_are_all_silent_wait_until_one_returns() {
         silence(&mut world, &[returning], false);
         world.settle();
         assert_eq!(world.state(other), None);
-        world.assert_replicated(&[returning, "c", "d"], 1);
+        world.assert_copies_on(&[returning, "c", "d"], 1);
         assert!(world.emptied().is_empty());
     }
 }
@@ -204,7 +204,7 @@ fn a_node_that_dies_while_the_name_node_is_away_is_replaced_afterwards() {
     world.kill("a");
     ["b", "c"].into_iter().for_each(|name| world.connect(name));
     world.settle();
-    world.assert_replicated(&["b", "c"], 1);
+    world.assert_copies_on(&["b", "c"], 1);
     assert!(world.emptied().is_empty());
 }
 

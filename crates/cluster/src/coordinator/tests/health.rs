@@ -85,7 +85,7 @@ fn replicas_take_over_from_a_node_that_cannot_serve_until_it_has_recovered() {
         world.assert_reason(&["a is demoted", &problem.to_string(), problem.advice()]);
         world.let_go();
         world.run(60_000);
-        world.assert_replicated(&["b", "c"], 1);
+        world.assert_copies_on(&["b", "c"], 1);
 
         world.report("a", HEALTHY);
         world.settle();
@@ -225,7 +225,7 @@ fn a_stalling_node_hands_its_slots_over_without_a_failover() {
     world.stutter(&["a"], 4);
     assert!(world.demoted().is_empty());
     world.stutter(&["a"], 30);
-    world.assert_replicated(&["b", "c"], 1);
+    world.assert_copies_on(&["b", "c"], 1);
     assert!(world.stored.slots.iter().all(|record| record.failover == Epoch(0)));
     assert_eq!(world.copies_min, 2);
     world.settle();

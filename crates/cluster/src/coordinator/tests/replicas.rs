@@ -19,6 +19,11 @@ impl TestCluster {
     /// Checks that these nodes own even shares, and that each slot has this many replicas on them.
     pub(super) fn assert_replicated(&self, names: &[&str], replicas: usize) {
         self.assert_balanced(names);
+        self.assert_copies_on(names, replicas);
+    }
+
+    /// Checks that each slot has this many replicas, and that all its copies are on these nodes.
+    pub(super) fn assert_copies_on(&self, names: &[&str], replicas: usize) {
         let nodes: Vec<NodeRef> = names.iter().map(|name| self.node(name)).collect();
         for record in self.stored.slots.iter() {
             assert_eq!(record.replicas.len(), replicas, "{record:?}");
@@ -39,7 +44,7 @@ impl TestCluster {
     }
 
     /// Returns the number of slots that nodes were asked to migrate in this way.
-    fn migrated(&self, wanted: MigrationKind) -> usize {
+    pub(super) fn migrated(&self, wanted: MigrationKind) -> usize {
         let slots = |message: &ToNode| match message {
             ToNode::Migrate { kind, slots, .. } if *kind == wanted => slots.len(),
             _ => 0,

@@ -1,11 +1,11 @@
 //! Tests of nodes that restart with a data directory (R19).
 
 mod divergence;
+mod handover;
 mod store_recovery;
 
 use super::failover::forget;
 use super::*;
-use crate::coordinator::restored_copies::RESTART_WAIT_MS;
 use crate::message::CopyVersion;
 use crate::replication::ReplicationMode;
 
@@ -402,41 +402,6 @@ fn an_administrator_can_give_up_most_machines_although_they_stay_silent() {
     assert_eq!(["b", "c"].map(|name| forget(&mut world, name)), [Ok(0), Ok(0)]);
     world.run(500);
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
-}
-
-#[test]
-fn new_replicas_wait_for_a_restart_only_if_they_would_fill_the_other_members() {
-    let spilling = |free_bytes| {
-        Some(Box::new(crate::message::SpillStats {
-            value_bytes: 2000,
-            free_bytes,
-            ..Default::default()
-        }))
-    };
-    for (memory_bytes_max, spill, waits) in [
-        (1000, None, false),
-        (120, None, true),
-        (120, spilling(2000), false),
-        (1000, spilling(0), true),
-    ] {
-        let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
-        for name in ["a", "b", "c"] {
-            world.process(name).load = Load {
-                memory_bytes: 100,
-                memory_bytes_max,
-                spill: spill.clone(),
-                ..Load::default()
-            };
-        }
-        world.run(2000);
-        stop(&mut world, "a", 5);
-        let is_settled_after = |world: &mut TestCluster, span_ms| {
-            world.run(span_ms);
-            world.coordinator.unsettled_reasons().is_empty()
-        };
-        assert_eq!(is_settled_after(&mut world, RESTART_WAIT_MS / 2), !waits);
-        assert!(is_settled_after(&mut world, RESTART_WAIT_MS));
-    }
 }
 
 #[test]

@@ -60,6 +60,7 @@ fn config() -> Config {
         members: vec![MemberInfo {
             is_persistent: false,
             is_out_of_service: false,
+            is_restarting: false,
             node: node("a:1", u128::MAX),
             addresses: addresses(),
             state: MemberState::Draining,
@@ -72,6 +73,7 @@ fn config() -> Config {
             replicas: 2,
             mode: ReplicationMode::Async,
             node_timeout_ms: 5000,
+            rebuild_delay_ms: 60_000,
         },
     }
 }
@@ -153,6 +155,7 @@ fn all_to_node() -> Vec<ToNode> {
             kind: MigrationKind::FullSync,
             overcommit_bytes: 9,
             is_urgent: true,
+            may_evict: true,
         },
         ToNode::Grant {
             sequence: 12,
@@ -250,7 +253,7 @@ fn values_out_of_range_are_refused() {
 }
 
 /// One message of each kind, as the first release with this protocol has encoded it. Lines may be added, and never changed.
-const RELEASED_MESSAGES: &str = include_str!("protocol-20.txt");
+const RELEASED_MESSAGES: &str = include_str!("protocol-21.txt");
 
 /// Decodes a message of either direction, and returns its body as this release encodes it.
 fn reencode(verb: &str, body: &Value) -> Value {

@@ -1,7 +1,8 @@
 //! RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]
 //!
 //! Creates a key from the bytes that DUMP has returned, here or on a Redis or Valkey. `ttl` is in milliseconds, 0 for none; with
-//! ABSTTL it is the deadline since 1970. An existing key is an error unless REPLACE is given.
+//! ABSTTL it is the deadline since 1970. An existing key is an error unless REPLACE is given. IDLETIME and FREQ tell the eviction
+//! how much the key was used: an LFU policy takes FREQ, and every other policy takes IDLETIME.
 //!
 //! > RESTORE greeting 0 "\x00\x05hello\x09\x00\xb3\x80\x8e\xba1\xb2C\xbb"
 //! OK
@@ -35,7 +36,8 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
-    let RestoreOptions { replaces, is_absolute } = RestoreOptions::parse(args)?;
+    let RestoreOptions { replaces, is_absolute, idle_seconds, frequency } =
+        RestoreOptions::parse(args)?;
     if !replaces && cx.exists(key) {
         return Err(Error::Other("BUSYKEY Target key name already exists.".to_owned()));
     }
@@ -52,6 +54,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         DecodedValue::String(value) => cx.put_shared(key, value, expiry),
         DecodedValue::Collection(value) => cx.put_collection(key, value, expiry),
     }
+    cx.restore_access(key, idle_seconds, frequency);
     reply.ok();
     Ok(())
 }
@@ -60,36 +63,33 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 struct RestoreOptions {
     replaces: bool,
     is_absolute: bool,
+    idle_seconds: Option<u64>,
+    frequency: Option<u8>,
 }
 
 impl RestoreOptions {
-    /// Reads the options. How often and when the key was used is checked and then left out: it counts as used now.
+    /// Reads the options. IDLETIME and FREQ exclude each other.
     fn parse(args: Args<'_>) -> Result<Self, Error> {
         let mut options = Self::default();
         let mut at = 4;
-        // IDLETIME and FREQ exclude each other.
-        let mut has_idle_time = false;
-        let mut has_frequency = false;
         let number = |at: usize| parse_integer(args.at(at)).ok_or(Error::NotAnInteger);
-        let wrong = |text: &str| Err(Error::Other(format!("ERR Invalid {text}")));
+        let invalid = |text: &str| Error::Other(format!("ERR Invalid {text}"));
         while let Some(word) = args.get(at) {
             let is_last = at + 1 == args.len();
             match &*word.to_ascii_lowercase() {
                 b"replace" => options.replaces = true,
                 b"absttl" => options.is_absolute = true,
-                b"idletime" if !is_last && !has_frequency => {
-                    has_idle_time = true;
+                b"idletime" if !is_last && options.frequency.is_none() => {
                     at += 1;
-                    if number(at)? < 0 {
-                        return wrong("IDLETIME value, must be >= 0");
-                    }
+                    let seconds = u64::try_from(number(at)?)
+                        .map_err(|_| invalid("IDLETIME value, must be >= 0"))?;
+                    options.idle_seconds = Some(seconds);
                 }
-                b"freq" if !is_last && !has_idle_time => {
-                    has_frequency = true;
+                b"freq" if !is_last && options.idle_seconds.is_none() => {
                     at += 1;
-                    if !(0..=255).contains(&number(at)?) {
-                        return wrong("FREQ value, must be >= 0 and <= 255");
-                    }
+                    let frequency = u8::try_from(number(at)?)
+                        .map_err(|_| invalid("FREQ value, must be >= 0 and <= 255"))?;
+                    options.frequency = Some(frequency);
                 }
                 _ => return Err(Error::Syntax),
             }

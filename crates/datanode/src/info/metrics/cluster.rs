@@ -128,6 +128,10 @@ pub(super) const ANNULET: &[MetricRow] = &[
             "annulet_slots_in_doubt",
             "Slots waiting for the NameNode to commit or abort their migration",
         ),
+    MetricRow::gauge("annulet_resync_backlog_bytes", |it| {
+        it.node.durability.resync_backlogs.bytes()
+    })
+    .exported("annulet_resync_backlog_bytes", "Changes that are kept for a node that restarts"),
     MetricRow::gauge("annulet_migration_log_bytes", migration_log_bytes)
         .exported("annulet_migration_log_bytes", "Changes not yet sent to migration targets"),
     MetricRow::gauge("annulet_freeze_usec_p50", |it| it.node.stats.freezes.percentile(50.0)),

@@ -33,11 +33,11 @@ pub(super) const STATS: &[MetricRow] = &[
     MetricRow::counter("sync_full", |it| get(&it.node.durability.replication.full_syncs))
         .exported("annulet_full_syncs_total", "Slots that this node has copied to a new replica"),
     MetricRow::counter("sync_partial_ok", |it| {
-        get(&it.node.durability.replication.resumed_streams)
+        get(&it.node.durability.replication.partial_syncs)
     })
     .exported(
-        "annulet_resumed_streams_total",
-        "Replication streams that went on after a broken connection",
+        "annulet_partial_syncs_total",
+        "Replication streams that went on after a broken connection, and slots of which a restarted node got only the changes",
     ),
     MetricRow::fixed("sync_partial_err", "0"),
     MetricRow::counter("expired_keys", |it| it.slots().expired)

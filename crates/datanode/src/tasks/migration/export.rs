@@ -1,22 +1,25 @@
 //! Sends the slots of a batch: an export of each slot, its changes, and the end.
 
 use annulet_cluster::gate::Ticket;
-use annulet_cluster::message::{AttemptId, MigrationKind, SlotsAtEpoch};
+use annulet_cluster::message::{AttemptId, CopyVersion, MigrationKind, SlotsAtEpoch};
 use annulet_cluster::slot::{SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
-use annulet_store::{Digest, ExportProgress, LogOverflow, SpilledEntries, UnixMillis};
+use annulet_store::{
+    Digest, Effect, Entries, ExportProgress, LogOverflow, SpilledEntries, UnixMillis,
+};
 use bytes::BytesMut;
 
 use super::backpressure::note_overrun;
 use super::error::ExportError;
 use super::frames::{
-    DataFrame, FinFrame, ImportOfferFrame, SlotOffer, encode_mark, encode_watched,
+    DataFrame, FinFrame, ImportOfferFrame, KeptCopies, SlotOffer, encode_mark, encode_watched,
 };
+use crate::durability::resync_backlog::MissedChanges;
+use crate::memory::capacity::ImportCapacity;
 use crate::node::Node;
 use crate::reconfiguration::assignment;
 use crate::state::lock_time::measured;
-use crate::state::slots::slot_stats::SlotStats;
 
 /// Size of a DATA frame, and of the part of a slot that is copied under one lock, in bytes.
 const DATA_BYTES_MAX: usize = 64 * 1024;
@@ -65,6 +68,46 @@ struct ExportedSlot {
     has_begun: bool,
     /// Bytes sent.
     bytes: u64,
+    /// The version of the copy that the target has from its disk, if any.
+    kept_copy: Option<CopyVersion>,
+    /// What that copy has missed, if this is a partial sync.
+    missed: Option<MissedChanges>,
+}
+
+impl ExportedSlot {
+    /// Appends the next effects of a locked slot, about `room` bytes of them. Spilled values go to `spilled` instead.
+    fn read(
+        &mut self,
+        node: &Node,
+        entries: &mut Entries<'_>,
+        room: usize,
+        (out, spilled): (&mut Vec<u8>, &mut SpilledEntries),
+    ) -> Result<ExportProgress, ExportError> {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            self.begin(node, entries, out);
+        }
+        if self.missed.as_mut().is_some_and(|missed| !missed.write(entries, now(), room, out)) {
+            return Ok(ExportProgress::More);
+        }
+        entries.export_chunk(room, out, spilled).map_err(|_| note_overrun(node, self.slot))
+    }
+
+    /// Decides between a partial sync and an export of all entries. The backlog ends under the same lock under which the export of the
+    /// later changes begins, so the target gets each change once.
+    fn begin(&mut self, node: &Node, entries: &mut Entries<'_>, out: &mut Vec<u8>) {
+        if let Some(copy) = self.kept_copy {
+            let missed = node.durability.resync_backlogs.take(self.slot, copy, self.epoch);
+            self.missed = missed.filter(|it| it.unsent_bytes() as u64 <= entries.content_bytes());
+            match self.missed {
+                Some(_) => entries.start_export_of_changes(),
+                None => Effect::Flush { db: None }.encode(out),
+            }
+        }
+        // The slot was busy when its migration began.
+        if !entries.is_exporting() {
+            entries.start_export();
+        }
+    }
 }
 
 impl<'a> BatchExport<'a> {
@@ -82,6 +125,8 @@ impl<'a> BatchExport<'a> {
             frozen_at: 0,
             has_begun: false,
             bytes: 0,
+            kept_copy: None,
+            missed: None,
         };
         let mut slots: Vec<ExportedSlot> = slots.iter().map(exported).collect();
         slots.sort_by_key(|exported| (exported.epoch, exported.slot));
@@ -89,19 +134,41 @@ impl<'a> BatchExport<'a> {
     }
 
     /// Returns the frame that offers the slots to the target.
-    pub(super) fn learn(&self, overcommit_bytes: u64, is_urgent: bool) -> ImportOfferFrame {
-        let offers = self.slots.iter().map(|exported| {
-            let SlotStats { keys, content_bytes: bytes, .. } = self.node.slots.stats(exported.slot);
-            SlotOffer { slot: exported.slot, epoch: exported.epoch, keys, bytes }
-        });
+    pub(super) fn learn(
+        &self,
+        overcommit_bytes: u64,
+        is_urgent: bool,
+        may_evict: bool,
+    ) -> ImportOfferFrame {
+        let capacity = ImportCapacity::of(&self.node.memory);
+        let mut unevictable_bytes = 0;
+        let offer = |&ExportedSlot { slot, epoch, .. }: &ExportedSlot| {
+            let stats = self.node.slots.stats(slot);
+            unevictable_bytes += capacity.slot_size(slot, &stats).bytes;
+            SlotOffer { slot, epoch, keys: stats.keys, bytes: stats.content_bytes }
+        };
+        let offers: Vec<SlotOffer> = self.slots.iter().map(offer).collect();
+        let bytes: u64 = offers.iter().map(|offer| offer.bytes).sum();
         ImportOfferFrame {
             attempt: self.attempt,
             now: now(),
             overcommit_bytes,
             kind: self.kind,
             is_urgent,
-            offers: offers.collect(),
+            // Keys that must not be evicted are worth more than those of a cache, so their replica does not wait for free memory.
+            may_evict: may_evict || unevictable_bytes > bytes / 2,
+            offers,
         }
+    }
+
+    /// Notes the copies that the target has of the slots.
+    pub(super) fn set_kept_copies(&mut self, copies: &KeptCopies) {
+        self.slots.iter_mut().for_each(|it| it.kept_copy = copies.get(&it.slot).copied());
+    }
+
+    /// Returns the number of slots of which only the missed changes are sent.
+    pub(super) fn partial_syncs(&self) -> u64 {
+        self.slots.iter().filter(|it| it.missed.is_some()).count() as u64
     }
 
     /// Begins the export of every slot.
@@ -157,29 +224,22 @@ impl<'a> BatchExport<'a> {
             let before = self.data.len();
             let attempt = self.attempt;
             let slot = exported.slot;
+            let mut digest = exported.digest;
             let mut spilled = SpilledEntries::default();
             let mut read_locked = |out: &mut Vec<u8>, spilled: &mut SpilledEntries| {
                 let Some(mut guard) = self.node.slots.lock(slot) else {
                     return Ok(ExportProgress::More);
                 };
                 check(guard.companion().state(), attempt, slot)?;
-                if !std::mem::replace(&mut exported.has_begun, true)
-                    && !guard.entries().is_exporting()
-                {
-                    // The slot was busy when its migration began.
-                    guard.entries().start_export();
-                }
-                guard
-                    .entries()
-                    .export_chunk(room, out, spilled)
-                    .map_err(|_| note_overrun(self.node, slot))
+                exported.read(self.node, &mut guard.entries(), room, (out, spilled))
             };
-            let progress = self.data.part(slot, &mut exported.digest, |out| {
+            let progress = self.data.part(slot, &mut digest, |out| {
                 let progress = measured(&self.node.stats, || read_locked(out, &mut spilled))?;
                 spilled.append_to(out).map(|()| progress).map_err(ExportError::Spill)
             })?;
             task::preemption_point();
             let bytes = (self.data.len() - before) as u64;
+            exported.digest = digest;
             exported.bytes += bytes;
             self.round_bytes += bytes;
             match progress {

@@ -1,6 +1,8 @@
 //! Encodes and decodes the frames of a migration. Their meaning is documented in the [module](super).
 
-use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind};
+use std::collections::BTreeMap;
+
+use annulet_cluster::message::{AbortCause, AttemptId, CopyVersion, MigrationKind};
 use annulet_cluster::migration::ImportReceipt;
 use annulet_resp::{Args, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
@@ -21,7 +23,7 @@ pub(super) struct SlotOffer {
     pub(super) bytes: u64,
 }
 
-/// `LEARN attempt now-ms overcommit kind urgent (epoch:slots sizes)...`
+/// `LEARN attempt now-ms overcommit kind urgent evict (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
@@ -31,6 +33,8 @@ pub(super) struct ImportOfferFrame {
     pub(super) kind: MigrationKind,
     /// Whether the target is to accept the slots although its spill file is unwritable.
     pub(super) is_urgent: bool,
+    /// Whether the target may evict keys for the slots. Otherwise they must fit into its free memory.
+    pub(super) may_evict: bool,
     /// Slots grouped by epoch, in ascending order within each group.
     pub(super) offers: Vec<SlotOffer>,
 }
@@ -47,6 +51,7 @@ impl ImportOfferFrame {
             self.overcommit_bytes.to_string().into_bytes(),
             kind_word(self.kind).to_vec(),
             u8::from(self.is_urgent).to_string().into_bytes(),
+            u8::from(self.may_evict).to_string().into_bytes(),
         ];
         for group in self.offers.chunk_by(|one, next| one.epoch == next.epoch) {
             let slots: SlotSet = group.iter().map(|offer| offer.slot).collect();
@@ -60,7 +65,7 @@ impl ImportOfferFrame {
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         let mut offers = Vec::new();
-        for at in (6..args.len()).step_by(2) {
+        for at in (7..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
             let epoch = Epoch(epoch.parse().ok()?);
             let slots = slots.parse::<SlotSet>().ok()?;
@@ -80,7 +85,8 @@ impl ImportOfferFrame {
         let kind = kinds.into_iter().find(|kind| args.get(4) == Some(kind_word(*kind)))?;
         let attempt = decode_attempt(args.get(1)?)?;
         let is_urgent = args.get(5)? == b"1";
-        Some(Self { attempt, now, overcommit_bytes, kind, is_urgent, offers })
+        let may_evict = args.get(6)? == b"1";
+        Some(Self { attempt, now, overcommit_bytes, kind, is_urgent, may_evict, offers })
     }
 }
 
@@ -205,6 +211,28 @@ impl FinFrame {
     }
 }
 
+/// The versions of the copies from disk that a target still has of the offered slots.
+pub(super) type KeptCopies = BTreeMap<Slot, CopyVersion>;
+
+/// `LEARNING (slot term sequence)...`
+pub(super) fn encode_learning(copies: &KeptCopies, out: &mut BytesMut) {
+    let numbers = copies.iter().flat_map(|(slot, it)| [slot.get().into(), it.term.0, it.sequence]);
+    let words = ["LEARNING".to_owned()].into_iter().chain(numbers.map(|it| it.to_string()));
+    let words: Vec<String> = words.collect();
+    write_request(out, words.iter().map(String::as_bytes));
+}
+
+fn decode_learning(args: Args<'_>) -> Option<KeptCopies> {
+    let copy = |at| {
+        let term = Epoch(number(args.get(at + 1)?)?);
+        Some((
+            decode_slot(args.at(at))?,
+            CopyVersion { term, sequence: number(args.get(at + 2)?)? },
+        ))
+    };
+    (1..args.len()).step_by(3).map(copy).collect()
+}
+
 /// `MARK number` and `MARKED number`
 pub(super) fn encode_mark(verb: &str, mark: u64, out: &mut BytesMut) {
     write_request(out, [verb.as_bytes(), mark.to_string().as_bytes()]);
@@ -221,7 +249,7 @@ pub(super) fn encode_ready(promise: &ImportReceipt, out: &mut BytesMut) {
 /// The answers of a target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum TargetResponse {
-    Learning,
+    Learning(KeptCopies),
     Marked(u64),
     Ready(ImportReceipt),
     Refused(ImportRefusal),
@@ -253,7 +281,7 @@ impl From<ImportError> for ImportRefusal {
 impl TargetResponse {
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         match (args.name(), args.len()) {
-            (b"LEARNING", 1) => Some(Self::Learning),
+            (b"LEARNING", _) => decode_learning(args).map(Self::Learning),
             (b"MARKED", 2) => Some(Self::Marked(number(args.at(1))?)),
             (b"READY", 5) => Some(Self::Ready(ImportReceipt {
                 attempt: decode_attempt(args.at(1))?,

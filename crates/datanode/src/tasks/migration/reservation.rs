@@ -1,13 +1,14 @@
 //! Reserves memory for slots that arrive, so that a node accepts no more than it has room for (R13).
 //!
-//! Only keys that the node cannot evict need a reservation. Bytes count as reserved until they arrive, and as used from
+//! Only keys that the node cannot evict need a reservation, unless the batch must fit into the free memory. Bytes count as reserved until they arrive, and as used from
 //! then on.
 
 use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{AbortCause, MigrationKind};
+use annulet_ring::Slot;
 
-use super::frames::ImportRefusal;
+use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
 use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
@@ -24,6 +25,8 @@ pub(super) struct MemoryReservation<'a> {
     kind: MigrationKind,
     /// Bytes by which the node may exceed its limit for this batch.
     overcommit_bytes: u64,
+    /// Whether the node may evict keys for this batch.
+    may_evict: bool,
     /// Bytes that were granted in all.
     granted_bytes: u64,
     /// The memory that the batch takes now.
@@ -33,32 +36,45 @@ pub(super) struct MemoryReservation<'a> {
 }
 
 impl<'a> MemoryReservation<'a> {
-    /// Reserves `bytes`.
+    /// Reserves memory for the offered slots.
     ///
     /// # Errors
     /// When they do not fit beside the unevictable keys and the other reservations.
-    pub(super) fn new(
-        node: &'a Node,
-        kind: MigrationKind,
-        bytes: u64,
-        overcommit_bytes: u64,
-    ) -> Result<Self, ImportRefusal> {
+    pub(super) fn new(node: &'a Node, learn: &ImportOfferFrame) -> Result<Self, ImportRefusal> {
         let mut reservation = Self {
             node,
-            kind,
-            overcommit_bytes,
+            kind: learn.kind,
+            overcommit_bytes: learn.overcommit_bytes,
+            may_evict: learn.may_evict,
             granted_bytes: 0,
             memory_bytes: 0,
             relies_on_spilling: false,
         };
+        let capacity = reservation.capacity();
+        let kept = learn.offers.iter().filter(|offer| {
+            learn.kind != MigrationKind::Switchover && capacity.may_keep(offer.slot)
+        });
+        // The import continues or replaces what the node has of a slot, such as a copy from its disk.
+        let growth = |offer: &SlotOffer| {
+            offer.bytes.saturating_sub(node.slots.stats(offer.slot).content_bytes)
+        };
+        let bytes = kept.map(growth).fold(0, u64::saturating_add);
         if bytes > 0 {
             reservation.reserve(bytes, 0)?;
         }
         Ok(reservation)
     }
 
+    fn capacity(&self) -> ImportCapacity<'a> {
+        let capacity = ImportCapacity::of(&self.node.memory);
+        if self.may_evict { capacity } else { capacity.without_eviction() }
+    }
+
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
-    pub(super) fn note_arrival(&mut self, before: u64, after: u64) {
+    pub(super) fn note_arrival(&mut self, slot: Slot, before: u64, after: u64) {
+        if !self.capacity().may_keep(slot) {
+            return;
+        }
         let unused_bytes = self.unused_bytes();
         self.memory_bytes = (self.memory_bytes + after).saturating_sub(before);
         // The difference may be negative: the addition wraps.
@@ -85,7 +101,7 @@ impl<'a> MemoryReservation<'a> {
             return if needs_recheck { self.reserve(0, 0) } else { Ok(()) };
         }
         self.granted_bytes = self.memory_bytes;
-        self.reserve(0, ImportCapacity::of(&self.node.memory).limit_bytes(0) / GROWTH_SHARE)
+        self.reserve(0, self.capacity().limit_bytes(0) / GROWTH_SHARE)
     }
 
     /// Releases what has not been used.
@@ -102,7 +118,7 @@ impl<'a> MemoryReservation<'a> {
     fn reserve(&mut self, needed: u64, spare: u64) -> Result<(), ImportRefusal> {
         // Read before and after the capacity, since the spiller may change it in between.
         let was_spilling = spill::is_active(&self.node.memory);
-        let capacity = ImportCapacity::of(&self.node.memory);
+        let capacity = self.capacity();
         self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
         let mut limit = capacity.limit_bytes(self.overcommit_bytes);
         let used = capacity.used_bytes();
@@ -116,10 +132,11 @@ impl<'a> MemoryReservation<'a> {
             granted = needed + spare.min(left);
             Some(reserved + granted)
         });
+        let keys = if self.may_evict { "keys that cannot be evicted" } else { "its keys" };
         outcome.map_err(|reserved| ImportRefusal {
             cause: AbortCause::TargetFull,
             reason: format!(
-                "it has no memory for {} bytes: keys that cannot be evicted take {used} of {limit}, and {reserved} are reserved for other migrations",
+                "it has no memory for {} bytes: {keys} take {used} of {limit}, and {reserved} are reserved for other migrations",
                 needed.saturating_add(self.memory_bytes)
             ),
         })?;

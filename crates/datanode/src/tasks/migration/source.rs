@@ -42,6 +42,8 @@ const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const MIGRATION_DELAY_AFTER_PROMOTION: Duration = Duration::from_millis(50);
 /// How long sending CANCEL may take. The target also learns from the configuration that the batch was aborted.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a switchover may spend on reporting the accesses of its slots, in milliseconds.
+const ACCESS_REPORT_MS_MAX: u64 = 20;
 /// How long a migration waits until the topology that names its target is durable.
 const TOPOLOGY_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -55,6 +57,8 @@ pub(crate) struct MigrationOrder {
     pub(crate) overcommit_bytes: u64,
     /// Whether the target is to accept the slots although its spill file is unwritable.
     pub(crate) is_urgent: bool,
+    /// Whether the target may evict keys to make room for evictable keys.
+    pub(crate) may_evict: bool,
 }
 
 /// Starts to migrate a batch of slots.
@@ -68,7 +72,8 @@ pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {
 }
 
 async fn run(node: Arc<Node>, order: MigrationOrder) {
-    let MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent } = order;
+    let MigrationOrder { attempt, kind, target, slots, overcommit_bytes, is_urgent, may_evict } =
+        order;
     if node.durability.replica.is_promoting.load(Relaxed) {
         // The slots may be among the promoted ones. Their retried requests come first: a new owner could not deduplicate them.
         let _ = node
@@ -85,6 +90,10 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
     node.migration.slots_leaving.fetch_add(slots.len() as u64, Relaxed);
     // Reads the slots' epochs before the sync below. An abort during the sync raises them, and the export then fails.
     let export = BatchExport::new(&node, attempt, kind, &slots);
+    if kind == MigrationKind::Switchover {
+        // No entries are sent, so the new owner would not know of the latest reads.
+        node.memory.report_accesses(slots.iter(), ACCESS_REPORT_MS_MAX);
+    }
     if let Some(log) = node.durability.log() {
         // Syncs the topology, so that a NameNode that has lost its store learns of the target from this node. The result is ignored:
         // a faulty disk must not prevent a drain.
@@ -96,6 +105,7 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
         target,
         overcommit_bytes,
         is_urgent,
+        may_evict,
         export,
         backpressure,
         socket: None,
@@ -255,8 +265,10 @@ impl SourceTask<'_> {
         }
         let (keys, bytes) = stream.export.sent();
         stats::add(&node.stats.slots_sent, self.slots as u64);
+        let partial_syncs = stream.export.partial_syncs();
+        stats::add(&node.durability.replication.partial_syncs, partial_syncs);
         if stream.export.kind == MigrationKind::FullSync {
-            stats::add(&node.durability.replication.full_syncs, self.slots as u64);
+            stats::add(&node.durability.replication.full_syncs, self.slots as u64 - partial_syncs);
         }
         stats::add(&node.stats.keys_sent, keys);
         stats::add(&node.stats.bytes_sent, bytes);
@@ -286,6 +298,8 @@ struct MigrationStream<'a> {
     overcommit_bytes: u64,
     /// See [`MigrationOrder::is_urgent`].
     is_urgent: bool,
+    /// See [`MigrationOrder::may_evict`].
+    may_evict: bool,
     export: BatchExport<'a>,
     backpressure: Backpressure<'a>,
     /// The connection; `None` before it is established and after it has broken.
@@ -347,7 +361,7 @@ impl MigrationStream<'_> {
         }
         loop {
             if let Some(answer) = take_answer(socket)? {
-                return Ok(event(answer, &self.export));
+                return Ok(event(answer, &mut self.export));
             }
             self.backpressure.adjust(self.export.sent().1);
             if matches!(self.task, MigrationStreamStep::Send(_)) && self.export.is_next_busy()? {
@@ -429,11 +443,13 @@ impl MigrationStream<'_> {
             write_request(&mut socket.output, [b"SCRIPT", &script[..]]);
             sequence = cached.sequence;
         }
-        self.export.learn(self.overcommit_bytes, self.is_urgent).encode(&mut socket.output);
+        self.export
+            .learn(self.overcommit_bytes, self.is_urgent, self.may_evict)
+            .encode(&mut socket.output);
         loop {
             if let Some(answer) = take_answer(socket)? {
                 sent.lock().insert(self.target.clone(), sequence);
-                return Ok(event(answer, &self.export));
+                return Ok(event(answer, &mut self.export));
             }
             if socket.turn(true, 0).await? == IoOutcome::Closed {
                 return Err(ExportError::TargetClosed);
@@ -467,9 +483,12 @@ fn take_answer(socket: &mut Socket) -> Result<Option<TargetResponse>, ExportErro
     }
 }
 
-fn event(answer: TargetResponse, export: &BatchExport<'_>) -> MigrationEvent {
+fn event(answer: TargetResponse, export: &mut BatchExport<'_>) -> MigrationEvent {
     match answer {
-        TargetResponse::Learning => MigrationEvent::Accepted,
+        TargetResponse::Learning(copies) => {
+            export.set_kept_copies(&copies);
+            MigrationEvent::Accepted
+        }
         TargetResponse::Marked(mark) => MigrationEvent::Marked {
             mark,
             sent_bytes: export.round_bytes(),

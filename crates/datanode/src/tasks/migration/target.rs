@@ -12,7 +12,7 @@ use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
 use annulet_commands::Mode;
 use annulet_net::{clock, task};
-use annulet_resp::{Args, Progress, RequestParser, write_request};
+use annulet_resp::{Args, Progress, RequestParser};
 use annulet_ring::{Epoch, Slot};
 use annulet_store::{ClockShift, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
@@ -20,18 +20,18 @@ use tokio::sync::oneshot;
 
 use super::error::ImportError;
 use super::frames::{
-    DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, decode_watched, encode_mark, encode_ready,
+    DataFrame, FinFrame, ImportOfferFrame, ImportRefusal, KeptCopies, decode_watched,
+    encode_learning, encode_mark, encode_ready,
 };
 use super::reservation::MemoryReservation;
 use crate::durability::log_queue::LogQueue;
 use crate::memory;
-use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
 use crate::peer::requests::codec;
 use crate::peer::scripts::ScriptText;
 use crate::peer::wire::LIMITS;
-use crate::reconfiguration::assignment;
+use crate::reconfiguration::assignment::{self, ImportStart};
 use crate::state::lock_time::measured;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
@@ -177,8 +177,8 @@ impl Importer<'_> {
                 codec::decode::<ScriptText>(args.at(1)).ok_or_else(garbled)?.store(self.node);
             }
             b"LEARN" => {
-                self.learn(&ImportOfferFrame::decode(args).ok_or_else(garbled)?)?;
-                write_request(out, [b"LEARNING".as_slice()]);
+                let copies = self.learn(&ImportOfferFrame::decode(args).ok_or_else(garbled)?)?;
+                encode_learning(&copies, out);
             }
             b"DATA" => {
                 let (sender_now, parts) = DataFrame::decode(args).ok_or_else(garbled)?;
@@ -215,7 +215,8 @@ impl Importer<'_> {
         Ok(())
     }
 
-    fn learn(&mut self, learn: &ImportOfferFrame) -> Result<(), ImportRefusal> {
+    /// Begins to import a batch. Returns the versions of the copies that this node has of its slots.
+    fn learn(&mut self, learn: &ImportOfferFrame) -> Result<KeptCopies, ImportRefusal> {
         self.forget_unpromised();
         self.clock = ClockOffset::default();
         self.clock.heard(learn.now, now());
@@ -226,13 +227,7 @@ impl Importer<'_> {
             check_spill_file(self.node)?;
         }
         let attempt = learn.attempt;
-        let capacity = ImportCapacity::of(&self.node.memory);
-        let kept = learn.offers.iter().filter(|offer| {
-            learn.kind != MigrationKind::Switchover && capacity.may_keep(offer.slot)
-        });
-        let bytes = kept.map(|offer| offer.bytes).fold(0, u64::saturating_add);
-        let reservation =
-            MemoryReservation::new(self.node, learn.kind, bytes, learn.overcommit_bytes)?;
+        let reservation = MemoryReservation::new(self.node, learn)?;
         let batch = self.batch.insert(BatchImport {
             attempt,
             kind: learn.kind,
@@ -255,21 +250,26 @@ impl Importer<'_> {
                 );
             }
             self.node.migration.slots_arriving.fetch_add(batch.open.len() as u64, Relaxed);
-            return Ok(());
+            return Ok(KeptCopies::new());
         }
         let mut refused = None;
+        let mut copies = KeptCopies::new();
         for offer in &learn.offers {
-            let event = SlotEvent::StartImport { attempt, epoch: offer.epoch };
-            match assignment::slot_event(self.node, offer.slot, event) {
-                true => drop(batch.open.insert(offer.slot, Digest::default())),
-                false => refused = Some(offer.slot),
+            match assignment::start_import(self.node, offer.slot, attempt, offer.epoch) {
+                ImportStart::Refused => {
+                    refused = Some(offer.slot);
+                    continue;
+                }
+                ImportStart::Empty => {}
+                ImportStart::FromCopy(version) => _ = copies.insert(offer.slot, version),
             }
+            batch.open.insert(offer.slot, Digest::default());
         }
         self.node.migration.slots_arriving.fetch_add(batch.open.len() as u64, Relaxed);
         if let Some(slot) = refused {
             return Err(ImportError::SlotUnavailable(slot).into());
         }
-        for offer in &learn.offers {
+        for offer in learn.offers.iter().filter(|offer| !copies.contains_key(&offer.slot)) {
             // Limited by the reserved memory, since the source's number is not verified.
             let keys = offer.keys.min(offer.bytes / ENTRY_BYTES_MIN).min(EXPECTED_KEYS_MAX);
             let mut guard = self.node.slots.keyspace().lock(offer.slot);
@@ -278,11 +278,11 @@ impl Importer<'_> {
             entries.reserve_keys(keys as usize);
             let after = entries.used_bytes();
             drop(guard);
-            batch.grow(self.node, offer.slot, before, after);
+            batch.reservation.note_arrival(offer.slot, before, after);
             batch.reservation.cover_arrivals()?;
             task::preemption_point();
         }
-        Ok(())
+        Ok(copies)
     }
 
     fn data(&mut self, slot: Slot, effects: &[u8], shift: ClockShift) -> Result<(), ImportRefusal> {
@@ -303,7 +303,7 @@ impl Importer<'_> {
                     .map_err(|error| ImportError::CorruptData(slot, error))?;
                 Ok((before, entries.used_bytes() + entries.spilled_bytes()))
             })?;
-            batch.grow(self.node, slot, before, after);
+            batch.reservation.note_arrival(slot, before, after);
             Ok(())
         })
     }
@@ -443,15 +443,6 @@ impl SwitchoverSlot {
         }
         guard.entries().clear_watchers();
         guard.entries().import_watchers(&self.watchers).ok_or(ImportError::CorruptWatchers(slot))
-    }
-}
-
-impl BatchImport<'_> {
-    /// Notes that the memory of a slot has changed from `before` to `after` bytes.
-    fn grow(&mut self, node: &Node, slot: Slot, before: u64, after: u64) {
-        if ImportCapacity::of(&node.memory).may_keep(slot) {
-            self.reservation.note_arrival(before, after);
-        }
     }
 }
 

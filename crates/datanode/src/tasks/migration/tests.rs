@@ -44,6 +44,7 @@ fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet)
             slots,
             overcommit_bytes: 0,
             is_urgent: false,
+            may_evict: true,
         },
     );
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::Config as Topology;
 use annulet_cluster::slot::{Slot as SlotRole, SlotState};
-use annulet_disk::{LogEnd, Record, SPILL_FILE_BYTES_MIN};
+use annulet_disk::{LogEnd, NO_TERM, Record, SPILL_FILE_BYTES_MIN};
 use annulet_net::{clock, task};
 use annulet_ring::Slot;
 use annulet_store::{ClockShift, UnixMillis, ValueStore};
@@ -146,7 +146,7 @@ fn apply(
             }
         }
         Record::Term { slot, term, sequence } => {
-            persistence.log.set_term(slot, Some(term));
+            persistence.log.set_term(slot, Some(term).filter(|term| *term != NO_TERM));
             node.slots.keyspace().lock(slot).entries().set_sequence(sequence);
         }
         Record::Topology(json) => {

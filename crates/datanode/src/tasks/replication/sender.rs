@@ -240,7 +240,7 @@ impl Sender<'_> {
         if !self.stream.is_online.swap(true, Relaxed)
             && std::mem::replace(&mut self.has_been_online, true)
         {
-            stats::add(&self.node.durability.replication.resumed_streams, 1);
+            stats::add(&self.node.durability.replication.partial_syncs, 1);
         }
         self.unanswered.ms.set(0);
         if self.stream.set_unresponsive(false) || was_full && !self.stream.is_full() {

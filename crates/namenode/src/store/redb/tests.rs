@@ -18,6 +18,7 @@ fn member(id: &str) -> StoredMember {
     let info = MemberInfo {
         is_persistent: false,
         is_out_of_service: false,
+        is_restarting: false,
         domain: Default::default(),
         node: node(id),
         addresses,

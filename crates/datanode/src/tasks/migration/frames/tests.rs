@@ -45,14 +45,15 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
         now: UnixMillis(1_795_259_747_436),
         overcommit_bytes: 7,
         is_urgent: true,
+        may_evict: false,
         offers,
     };
     let frame = written(|out| learn.encode(out));
-    assert_eq!(frame.as_args().len(), 6 + 2 * 3);
-    assert_eq!(frame.as_args().at(6), b"4:1-2,9");
+    assert_eq!(frame.as_args().len(), 7 + 2 * 3);
+    assert_eq!(frame.as_args().at(7), b"4:1-2,9");
     assert_eq!(ImportOfferFrame::decode(frame.as_args()), Some(learn));
     for garbled in [&["4:1"][..], &["4:1", "15-bytes-no-more"], &["4:17000", ""], &["x:1", ""]] {
-        let front = ["LEARN", "3.17", "5", "0", "move", "0"].into_iter();
+        let front = ["LEARN", "3.17", "5", "0", "move", "0", "1"].into_iter();
         let frame: OwnedArgs = front.chain(garbled.iter().copied()).collect();
         let decoded = ImportOfferFrame::decode(frame.as_args());
         assert!(decoded.is_none() || garbled[1].len() == 16, "{garbled:?}");

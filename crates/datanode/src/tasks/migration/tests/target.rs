@@ -31,6 +31,7 @@ impl FakePeer {
             now: UnixMillis(now),
             overcommit_bytes: 0,
             is_urgent: false,
+            may_evict: true,
             offers,
         }
         .encode(&mut self.0.output);
@@ -272,8 +273,41 @@ async fn a_full_sync_leaves_memory_for_writes_that_a_move_may_take() {
     let maxmemory = "32mb".to_owned();
     let maxmemory_policy = "noeviction".to_owned();
     let node = Member::serving(1, Config { maxmemory, maxmemory_policy, ..Config::default() }).node;
-    let fits =
-        |kind, mebibytes: u64| MemoryReservation::new(&node, kind, mebibytes << 20, 0).is_ok();
+    let fits = |kind, mebibytes| has_room(&node, kind, mebibytes, true);
     assert!(fits(MigrationKind::Move, 31) && fits(MigrationKind::FullSync, 29));
     assert!(!fits(MigrationKind::FullSync, 31));
+}
+
+#[tokio::test]
+async fn a_full_sync_that_may_not_evict_has_to_fit_beside_the_keys_of_a_cache() {
+    let node =
+        Member::serving(1, Config { maxmemory: "32mb".to_owned(), ..Config::default() }).node;
+    let db = Db::default();
+    let mut guard = node.slots.keyspace().lock(db.slot_of(b"cached"));
+    guard.entries().put(UnixMillis(1), db, b"cached", &vec![0; 20 << 20], None);
+    drop(guard);
+    let fits =
+        |mebibytes, may_evict| has_room(&node, MigrationKind::FullSync, mebibytes, may_evict);
+    assert!(fits(20, true) && fits(5, false));
+    assert!(!fits(11, false));
+}
+
+/// Returns whether a node can reserve the memory for a slot of this size.
+fn has_room(
+    node: &crate::node::Node,
+    kind: MigrationKind,
+    mebibytes: u64,
+    may_evict: bool,
+) -> bool {
+    let offer = SlotOffer { slot: Slot::LAST, epoch: Epoch(1), keys: 1, bytes: mebibytes << 20 };
+    let learn = ImportOfferFrame {
+        attempt: AttemptId { generation: annulet_ring::Generation(1), number: 1 },
+        now: UnixMillis(1),
+        overcommit_bytes: 0,
+        kind,
+        is_urgent: false,
+        may_evict,
+        offers: vec![offer],
+    };
+    MemoryReservation::new(node, &learn).is_ok()
 }

@@ -1,0 +1,72 @@
+//! Tests of planned restarts.
+
+use super::*;
+
+const FOUR: [&str; 4] = ["a", "b", "c", "d"];
+
+/// Lets nodes go through a handover, and returns the directory of the first one.
+fn hand_over(world: &mut TestCluster, names: &[&'static str]) -> DataDirectory {
+    let view = world.processes[names[0]].view.clone();
+    for serves_clients in [true, false] {
+        for name in names {
+            world.process(name).load =
+                Load { is_restarting: true, serves_clients, ..Load::default() };
+        }
+        world.run(1000);
+    }
+    // The node keeps the copies that it had before.
+    world.process(names[0]).view = view;
+    stop(world, names[0], 5)
+}
+
+#[test]
+fn a_planned_restart_has_no_failover_and_changes_no_other_copy() {
+    for (names, replicas) in [(&FOUR[..2], 1), (&FOUR[..], 1), (&FOUR[..], 2)] {
+        let mut world = persistent(names, replicas, ReplicationMode::Sync);
+        let sorted = |mut ids: Vec<NodeId>| {
+            ids[1..].sort();
+            ids
+        };
+        let before: Vec<_> = world.layout().into_iter().map(sorted).collect();
+        let disk = hand_over(&mut world, &["a"]);
+        assert!(world.processes["a"].has_drained());
+        world.run(5000);
+        assert_eq!(
+            world.migrated(MigrationKind::Move) + world.migrated(MigrationKind::FullSync),
+            0
+        );
+        assert_eq!(world.status().reasons.len(), usize::from(names.len() > 2));
+        world.take_orders();
+
+        world.hold_after(0);
+        start(&mut world, "a", disk);
+        world.run(1000);
+        assert_eq!(discarded(&world, "a"), 0);
+        world.let_go();
+        world.settle();
+        assert_eq!(world.take_orders(), [("a".to_owned(), true)].into());
+        assert!(world.layout().into_iter().map(sorted).eq(before));
+        assert!(world.stored.slots.iter().all(|record| record.failover == Epoch::default()));
+        assert_eq!(world.coordinator.loss_totals(), LossTotals::default());
+    }
+}
+
+#[test]
+fn a_node_keeps_the_slots_whose_replica_is_stopping_too() {
+    let mut world = persistent(&FOUR, 1, ReplicationMode::Sync);
+    let shared = world.shared("b", "a");
+    // The heartbeat of `a` comes first.
+    hand_over(&mut world, &["a", "b"]);
+    let still_shared = world.shared("b", "a");
+    assert!(!shared.is_empty() && shared.iter().all(|slot| still_shared.contains(slot)));
+}
+
+#[test]
+fn the_replicas_of_a_node_that_has_stopped_are_rebuilt_when_it_is_forgotten() {
+    let mut world = persistent(&FOUR, 1, ReplicationMode::Sync);
+    hand_over(&mut world, &["a"]);
+    assert!(world.status().reasons[0].contains("no new replicas are made"));
+    assert_eq!(forget(&mut world, "a"), Ok(0));
+    world.settle();
+    world.assert_replicated(&FOUR[1..], 1);
+}

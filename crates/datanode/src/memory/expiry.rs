@@ -1,0 +1,119 @@
+//! Removes expired keys, on schedule and when memory is short.
+//!
+//! A node that is short of memory scans every slot that has an expired key or hash field, before it evicts a key or refuses a write.
+//! A cache that is always full and always has some expired key would do nothing else. So these scans spend *credit*, which is counted
+//! in buckets. Credit grows with time and with what the scans remove. Scans that find much therefore never run out of it.
+
+use annulet_net::clock;
+use annulet_ring::Slot;
+use annulet_store::{Entries, ExpiryProgress, UnixMillis};
+
+use super::Memory;
+use crate::state::lock_time::measured;
+
+/// Buckets of a slot's table that are examined under one lock.
+const BUCKETS_PER_LOCK_MAX: usize = 256;
+/// Buckets that one round examines, before its caller checks whether memory is still short.
+const BUCKETS_PER_ROUND: i64 = 4096;
+/// The credit that one millisecond adds. Scans that find nothing take about a twentieth of a core.
+const CREDIT_PER_MS: i64 = 2_000;
+/// The credit for a removed key, and the number of removed bytes that earn a credit of 1.
+const CREDIT_PER_KEY: i64 = 16;
+const BYTES_PER_CREDIT: u64 = 16;
+/// The most credit, which pays for a scan of about ten million keys.
+const CREDIT_MAX: i64 = 16 << 20;
+/// The most credit after an eviction. The memory is full of live keys then, and a long scan would only delay writes.
+const CREDIT_AFTER_EVICTION_MAX: i64 = 64 << 10;
+
+/// The state of the search for expired keys while memory is short.
+#[derive(Debug)]
+pub(super) struct ExpiredSearch {
+    /// The slot with which the next round begins.
+    next: Slot,
+    /// The buckets that may still be examined.
+    credit: i64,
+    /// When the credit last grew with time, in boot milliseconds.
+    credited_ms: u64,
+    /// When a round last found no slot to scan, in boot milliseconds.
+    exhausted_ms: Option<u64>,
+}
+
+impl Default for ExpiredSearch {
+    fn default() -> Self {
+        Self { next: Slot::FIRST, credit: CREDIT_MAX, credited_ms: 0, exhausted_ms: None }
+    }
+}
+
+impl ExpiredSearch {
+    /// Notes that keys had to be evicted.
+    pub(super) fn note_eviction(&mut self) {
+        self.add_credit_for_time(clock::boot_millis());
+        self.credit = self.credit.min(CREDIT_AFTER_EVICTION_MAX);
+    }
+
+    fn add_credit_for_time(&mut self, now_ms: u64) {
+        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.credited_ms, now_ms));
+        let credit = elapsed_ms.cast_signed().saturating_mul(CREDIT_PER_MS);
+        self.credit = self.credit.saturating_add(credit).min(CREDIT_MAX);
+    }
+}
+
+impl Memory {
+    /// Continues the scheduled scan of a slot for a few buckets. Returns false if this node may not change the slot now.
+    pub(crate) fn expire_due(&self, slot: Slot, now: UnixMillis) -> bool {
+        self.expire_in(slot, |entries| _ = entries.expire_due(now, BUCKETS_PER_LOCK_MAX))
+    }
+
+    /// Runs one round of the search for expired keys, and returns the bytes that it has freed. Returns `None` if no slot has an expired
+    /// key, or the credit is used up. Must not be called with a locked slot.
+    pub(super) fn reclaim_expired(&self) -> Option<u64> {
+        // Held throughout, so that a thread does not evict while another one is about to find expired keys.
+        let mut search = self.expired_search.lock();
+        let now_ms = clock::boot_millis();
+        search.add_credit_for_time(now_ms);
+        // Looking at all slots takes too long to be repeated for each write.
+        if search.credit <= 0 || search.exhausted_ms == Some(now_ms) {
+            return None;
+        }
+        let now = UnixMillis(clock::unix_millis());
+        let first = search.next.index();
+        let slots = Slot::all().skip(first).chain(Slot::all().take(first));
+        let has_expired = |slot: &Slot| {
+            self.slots.keyspace().may_have_expired(now, *slot) && !self.topology.is_remote(*slot)
+        };
+        let mut examined = 0;
+        let mut freed = 0;
+        for slot in slots.filter(has_expired) {
+            let mut progress = ExpiryProgress::default();
+            while !progress.is_complete
+                && examined < BUCKETS_PER_ROUND
+                && self
+                    .expire_in(slot, |it| progress = it.remove_expired(now, BUCKETS_PER_LOCK_MAX))
+            {
+                examined += progress.buckets.max(1) as i64;
+                freed += progress.bytes;
+                search.credit += progress.keys as i64 * CREDIT_PER_KEY;
+            }
+            let next = Slot::new(slot.get() + u16::from(progress.is_complete));
+            search.next = next.unwrap_or(Slot::FIRST);
+            if examined >= BUCKETS_PER_ROUND {
+                break;
+            }
+        }
+        search.credit += (freed / BYTES_PER_CREDIT).cast_signed() - examined;
+        search.exhausted_ms = (examined == 0).then_some(now_ms);
+        (examined > 0).then_some(freed)
+    }
+
+    /// Lets `remove` take expired keys out of a slot, and publishes their events. Returns false if this node may not change the slot now.
+    fn expire_in(&self, slot: Slot, remove: impl FnOnce(&mut Entries<'_>)) -> bool {
+        if self.pubsub.publishes_changes() && self.pubsub.is_publishing_paused() {
+            return false;
+        }
+        measured(&self.stats, || {
+            // Only owners expire (R12).
+            let guard = self.slots.lock(slot).filter(|guard| guard.companion().may_write());
+            guard.map(|mut guard| self.pubsub.expire_keys(&mut guard, remove)).is_some()
+        })
+    }
+}
