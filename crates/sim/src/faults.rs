@@ -204,7 +204,7 @@ impl FaultInjector {
     /// Ends all faults, and causes no more.
     pub(crate) fn end(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
         self.to_come.clear();
-        self.cancel_outages();
+        self.cancel_outages(sim, world);
         for (at, _) in &mut self.repairs {
             *at = Duration::ZERO;
         }
@@ -273,6 +273,7 @@ impl FaultInjector {
             | FaultKind::ClusterPowerLoss => {
                 self.schedule_outage(sim.elapsed(), fault, node, lasts)
             }
+            FaultKind::Restart => self.schedule_restart(sim.elapsed(), world, node, lasts),
             FaultKind::DataDiskFull
             | FaultKind::DiskError
             | FaultKind::SlowDisk

@@ -40,6 +40,8 @@ const NODE_HOST_FIRST: u32 = 10;
 pub(crate) const LEFT: &str = "has left: ";
 /// Workers of each DataNode: more than one, so that several threads' state is involved.
 const WORKERS: usize = 2;
+/// How often a DataNode looks for a SIGTERM.
+const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The host of a NameNode.
 #[derive(Debug, Clone, Copy)]
@@ -127,6 +129,9 @@ pub(crate) struct Process {
     pub(crate) inspector: Option<NodeInspector>,
     /// Whether a DataNode's ports are open, or the NameNode has started.
     pub(crate) ready: bool,
+    /// Whether a DataNode has got SIGTERM, and whether it has done all that it does before it exits.
+    pub(crate) is_terminated: bool,
+    pub(crate) has_closed: bool,
     /// Why the process has ended by itself, if it has.
     pub(crate) ended: Option<String>,
 }
@@ -227,6 +232,16 @@ impl SimCluster {
         if let Some(process) = self.processes.borrow_mut().get_mut(&host) {
             change(process);
         }
+    }
+
+    /// Sends SIGTERM to a DataNode with a data directory. Returns false if its ports are not open.
+    pub(crate) fn terminate(&self, host: u32) -> bool {
+        self.change(host, |process| process.is_terminated = process.ready);
+        self.is_terminated(host)
+    }
+
+    fn is_terminated(&self, host: u32) -> bool {
+        self.processes.borrow().get(&host).is_some_and(|process| process.is_terminated)
     }
 
     /// Returns the host names of the DataNodes that have ever started.
@@ -341,5 +356,19 @@ async fn serve(
     node.opened().await?;
     world.joined.borrow_mut().insert(node_host(index));
     world.change(node_host(index), |process| process.ready = true);
-    Ok(format!("{LEFT}{}", node.finished().await))
+    let terminated = async {
+        while !world.is_terminated(node_host(index)) {
+            tokio::time::sleep(SIGNAL_POLL_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        farewell = node.finished() => return Ok(format!("{LEFT}{farewell}")),
+        () = terminated, if node.is_persistent() => {}
+    }
+    node.hand_over().await;
+    let closed = node.close().await;
+    tracing::info!(?closed, "the DataNode is about to exit");
+    world.change(node_host(index), |process| process.has_closed = true);
+    pending().await
 }

@@ -52,6 +52,8 @@ pub enum FaultKind {
     HungDisk,
     /// The host of a DataNode loses power, and with it any part of what was not synced.
     PowerLoss,
+    /// A DataNode gets SIGTERM and returns with its data directory. Sometimes it is killed before it has stopped.
+    Restart,
     /// All or several processes die at once, often the NameNode too, and return in any order.
     ClusterCrash,
     /// All or several hosts lose power at once, often that of the NameNode too, and return in any order.
@@ -76,7 +78,7 @@ pub enum FaultKind {
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 34] = [
         Self::Delay,
         Self::Hold,
         Self::Stop,
@@ -100,6 +102,7 @@ impl FaultKind {
         Self::StuckNameNode,
         Self::HungDisk,
         Self::PowerLoss,
+        Self::Restart,
         Self::ClusterCrash,
         Self::ClusterPowerLoss,
         Self::DataDiskFull,
@@ -158,6 +161,7 @@ impl FaultKind {
             Self::StuckNameNode => "stuck-namenode",
             Self::HungDisk => "hung-disk",
             Self::PowerLoss => "power-loss",
+            Self::Restart => "restart",
             Self::ClusterCrash => "cluster-crash",
             Self::ClusterPowerLoss => "cluster-power-loss",
             Self::DataDiskFull => "data-disk-full",

@@ -13,6 +13,11 @@ use crate::world::{SimCluster, node_host, node_name};
 const BREAKPOINT_WAIT: Duration = Duration::from_millis(1_000);
 /// The largest delay of an outage without a breakpoint, in milliseconds: enough for the commit of a migration.
 const DELAY_MS_MAX: u64 = 40;
+/// How long a node may take to stop after SIGTERM, before it is killed.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// The percentage of restarts with a grace period that is too short, and the largest such period in milliseconds.
+const IMPATIENT_PERCENT: u64 = 20;
+const IMPATIENT_MS_MAX: u64 = 400;
 /// The largest latency that a slow disk adds before and after each operation, in milliseconds.
 const SLOW_DISK_MS_MAX: u64 = 800;
 
@@ -50,9 +55,37 @@ impl FaultInjector {
         true
     }
 
-    /// Drops the pending outages.
-    pub(super) fn cancel_outages(&mut self) {
-        self.outages.drain(..).for_each(|outage| set_breakpoint(outage.node, None));
+    /// Sends SIGTERM to a node, and schedules the end of its process. False if it is not open, or an outage is pending for it.
+    pub(super) fn schedule_restart(
+        &mut self,
+        now: Duration,
+        world: &SimCluster,
+        node: usize,
+        lasts: Duration,
+    ) -> bool {
+        if self.outages.iter().any(|outage| outage.node == node)
+            || !world.terminate(node_host(node))
+        {
+            return false;
+        }
+        let grace_period = match self.random.percent(IMPATIENT_PERCENT) {
+            true => Duration::from_millis(self.random.below(IMPATIENT_MS_MAX)),
+            false => GRACE_PERIOD,
+        };
+        let deadline = now + grace_period;
+        self.outages.push(PendingOutage { kind: FaultKind::Restart, node, deadline, lasts });
+        self.previous_node = Some(node);
+        true
+    }
+
+    /// Drops the pending outages. A node that is stopping cannot go on, so it is killed.
+    pub(super) fn cancel_outages(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
+        for PendingOutage { kind, node, .. } in std::mem::take(&mut self.outages) {
+            set_breakpoint(node, None);
+            if kind == FaultKind::Restart {
+                self.stop_node(sim, world, &[], node, false, Duration::ZERO);
+            }
+        }
     }
 
     /// Carries out the outages that are due. Must be called after each step, since a process may have halted in it.
@@ -60,8 +93,10 @@ impl FaultInjector {
         let now = sim.elapsed();
         let is_due = |outage: &mut PendingOutage| {
             let host = node_host(outage.node);
-            let runs = world.processes.borrow().get(&host).is_some_and(|process| process.runs);
-            outage.deadline <= now || runs && with_disk(host, |disk| disk.is_halted())
+            let process = world.processes.borrow().get(&host).cloned().unwrap_or_default();
+            outage.deadline <= now
+                || process.has_closed
+                || process.runs && with_disk(host, |disk| disk.is_halted())
         };
         for outage in self.outages.extract_if(.., is_due).collect::<Vec<_>>() {
             let PendingOutage { kind, node, lasts, .. } = outage;

@@ -14,6 +14,8 @@ const PERSISTENCE_STREAM: u64 = 0xd1_5c02;
 const PERSISTENCE_PERCENT: u64 = 40;
 /// The largest number of outages and faults of disks in a run, without those that follow another one.
 const FAULTS_MAX: u64 = 4;
+/// The largest number of planned restarts in a run.
+const RESTARTS_MAX: u64 = 3;
 /// Percentage of outages and faults of disks that are followed by an outage of the same node.
 const FOLLOWED_PERCENT: u64 = 45;
 /// Percentage of outages that last longer than every timeout.
@@ -105,6 +107,32 @@ impl RunPlan {
                 self.work = self.work.max(at + lasts + WORK_AFTER_OUTAGE);
                 self.faults.push(fault);
             }
+        }
+        if options.faults.contains(&FaultKind::Restart) {
+            self.add_restarts(&mut random, options);
+        }
+    }
+
+    /// Adds planned restarts, each of which may be followed by an outage of the same node while it gets its slots back.
+    fn add_restarts(&mut self, random: &mut Random, options: &RunOptions) {
+        let work_ms = self.work.as_millis() as u64;
+        for _ in 0..random.below(RESTARTS_MAX + 1) {
+            let at = Duration::from_millis(random.below(work_ms));
+            let lasts = Duration::from_millis(1 + random.below(1_500));
+            let crash = Fault {
+                stage: pick(random, &[MigrationStage::Exporting, MigrationStage::Sealed]),
+                victim: FaultTarget::Previous,
+                ..Fault::new(lasts, pick(random, &OUTAGES))
+            };
+            let is_followed =
+                random.percent(FOLLOWED_PERCENT / 2) && options.faults.contains(&crash.kind);
+            let then = is_followed.then(|| Box::new(crash));
+            self.work = self.work.max(at + lasts + 2 * WORK_AFTER_OUTAGE);
+            self.faults.push(Fault {
+                lasts: Some(lasts),
+                then,
+                ..Fault::new(at, FaultKind::Restart)
+            });
         }
     }
 }

@@ -1,7 +1,9 @@
 //! The processes of a scenario: their ports, their faults, and what they say about themselves.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use annulet_net::fs::sim::with_disk;
 use annulet_net::sim;
 use annulet_ring::{NodeRef, Slot};
 
@@ -15,6 +17,9 @@ use crate::world::{LEFT, NAMENODES, Process, host_name, node_host, node_name};
 pub(super) const NODES_MAX: usize = 10;
 /// The NameNode of the cluster.
 pub(super) const NAMENODE: Node = Node::Name;
+
+/// The contents of files by their names.
+pub(super) type Files = BTreeMap<String, Vec<u8>>;
 
 /// The host of a DataNode or of the NameNode. It stays the same when its process restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -167,6 +172,39 @@ impl Node {
             Self::Data(index) => it.faults.kill_node(&mut it.sim, &it.world, index),
             Self::Name => it.faults.kill_namenode(&mut it.sim, &it.world),
         });
+    }
+
+    /// Sends SIGTERM to a node with a data directory, and does not wait for it.
+    #[track_caller]
+    pub(super) fn terminate(self) {
+        tracing::warn!(node = self.name(), "the scenario sends SIGTERM");
+        assert!(runner::with(|it| it.world.terminate(self.host())), "{} is not open", self.name());
+    }
+
+    /// Waits until the process has exited after a SIGTERM.
+    #[track_caller]
+    pub(super) fn wait_until_stopped(self) {
+        step_until(&format!("{} has stopped", self.name()), || {
+            self.process().has_closed.then_some(())
+        });
+        self.kill();
+    }
+
+    /// Stops a node with a data directory by SIGTERM, and waits until its process has exited.
+    #[track_caller]
+    pub(super) fn stop(self) {
+        self.terminate();
+        self.wait_until_stopped();
+    }
+
+    /// Returns a copy of the node's files.
+    pub(super) fn files(self) -> Files {
+        with_disk(self.host(), |disk| disk.copy_files())
+    }
+
+    /// Replaces the files of a node that does not run.
+    pub(super) fn replace_files(self, files: &Files) {
+        with_disk(self.host(), |disk| disk.replace_files(files));
     }
 
     /// Starts a new process, and does not wait for it.

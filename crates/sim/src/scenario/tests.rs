@@ -17,6 +17,7 @@ mod notifications;
 mod persistence;
 mod pubsub;
 mod replicas;
+mod restart;
 mod scan;
 mod scripts;
 mod tracking;

@@ -119,6 +119,19 @@ impl SimDisk {
         self.names.values().for_each(|inode| inode.lock().lose_power());
     }
 
+    /// Returns the names and the contents of all files, as a backup tool would read them now.
+    pub fn copy_files(&self) -> BTreeMap<String, Vec<u8>> {
+        self.names.iter().map(|(name, it)| (name.clone(), it.lock().cached().to_vec())).collect()
+    }
+
+    /// Replaces all files by these ones, which are durable at once. No process may run.
+    pub fn replace_files(&mut self, files: &BTreeMap<String, Vec<u8>>) {
+        let file = |(name, bytes): (&String, &Vec<u8>)| (name.clone(), SharedInode::durable(bytes));
+        self.names = files.iter().map(file).collect();
+        self.durable_names.clone_from(&self.names);
+        self.unsynced_names.clear();
+    }
+
     /// Returns the disk space that all files take.
     pub fn used_bytes(&self) -> u64 {
         self.names.values().map(|inode| inode.lock().used_bytes()).sum()

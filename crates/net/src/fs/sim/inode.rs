@@ -29,6 +29,12 @@ enum ContentChange {
 }
 
 impl SharedInode {
+    /// Creates a file whose content is on the disk.
+    pub(super) fn durable(bytes: &[u8]) -> Self {
+        let inode = Inode { cached: bytes.to_vec(), durable: bytes.to_vec(), ..Inode::default() };
+        Self(Arc::new(Mutex::new(inode)))
+    }
+
     pub(super) fn lock(&self) -> MutexGuard<'_, Inode> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
