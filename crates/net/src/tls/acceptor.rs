@@ -40,27 +40,52 @@ pub struct TlsAcceptor {
 }
 
 /// Gives the handshake threads to the addresses in turn, so that a flood from one address delays another by one signature.
+///
+/// Handshakes that have begun go before new ones. Otherwise, in a storm, clients would time out after their signature was computed.
 #[derive(Debug)]
 pub(super) struct HandshakeQueue {
     thread_permits: Arc<Semaphore>,
-    /// For each address, the lock that its one handshake holds which waits for a thread.
-    address_locks: Mutex<BTreeMap<IpAddr, Arc<tokio::sync::Mutex<()>>>>,
+    /// Held by the only new handshake that waits for a thread.
+    hello_lock: tokio::sync::Mutex<()>,
+    address_locks: Mutex<BTreeMap<IpAddr, Arc<AddressLocks>>>,
+}
+
+/// The locks that let one new and one begun handshake of an address compete with those of other addresses.
+#[derive(Debug, Default)]
+struct AddressLocks {
+    hello: tokio::sync::Mutex<()>,
+    begun: tokio::sync::Mutex<()>,
 }
 
 impl HandshakeQueue {
     pub(super) fn new(threads: usize) -> Self {
-        Self { thread_permits: Arc::new(Semaphore::new(threads)), address_locks: Mutex::default() }
+        Self {
+            thread_permits: Arc::new(Semaphore::new(threads)),
+            hello_lock: tokio::sync::Mutex::default(),
+            address_locks: Mutex::default(),
+        }
     }
 
-    /// Waits for a thread. Cancel safe.
-    pub(super) async fn acquire(&self, address: IpAddr) -> Option<OwnedSemaphorePermit> {
-        let lock = {
+    /// Waits for a thread. `is_hello` tells whether it is for the first message of a client. Cancel safe.
+    pub(super) async fn acquire(
+        &self,
+        address: IpAddr,
+        is_hello: bool,
+    ) -> Option<OwnedSemaphorePermit> {
+        let locks = {
             let mut locks = self.address_locks.lock().unwrap_or_else(PoisonError::into_inner);
-            // A lock is cloned only here, so one that only the map holds has no waiter.
+            // The locks are cloned only here, so those that only the map holds have no waiter.
             locks.retain(|_, lock| Arc::strong_count(lock) > 1);
             Arc::clone(locks.entry(limiter::network(address)).or_default())
         };
-        let _first_of_address = lock.lock().await;
+        let _guards = if is_hello {
+            let first_of_address = locks.hello.lock().await;
+            // The begun handshakes of this address go first. The lock is fair, so it is free when they all have had a thread.
+            drop(locks.begun.lock().await);
+            (first_of_address, Some(self.hello_lock.lock().await))
+        } else {
+            (locks.begun.lock().await, None)
+        };
         Arc::clone(&self.thread_permits).acquire_owned().await.ok()
     }
 }
@@ -149,7 +174,7 @@ impl TlsAcceptor {
                 biased;
                 // Nothing is signed for a client that has gone. After its hello, its last requests may be in the session already.
                 Ok(0) | Err(_) = tcp.peek(&mut next), if is_hello => return Err(io::ErrorKind::UnexpectedEof.into()),
-                permit = self.queue.acquire(caller) => permit,
+                permit = self.queue.acquire(caller, is_hello) => permit,
             };
             let processed;
             (processed, session) = tokio::task::spawn_blocking(move || {

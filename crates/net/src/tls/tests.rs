@@ -68,24 +68,41 @@ async fn an_untrusted_certificate_does_not_lead_to_the_plaintext_fallback() {
     assert!(error.to_string().contains("not issued by a trusted CA"), "{error}");
 }
 
-#[tokio::test]
-async fn a_flood_of_handshakes_delays_another_address_by_one() {
+/// Queues steps of handshakes, each with its host and whether it is a hello. Returns their indexes in the order in which they get the thread.
+async fn handshake_order(steps: &[(u8, bool)]) -> Vec<usize> {
     let queue = Arc::new(acceptor::HandshakeQueue::new(1));
     let order = Arc::new(Mutex::new(Vec::new()));
-    let busy = queue.acquire([10, 0, 0, 1].into()).await;
+    let busy = queue.acquire([10, 0, 0, 1].into(), true).await;
     let mut handshakes = tokio::task::JoinSet::new();
-    for host in [1, 1, 1, 1, 2] {
+    for (index, &(host, is_hello)) in steps.iter().enumerate() {
         let queue = Arc::clone(&queue);
         let order = Arc::clone(&order);
         handshakes.spawn(async move {
-            let _permit = queue.acquire([10, 0, 0, host].into()).await;
-            order.lock().unwrap().push(host);
+            let _permit = queue.acquire([10, 0, 0, host].into(), is_hello).await;
+            order.lock().unwrap().push(index);
         });
         tokio::task::yield_now().await;
     }
     drop(busy);
     handshakes.join_all().await;
-    assert_eq!(*order.lock().unwrap(), [1, 2, 1, 1, 1]);
+    std::mem::take(&mut order.lock().unwrap())
+}
+
+#[tokio::test]
+async fn a_flood_of_handshakes_delays_another_address_by_one() {
+    for is_hello in [true, false] {
+        let flood = (1, is_hello);
+        let order = handshake_order(&[flood, flood, flood, flood, (2, true)]).await;
+        assert_eq!(order, [0, 4, 1, 2, 3]);
+    }
+}
+
+#[tokio::test]
+async fn handshakes_that_have_begun_go_before_new_ones() {
+    let steps = |hosts: [u8; 6]| Vec::from_iter((0..6).map(|index| (hosts[index], index < 3)));
+    // Only the hello that already waits for the thread stays ahead.
+    assert_eq!(handshake_order(&steps([1; 6])).await, [0, 3, 4, 5, 1, 2]);
+    assert_eq!(handshake_order(&steps([1, 2, 3, 4, 5, 6])).await, [0, 3, 4, 5, 1, 2]);
 }
 
 #[test]
