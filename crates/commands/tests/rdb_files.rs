@@ -140,3 +140,68 @@ fn a_damaged_length_does_not_read_the_rest_of_the_file() {
     let error = records(&file).expect_err("a damaged file");
     assert!(error.offset < 20 && error.reason.contains("damaged"), "{error}");
 }
+
+/// Returns a file without a checksum, with these records in database 1.
+fn file(header: &str, records: &[u8]) -> Vec<u8> {
+    [header.as_bytes(), b"\xfe\x01", records, b"\xff", &[0; 8]].concat()
+}
+
+/// Returns the record of the key `h` whose value is one string.
+fn packed(kind: u8, pack: &[u8]) -> Vec<u8> {
+    [&[kind, 1, b'h', 0x80][..], &(pack.len() as u32).to_be_bytes(), pack].concat()
+}
+
+#[test]
+fn a_zipmap_may_have_long_values_and_unused_bytes() {
+    let pack = [&b"\x02\x01a\x01\x02x--\x01b\xfe\x2c\x01\x00\x00\x00"[..], &[b'y'; 300], b"\xff"];
+    let (mut server, _) = restored(&file("REDIS0006", &packed(9, &pack.concat())));
+    assert_eq!(server.text("HGET h a"), "$1\r\nx\r\n");
+    assert_eq!(server.text("HSTRLEN h b"), ":300\r\n");
+}
+
+#[test]
+fn the_types_22_and_23_are_read_as_the_server_of_the_file_means_them() {
+    let deadline = 1_u64 << 45;
+    let [big, little] = [deadline.to_be_bytes(), deadline.to_le_bytes()];
+    let redis = [&b"\x16\x01h\x02\x00\x01a\x01x\x81"[..], &big, b"\x01b\x01y"].concat();
+    let valkey = [&b"\x16\x01h\x02\x01a\x01x"[..], &[0xff; 8], b"\x01b\x01y", &little].concat();
+    let fields = b"\x1f\0\0\0\x06\0\x81a\x02\x81x\x02\x00\x01\x81b\x02\x81y\x02\xf4";
+    let listpack = packed(23, &[&fields[..], &little, b"\x09\xff"].concat());
+    for (header, key) in [("REDIS0012", &redis), ("REDIS0012", &listpack), ("VALKEY080", &valkey)] {
+        let (mut server, _) = restored(&file(header, key));
+        let deadlines = server.text("HPEXPIRETIME h FIELDS 2 a b");
+        assert_eq!(deadlines, format!("*2\r\n:-1\r\n:{deadline}\r\n"));
+    }
+    assert!(records(&file("VALKEY080", &listpack)).is_err());
+}
+
+#[test]
+fn a_collection_without_elements_is_empty_and_not_damaged() {
+    let counted = [1, 2, 3, 4, 5, 14, 18, 22].map(|kind| vec![kind, 1, b'h', 0]);
+    let listpacks = [16, 17, 20, 23].map(|kind| packed(kind, b"\x07\0\0\0\0\0\xff"));
+    let ziplists = [10, 12, 13].map(|kind| packed(kind, b"\x0b\0\0\0\x0a\0\0\0\0\0\xff"));
+    for key in [&counted[..], &listpacks, &ziplists].concat() {
+        let Some(RdbRecord::Key(key)) = records(&file("REDIS0012", &key)).unwrap().pop() else {
+            panic!("no key in {key:?}");
+        };
+        assert!(RestorePlan::new(key.payload).unwrap().check_is_empty().unwrap());
+    }
+}
+
+#[test]
+fn the_metadata_of_a_module_is_listed_and_its_key_keeps_the_deadline() {
+    let deadline = 1_u64 << 45;
+    let key = [&b"\xfc"[..], &deadline.to_le_bytes(), b"\xf3\x01name\x02\x05\x00\x00\x01k\x01v"];
+    let (mut server, unsupported) = restored(&file("REDIS0013", &key.concat()));
+    assert_eq!(unsupported.len(), 1);
+    assert_eq!(server.text("PEXPIRETIME k"), format!(":{deadline}\r\n"));
+}
+
+#[test]
+fn the_keys_of_an_unfinished_slot_migration_are_listed() {
+    // The slots 0 to 4000 are being imported. The key `b` has slot 3300, and `a` has slot 15495.
+    let import = [&b"\xf3\x28"[..], &[b'0'; 40], b"\x01\x00\x4f\xa0\x00\x01a\x01v\x00\x01b\x01v"];
+    let (mut server, unsupported) = restored(&file("VALKEY080", &import.concat()));
+    assert!(matches!(&unsupported[..], [only] if only.contains("'b'")), "{unsupported:?}");
+    assert_eq!(server.text("EXISTS a"), ":1\r\n");
+}

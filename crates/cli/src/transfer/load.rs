@@ -141,7 +141,12 @@ impl RdbFile {
                     let bytes = key.memory_bytes_min();
                     let has_ids = has_idempotent_ids(&key.payload);
                     let reason = match plan(&mut key, self.is_import) {
-                        Ok((db, _)) => {
+                        Ok(None) => {
+                            // A source that has written an empty key also counts it.
+                            report.has_skipped_keys = true;
+                            continue;
+                        }
+                        Ok(Some((db, _))) => {
                             if key.expires_at.is_none_or(|deadline| deadline > now.cast_signed()) {
                                 report.memory_bytes_min += bytes;
                                 digest = digest.wrapping_add(hasher.hash_one((db, &key.key)));
@@ -180,7 +185,7 @@ impl RdbFile {
         let mut pass = self.pass("loading")?;
         while let Some(record) = pass.next(stop)? {
             let RdbRecord::Key(mut key) = record else { continue };
-            let Ok((db, plan)) = plan(&mut key, self.is_import) else { continue };
+            let Ok(Some((db, plan))) = plan(&mut key, self.is_import) else { continue };
             if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
                 loaded.expired += 1;
                 continue;
@@ -197,19 +202,23 @@ impl RdbFile {
 }
 
 /// Takes the payload of a key, and returns its database and how to restore it, or the reason why annulet cannot hold it.
-fn plan(key: &mut RdbKey, is_import: bool) -> Result<(u8, RestorePlan), String> {
+/// Returns `None` for a collection without elements, which is left out as in Redis.
+fn plan(key: &mut RdbKey, is_import: bool) -> Result<Option<(u8, RestorePlan)>, String> {
     let db = database(key.db)?;
-    let plan = RestorePlan::new(std::mem::take(&mut key.payload));
-    let plan = plan.and_then(|plan| plan.check().map(|()| plan)).map_err(|error| {
+    let invalid = |error| {
         format!(
-            "its value is empty or damaged, or in a format that annulet lacks, such as a stream after XNACK ({error})"
+            "its value is damaged, or in a format that annulet lacks, such as a stream after XNACK ({error})"
         )
-    })?;
+    };
+    let plan = RestorePlan::new(std::mem::take(&mut key.payload)).map_err(invalid)?;
+    if plan.check_is_empty().map_err(invalid)? {
+        return Ok(None);
+    }
     key.expires_at.map(|deadline| deadlines::suspended(deadline, false, is_import)).transpose()?;
     for deadline in plan.field_deadlines() {
         deadlines::suspended(deadline.cast_signed(), true, is_import)?;
     }
-    Ok((db, plan))
+    Ok(Some((db, plan)))
 }
 
 /// Returns the number of a database, or the reason why annulet has no such database.

@@ -5,7 +5,7 @@
 //! ```
 //!
 //! Numbers are little-endian. We write the forms of Redis 7.0 unless a value holds more than they can, and read those of all
-//! versions since 2.6. The format has no document; the facts are those of Redis's `rdb.c`, `listpack.c`, `ziplist.c` and
+//! versions. The format has no document; the facts are those of Redis's `rdb.c`, `listpack.c`, `ziplist.c` and
 //! `t_stream.c`.
 
 mod compact_encodings;
@@ -44,6 +44,10 @@ static CHECKSUM: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS)
 mod opcodes {
     /// No type of a value has this number or a higher one.
     pub(super) const FIRST: u8 = 240;
+    /// What modules have attached to the next key, in a file of Redis.
+    pub(super) const KEY_META: u8 = 243;
+    /// The slots of a running migration to this server, in a file of Valkey.
+    pub(super) const VALKEY_SLOT_IMPORT: u8 = 243;
     pub(super) const SLOT_INFO: u8 = 244;
     pub(super) const FUNCTION2: u8 = 245;
     pub(super) const MODULE_AUX: u8 = 247;
@@ -86,6 +90,9 @@ mod types {
     pub(super) const SORTED_SET_LISTPACK: u8 = 17;
     pub(super) const LIST_QUICKLIST_2: u8 = 18;
     pub(super) const SET_LISTPACK: u8 = 20;
+    /// The release candidates of Redis 7.4 wrote this type and the next one. They lack the earliest deadline at the start.
+    pub(super) const HASH_WITH_DEADLINES_PRE_GA: u8 = 22;
+    pub(super) const HASH_LISTPACK_WITH_DEADLINES_PRE_GA: u8 = 23;
     pub(super) const HASH_LISTPACK_WITH_DEADLINES: u8 = 25;
     pub(super) const STREAM_WITH_IDMP: u8 = 26;
     pub(super) const STREAM_WITH_XNACK: u8 = 27;

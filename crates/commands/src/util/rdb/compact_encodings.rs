@@ -1,4 +1,4 @@
-//! The byte strings in which Redis keeps small collections: listpacks, ziplists and sets of integers.
+//! The byte strings in which Redis keeps small collections: listpacks, ziplists, zipmaps and sets of integers.
 
 use std::borrow::Cow;
 
@@ -34,6 +34,24 @@ pub(super) fn ziplist(pack: &[u8]) -> impl Iterator<Item = Option<Element<'_>>> 
             reader.take(4)?;
         }
         ziplist_element(reader)
+    })
+}
+
+/// Returns the fields and values of a zipmap in turn, with `None` for one that is damaged. Redis wrote small hashes so up to 2.4.
+pub(super) fn zipmap(pack: &[u8]) -> impl Iterator<Item = Option<Element<'_>>> {
+    let mut is_value = true;
+    elements(pack, 1, move |reader| {
+        is_value = !is_value;
+        let length = match reader.byte()? {
+            0xff => return None,
+            0xfe => u32::from_le_bytes(reader.array()?).try_into().ok()?,
+            length => length.into(),
+        };
+        // A value that has become shorter is followed by unused bytes.
+        let unused = if is_value { reader.byte()? } else { 0 };
+        let element = reader.take(length)?;
+        reader.take(unused.into())?;
+        Some(Cow::Borrowed(element))
     })
 }
 

@@ -7,9 +7,11 @@
 //!
 //! The reader only finds the end of each value, and returns its bytes as a payload for RESTORE.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{BufRead, Read};
 
+use annulet_ring::Slot;
 use crc::{Digest, Table};
 
 use super::read::VALKEY_VERSION_MIN;
@@ -43,7 +45,7 @@ pub enum RdbRecord {
     },
     /// The code of a library of functions.
     Library(Vec<u8>),
-    /// Data of a module.
+    /// Data of a module, or a key that is part of an unfinished slot migration.
     Unsupported {
         /// What it is, for people.
         description: String,
@@ -113,6 +115,10 @@ pub struct RdbReader<R> {
     checksum: Digest<'static, u64, Table<16>>,
     version: u16,
     db: u64,
+    /// The deadline of the next key.
+    expires_at: Option<i64>,
+    /// The slots that the server was importing. Their keys are incomplete copies, and another server owns them.
+    importing_slots: BTreeSet<usize>,
     /// Whether a stream with ids of `XADD IDMP` has been read.
     has_idempotent_ids: bool,
 }
@@ -145,9 +151,21 @@ impl<R: BufRead> RdbReader<R> {
     }
 
     fn over(input: R) -> Self {
-        let bytes = Vec::new();
-        let checksum = CHECKSUM.digest();
-        Self { input, bytes, summed: 0, checksum, version: 0, db: 0, has_idempotent_ids: false }
+        Self {
+            input,
+            bytes: Vec::new(),
+            summed: 0,
+            checksum: CHECKSUM.digest(),
+            version: 0,
+            db: 0,
+            expires_at: None,
+            importing_slots: BTreeSet::new(),
+            has_idempotent_ids: false,
+        }
+    }
+
+    fn is_valkey(&self) -> bool {
+        self.version >= VALKEY_VERSION_MIN
     }
 
     /// Returns how many bytes have been read.
@@ -160,7 +178,6 @@ impl<R: BufRead> RdbReader<R> {
     /// # Errors
     /// When the input fails, is damaged or incomplete, or has a record whose length is not known.
     pub fn next_record(&mut self) -> Result<Option<RdbRecord>, RdbError> {
-        let mut expires_at = None;
         loop {
             self.take_bytes();
             let unsupported =
@@ -168,9 +185,9 @@ impl<R: BufRead> RdbReader<R> {
             match self.byte()? {
                 opcodes::EOF => return self.finish().map(|()| None),
                 opcodes::SELECTDB => self.db = self.number()?,
-                opcodes::EXPIRETIME_MS => expires_at = Some(i64::from_le_bytes(self.array()?)),
+                opcodes::EXPIRETIME_MS => self.expires_at = Some(i64::from_le_bytes(self.array()?)),
                 opcodes::EXPIRETIME => {
-                    expires_at = Some(i64::from(i32::from_le_bytes(self.array()?)) * 1000);
+                    self.expires_at = Some(i64::from(i32::from_le_bytes(self.array()?)) * 1000);
                 }
                 opcodes::RESIZEDB => self.numbers(2)?,
                 opcodes::SLOT_INFO => self.numbers(3)?,
@@ -185,18 +202,33 @@ impl<R: BufRead> RdbReader<R> {
                 opcodes::MODULE_AUX => {
                     return unsupported(format!("data of the module '{}'", self.module_value()?));
                 }
+                opcodes::VALKEY_SLOT_IMPORT if self.is_valkey() => self.slot_import()?,
+                opcodes::KEY_META => {
+                    self.repeat(|class| class.read(4).and_then(|()| class.module_data()))?;
+                    return unsupported("metadata that a module has attached to a key".to_owned());
+                }
                 opcode @ opcodes::FIRST.. => {
-                    let reason = format!(
-                        "record type {opcode} is not supported: metadata of a module, a running slot migration, or a newer format"
-                    );
+                    let reason = format!("record type {opcode} is not supported");
                     return Err(self.error(&reason));
                 }
-                kind => return self.key(kind, expires_at).map(Some),
+                kind => return self.key(kind).map(Some),
             }
         }
     }
 
-    fn key(&mut self, kind: u8, expires_at: Option<i64>) -> Step<RdbRecord> {
+    /// Reads the name of a slot migration, and its ranges of slots.
+    fn slot_import(&mut self) -> Step {
+        self.strings(1)?;
+        self.repeat(|it| {
+            let range = it.number()?..=it.number()?;
+            let slots = Slot::all().map(Slot::index);
+            it.importing_slots.extend(slots.filter(|slot| range.contains(&(*slot as u64))));
+            Ok(())
+        })
+    }
+
+    fn key(&mut self, kind: u8) -> Step<RdbRecord> {
+        let expires_at = self.expires_at.take();
         let key = self.text()?;
         let db = self.db;
         let name = || format!("the key '{}' of database {db}", printable(&key));
@@ -209,6 +241,11 @@ impl<R: BufRead> RdbReader<R> {
             return Ok(RdbRecord::Unsupported { description, is_key: true });
         }
         self.value(kind).map_err(named)?;
+        if self.importing_slots.contains(&Slot::of_key(&key).index()) {
+            let description =
+                format!("{}: its slot was still being migrated from another server", name());
+            return Ok(RdbRecord::Unsupported { description, is_key: true });
+        }
         let mut payload = self.take_bytes();
         payload.reserve_exact(1 + super::FOOTER_BYTES);
         payload.insert(0, kind);
@@ -219,7 +256,7 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Reads past a value of the types that [`read`](super::read) knows.
     fn value(&mut self, kind: u8) -> Step {
-        let is_valkey = self.version >= VALKEY_VERSION_MIN;
+        let is_valkey = self.is_valkey();
         match kind {
             types::STRING
             | types::HASH_ZIPMAP
@@ -245,6 +282,10 @@ impl<R: BufRead> RdbReader<R> {
             types::VALKEY_HASH_WITH_DEADLINES if is_valkey => {
                 self.repeat(|it| it.strings(2).and_then(|()| it.read(8)))
             }
+            types::HASH_WITH_DEADLINES_PRE_GA => {
+                self.repeat(|it| it.numbers(1).and_then(|()| it.strings(2)))
+            }
+            types::HASH_LISTPACK_WITH_DEADLINES_PRE_GA if !is_valkey => self.strings(1),
             types::HASH_WITH_DEADLINES if !is_valkey => {
                 self.read(8)?;
                 self.repeat(|it| it.numbers(1).and_then(|()| it.strings(2)))
@@ -294,10 +335,16 @@ impl<R: BufRead> RdbReader<R> {
         // Nine characters of six bits, and a version of ten.
         let id = self.number()?;
         let character = |at: u64| MODULE_NAME_CHARACTERS[(id >> (58 - 6 * at)) as usize & 63];
+        self.module_data()?;
+        Ok((0..9).map(character).map(char::from).collect())
+    }
+
+    /// Reads past the numbers and strings of a module, up to their end mark.
+    fn module_data(&mut self) -> Step {
         loop {
             self.take_bytes();
             match self.number()? {
-                0 => return Ok((0..9).map(character).map(char::from).collect()),
+                0 => return Ok(()),
                 1 | 2 => self.numbers(1)?,
                 3 => self.read(4)?,
                 4 => self.read(8)?,

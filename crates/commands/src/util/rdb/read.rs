@@ -9,7 +9,7 @@ use annulet_store::value::{
     SetEdit, SortedSet, SortedSetEdit,
 };
 
-use super::compact_encodings::{Element, integers, listpack, ziplist};
+use super::compact_encodings::{Element, integers, listpack, ziplist, zipmap};
 use super::reader::PayloadReader;
 use super::size_limit::SizeLimit;
 use super::{CHECKSUM, FOOTER_BYTES, stream_read, types};
@@ -24,11 +24,27 @@ pub(crate) enum DecodedValue {
     Collection(AnyCollection),
 }
 
+impl DecodedValue {
+    /// Returns whether the value is a collection without elements, which no key can hold. A stream may have no entries.
+    pub(super) fn is_empty(&self) -> bool {
+        matches!(self, Self::Collection(collection) if collection.is_gone())
+    }
+}
+
 /// Reads a payload. `maxmemory` is the node's memory limit in bytes, 0 for none.
 ///
 /// # Errors
-/// When the payload is damaged, holds what we cannot store, or expands beyond its [`SizeLimit`].
+/// When the payload is damaged, is [empty](DecodedValue::is_empty), holds what we cannot store, or expands beyond its [`SizeLimit`].
 pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error> {
+    Some(decode(payload, maxmemory)?).filter(|value| !value.is_empty()).ok_or_else(bad_format)
+}
+
+fn bad_format() -> Error {
+    Error::Other("ERR Bad data format".to_owned())
+}
+
+/// Reads a payload as [`read`] does, but also returns an empty value.
+pub(super) fn decode(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error> {
     let wrong = || Error::Other("ERR DUMP payload version or checksum are wrong".to_owned());
     let end = payload.len().checked_sub(FOOTER_BYTES).ok_or_else(wrong)?;
     let (summed, sum) = payload.split_at(end + 2);
@@ -40,9 +56,7 @@ pub(crate) fn read(payload: &[u8], maxmemory: u64) -> Result<DecodedValue, Error
     let limit = &SizeLimit::new(payload, maxmemory);
     let value =
         value(limit, &mut reader, version >= VALKEY_VERSION_MIN).filter(|_| reader.rest.is_empty());
-    value.ok_or_else(|| {
-        limit.error().unwrap_or_else(|| Error::Other("ERR Bad data format".to_owned()))
-    })
+    value.ok_or_else(|| limit.error().unwrap_or_else(bad_format))
 }
 
 fn value(
@@ -61,6 +75,7 @@ fn value(
         types::SORTED_SET => {
             sorted_set(limit, reader, |reader| reader.array().map(f64::from_le_bytes))?
         }
+        types::HASH_ZIPMAP => hash(limit, zipmap(&reader.string(limit)?))?,
         types::LIST_ZIPLIST => list(limit, ziplist(&reader.string(limit)?))?,
         types::SET_INTSET => set(limit, integers(&reader.string(limit)?)?)?,
         types::SORTED_SET_ZIPLIST => packed_sorted_set(limit, ziplist(&reader.string(limit)?))?,
@@ -90,6 +105,13 @@ fn value(
             })?
         }
         _ if is_valkey => return None,
+        types::HASH_WITH_DEADLINES_PRE_GA => hash_with_deadlines(limit, reader, |reader| {
+            let deadline = Some(reader.number()?).filter(|deadline| *deadline > 0);
+            Some((reader.string(limit)?, reader.string(limit)?, deadline))
+        })?,
+        types::HASH_LISTPACK_WITH_DEADLINES_PRE_GA => {
+            packed_hash_with_deadlines(limit, listpack(&reader.string(limit)?))?
+        }
         types::HASH_WITH_DEADLINES => {
             let first = reader.u64()?;
             hash_with_deadlines(limit, reader, |reader| {
@@ -107,8 +129,7 @@ fn value(
         types::STREAM_WITH_XNACK => stream_read::read(limit, reader, 5)?,
         _ => return None,
     };
-    // Redis refuses collections without elements, too.
-    (!collection.is_gone()).then_some(DecodedValue::Collection(collection))
+    Some(DecodedValue::Collection(collection))
 }
 
 /// Reads a count, and that many times `each` strings.

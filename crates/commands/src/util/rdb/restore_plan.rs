@@ -6,8 +6,8 @@ use annulet_resp::Error;
 use annulet_store::UnixMillis;
 use annulet_store::value::{AnyCollection, Collection, Stream, StreamId};
 
-use super::read::{DecodedValue, VALKEY_VERSION_MIN, read};
-use super::{FOOTER_BYTES, types, write};
+use super::read::{DecodedValue, decode};
+use super::{types, write};
 
 /// The longest payload that is sent with one RESTORE, in bytes. A request must fit into the buffers of a small node.
 const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
@@ -33,30 +33,26 @@ impl RestorePlan {
     /// # Errors
     /// The error of RESTORE, when the payload is decoded and invalid.
     pub fn new(payload: Vec<u8>) -> Result<Self, Error> {
-        let version = payload.last_chunk::<FOOTER_BYTES>().map(|it| [it[0], it[1]]);
-        let has_deadlines = match payload.first() {
-            Some(&types::VALKEY_HASH_WITH_DEADLINES) => {
-                version.map(u16::from_le_bytes) >= Some(VALKEY_VERSION_MIN)
-            }
-            kind => matches!(
-                kind,
-                Some(&(types::HASH_WITH_DEADLINES | types::HASH_LISTPACK_WITH_DEADLINES))
-            ),
-        };
+        // Valkey's type for such hashes has the first of these numbers.
+        let has_deadlines = matches!(
+            payload.first(),
+            Some(types::HASH_WITH_DEADLINES_PRE_GA..=types::HASH_LISTPACK_WITH_DEADLINES)
+        );
         if has_deadlines || payload.len() > PAYLOAD_BYTES_MAX {
-            return read(&payload, u64::MAX).map(|value| Self(Plan::InParts(value)));
+            return decode(&payload, u64::MAX).map(|value| Self(Plan::InParts(value)));
         }
         Ok(Self(Plan::Whole(payload)))
     }
 
-    /// Checks that a node with enough memory takes the value.
+    /// Checks that a node with enough memory can decode the value. Returns whether it is a collection without elements. Redis and
+    /// Valkey skip such a key in a file.
     ///
     /// # Errors
     /// The error of RESTORE.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn check_is_empty(&self) -> Result<bool, Error> {
         match &self.0 {
-            Plan::Whole(payload) => read(payload, 0).map(drop),
-            Plan::InParts(_) => Ok(()),
+            Plan::Whole(payload) => decode(payload, 0).map(|value| value.is_empty()),
+            Plan::InParts(value) => Ok(value.is_empty()),
         }
     }
 
