@@ -285,3 +285,26 @@ fn a_float_sum_judges_the_value_before_the_increment_and_keeps_the_deadline() {
         ],
     );
 }
+
+#[test]
+fn bitop_has_the_operators_of_redis_8() {
+    let mut server = Harness::new();
+    for (key, value) in [("{k}x", &b"\xf0"[..]), ("{k}y", b"\xcc\x0f"), ("{k}z", b"\xaa\x03\x01")] {
+        server.run_words([b"SET", key.as_bytes(), value]);
+    }
+    for (operator, expected) in [
+        ("DIFF", b"\x10\x00\x00"),
+        ("diff1", b"\x0e\x0f\x01"),
+        ("ANDOR", b"\xe0\x00\x00"),
+        ("ONE", b"\x16\x0c\x01"),
+    ] {
+        let line = format!("BITOP {operator} {{k}}out {{k}}x {{k}}y {{k}}missing {{k}}z");
+        assert_eq!(server.text(&line), ":3\r\n");
+        assert_eq!(server.run("GET {k}out")[4..7], *expected, "{operator}");
+    }
+    let too_few = "-ERR BITOP DIFF1 must be called with at least two source keys.\r\n";
+    check(
+        &mut server,
+        &[("BITOP diff1 {k}out {k}x", too_few), ("BITOP ONE {k}out {k}x", ":1\r\n")],
+    );
+}

@@ -1,7 +1,12 @@
-//! BITOP AND | OR | XOR | NOT destination key [key ...]
+//! BITOP AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE destination key [key ...]
 //!
 //! Combines strings bit by bit and stores the result. Shorter strings, and keys that do not exist, count as zeros. Returns the
 //! length of the result in bytes, which is that of the longest string.
+//!
+//! - `DIFF`: the bits that the first string has and no other has.
+//! - `DIFF1`: the bits that another string has and the first one lacks.
+//! - `ANDOR`: the bits that the first string and at least one other have.
+//! - `ONE`: the bits that exactly one string has.
 //!
 //! > MSET {day}1 "\xf0" {day}2 "\xaa\xff"
 //! OK
@@ -31,57 +36,83 @@ pub(crate) const SPEC: Spec = Spec {
 /// Shortest result that is stored without copying it, in bytes.
 const LARGE_BYTES: usize = 64 * 1024;
 
-/// How two strings are combined.
-#[derive(Clone, Copy)]
+/// How the strings are combined.
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum BitOperator {
     And,
     Or,
     Xor,
+    Not,
+    Diff,
+    Diff1,
+    AndOr,
+    One,
 }
 
 impl BitOperator {
-    /// Combines `result` with a string. The shorter one of both counts as filled up with zeros.
-    fn apply(self, result: &mut Vec<u8>, value: &[u8]) {
-        result.resize(result.len().max(value.len()), 0);
-        let (both, alone) = result.split_at_mut(value.len());
-        let both = both.iter_mut().zip(value);
-        match self {
-            Self::And => {
-                both.for_each(|(left, right)| *left &= right);
-                alone.fill(0);
-            }
-            Self::Or => both.for_each(|(left, right)| *left |= right),
-            Self::Xor => both.for_each(|(left, right)| *left ^= right),
-        }
+    /// Reads the operator of a request, and checks its number of source keys.
+    fn parse(args: Args<'_>) -> Result<Self, Error> {
+        let operators = [
+            ("AND", Self::And),
+            ("OR", Self::Or),
+            ("XOR", Self::Xor),
+            ("NOT", Self::Not),
+            ("DIFF", Self::Diff),
+            ("DIFF1", Self::Diff1),
+            ("ANDOR", Self::AndOr),
+            ("ONE", Self::One),
+        ];
+        let found = operators
+            .into_iter()
+            .find(|(name, _)| args.at(1).eq_ignore_ascii_case(name.as_bytes()));
+        let (name, operator) = found.ok_or(Error::Syntax)?;
+        let required = match operator {
+            Self::Not if args.len() > 4 => "a single source key",
+            Self::Diff | Self::Diff1 | Self::AndOr if args.len() == 4 => "at least two source keys",
+            _ => return Ok(operator),
+        };
+        Err(Error::Other(format!("ERR BITOP {name} must be called with {required}.")))
     }
 }
 
+/// Combines each byte of `result` with that of a string. The shorter one of both counts as filled up with zeros.
+fn combine(result: &mut Vec<u8>, value: &[u8], operation: impl Fn(u8, u8) -> u8) {
+    result.resize(result.len().max(value.len()), 0);
+    let (both, alone) = result.split_at_mut(value.len());
+    both.iter_mut().zip(value).for_each(|(left, right)| *left = operation(*left, *right));
+    alone.iter_mut().for_each(|left| *left = operation(*left, 0));
+}
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let is = |name: &str| args.at(1).eq_ignore_ascii_case(name.as_bytes());
-    let operation = match () {
-        () if is("and") => Some(BitOperator::And),
-        () if is("or") => Some(BitOperator::Or),
-        () if is("xor") => Some(BitOperator::Xor),
-        () if is("not") => None,
-        () => return Err(Error::Syntax),
-    };
-    if operation.is_none() && args.len() != 4 {
-        let text = "ERR BITOP NOT must be called with a single source key.";
-        return Err(Error::Other(text.to_owned()));
-    }
+    use BitOperator::{And, AndOr, Diff, Diff1, Not, One, Or, Xor};
+    let operator = BitOperator::parse(args)?;
     let bytes = args.iter().skip(3).map(|key| cx.value_bytes(key)).sum();
     cx.budget(Cost::Bytes(bytes))?;
-    let mut result = Vec::new();
-    match operation {
-        Some(operation) => {
-            result.extend_from_slice(cx.string(args.at(3))?.unwrap_or_default());
-            for at in 4..args.len() {
-                operation.apply(&mut result, cx.string(args.at(at))?.unwrap_or_default());
+    let mut result = cx.string(args.at(3))?.unwrap_or_default().to_vec();
+    // For ONE, the bits that several strings have. For DIFF, DIFF1 and ANDOR, the bits that any string after the first has.
+    let mut mask = Vec::new();
+    for key in args.iter().skip(4) {
+        let value = cx.string(key)?.unwrap_or_default();
+        match operator {
+            And => combine(&mut result, value, |left, right| left & right),
+            Or => combine(&mut result, value, |left, right| left | right),
+            Xor => combine(&mut result, value, |left, right| left ^ right),
+            Diff | Diff1 | AndOr => combine(&mut mask, value, |left, right| left | right),
+            One => {
+                mask.resize(mask.len().max(value.len()), 0);
+                let bytes = mask.iter_mut().zip(result.iter().zip(value));
+                bytes.for_each(|(several, (seen, byte))| *several |= seen & byte);
+                combine(&mut result, value, |left, right| left | right);
             }
+            Not => {}
         }
-        None => {
-            result.extend(cx.string(args.at(3))?.unwrap_or_default().iter().map(|byte| !byte));
-        }
+    }
+    match operator {
+        And | Or | Xor => {}
+        Not => result.iter_mut().for_each(|byte| *byte = !*byte),
+        Diff | One => combine(&mut result, &mask, |bits, mask| bits & !mask),
+        Diff1 => combine(&mut result, &mask, |bits, mask| !bits & mask),
+        AndOr => combine(&mut result, &mask, |bits, mask| bits & mask),
     }
     store(cx, args.at(2), result, reply);
     Ok(())
