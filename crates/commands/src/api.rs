@@ -27,6 +27,7 @@ pub(crate) mod node_command;
 pub(crate) mod partial_result;
 pub(crate) mod pop_args;
 pub(crate) mod prelude;
+pub(crate) mod replay;
 pub(crate) mod sample;
 pub(crate) mod script_cache;
 pub(crate) mod server;

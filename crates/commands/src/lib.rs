@@ -38,6 +38,7 @@ pub use api::functions::{FunctionLibraries, ReplacePolicy};
 pub use api::group::Group;
 pub use api::node_command::NodeCommand;
 pub use api::partial_result::{PartialResult, ResultCheckpoint};
+pub use api::replay::DeadlineArgument;
 pub use api::script_cache::{CachedScript, ScriptCache};
 pub use api::server::{
     AclFileAction, ClientPause, ClientSnapshot, ClusterMember, ClusterTopology, LatencyEvent,
@@ -51,7 +52,7 @@ pub use api::spec::{
 pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
-pub use dispatch::table::{TABLE, find, number, resolve, unsupported_reason};
+pub use dispatch::table::{TABLE, find, is_module_command, number, resolve, unsupported_reason};
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::fcall::is_fcall;

@@ -325,3 +325,40 @@ fn sort_compares_numbers_bytes_or_the_values_of_other_keys() {
         assert_eq!(sorted(request), expected, "{request}");
     }
 }
+
+/// An import relies on the rows. If one lacked its rule, a key could expire here before it does at the source.
+#[test]
+fn every_command_that_sets_a_deadline_names_the_argument_in_its_row() {
+    let shapes = [
+        "k 4000000000000",
+        "k 4000000000000 v",
+        "k PXAT 4000000000000",
+        "k v PXAT 4000000000000",
+        "1 k v PXAT 4000000000000",
+        "h 4000000000 FIELDS 1 f",
+        "h 4000000000000 FIELDS 1 f",
+        "h PXAT 4000000000000 FIELDS 1 f",
+        "h PXAT 4000000000000 FIELDS 1 f v",
+    ];
+    let mut server = Harness::new();
+    let mut found = 0;
+    let writes = annulet_commands::TABLE.iter().filter(|it| {
+        it.flags.contains(annulet_commands::Flags::WRITE)
+            && matches!(it.run, annulet_commands::Run::Keys(_))
+    });
+    for (spec, shape) in writes.flat_map(|spec| shapes.map(|shape| (spec, shape))) {
+        for line in ["DEL k", "DEL h", "SET k v", "HSET h f v"] {
+            server.run(line);
+        }
+        let line = format!("{} {shape}", spec.name);
+        server.run(&line);
+        let deadlines = server.text("PEXPIRETIME k") + &server.text("HPEXPIRETIME h FIELDS 1 f");
+        if deadlines.split(':').any(|reply| reply.starts_with(|it: char| it.is_ascii_digit())) {
+            let words: Vec<_> = line.split(' ').map(|word| word.as_bytes().into()).collect();
+            let argument = spec.deadline_argument(&words).unwrap_or_else(|| panic!("{line}"));
+            assert!(words[argument.position].starts_with(b"4000"), "{line}");
+            found += 1;
+        }
+    }
+    assert!(found >= 15, "only {found} requests have set a deadline");
+}

@@ -7,7 +7,10 @@ use std::io::{BufReader, Read};
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection};
-use annulet_commands::{CommandArgs, RestorePlan, has_idempotent_ids};
+use annulet_commands::{
+    CommandArgs, Flags, OwnedArgs, RestorePlan, Run, Spec, find, has_idempotent_ids,
+    is_module_command, resolve,
+};
 use annulet_net::clock;
 use annulet_net::tls::TlsOptions;
 use tokio::sync::watch;
@@ -20,7 +23,7 @@ use crate::transfer::loss::LossCounters;
 use crate::transfer::replica::{self, ReplicaState};
 use crate::transfer::source::{Source, SourceState};
 use crate::transfer::spool::Spool;
-use crate::transfer::target::{KeyCounts, Target, describe};
+use crate::transfer::target::{KeyCounts, Target, changes_database, describe};
 use crate::transfer::{StopRequest, deadlines};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
@@ -33,9 +36,6 @@ const LAST_ROUNDS_MAX: u32 = 10;
 const LATE_WRITES_WAIT: Duration = Duration::from_millis(500);
 /// The lag is shown after this many commands.
 const PROGRESS_COMMANDS: u64 = 4096;
-
-/// The writes of Redis's module for vector sets. Those of other modules have a dot in their names.
-const VECTOR_SET_WRITES: [&[u8]; 3] = [b"VADD", b"VREM", b"VSETATTR"];
 
 /// One source and the task that receives its data.
 struct Upstream {
@@ -349,9 +349,12 @@ impl Import<'_> {
         let refused = |reason: &str| {
             CliError::Failed(format!("cannot import `{shown}` of {address}: {reason}"))
         };
+        let spec = find(&name);
+        let has = |flags| spec.is_some_and(|it| it.flags.contains(flags));
         let db = match &*name {
+            b"" | b"PING" | b"REPLCONF" => return Ok(false),
             // Rounds end between transactions, and no client uses the copy before its last round.
-            b"" | b"PING" | b"REPLCONF" | b"MULTI" | b"EXEC" | b"PUBLISH" | b"SPUBLISH" => {
+            _ if spec.is_some_and(|it| matches!(it.run, Run::Transaction(_) | Run::PubSub(_))) => {
                 return Ok(false);
             }
             b"SELECT" => {
@@ -359,19 +362,19 @@ impl Import<'_> {
                 upstream.db = db.ok_or_else(|| refused("no number"))?;
                 return Ok(false);
             }
-            b"FLUSHALL" | b"FLUSHDB" if is_one_of_many => {
+            _ if has(Flags::FLUSH) && is_one_of_many => {
                 return Err(refused("it would also delete the keys of the other primaries"));
             }
             b"RESTORE-ASKING" => {
                 return Err(refused("the cluster must not reshard during an import"));
             }
-            b"FLUSHALL" => Ok(0),
+            _ if has(Flags::ALL_DATABASES) => Ok(0),
             b"FUNCTION" => {
                 self.report.libraries.replay(address, &words).map_err(|reason| refused(&reason))?;
                 self.client_writes += 1;
                 return Ok(true);
             }
-            _ if name.contains(&b'.') || VECTOR_SET_WRITES.contains(&&*name) => {
+            _ if is_module_command(&String::from_utf8_lossy(&name).to_ascii_lowercase()) => {
                 self.report.has_skipped_keys = true;
                 Err("it belongs to a module")
             }
@@ -389,10 +392,12 @@ impl Import<'_> {
                 return Err(refused(&format!("{reason}; --skip-unsupported leaves it out")));
             }
         };
-        if self.is_for_skipped_key(db, &name, &words, refused).await? {
+        if let Some(spec) = spec
+            && self.is_for_skipped_key(db, spec, &words).map_err(refused)?
+        {
             return Ok(false);
         }
-        self.client_writes += u64::from(!matches!(&*name, b"DEL" | b"UNLINK" | b"HDEL"));
+        self.client_writes += u64::from(!spec.is_some_and(Spec::may_stem_from_expiry));
         if name == b"RESTORE" && words.len() > 3 {
             if has_idempotent_ids(&words[3]) {
                 let reason = load::IDEMPOTENT_IDS;
@@ -411,9 +416,6 @@ impl Import<'_> {
             }
             return Ok(true);
         }
-        if name == b"XADD" || name == b"XTRIM" {
-            drop_trim_limit(&mut words);
-        }
         let mut words: CommandArgs<'_> = words.into_iter().map(Into::into).collect();
         deadlines::suspend(&mut words, true).map_err(refused)?;
         self.target.push(db, words).await.map(|()| true)
@@ -421,32 +423,32 @@ impl Import<'_> {
 
     /// Returns whether a command writes only to a skipped key, and forgets the skipped keys that it deletes. Fails if it could
     /// carry data between a skipped key and another one.
-    async fn is_for_skipped_key(
+    fn is_for_skipped_key(
         &mut self,
         db: u8,
-        name: &[u8],
+        spec: &Spec,
         words: &[Vec<u8>],
-        refused: impl Fn(&str) -> CliError,
-    ) -> CliResult<bool> {
+    ) -> Result<bool, &'static str> {
         let skipped = &mut self.report.skipped_keys;
         let arguments = words.get(1..).unwrap_or_default();
-        match name {
-            b"FLUSHALL" | b"FLUSHDB" => skipped.flush((name == b"FLUSHDB").then_some(db)),
-            b"DEL" | b"UNLINK" => arguments.iter().for_each(|key| skipped.remove(db, key)),
-            _ if arguments.iter().any(|word| skipped.has_name(word)) => {
-                let keys = self.target.keys_of(words).await?;
-                let may_change_db = name == b"COPY" || name == b"MOVE";
-                let is_skipped = |key: &Vec<u8>| {
-                    skipped.contains(db, key) || may_change_db && skipped.has_name(key)
-                };
-                if keys.iter().any(is_skipped) && (may_change_db || keys.len() > 1) {
-                    return Err(refused(
-                        "it uses a skipped key; delete that at the source, and start again",
-                    ));
-                }
-                return Ok(keys.iter().any(is_skipped));
+        if spec.is_flush() {
+            skipped.flush((!spec.flags.contains(Flags::ALL_DATABASES)).then_some(db));
+        } else if spec.only_deletes_keys() {
+            arguments.iter().for_each(|key| skipped.remove(db, key));
+        } else if arguments.iter().any(|word| skipped.has_name(word)) {
+            let request = OwnedArgs::from_iter(words);
+            let args = request.as_args();
+            // The node will refuse an invalid command.
+            let Ok(spec) = resolve(args) else { return Ok(false) };
+            let keys = spec.keys.positions(args);
+            let may_change_db = changes_database(spec);
+            let is_skipped =
+                |key| skipped.contains(db, key) || may_change_db && skipped.has_name(key);
+            let has_skipped_key = keys.clone().any(|at| is_skipped(args.at(at)));
+            if has_skipped_key && (may_change_db || keys.count() > 1) {
+                return Err("it uses a skipped key; delete that at the source, and start again");
             }
-            _ => {}
+            return Ok(has_skipped_key);
         }
         Ok(false)
     }
@@ -472,18 +474,4 @@ fn restore_deadline(words: &[Vec<u8>]) -> Option<i64> {
     let millis: i64 = str::from_utf8(words.get(2)?).ok()?.parse().ok().filter(|it| *it > 0)?;
     let is_absolute = words.iter().skip(4).any(|word| word.eq_ignore_ascii_case(b"ABSTTL"));
     Some(if is_absolute { millis } else { millis.saturating_add_unsigned(clock::unix_millis()) })
-}
-
-/// Removes the option LIMIT of XADD or XTRIM. A source replaces `~` by the exact threshold, with which only a replica takes LIMIT.
-fn drop_trim_limit(words: &mut Vec<Vec<u8>>) {
-    let mut at = 2;
-    while let Some(word) = words.get(at) {
-        at += match &*word.to_ascii_uppercase() {
-            b"NOMKSTREAM" => 1,
-            b"MAXLEN" | b"MINID" if words.get(at + 1).is_some_and(|sign| sign == b"=") => 3,
-            b"MAXLEN" | b"MINID" => 2,
-            b"LIMIT" if at + 1 < words.len() => return drop(words.drain(at..at + 2)),
-            _ => return,
-        };
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! Only the source may decide that a key has expired: its PERSIST may still be on the way when the deadline passes here.
 
-use annulet_commands::{CommandArgs, SUSPENDED_DEADLINES};
+use annulet_commands::{CommandArgs, DeadlineArgument, SUSPENDED_DEADLINES, find};
 use annulet_store::DATABASES;
 
 use super::args::{KeyspaceName, NodeArgs};
@@ -37,38 +37,21 @@ pub(crate) fn suspended(
     }
 }
 
-/// Suspends the deadline in a command that has succeeded at the source, if it has one.
+/// Turns a command that has succeeded at the source into a request with the same effect, and suspends its deadline if it has one.
 ///
 /// # Errors
 /// The reason, if the deadline is not a number or cannot be suspended.
 pub(crate) fn suspend(words: &mut CommandArgs<'_>, is_import: bool) -> Result<(), &'static str> {
-    let name = words.first().map(|name| name.to_ascii_uppercase()).unwrap_or_default();
-    let option = |first: usize| {
-        let options = words.iter().enumerate().skip(first);
-        let mut options = options.take_while(|(_, word)| !word.eq_ignore_ascii_case(b"FIELDS"));
-        options.find_map(|(at, word)| match &*word.to_ascii_uppercase() {
-            b"EX" | b"EXAT" => Some((at + 1, 1000)),
-            b"PX" | b"PXAT" => Some((at + 1, 1)),
-            _ => None,
-        })
+    let Some(spec) = words.first().and_then(|name| find(name)) else { return Ok(()) };
+    spec.adapt_replicated(words);
+    let Some(DeadlineArgument { position, unit_ms, is_for_fields }) = spec.deadline_argument(words)
+    else {
+        return Ok(());
     };
-    let found = match &*name {
-        b"SET" => option(3),
-        b"GETEX" | b"HSETEX" | b"HGETEX" => option(2),
-        b"SETEX" | b"EXPIRE" | b"EXPIREAT" | b"HEXPIRE" | b"HEXPIREAT" => Some((2, 1000)),
-        b"PSETEX" | b"PEXPIRE" | b"PEXPIREAT" | b"HPEXPIRE" | b"HPEXPIREAT" => Some((2, 1)),
-        b"RESTORE" if words.get(2).is_some_and(|millis| **millis != *b"0") => Some((2, 1)),
-        _ => None,
-    };
-    let Some((at, unit_ms)) = found else { return Ok(()) };
-    let number = words.get(at).and_then(|word| str::from_utf8(word).ok()?.parse::<i64>().ok());
+    let number = words.get(position).and_then(|it| str::from_utf8(it).ok()?.parse::<i64>().ok());
     let millis = number.and_then(|it| it.checked_mul(unit_ms)).ok_or("its time is not a number")?;
-    let millis = suspended(millis, name.starts_with(b"H"), is_import)?;
-    words[at] = (millis / unit_ms).to_string().into_bytes().into();
-    if name.starts_with(b"EXPIRE") || name.starts_with(b"PEXPIRE") {
-        // The source has checked the condition.
-        words.truncate(3);
-    }
+    let millis = suspended(millis, is_for_fields, is_import)?;
+    words[position] = (millis / unit_ms).to_string().into_bytes().into();
     Ok(())
 }
 
@@ -119,6 +102,19 @@ mod tests {
     }
 
     #[test]
+    fn forms_that_only_a_replica_or_redis_8_takes_are_adapted() {
+        for (line, expected) in [
+            ("hsetex k fields 1 ex v PXAT 5", "hsetex k PXAT 60000000000005 fields 1 ex v"),
+            ("HPEXPIREAT k 5 fields 1 f gt", "HPEXPIREAT k 60000000000005 gt fields 1 f"),
+            ("xadd k keepref maxlen = 1 limit 9 1-0 a b", "xadd k keepref maxlen = 1 1-0 a b"),
+            ("xadd k 1-0 limit 9", "xadd k 1-0 limit 9"),
+            ("xtrim k minid = 1-0 limit 9", "xtrim k minid = 1-0"),
+        ] {
+            assert_eq!(rewritten(line).as_deref(), Ok(expected));
+        }
+    }
+
+    #[test]
     fn only_deadlines_are_changed() {
         for (line, expected) in [
             ("SET ex px pxat 5", "SET ex px pxat 60000000000005"),
@@ -129,6 +125,10 @@ mod tests {
             ("HPEXPIREAT k 5 GT FIELDS 1 f", "HPEXPIREAT k 60000000000005 GT FIELDS 1 f"),
             ("HSETEX k FIELDS 1 ex 5", "HSETEX k FIELDS 1 ex 5"),
             ("RESTORE k 0 payload", "RESTORE k 0 payload"),
+            ("msetex 2 a 1 ex 2 nx PXAT 5", "msetex 2 a 1 ex 2 nx PXAT 60000000000005"),
+            ("SET k v IFEQ ex PXAT 5", "SET k v IFEQ ex PXAT 60000000000005"),
+            ("SET k v IFEQ ex", "SET k v IFEQ ex"),
+            ("SETEX k 5 v", "SETEX k 60000000005 v"),
         ] {
             assert_eq!(rewritten(line).as_deref(), Ok(expected));
         }

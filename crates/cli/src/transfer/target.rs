@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
-use annulet_commands::{CommandArgs, printable};
+use annulet_commands::{CommandArgs, Flags, Spec, find, printable};
 use annulet_net::tls::RESP_REFUSAL;
 use annulet_store::DATABASES;
 
@@ -105,7 +105,7 @@ impl Target {
         for (words, reply) in queue.iter().zip(&replies) {
             // A source replicates these only when they succeed.
             if let ([name, _, _, ..], Some(0)) = (&words[..], reply.as_integer())
-                && (name.eq_ignore_ascii_case(b"COPY") || name.eq_ignore_ascii_case(b"MOVE"))
+                && find(name).is_some_and(changes_database)
             {
                 return Err(CliError::Failed(format!(
                     "`{}` has no effect in annulet: its key was skipped or lost; delete skipped keys at the source, and start again",
@@ -148,15 +148,6 @@ impl Target {
     pub(crate) async fn call_words(&mut self, words: &[&[u8]]) -> CliResult<Value> {
         self.queue.push(words.iter().map(|word| word.to_vec()).collect());
         Ok(self.send_queue().await?.pop().unwrap_or(Value::Null))
-    }
-
-    /// Returns the keys of a command, after the queued ones have run. Returns none for an invalid command.
-    pub(crate) async fn keys_of(&mut self, words: &[Vec<u8>]) -> CliResult<Vec<Vec<u8>>> {
-        self.send_queue().await?;
-        let request = [&[b"COMMAND".to_vec(), b"GETKEYS".to_vec()], words].concat();
-        let reply = self.pipeline(&[request]).await?.pop().unwrap_or(Value::Null);
-        let keys = reply.as_elements().unwrap_or_default().iter();
-        Ok(keys.filter_map(|key| Some(key.as_bytes()?.to_vec())).collect())
     }
 
     /// Counts the keys of all nodes, after the queued commands.
@@ -225,6 +216,11 @@ pub(super) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, 
         info = connection.call(&["INFO"]).await;
     }
     Ok((connection, info.map_err(|error| error.to_string())?))
+}
+
+/// Returns whether a command may move or copy a key to another database.
+pub(crate) fn changes_database(spec: &Spec) -> bool {
+    spec.flags.contains(Flags::MOVES_TO_DATABASE) || spec.flags.contains(Flags::COPIES_TO_DATABASE)
 }
 
 /// Returns the name and the first argument of a command, for an error. Later arguments may be private values.

@@ -4,9 +4,11 @@ use annulet_catalogue::Flags;
 use annulet_resp::Args;
 
 use crate::api::events::{EventRule, MissRule};
+use crate::api::replay::DeadlineRule;
 use crate::api::spec::KeysRun;
+use crate::util::rdb::CommandArgs;
 
-/// A command's optional rules for key access, spilled values and events. A row that inherits from another row also inherits its extras.
+/// A command's optional rules for key access, spilled values, events and imports. A row that inherits from another row also inherits its extras.
 ///
 /// A row refers to its extras and does not contain them, so that the rows which every request reads stay small.
 pub(crate) struct Extras {
@@ -20,6 +22,10 @@ pub(crate) struct Extras {
     pub(crate) events: EventRule,
     /// When the command reports a key that does not exist.
     pub(crate) misses: MissRule,
+    /// Where the command takes a deadline. An import suspends that deadline.
+    pub(crate) deadline: DeadlineRule,
+    /// Implements [`Spec::adapt_replicated`](crate::Spec::adapt_replicated) for a command that cannot run as Redis replicates it.
+    pub(crate) adapt_replicated: Option<fn(&mut CommandArgs<'_>)>,
 }
 
 impl Extras {
@@ -30,5 +36,7 @@ impl Extras {
         without_session: None,
         events: EventRule::LikeCommand,
         misses: MissRule::UnlessWrite,
+        deadline: DeadlineRule::None,
+        adapt_replicated: None,
     };
 }

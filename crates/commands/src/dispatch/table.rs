@@ -9,7 +9,7 @@ use annulet_catalogue::{Flags, NameIndex, buckets};
 use annulet_resp::{Args, Error};
 
 pub(super) use self::unsupported::is_unsupported;
-pub use self::unsupported::unsupported_reason;
+pub use self::unsupported::{is_module_command, unsupported_reason};
 use crate::api::spec::Spec;
 use crate::families::{
     bitmap, cluster, connection, geo, hash, hyperloglog, key, list, pubsub, scripting, server, set,

@@ -5,10 +5,22 @@ use annulet_resp::Error;
 /// Length in bytes above which a word is not the name of a command or subcommand.
 const NAME_BYTES_MAX: usize = 32;
 
+/// The part before the dot in the commands of the modules that come with Redis 8 or with Valkey.
+const MODULE_PREFIXES: [&str; 11] =
+    ["_ft", "bf", "cf", "cms", "ft", "json", "search", "tdigest", "timeseries", "topk", "ts"];
+const NO_VECTOR_SETS: &str = "There is no vector set type.";
+
 /// Implements [`Dispatcher::is_unsupported`](crate::Dispatcher::is_unsupported).
 pub(crate) fn is_unsupported(name: &str) -> bool {
     let container = name.split_once('|').map_or(name, |(container, _)| container);
     [name, container].iter().any(|name| unsupported_reason(name).is_some())
+        || name.split_once('.').is_some_and(|(prefix, _)| MODULE_PREFIXES.contains(&prefix))
+}
+
+/// Returns whether a command belongs to a module of Redis or Valkey. `name` is in lower case.
+pub fn is_module_command(name: &str) -> bool {
+    // Only the module for vector sets has names without a dot.
+    name.contains('.') || unsupported_reason(name) == Some(NO_VECTOR_SETS)
 }
 
 /// Returns why a command is left out, if it is. `name` is in lower case: `swapdb`, or `module|load` for a subcommand.
@@ -48,7 +60,7 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
         "script|show" => "A script that came with EVAL is not cached on every node.",
         "swapdb" => "Databases lie on several nodes, which cannot swap them at one moment.",
         "vadd" | "vcard" | "vdim" | "vemb" | "vgetattr" | "vinfo" | "vismember" | "vlinks"
-        | "vrandmember" | "vrange" | "vrem" | "vsetattr" | "vsim" => "There is no vector set type.",
+        | "vrandmember" | "vrange" | "vrem" | "vsetattr" | "vsim" => NO_VECTOR_SETS,
         "xcfgset" | "xidmprecord" => {
             "XADD does not deduplicate by producer. Give entries explicit ids."
         }

@@ -24,6 +24,7 @@ use annulet_store::value::{Hash, HashEdit};
 use super::fields::{self, NO_FIELD};
 use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
+use crate::api::replay::move_fields_last;
 
 pub(crate) const HEXPIRE: Spec = Spec {
     name: "hexpire",
@@ -34,14 +35,14 @@ pub(crate) const HEXPIRE: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::InSeconds, "hexpire", reply)),
-    extras: &Extras::NONE,
+    extras: &extras(ExpiryFormat::InSeconds),
 };
 
 pub(crate) const HPEXPIRE: Spec = Spec {
     name: "hpexpire",
     summary: "Sets how long fields of a hash will live, in milliseconds.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::InMillis, "hpexpire", reply)),
-    extras: &Extras { events: EventRule::Named("hexpire"), ..Extras::NONE },
+    extras: &extras(ExpiryFormat::InMillis),
     ..HEXPIRE
 };
 
@@ -49,7 +50,7 @@ pub(crate) const HEXPIREAT: Spec = Spec {
     name: "hexpireat",
     summary: "Sets the expiry times of fields of a hash, in seconds since the epoch.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::AtSeconds, "hexpireat", reply)),
-    extras: &Extras { events: EventRule::Named("hexpire"), ..Extras::NONE },
+    extras: &extras(ExpiryFormat::AtSeconds),
     ..HEXPIRE
 };
 
@@ -57,9 +58,18 @@ pub(crate) const HPEXPIREAT: Spec = Spec {
     name: "hpexpireat",
     summary: "Sets the expiry times of fields of a hash, in milliseconds since the epoch.",
     run: Run::Keys(|cx, args, reply| expire(cx, args, ExpiryFormat::AtMillis, "hpexpireat", reply)),
-    extras: &Extras { events: EventRule::Named("hexpire"), ..Extras::NONE },
+    extras: &extras(ExpiryFormat::AtMillis),
     ..HEXPIRE
 };
+
+const fn extras(format: ExpiryFormat) -> Extras {
+    Extras {
+        events: EventRule::Named("hexpire"),
+        deadline: DeadlineRule::AfterKey(format),
+        adapt_replicated: Some(move_fields_last::<1>),
+        ..Extras::NONE
+    }
+}
 
 fn expire(
     cx: &mut Context<'_>,

@@ -32,7 +32,11 @@ pub(crate) const HGETEX: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::FAST).and(Flags::ACCESS).and(Flags::UPDATE),
     run: Run::Keys(|cx, args, reply| get_and(cx, args, reply, parse)),
-    extras: &Extras { events: EventRule::FieldDeadline, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::FieldDeadline,
+        deadline: DeadlineRule::OptionFrom(2),
+        ..Extras::NONE
+    },
 };
 
 pub(crate) const HGETDEL: Spec = Spec {

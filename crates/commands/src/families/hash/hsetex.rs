@@ -22,6 +22,7 @@ use annulet_store::value::{Hash, HashEdit, HashView};
 use super::fields::{self, other};
 use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
+use crate::api::replay::move_fields_last;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hsetex",
@@ -32,7 +33,12 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::SetFields, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::SetFields,
+        deadline: DeadlineRule::OptionFrom(2),
+        adapt_replicated: Some(move_fields_last::<2>),
+        ..Extras::NONE
+    },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

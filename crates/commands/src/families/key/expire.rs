@@ -33,12 +33,23 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &expire_extras(ExpiryFormat::InSeconds),
 };
 
 /// The flags of the four commands that set a deadline.
 pub(super) const EXPIRE_FLAGS: Flags =
     Flags::WRITE.and(Flags::FAST).and(Flags::KEYSPACE).and(Flags::UPDATE);
+
+/// Returns the extras of the four commands that set a deadline.
+pub(super) const fn expire_extras(format: ExpiryFormat) -> Extras {
+    Extras {
+        events: EventRule::Named("expire"),
+        deadline: DeadlineRule::AfterKey(format),
+        // The source has checked the condition, and a suspended deadline may compare differently.
+        adapt_replicated: Some(|words| words.truncate(3)),
+        ..Extras::NONE
+    }
+}
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     expire(cx, args, ExpiryFormat::InSeconds, SPEC.name, reply)

@@ -11,7 +11,7 @@
 //! > EXISTS one
 //! (integer) 0
 
-use super::expire::{EXPIRE_FLAGS, expire};
+use super::expire::{EXPIRE_FLAGS, expire, expire_extras};
 use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
@@ -24,7 +24,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::Named("expire"), ..Extras::NONE },
+    extras: &expire_extras(ExpiryFormat::AtSeconds),
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -9,7 +9,7 @@
 //! > PEXPIREAT one 33177117420000 GT
 //! (integer) 0
 
-use super::expire::{EXPIRE_FLAGS, expire};
+use super::expire::{EXPIRE_FLAGS, expire, expire_extras};
 use crate::api::expiry::ExpiryFormat;
 use crate::api::prelude::*;
 
@@ -22,7 +22,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: EXPIRE_FLAGS.and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::Named("expire"), ..Extras::NONE },
+    extras: &expire_extras(ExpiryFormat::AtMillis),
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -31,7 +31,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { deadline: DeadlineRule::AfterKeyUnlessZero, ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

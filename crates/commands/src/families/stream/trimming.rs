@@ -4,6 +4,7 @@ use annulet_store::value::{Stream, StreamId, StreamTrim, StreamView};
 
 use super::ids;
 use crate::api::prelude::*;
+use crate::util::rdb::CommandArgs;
 
 /// Most entries that an approximate trim without LIMIT removes.
 const LIMIT: u64 = STEPS_MAX * PAGE_ENTRIES;
@@ -105,6 +106,20 @@ impl TrimOptions {
         } else {
             stream.last_to_trim(self.remains?)
         }
+    }
+}
+
+/// Removes the option LIMIT from a replicated command. A source replaces `~` by the exact threshold, with which only a replica takes LIMIT.
+pub(super) fn drop_limit(words: &mut CommandArgs<'_>) {
+    let mut at = 2;
+    while let Some(word) = words.get(at) {
+        at += match &*word.to_ascii_lowercase() {
+            b"nomkstream" | b"keepref" => 1,
+            b"maxlen" | b"minid" if words.get(at + 1).is_some_and(|sign| **sign == *b"=") => 3,
+            b"maxlen" | b"minid" => 2,
+            b"limit" if at + 1 < words.len() => return drop(words.drain(at..at + 2)),
+            _ => return,
+        };
     }
 }
 

@@ -22,7 +22,7 @@
 use annulet_store::value::{Stream, StreamEdit, StreamFields, StreamId};
 use smallvec::SmallVec;
 
-use super::trimming::TrimOptions;
+use super::trimming::{TrimOptions, drop_limit};
 use super::{ids, replies};
 use crate::api::events::EventClass;
 use crate::api::prelude::*;
@@ -36,7 +36,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::FAST).and(Flags::UPDATE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { adapt_replicated: Some(drop_limit), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

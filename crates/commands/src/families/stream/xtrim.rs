@@ -18,7 +18,7 @@
 
 use annulet_store::value::{Stream, StreamEdit};
 
-use super::trimming::TrimOptions;
+use super::trimming::{TrimOptions, drop_limit};
 use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
@@ -30,7 +30,7 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::At(1),
     flags: Flags::WRITE.and(Flags::DELETE),
     run: Run::Keys(run),
-    extras: &Extras::NONE,
+    extras: &Extras { adapt_replicated: Some(drop_limit), ..Extras::NONE },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -34,7 +34,12 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::KEEPS_VALUE),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::KeyDeadline, misses: MissRule::Always, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::KeyDeadline,
+        misses: MissRule::Always,
+        deadline: DeadlineRule::OptionFrom(2),
+        ..Extras::NONE
+    },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -32,7 +32,11 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::SetManyKeys, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::SetManyKeys,
+        deadline: DeadlineRule::OptionAfterPairs,
+        ..Extras::NONE
+    },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

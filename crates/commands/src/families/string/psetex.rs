@@ -23,7 +23,11 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::IGNORES_VALUES),
     run: Run::Keys(run),
-    extras: &Extras { events: EventRule::SetAndExpire, ..Extras::NONE },
+    extras: &Extras {
+        events: EventRule::SetAndExpire,
+        deadline: DeadlineRule::AfterKey(ExpiryFormat::InMillis),
+        ..Extras::NONE
+    },
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {

@@ -49,6 +49,7 @@ pub(crate) const SPEC: Spec = Spec {
         needs_values: Some(|args| set_has_option(args, "get") || set_compares_value(args)),
         events: EventRule::SetOneKey,
         misses: MissRule::If(|args, _| set_has_option(args, "get")),
+        deadline: DeadlineRule::OptionFrom(3),
         ..Extras::NONE
     },
 };
