@@ -3,9 +3,13 @@
 //! Each value has the topology version at which it was decided, so that the later one of two values is known. Only the
 //! nodes know the meaning of names and values.
 
+mod configured;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+
+pub use self::configured::{ConfiguredValues, OverriddenSetting, SourceChange, UserSource};
 
 /// The largest number of settings.
 pub const SETTINGS_MAX: usize = 256;
@@ -29,12 +33,16 @@ pub const ACL: &str = "acl";
 pub const ACL_WATCHERS: &str = "acl-watchers";
 /// The setting with all function libraries, which only DataNodes can read. JSON escapes only the ends of its lines.
 pub const FUNCTIONS: &str = "functions";
-/// The reason for refusing a change of [`ACL`] or [`FUNCTIONS`] that does not start from its latest version.
+/// The setting with the [`ConfiguredValues`] of the DataNodes.
+pub const CONFIGURED: &str = "configured";
+/// The reason for refusing a change of [`ACL`], [`FUNCTIONS`] or [`CONFIGURED`] that does not start from its latest version.
 pub const VERSION_CONFLICT: &str = "the setting has changed meanwhile";
 
-/// Returns whether a setting has password hashes or code, so that no log and no status may show it.
+/// Returns whether a setting is none of CONFIG SET and CLIENT PAUSE. It may have password hashes or code, so no log and no status may
+/// show its value.
 pub fn is_sensitive(name: &str) -> bool {
-    matches!(name, ACL | ACL_WATCHERS | FUNCTIONS)
+    // The NameNode keeps its own configured values under names with this prefix.
+    matches!(name, ACL | ACL_WATCHERS | FUNCTIONS) || name.starts_with(CONFIGURED)
 }
 
 /// Returns a line of [`ACL_WATCHERS`]. `hash` is the SHA-256 of a password, in hexadecimal.
@@ -100,6 +108,11 @@ impl Settings {
     /// Returns the topology version at which a setting was decided; 0 if it is not set.
     pub fn version_of(&self, name: &str) -> u64 {
         self.0.get(name).map_or(0, |setting| setting.version)
+    }
+
+    /// Returns the topology version at which any setting was last decided; 0 if there is none.
+    pub fn latest_version(&self) -> u64 {
+        self.0.values().map(|setting| setting.version).max().unwrap_or(0)
     }
 
     /// Returns the password hashes with which a user may watch the topology.

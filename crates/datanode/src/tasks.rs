@@ -3,6 +3,7 @@
 //! | task | thread | work |
 //! |---|---|---|
 //! | [`control`] | control | heartbeats and commits to the NameNode; applies its configurations on a job thread |
+//! | [`configured`] | control | reports the node's own settings, so that later edits of them are noticed |
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
 //! | [`persistence`] | two of its own | loads the data directory; writes the log and the snapshots |
@@ -13,6 +14,7 @@
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 
+pub(crate) mod configured;
 pub(crate) mod control;
 pub(crate) mod drain;
 pub(crate) mod handover;

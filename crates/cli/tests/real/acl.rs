@@ -140,6 +140,65 @@ fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
     assert!(output.status.success(), "{}", text(&output));
 }
 
+/// Starts a node with more variables of the environment. A node that runs on this port is killed first.
+fn start_with(cluster: &mut Cluster, port: u16, variables: &[(&str, &str)]) {
+    if cluster.ports().contains(&port) {
+        cluster.node(port).kill();
+    }
+    cluster.start_node_by(port, &cluster.namenode_address(), variables);
+}
+
+#[test]
+fn an_edited_acl_file_counts_at_the_next_start_and_an_unchanged_one_does_not() {
+    let mut cluster = Cluster::start(1);
+    let observer = cluster.ports()[0];
+    let [old, new] = ["old", "new"].map(|name| {
+        let path = cluster.directory.path().join(format!("{name}.acl"));
+        std::fs::write(&path, format!("user {name} on >pw\n")).unwrap();
+        path.display().to_string()
+    });
+    let run = |port, line| assert_eq!(call(&mut Client::connect(port), line), Value::ok());
+    let mut start = |port: Option<u16>, file: &str, expected: &[&str]| {
+        let port = port.unwrap_or_else(|| cluster.next_port());
+        start_with(&mut cluster, port, &[("ANNULET_DATANODE__ACLFILE", file)]);
+        assert_eq!(texts(call(&mut Client::connect(port), "ACL USERS")), expected);
+        port
+    };
+    let first = start(None, &old, &["default", "old"]);
+    let second = start(None, &old, &["default", "old"]);
+    start(Some(first), &new, &["default", "new"]);
+    run(observer, "ACL SETUSER later");
+    let with_later = ["default", "later", "new"];
+    start(None, &old, &with_later);
+    start(Some(second), &new, &with_later);
+    run(first, "ACL SAVE");
+    run(observer, "ACL SETUSER unsaved");
+    start(Some(second), &new, &["default", "later", "new", "unsaved"]);
+    start(Some(first), &old, &["default", "old"]);
+}
+
+#[test]
+fn an_edited_password_counts_at_the_next_start_and_an_unchanged_one_does_not() {
+    let secret = ("ANNULET_SECRET", "0123456789abcdef0123456789abcdef");
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, secret]);
+    let port = cluster.ports()[0];
+    let directory = format!("node-{port}");
+    let data_dir = ("ANNULET_DATANODE__DATA_DIR", &*directory);
+    let mut start = |password, expected| {
+        start_with(&mut cluster, port, &[("ANNULET_DATANODE__REQUIREPASS", password), data_dir]);
+        let mut client = Client::connect(port);
+        wait::until("the node has loaded", TIMEOUT, || {
+            client = Client::connect(port);
+            client.try_call(&["AUTH", expected]).is_ok_and(|it| it == Value::ok())
+                && client.try_call(&["GET", "k"]).is_ok_and(|it| it == Value::Null)
+        });
+        client
+    };
+    assert_eq!(call(&mut start("one", "one"), "CONFIG SET requirepass two"), Value::ok());
+    assert_error(&mut start("one", "two"), "AUTH one", "WRONGPASS");
+    assert_error(&mut start("three", "three"), "AUTH two", "WRONGPASS");
+}
+
 #[test]
 fn a_user_may_watch_the_topology_without_the_secret_and_do_nothing_else() {
     let cluster = Cluster::start_with_secret(2, "the secret of this cluster");

@@ -188,3 +188,30 @@ fn the_environment_and_config_share_names_and_aliases() {
         assert_eq!(get(ports[0], "timeout"), "0");
     }
 }
+
+#[test]
+fn a_setting_that_was_edited_after_config_set_counts_on_its_node() {
+    let mut cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let restart = |cluster: &mut Cluster, port, maxclients| {
+        cluster.node(port).kill();
+        let variables = [("ANNULET_DATANODE__MAXCLIENTS", maxclients)];
+        cluster.start_node_by(port, &cluster.namenode_address(), &variables);
+        cluster.settle();
+        get(port, "maxclients")
+    };
+    assert_eq!(set(ports[0], "maxclients", "500"), Value::ok());
+    wait::until("both nodes have reported their own values", Duration::from_secs(10), || {
+        cluster.namenode().log().matches("changed: configured").count() == 2
+    });
+    assert_eq!(restart(&mut cluster, ports[0], "600"), "600");
+    assert_eq!(restart(&mut cluster, ports[0], "600"), "600", "also after a second restart");
+    assert_eq!(get(ports[1], "maxclients"), "500");
+    assert_eq!(set(ports[1], "maxclients", "500"), Value::ok());
+    wait_for(&ports, "maxclients", "500");
+    assert_eq!(restart(&mut cluster, ports[0], "600"), "500", "the command is later now");
+    assert_eq!(restart(&mut cluster, ports[0], "700"), "700");
+    assert_eq!(restart(&mut cluster, ports[1], "700"), "700");
+    let newcomer = cluster.add_node();
+    assert_eq!(get(newcomer, "maxclients"), "10000", "no member has used the stored value");
+}

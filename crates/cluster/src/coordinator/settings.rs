@@ -4,12 +4,18 @@ use std::collections::BTreeMap;
 
 use super::{AdminError, AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
+use crate::replication::ReplicationPolicy;
 use crate::settings::{
-    ACL, ACL_WATCHERS, DEFAULT, FUNCTIONS, Settings, VERSION_CONFLICT, is_sensitive,
+    ACL, ACL_WATCHERS, CONFIGURED, DEFAULT, FUNCTIONS, Settings, VERSION_CONFLICT, is_sensitive,
 };
 
 /// The largest number of changes that may wait until decisions are allowed.
 const PENDING_SETTINGS_MAX: usize = 256;
+
+/// Returns the name of the setting with the value that an option of the NameNode had when CONFIG SET last changed it.
+fn configured_name(option: &str) -> String {
+    format!("{CONFIGURED}-{option}")
+}
 
 /// A requested change of settings.
 #[derive(Debug, Clone, Hash)]
@@ -45,6 +51,7 @@ impl Coordinator {
     /// Decides about requested changes. After a start they wait until it is known whether the store is stale.
     /// During a rebuild they are refused.
     pub(super) fn apply_pending_settings(&mut self) {
+        self.undo_superseded_settings();
         let pause_reason = self.pause_reason();
         if self.pending_settings.is_empty()
             || (self.are_decisions_paused() && pause_reason.is_none())
@@ -62,7 +69,7 @@ impl Coordinator {
                 |name| settings.contains_key(name) && base_version < self.settings.version_of(name);
             let refused = match &pause_reason {
                 Some(reason) => Some(reason.clone()),
-                None if [ACL, FUNCTIONS].into_iter().any(is_outdated) => {
+                None if [ACL, FUNCTIONS, CONFIGURED].into_iter().any(is_outdated) => {
                     Some(VERSION_CONFLICT.to_owned())
                 }
                 // Cluster clients repeat a change of functions on every node.
@@ -74,6 +81,23 @@ impl Coordinator {
                 None => self.change(settings).err().map(|error| error.to_string()),
             };
             self.send(link, ToNode::Changed { number, refused });
+        }
+    }
+
+    /// Undoes each CONFIG SET of an option of the NameNode that has been edited since.
+    fn undo_superseded_settings(&mut self) {
+        let is_set = |name| self.settings.get(name).is_some_and(|it| it != DEFAULT);
+        if self.are_decisions_paused() || !ReplicationPolicy::SETTINGS.into_iter().any(is_set) {
+            return;
+        }
+        let edited = self.options.replication.values().filter(|(name, option)| {
+            self.settings.get(&configured_name(name)).is_some_and(|before| before != option)
+        });
+        let undone: BTreeMap<_, _> =
+            edited.map(|(name, _)| (name.to_owned(), DEFAULT.to_owned())).collect();
+        if !undone.is_empty() {
+            // This fails only if the settings are at their size limit. The stored values then stay.
+            let _ = self.change(undone);
         }
     }
 
@@ -92,7 +116,7 @@ impl Coordinator {
         self.then(Effect::AdminReply { request, answer: AdminReply::ResetUsers(result) });
     }
 
-    fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), AdminError> {
+    fn change(&mut self, mut settings: BTreeMap<String, String>) -> Result<(), AdminError> {
         let text: Vec<_> = settings
             .iter()
             .map(|(name, value)| match is_sensitive(name) {
@@ -102,6 +126,11 @@ impl Coordinator {
             .collect();
         let before = self.replication();
         settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
+        for (name, option) in self.options.replication.values() {
+            if settings.contains_key(name) {
+                settings.insert(configured_name(name), option);
+            }
+        }
         self.settings.set(settings, self.version + 1)?;
         self.publish_settings();
         self.log_info(format!("cluster settings changed: {}", text.join(", ")));

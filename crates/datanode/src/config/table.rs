@@ -75,7 +75,7 @@ annulet_net::settings! {
 
         /// Password of the user `default`; without one, clients need none.
         requirepass: Option<Password> = None, Password::parse;
-        /// File with users in Redis's format, for ACL LOAD and ACL SAVE. Its users count until the cluster stores its own.
+        /// File with users in Redis's format, for ACL LOAD and ACL SAVE. A start loads it if it was edited.
         aclfile: Option<PathBuf> = None, path;
         /// The largest number of entries of the ACL log, which take up to 2 KiB each.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);

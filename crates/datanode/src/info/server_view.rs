@@ -17,6 +17,7 @@ use annulet_store::{DATABASES, Db, UnixMillis};
 use super::metrics;
 use super::metrics::MetricsSnapshot;
 use crate::node::Node;
+use crate::reconfiguration::configured::ConfiguredChange;
 use crate::reconfiguration::settings;
 use crate::reconfiguration::settings::ConfigChange;
 
@@ -154,10 +155,12 @@ impl Server for ServerView<'_> {
     }
 
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
+        let configured = ConfiguredChange::new(self.node);
         let change = ConfigChange::check(self.node, self.mode, settings)?;
         match self.mode {
             Mode::Cluster if !change.sets(ACL) => change.apply(self.node),
             Mode::Cluster | Mode::Standalone | Mode::Unsharded => {
+                let change = configured.with_config_set(change);
                 self.deferred_action.set(Some(DeferredAction::ChangeSettings(change)))
             }
         }

@@ -15,7 +15,7 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 use annulet_store::Keyspace;
 
-use super::settings;
+use super::{configured, settings};
 use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
@@ -259,6 +259,7 @@ pub(crate) fn configure(
     settings::apply_functions(node, view.settings());
     let mut changed = before.settings().clone().learn(view.settings());
     changed.retain(|(name, _)| *name != ACL_RECOVERED);
+    configured::remove_superseded(node, view.settings(), &mut changed);
     let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
     // A node that has restarted must not evict keys from the slots that open below by the limit in its own settings file.

@@ -3,8 +3,8 @@
 //!
 //! A change on the sharded or unsharded port holds for the whole cluster: this node checks it and sends it to the
 //! NameNode, which stores it and distributes it to every node, also to those that start later. A change on a cluster port
-//! holds for this node only, until it stops. The latest change wins, and any change wins over the settings file. The
-//! value `default` undoes a change.
+//! holds for this node only, until it stops. The latest change wins. An edit of the settings file is a change too: see
+//! [`configured`](super::configured). The value `default` undoes a change.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -162,9 +162,9 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
 #[derive(Default)]
 pub(crate) struct ConfigChange {
     /// By the names of their settings.
-    values: BTreeMap<String, String>,
-    /// The version of the users or functions from which new ones were derived.
-    base_version: u64,
+    pub(super) values: BTreeMap<String, String>,
+    /// The version of the users, functions or configured values from which new ones were derived.
+    pub(super) base_version: u64,
 }
 
 impl ConfigChange {
@@ -239,6 +239,11 @@ impl ConfigChange {
             });
         change.values.append(&mut checked.collect::<Result<_, Error>>()?);
         Ok(change)
+    }
+
+    /// Returns whether no setting changes.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.values.is_empty()
     }
 
     /// Returns whether the setting with this name is among the changes. An alias does not match.
@@ -367,8 +372,17 @@ fn parse_into(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ChangeOutcome {
     Applied,
-    /// Nothing was changed, because another change of users or functions came first. This node has that one by now.
+    /// Nothing was changed, because another change of the same settings came first. This node has that one by now.
     Conflict,
+}
+
+/// Returns the error for a change that could not be sent to the NameNode.
+pub(crate) fn namenode_unreachable(node: &Node) -> Error {
+    let reason = format!(
+        "the NameNode at {} is unreachable, and it stores the cluster settings and users; nothing was changed (a cluster port changes settings for one node)",
+        node.settings.initial.namenode
+    );
+    Error::TryAgain { reason }
 }
 
 /// Changes settings of the whole cluster through the NameNode. They hold on this node when this returns.
@@ -393,13 +407,7 @@ pub(crate) async fn change_cluster(
     };
     let answer = match timeout(SEND_TIMEOUT, exchange).await {
         Ok(answer) => answer,
-        Err(_) if guard.withdraw() => {
-            let reason = format!(
-                "the NameNode at {} is unreachable, and it stores the cluster settings and users; nothing was changed (a cluster port changes settings for one node)",
-                node.settings.initial.namenode
-            );
-            return Err(Error::TryAgain { reason });
-        }
+        Err(_) if guard.withdraw() => return Err(namenode_unreachable(node)),
         Err(_) => timeout(ANSWER_TIMEOUT, answered).await.ok().and_then(Result::ok),
     };
     match answer {

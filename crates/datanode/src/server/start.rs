@@ -30,7 +30,7 @@ use crate::state::network::CONTROL_QUEUE_MESSAGES_MAX;
 use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
-use crate::tasks::{control, drain, handover, housekeeping, replication, watchdog};
+use crate::tasks::{configured, control, drain, handover, housekeeping, replication, watchdog};
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
 
@@ -422,6 +422,7 @@ async fn open(
             }
         }
         node.memory.set_limit(&node.settings.current.lock());
+        configured::start(&node).await;
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.pubsub.broker.snapshots_received().await;

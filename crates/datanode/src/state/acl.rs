@@ -19,7 +19,7 @@ use crate::config::{Config, ConfigError};
 /// The users and the ACL log of a node.
 pub(crate) struct Acl {
     /// The users of `requirepass` and `aclfile`.
-    configured: Users,
+    pub(crate) configured: Users,
     users: ArcSwap<Users>,
     /// Rises after each change of `users`. It is 0 until the NameNode has told the cluster's users.
     generation: AtomicU32,
@@ -53,7 +53,7 @@ impl Acl {
     pub(crate) fn load(config: &Config) -> Result<Self, ConfigError> {
         let users = Users::new(config.requirepass.as_ref().map(|it| it.reveal().as_bytes()));
         match &config.aclfile {
-            Some(path) => read_file(&users, path).map(Self::new),
+            Some(path) => Ok(Self::new(users.replaced_by(&read_file(path)?))),
             None => Ok(Self::new(users)),
         }
     }
@@ -102,21 +102,6 @@ pub(crate) fn apply(acl: &Acl, settings: &Settings, config: &Config, clients: &C
         None => acl.configured.clone(),
     };
     users.version = version;
-    if acl.is_provisional() {
-        let lines = |users: &Users| users.iter().map(|it| it.describe()).collect::<Vec<_>>();
-        if config.aclfile.is_some() && lines(&users) != lines(&acl.configured) {
-            tracing::warn!(
-                "the cluster has other users than aclfile, and they count; ACL LOAD replaces them"
-            );
-        } else if config.requirepass.is_some()
-            && users.default_user().password_hashes()
-                != acl.configured.default_user().password_hashes()
-        {
-            tracing::warn!(
-                "the cluster has another password than requirepass, and it counts; CONFIG SET requirepass replaces it"
-            );
-        }
-    }
     let is_rotated =
         users.default_user().password_hashes() != acl.users().default_user().password_hashes();
     if is_rotated
@@ -136,6 +121,23 @@ pub(crate) fn apply(acl: &Acl, settings: &Settings, config: &Config, clients: &C
     clients.wake_all();
 }
 
+/// Logs a warning if the cluster's users differ from those with which the node was started.
+pub(crate) fn warn_if_overridden(acl: &Acl, config: &Config) {
+    let users = acl.users();
+    let lines = |users: &Users| users.iter().map(|it| it.describe()).collect::<Vec<_>>();
+    if config.aclfile.is_some() && lines(&users) != lines(&acl.configured) {
+        tracing::warn!(
+            "the cluster has later users than aclfile, and they count; ACL LOAD replaces them"
+        );
+    } else if config.requirepass.is_some()
+        && users.default_user().password_hashes() != acl.configured.default_user().password_hashes()
+    {
+        tracing::warn!(
+            "the cluster has another password than requirepass, and it counts; CONFIG SET requirepass replaces it"
+        );
+    }
+}
+
 /// Returns the cluster settings that store `users`.
 pub(crate) fn to_settings(users: &Users) -> BTreeMap<String, String> {
     let request = OwnedArgs::from_iter(["CLUSTER", "SLOTS"]);
@@ -148,14 +150,13 @@ pub(crate) fn to_settings(users: &Users) -> BTreeMap<String, String> {
     BTreeMap::from([(ACL.to_owned(), users.encode()), (ACL_WATCHERS.to_owned(), lines.collect())])
 }
 
-/// Returns the users of an ACL file, which replace `users`. Blocks.
-pub(crate) fn read_file(users: &Users, path: &Path) -> Result<Users, ConfigError> {
+/// Returns the users of an ACL file. Blocks.
+pub(crate) fn read_file(path: &Path) -> Result<Users, ConfigError> {
     let text = std::fs::read(path).map_err(|error| ConfigError::UnreadableAclFile {
         path: path.to_owned(),
         reason: error.to_string(),
     })?;
-    users
-        .replaced_by_file(&CommandTable, &text)
+    Users::parse_file(&CommandTable, &text)
         .map_err(|line| ConfigError::InvalidAclFile { path: path.to_owned(), line })
 }
 
@@ -167,8 +168,8 @@ pub(crate) struct AclSaveError {
     error: std::io::Error,
 }
 
-/// Replaces an ACL file atomically, with one that only its owner can read. Blocks.
-pub(crate) fn write_file(users: &Users, path: &Path) -> Result<(), AclSaveError> {
+/// Replaces an ACL file atomically, with one that only its owner can read. Returns the fingerprint of the new file. Blocks.
+pub(crate) fn write_file(users: &Users, path: &Path) -> Result<u64, AclSaveError> {
     let text: String = users.iter().map(|user| user.describe() + "\n").collect();
     // Several nodes may share the file.
     let temporary = path.with_added_extension(format!("{:x}.tmp", annulet_net::random::u64()));
@@ -179,7 +180,7 @@ pub(crate) fn write_file(users: &Users, path: &Path) -> Result<(), AclSaveError>
         fs::rename(&temporary, path)?;
         fs::sync_directory(&path.with_file_name("."))
     };
-    write().map_err(|error| {
+    write().map(|()| users.with_stored_default().fingerprint()).map_err(|error| {
         let _ = fs::remove(&temporary);
         AclSaveError { path: path.to_owned(), error }
     })

@@ -85,3 +85,16 @@ fn what_nodes_obey_counts_and_not_a_backup_of_the_store() {
     assert_eq!(change(&mut world, "a", &[("x", "2")]), Some(None));
     assert_obeyed(&world, "x", "2");
 }
+
+#[test]
+fn an_option_that_was_edited_after_config_set_counts_at_the_next_start() {
+    let mut world = TestCluster::of(&["a"]);
+    change(&mut world, "a", &[("cluster-node-timeout", "5000"), ("replication", "async")]);
+    for (option, expected) in [(1500, 5000), (3000, 3000), (1500, 1500)] {
+        world.options.replication.node_timeout_ms = option;
+        world.restart_name_node();
+        world.connect("a");
+        assert_eq!(world.coordinator.replication().node_timeout_ms, expected);
+        assert_obeyed(&world, "replication", "async");
+    }
+}

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use sha2::{Digest, Sha256};
+
 use super::rule_error::RuleProblem;
 use super::{User, is_separator};
 use crate::api::prelude::*;
@@ -86,6 +88,36 @@ impl Users {
         self.iter().filter(|user| self.is_default_stored || user.name() != DEFAULT_USER)
     }
 
+    /// Returns whether `default` is among the [stored](Self::stored) users.
+    pub fn is_default_stored(&self) -> bool {
+        self.is_default_stored
+    }
+
+    /// Returns these users with `default` among the [stored](Self::stored) ones, as they are read from a file of ACL SAVE.
+    #[must_use]
+    pub fn with_stored_default(&self) -> Self {
+        Self { is_default_stored: true, ..self.clone() }
+    }
+
+    /// Returns a digest of the [stored](Self::stored) users. The comments and the order of the lines in their file do not count.
+    pub fn fingerprint(&self) -> u64 {
+        let lines: String = self.stored().map(|user| user.describe() + "\n").collect();
+        Sha256::digest(lines).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
+    }
+
+    /// Returns the [stored](Self::stored) users of `file`, which replace these. If `default` is not among them, it stays as it is.
+    #[must_use]
+    pub fn replaced_by(&self, file: &Self) -> Self {
+        let by_name = BTreeMap::from([(DEFAULT_USER.to_owned(), Arc::clone(self.default_user()))]);
+        let mut users = Self { by_name, ..*self };
+        for user in file.stored() {
+            let mut user = User::clone(user);
+            user.incarnation = self.incarnation_of(user.name().as_bytes());
+            users.insert(user.into());
+        }
+        users
+    }
+
     /// Returns the users after `CONFIG SET requirepass`; `None` removes the password.
     #[must_use]
     pub fn with_default_password(&self, password: Option<&[u8]>) -> Self {
@@ -121,32 +153,25 @@ impl Users {
             .is_ok_and(|name| name != DEFAULT_USER && self.by_name.remove(name).is_some())
     }
 
-    /// Returns the users of an ACL file, which replace these. If it has no line for `default`, that user stays as it is.
+    /// Returns the users of an ACL file. If it has no line for `default`, that user is the one of a new server, and is not stored.
     ///
     /// # Errors
     /// The first invalid line.
-    pub fn replaced_by_file(
-        &self,
-        table: &dyn Dispatcher,
-        text: &[u8],
-    ) -> Result<Self, AclLineError> {
-        let mut users = Self { by_name: BTreeMap::new(), ..*self };
+    pub fn parse_file(table: &dyn Dispatcher, text: &[u8]) -> Result<Self, AclLineError> {
+        let mut users = Self { by_name: BTreeMap::new(), is_default_stored: false, version: 0 };
         for (number, line) in (1..).zip(text.split(|&byte| byte == b'\n')) {
             if matches!(line.trim_ascii(), [] | [b'#', ..]) {
                 continue;
             }
             let user =
-                self.parse_line(table, line).map_err(|reason| AclLineError { number, reason })?;
+                users.parse_line(table, line).map_err(|reason| AclLineError { number, reason })?;
             if users.by_name.contains_key(user.name()) {
                 let reason = UserError::Duplicate(user.name().to_owned());
                 return Err(AclLineError { number, reason });
             }
             users.insert(user.into());
         }
-        users
-            .by_name
-            .entry(DEFAULT_USER.to_owned())
-            .or_insert_with(|| Arc::clone(self.default_user()));
+        users.by_name.entry(DEFAULT_USER.to_owned()).or_insert_with(User::initial_default);
         Ok(users)
     }
 
@@ -198,9 +223,14 @@ impl Users {
         }
         let text = std::str::from_utf8(name).ok().filter(|it| !it.is_empty());
         let mut user = User::new(text.ok_or(UserError::InvalidName)?);
-        // A deletion raises the version, so no earlier user of this name had it.
-        user.incarnation = self.get(name).map_or(self.version, |it| it.incarnation);
+        user.incarnation = self.incarnation_of(name);
         Ok(user)
+    }
+
+    /// Returns the incarnation of the user with this name, or the one that a new user gets.
+    fn incarnation_of(&self, name: &[u8]) -> u64 {
+        // A deletion raises the version, so no earlier user of this name had it.
+        self.get(name).map_or(self.version, |it| it.incarnation)
     }
 
     fn insert(&mut self, user: Arc<User>) {

@@ -5,7 +5,8 @@ use annulet_net::task;
 use annulet_resp::{Args, Error};
 
 use crate::node::Node;
-use crate::reconfiguration::settings::ConfigChange;
+use crate::reconfiguration::configured::ConfiguredChange;
+use crate::reconfiguration::settings::{ConfigChange, namenode_unreachable};
 use crate::session::connection::Connection;
 use crate::state::acl;
 
@@ -29,24 +30,29 @@ pub(crate) fn authorize(
     Err(error)
 }
 
-/// Reads or writes the ACL file. For ACL LOAD it returns the change of users that the caller has to apply. For ACL SAVE it
-/// returns `None`.
-pub(crate) async fn access_file(
-    node: &Node,
-    action: AclFileAction,
-) -> Result<Option<ConfigChange>, Error> {
+/// Reads or writes the ACL file, and returns the change that the caller has to apply. The change records the content of the file, so that
+/// the next start does not take it for an edit. For ACL LOAD it also has the new users.
+pub(crate) async fn access_file(node: &Node, action: AclFileAction) -> Result<ConfigChange, Error> {
     let Some(path) = node.settings.initial.aclfile.clone() else {
         let text = "ERR This Redis instance is not configured to use an ACL file. Users are durable without one; start the node with --aclfile to use one";
         return Err(Error::Other(text.to_owned()));
     };
+    if !node.network.has_namenode() {
+        return Err(namenode_unreachable(node));
+    }
+    let mut change = ConfiguredChange::new(node);
     let users = node.acl.users();
     let done = task::spawn_on_disk(move || match action {
-        AclFileAction::Load => acl::read_file(&users, &path)
-            .map(|it| Some(ConfigChange::of_users(&it)))
+        AclFileAction::Load => acl::read_file(&path)
+            .map(|file| (file.fingerprint(), Some(users.replaced_by(&file))))
             .map_err(file_error),
-        AclFileAction::Save => acl::write_file(&users, &path).map(|()| None).map_err(file_error),
+        AclFileAction::Save => {
+            acl::write_file(&users, &path).map(|it| (it, None)).map_err(file_error)
+        }
     });
-    done.await.map_err(file_error)?
+    let (fingerprint, users) = done.await.map_err(file_error)??;
+    change.note_acl_file(fingerprint, users.as_ref());
+    Ok(change.finish())
 }
 
 /// Returns the reply to an ACL LOAD or ACL SAVE that has failed.

@@ -94,10 +94,10 @@ pub(crate) async fn run_on_connection(
                 }
             }
             (out, Some(DeferredAction::AclFile(action))) => {
-                let Some(change) = acl::access_file(&shared.node, action).await? else {
-                    return Ok(out);
-                };
-                if settings::change(shared, change).await? == ChangeOutcome::Applied {
+                let change = acl::access_file(&shared.node, action).await?;
+                if change.is_empty()
+                    || settings::change(shared, change).await? == ChangeOutcome::Applied
+                {
                     return Ok(out);
                 }
             }

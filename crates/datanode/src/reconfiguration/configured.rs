@@ -1,0 +1,139 @@
+//! Lets the later one win: an edit of a node's own settings, or a change that the cluster stores (docs/decisions/0079).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use annulet_cluster::settings::{
+    ACL, CONFIGURED, ConfiguredValues, DEFAULT, OverriddenSetting, Settings, SourceChange,
+    UserSource,
+};
+use annulet_cluster::view::View;
+use annulet_commands::Users;
+use annulet_net::settings::SettingsTable;
+use annulet_ring::NodeId;
+
+use super::settings::ConfigChange;
+use crate::config::Config;
+use crate::node::Node;
+use crate::state::acl;
+
+/// Builds a change of the cluster's settings that updates the [`ConfiguredValues`].
+///
+/// It must be created before the users are read from which new ones are derived. The NameNode then notices every concurrent change.
+pub(crate) struct ConfiguredChange {
+    me: NodeId,
+    view: Arc<View>,
+    configured: ConfiguredValues,
+    /// The other settings that change, by name.
+    values: BTreeMap<String, String>,
+}
+
+impl ConfiguredChange {
+    pub(crate) fn new(node: &Node) -> Self {
+        let view = Arc::clone(&node.topology.view());
+        let configured = ConfiguredValues::of(view.settings());
+        Self { me: node.topology.me().id, view, configured, values: BTreeMap::new() }
+    }
+
+    /// Records the file of an ACL LOAD or ACL SAVE. `users` are the new users of an ACL LOAD.
+    pub(crate) fn note_acl_file(&mut self, fingerprint: u64, users: Option<&Users>) {
+        self.configured.note_load(&self.me, UserSource::AclFile, fingerprint);
+        self.values.extend(users.map(acl::to_settings).unwrap_or_default());
+    }
+
+    /// Records the `aclfile` and `requirepass` with which the node has started. If they were edited, they change the users.
+    pub(crate) fn note_start(&mut self, node: &Node) {
+        let config = &node.settings.initial;
+        let own = &node.acl.configured;
+        let current = node.acl.users();
+        let mut users = None;
+        if config.aclfile.is_some() {
+            let has_stored_users = self.view.settings().get(ACL).is_some_and(|it| it != DEFAULT);
+            let change =
+                self.configured.note_start(&self.me, UserSource::AclFile, own.fingerprint());
+            // An empty file that is added for ACL SAVE must not delete the users.
+            if must_store(change, has_stored_users && own.stored().next().is_some()) {
+                users = Some(current.replaced_by(own));
+            }
+        }
+        let password = config.requirepass.as_ref().map(|it| it.reveal().as_bytes());
+        let is_stored = current.is_default_stored();
+        let is_password_edited = if password.is_some() {
+            let fingerprint = Users::new(password).with_stored_default().fingerprint();
+            let change = self.configured.note_start(&self.me, UserSource::Password, fingerprint);
+            must_store(change, is_stored)
+        } else {
+            let members = members(&self.view, &self.me);
+            self.configured.note_start_without_password(&self.me, &members) && is_stored
+        };
+        // A line for `default` in the ACL file wins over `requirepass`.
+        if is_password_edited && !own.is_default_stored() {
+            users = Some(users.as_ref().unwrap_or(&current).with_default_password(password));
+        }
+        self.values.extend(users.as_ref().map(acl::to_settings).unwrap_or_default());
+    }
+
+    /// Records the node's own values of the settings that CONFIG SET has changed. Undoes a CONFIG SET that every member has superseded,
+    /// so that it does not apply to nodes that join later.
+    pub(crate) fn note_overrides(&mut self, node: &Node) {
+        let overrides = self.view.settings().overrides();
+        let settings: Vec<_> =
+            overrides.iter().filter_map(|(name, stored)| overridden(node, name, stored)).collect();
+        self.configured.note_overrides(&self.me, &settings);
+        let members = members(&self.view, &self.me);
+        let superseded =
+            settings.into_iter().filter(|it| self.configured.is_superseded_on_all(&members, it));
+        self.values.extend(superseded.map(|it| (it.name, DEFAULT.to_owned())));
+    }
+
+    /// Returns the change of a CONFIG SET so that it also holds on the nodes whose own values were edited.
+    pub(crate) fn with_config_set(mut self, change: ConfigChange) -> ConfigChange {
+        change.values.keys().for_each(|name| self.configured.note_config_set(name));
+        self.values = change.values;
+        self.finish()
+    }
+
+    /// Returns the change, which is empty if there is nothing new to store.
+    pub(crate) fn finish(self) -> ConfigChange {
+        let Self { me, view, configured, mut values } = self;
+        if configured != ConfiguredValues::of(view.settings()) {
+            values.insert(CONFIGURED.to_owned(), configured.encode(&members(&view, &me)));
+        }
+        ConfigChange { values, base_version: view.version() }
+    }
+}
+
+/// Returns whether the users of a source have to be stored for the cluster.
+///
+/// An edit is stored even if no stored users override it. Otherwise a command on a node that has not restarted yet would store the old
+/// users.
+fn must_store(change: SourceChange, is_overridden: bool) -> bool {
+    match change {
+        SourceChange::AlreadyLoaded => false,
+        SourceChange::New => is_overridden,
+        SourceChange::Edited => true,
+    }
+}
+
+/// Returns the ids of the members, and that of this node.
+fn members<'a>(view: &'a View, me: &'a NodeId) -> Vec<&'a NodeId> {
+    view.members().iter().map(|member| &member.node.id).chain([me]).collect()
+}
+
+/// Returns a stored setting with the node's own value; `None` if it is no setting of a DataNode.
+fn overridden(node: &Node, name: &str, stored: &str) -> Option<OverriddenSetting> {
+    let configured = (Config::setting(name)?.get)(&node.settings.initial);
+    Some(OverriddenSetting { name: name.to_owned(), configured, stored: stored.to_owned() })
+}
+
+/// Removes those names and values from `changed` for which this node's own value was edited later.
+pub(super) fn remove_superseded(node: &Node, settings: &Settings, changed: &mut Vec<(&str, &str)>) {
+    if changed.iter().all(|(name, _)| Config::setting(name).is_none()) {
+        return;
+    }
+    let configured = ConfiguredValues::of(settings);
+    let me = node.topology.me().id;
+    changed.retain(|(name, stored)| {
+        !overridden(node, name, stored).is_some_and(|it| configured.is_superseded(&me, &it))
+    });
+}
