@@ -1,5 +1,6 @@
 //! The tests of the commands, in one binary because each binary takes time to link. A new file needs its line here.
 
+mod acl_files;
 mod catalogue;
 mod cluster;
 mod costs;

@@ -38,6 +38,10 @@ pub(super) enum RuleProblem {
     PatternAfterAllChannels,
     #[error("The pattern is too complex")]
     ComplexPattern,
+    #[error(
+        "Limiting a user to some databases is not supported. Use 'alldbs', and separate the users by key patterns"
+    )]
+    SomeDatabases,
 }
 
 impl From<RuleError> for Error {

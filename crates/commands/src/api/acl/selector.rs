@@ -1,6 +1,7 @@
 //! One set of permissions: commands, key patterns and channel patterns.
 
 use annulet_catalogue::is_subcommand;
+use annulet_store::DATABASES;
 
 use super::rule_error::RuleProblem;
 use super::{DenialReason, is_separator};
@@ -11,6 +12,10 @@ use crate::util::glob::Glob;
 
 /// The most rows that the command table may have.
 pub(crate) const COMMANDS_MAX: usize = 640;
+
+/// The categories of Redis 8 and of the modules that come with it or with Valkey, of which annulet has no command.
+const UNSUPPORTED_CATEGORIES: [&str; 9] =
+    ["array", "bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
 
 /// The bits of the access to a key.
 const READ: u8 = 1;
@@ -81,6 +86,10 @@ impl Selector {
             }
             ("allcommands" | "+@all", _) => self.reset_commands(true),
             ("nocommands" | "-@all", _) => self.reset_commands(false),
+            // Valkey limits users to databases. Here every user has all of them.
+            ("alldbs", _) => {}
+            ("resetdbs", _) => return Err(RuleProblem::SomeDatabases),
+            _ if lower.starts_with("db=") => check_all_databases(&lower["db=".len()..])?,
             (_, Some(b'~' | b'%')) => self.add_key_pattern(rule)?,
             (_, Some(b'&')) => self.add_channel_pattern(&rule[1..])?,
             (_, Some(b'+' | b'-')) => self.add_command_rule(table, lower)?,
@@ -108,7 +117,15 @@ impl Selector {
             specs.extend(
                 table.specs().iter().filter(|spec| spec.categories().any(|it| it == category)),
             );
-            specs.first().ok_or(RuleProblem::UnknownName)?;
+            if rule == "-@blocking" {
+                // Redis 8 and Valkey count WAIT and WAITAOF as blocking, and Redis 7.2 does not. The stricter reading applies.
+                specs.extend(table.specs().iter().filter(|spec| {
+                    matches!(spec.node_command(), Some(NodeCommand::Wait | NodeCommand::WaitAof))
+                }));
+            }
+            if specs.is_empty() && !UNSUPPORTED_CATEGORIES.contains(&category) {
+                return Err(RuleProblem::UnknownName);
+            }
         } else if let Some(spec) = table.find(name.as_bytes()) {
             specs = [&[spec], table.subcommands(spec)].concat();
         } else if !table.is_unsupported(name) {
@@ -256,6 +273,16 @@ impl Selector {
     pub(crate) fn channel_rules(&self) -> Vec<String> {
         let all = self.has_all_channels.then(|| "&*".to_owned());
         all.into_iter().chain(self.channels.iter().map(|it| format!("&{it}"))).collect()
+    }
+}
+
+/// Checks that the list of a rule such as `db=0,1` has all databases.
+fn check_all_databases(list: &str) -> Result<(), RuleProblem> {
+    let numbers: Result<Vec<u32>, _> = list.split(',').map(str::parse).collect();
+    let numbers = numbers.map_err(|_| RuleProblem::Syntax)?;
+    match (0..DATABASES).all(|db| numbers.contains(&db.into())) {
+        true => Ok(()),
+        false => Err(RuleProblem::SomeDatabases),
     }
 }
 
