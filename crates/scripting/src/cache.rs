@@ -20,7 +20,10 @@ pub(crate) struct CompiledScriptCache {
 
 struct CacheEntry {
     index: usize,
+    /// The memory of the compiled script, in bytes.
     bytes: usize,
+    /// The memory of what the top level of a library has made, in bytes.
+    state_bytes: usize,
     used_at: u64,
 }
 
@@ -44,10 +47,15 @@ impl CompiledScriptCache {
         let bytes = bytes.max(SCRIPT_BYTES_MIN);
         self.clock += 1;
         self.bytes += bytes;
-        // A script that can never fit is evicted first, so that the others stay.
-        let used_at = if bytes > self.bytes_max { 0 } else { self.clock };
-        self.scripts.insert(sha1, CacheEntry { index, bytes, used_at });
+        self.scripts.insert(sha1, CacheEntry { index, bytes, state_bytes: 0, used_at: self.clock });
         index
+    }
+
+    /// Sets the memory of what the top level of a library has made, in bytes. The cache may be above its limit afterwards.
+    pub(crate) fn set_state_bytes(&mut self, sha1: Sha1, bytes: usize) {
+        if let Some(entry) = self.scripts.get_mut(&sha1) {
+            self.bytes = self.bytes - std::mem::replace(&mut entry.state_bytes, bytes) + bytes;
+        }
     }
 
     /// Removes the least recently used script and returns its index; `None` if the cache is within its limit.
@@ -55,15 +63,22 @@ impl CompiledScriptCache {
         if self.bytes <= self.bytes_max {
             return None;
         }
-        let (&oldest, _) = self.scripts.iter().min_by_key(|(_, compiled)| compiled.used_at)?;
-        let CacheEntry { index, bytes, .. } = self.scripts.remove(&oldest)?;
-        self.bytes -= bytes;
+        // A script that can never fit is evicted first, so that the others stay.
+        let fits = |entry: &CacheEntry| entry.bytes + entry.state_bytes <= self.bytes_max;
+        let (&oldest, _) = self.scripts.iter().min_by_key(|(_, it)| (fits(it), it.used_at))?;
+        let CacheEntry { index, bytes, state_bytes, .. } = self.scripts.remove(&oldest)?;
+        self.bytes -= bytes + state_bytes;
         self.free.push(index);
         Some(index)
     }
 
     pub(crate) fn clear(&mut self) {
         *self = Self::new(self.bytes_max);
+    }
+
+    /// Returns the memory of all scripts, in bytes.
+    pub(crate) fn bytes(&self) -> usize {
+        self.bytes
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -6,6 +6,8 @@
 use mlua::{Function, IntoLuaMulti, Lua, LuaString, MultiValue, Value};
 
 use crate::arguments::{Arguments, until_nul};
+use crate::barriers::{self, ChunkKind};
+use crate::engine::EngineState;
 use crate::{interrupt, memory, script};
 
 /// First byte of compiled Lua, which can break out of any sandbox.
@@ -57,7 +59,7 @@ pub(crate) fn compile(
 }
 
 /// `loadstring(text, name)`
-pub(crate) fn load_string(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
+pub(crate) fn load_string(args: &Arguments<'_>, state: &EngineState) -> mlua::Result<MultiValue> {
     let lua = args.lua();
     let text = args.string(0)?;
     let name = if args.get(1).is_nil() { text.clone() } else { args.string(1)? };
@@ -68,6 +70,10 @@ pub(crate) fn load_string(args: &Arguments<'_>) -> mlua::Result<MultiValue> {
         return Err(interrupt::stop_at_limit(lua, &reason));
     }
     match compile(lua, &text, &name)? {
+        // A function may pass the tables of its library to this code.
+        Ok(function) if state.is_in_library.get() => {
+            barriers::instrument(lua, &function, ChunkKind::Loaded)?.0.into_lua_multi(lua)
+        }
         Ok(function) => function.into_lua_multi(lua),
         Err(message) => (Value::Nil, message).into_lua_multi(lua),
     }

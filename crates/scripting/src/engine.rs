@@ -10,14 +10,15 @@ use bytes::BytesMut;
 use mlua::{Function, IntoLua, IntoLuaMulti, Lua, LuaOptions, StdLib, Table, Value};
 
 use crate::arguments::until_nul;
+use crate::barriers::{self, ChunkKind};
 use crate::cache::CompiledScriptCache;
 use crate::error_reply::write_error;
-use crate::host::{HOST, Host};
+use crate::host::{HOST, Host, with_host};
 use crate::library::JsonSettings;
 use crate::memory::MemoryBudget;
 use crate::random::Rand48;
 use crate::to_reply::{ReplyFieldNames, ReplyWriter};
-use crate::{Script, compiler, interrupt, memory, raise, sandbox, script, upvalues};
+use crate::{Script, compiler, interrupt, memory, raise, sandbox, script};
 
 /// Limits and settings of an engine.
 #[derive(Clone, Copy, Debug)]
@@ -28,11 +29,18 @@ pub struct EngineOptions {
     pub reply_bytes_max: usize,
     /// Memory of the compiled scripts that are kept, in bytes.
     pub cache_bytes_max: usize,
+    /// Memory of the loaded libraries that are kept, in bytes.
+    pub libraries_bytes_max: usize,
 }
 
 impl Default for EngineOptions {
     fn default() -> Self {
-        Self { memory_bytes_max: 128 << 20, reply_bytes_max: 256 << 20, cache_bytes_max: 3 << 20 }
+        Self {
+            memory_bytes_max: 128 << 20,
+            reply_bytes_max: 256 << 20,
+            cache_bytes_max: 3 << 20,
+            libraries_bytes_max: 8 << 20,
+        }
     }
 }
 
@@ -40,10 +48,12 @@ impl Default for EngineOptions {
 pub struct Engine {
     lua: Lua,
     state: Rc<EngineState>,
-    /// Compiled scripts, by the indices of the cache. A handle for each would take a place on Lua's stack.
+    /// Compiled scripts by the indices of `cache`, and libraries by the negated indices of `libraries`. A handle for each would take a
+    /// place on Lua's stack.
     scripts: Table,
     run: Function,
     cache: CompiledScriptCache,
+    libraries: CompiledScriptCache,
     field_names: ReplyFieldNames,
     options: EngineOptions,
     /// Memory after the last full collection, in bytes.
@@ -63,6 +73,12 @@ pub(crate) struct EngineState {
     /// The settings of `cjson`.
     pub(crate) json: Rc<Cell<JsonSettings>>,
     pub(crate) memory: MemoryBudget,
+    /// Whether the running code is that of a library.
+    pub(crate) is_in_library: Cell<bool>,
+    /// Whether the host has been told that a library is being loaded.
+    is_loading: Cell<bool>,
+    /// The memory of the state of a library that this run has loaded, in bytes.
+    pub(crate) loaded_bytes: Cell<Option<usize>>,
     /// The error that ended the script.
     failure: RefCell<Option<ScriptError>>,
 }
@@ -101,7 +117,18 @@ impl Engine {
         lua.gc_collect()?;
         let collected_bytes = lua.used_memory();
         let cache = CompiledScriptCache::new(options.cache_bytes_max);
-        Ok(Self { lua, state, scripts, run, cache, field_names, options, collected_bytes })
+        let libraries = CompiledScriptCache::new(options.libraries_bytes_max);
+        Ok(Self {
+            lua,
+            state,
+            scripts,
+            run,
+            cache,
+            libraries,
+            field_names,
+            options,
+            collected_bytes,
+        })
     }
 
     /// Calls `act` while the limits for the memory and for the reply of a script are at most `bytes_max` each.
@@ -136,6 +163,7 @@ impl Engine {
     /// Forgets all compiled scripts, for `SCRIPT FLUSH`.
     pub fn forget_scripts(&mut self) {
         self.cache.clear();
+        self.libraries.clear();
         // It needs no memory to remove what is in a table.
         let _ = self.scripts.clear();
         self.collect();
@@ -166,12 +194,17 @@ impl Engine {
         let start = reply.position();
         let outcome = HOST.set(&mut *host, || {
             let index = self.prepare(script)?;
-            let value = self.call(script, index, args, keys_len)?;
+            let value = self.call(script, index, args, keys_len);
+            if let Some(bytes) = self.state.loaded_bytes.take() {
+                self.libraries.set_state_bytes(script.sha1(), bytes);
+            }
+            let value = value?;
             // Only limits and stops make it fail.
             self.write(&value, reply).inspect_err(|_| interrupt::note_limit())
         });
         if let Err(error) = outcome {
             reply.truncate(start);
+            HOST.set(&mut *host, || self.state.end_load(false));
             let mut error = self.take_error(&error);
             if interrupt::has_exceeded_limit() {
                 // A host that refuses slow steps has lowered the memory limit; the script may succeed under another.
@@ -186,27 +219,59 @@ impl Engine {
         self.clean_up();
     }
 
-    /// Resets the state for a script, and compiles it if it is not cached. Returns its index.
-    fn prepare(&mut self, script: &Script) -> mlua::Result<usize> {
+    /// Resets the state for a script, and compiles it if it is not cached. Returns its index in `scripts`.
+    fn prepare(&mut self, script: &Script) -> mlua::Result<i64> {
         let state = &self.state;
         state.version.set(Version::Resp2);
         state.random.reset();
         state.json.set(JsonSettings::default());
         state.failure.take();
+        state.is_loading.set(false);
+        state.is_in_library.set(script.function().is_some());
         interrupt::reset(&self.lua)?;
+        if script.function().is_some() {
+            return self.prepare_library(script).map(|index| -(index as i64));
+        }
         // A constant may be as long as the text.
         interrupt::expect_value(&self.lua, script.body().len())?;
         if let Some(index) = self.cache.get(script.sha1()) {
+            return Ok(index as i64);
+        }
+        let (function, bytes) =
+            self.compile_text(script, sandbox::CHUNK_NAME, "script (new function)")?;
+        let index = self.cache.insert(script.sha1(), bytes);
+        self.scripts.raw_set(index, function).inspect_err(|_| self.forget_scripts())?;
+        Ok(index as i64)
+    }
+
+    /// Compiles a library if it is not cached. Returns its index in `libraries`.
+    fn prepare_library(&mut self, script: &Script) -> mlua::Result<usize> {
+        if let Some(index) = self.libraries.get(script.sha1()) {
             return Ok(index);
         }
-        let (name, kind) = match script.function() {
-            Some(_) => (sandbox::LIBRARY_CHUNK_NAME, "function"),
-            None => (sandbox::CHUNK_NAME, "script (new function)"),
-        };
+        self.state.begin_load();
+        let (function, bytes) =
+            self.compile_text(script, sandbox::LIBRARY_CHUNK_NAME, "function")?;
+        let (chunk, value_bytes) = barriers::instrument(&self.lua, &function, ChunkKind::Library)?;
+        let library = self.lua.create_table()?;
+        library.raw_set("chunk", chunk)?;
+        library.raw_set("value_bytes", value_bytes)?;
+        let index = self.libraries.insert(script.sha1(), bytes);
+        self.scripts.raw_set(-(index as i64), library).inspect_err(|_| self.forget_scripts())?;
+        Ok(index)
+    }
+
+    /// Returns the compiled text of a script, and its memory in bytes. Errors mention `chunk_name` and `kind`.
+    fn compile_text(
+        &self,
+        script: &Script,
+        chunk_name: &str,
+        kind: &str,
+    ) -> mlua::Result<(Function, usize)> {
         // While the collector is stopped, the heap grows by at least the size of the compiled script.
         self.lua.gc_stop();
         let before = self.lua.used_memory();
-        let function = compiler::compile(&self.lua, script.body(), name.as_bytes());
+        let function = compiler::compile(&self.lua, script.body(), chunk_name.as_bytes());
         // The pieces of the text are garbage. Constants that Lua holds already add nothing to the heap; the text is as long as they are.
         let bytes = self
             .lua
@@ -214,23 +279,18 @@ impl Engine {
             .saturating_sub(before + script.body().len())
             .max(script.body().len());
         self.lua.gc_restart();
-        let mut function = function?.map_err(|message| {
+        let function = function?.map_err(|message| {
             let message = message.to_string_lossy();
             mlua::Error::runtime(format!("Error compiling {kind}: {message}"))
         })?;
-        if script.checks_upvalues {
-            function = upvalues::instrument(&self.lua, &function)?;
-        }
-        let index = self.cache.insert(script.sha1(), bytes);
-        self.scripts.raw_set(index, function).inspect_err(|_| self.forget_scripts())?;
-        Ok(index)
+        Ok((function, bytes))
     }
 
     /// Runs a compiled script, and returns its value.
     fn call(
         &self,
         script: &Script,
-        index: usize,
+        index: i64,
         args: Args<'_>,
         keys_len: usize,
     ) -> mlua::Result<Value> {
@@ -239,7 +299,7 @@ impl Engine {
         let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
         match script.function() {
-            Some(name) => self.run_limited((index, keys, rest, name, script.checks_upvalues)),
+            Some(name) => self.run_limited((index, keys, rest, name, script.refuses_changes)),
             None => self.run_limited((index, keys, rest)),
         }
     }
@@ -295,14 +355,19 @@ impl Engine {
             // It needs no memory to replace what is in a table.
             let _ = self.scripts.raw_set(index, false);
         }
-        // Lua collects garbage only while it allocates, so an idle engine would keep it.
-        if self.state.memory.memory_bytes(&self.lua) > self.collected_bytes + GARBAGE_BYTES_MAX {
+        while let Some(index) = self.libraries.evict() {
+            let _ = self.scripts.raw_set(-(index as i64), false);
+        }
+        // Lua collects garbage only while it allocates, so an idle engine would keep it. A collection takes longer with large
+        // libraries, so it has to be rarer.
+        let garbage_bytes_max = GARBAGE_BYTES_MAX + self.libraries.bytes();
+        if self.state.memory.memory_bytes(&self.lua) > self.collected_bytes + garbage_bytes_max {
             self.collect();
         }
     }
 
     fn collect(&mut self) {
-        // A script that was stopped may have left its arguments, which `run` replaces, and an error.
+        // A script that was stopped may have left its arguments, changes of a library, and an error. `run` removes the first two.
         let _ = self.run.call::<()>(());
         let _ = raise::take_value(&self.lua);
         self.state.memory.collect(&self.lua);
@@ -334,10 +399,24 @@ impl IntoLua for ScriptArgument<'_> {
 const FIRST_KEY: usize = 3;
 /// Buffers longer than this are freed after a script, in bytes.
 const KEPT_BYTES_MAX: usize = 256 << 10;
-/// Most garbage that stays after a script, in bytes.
+/// Most garbage that stays after a script, in bytes, besides as much as the libraries take.
 const GARBAGE_BYTES_MAX: usize = 2 << 20;
 
 impl EngineState {
+    /// Tells the host that a library is being loaded, unless it knows that.
+    pub(crate) fn begin_load(&self) {
+        if !self.is_loading.replace(true) {
+            with_host(|host| host.begin_load());
+        }
+    }
+
+    /// Tells the host that the loading of a library has ended, if it has begun.
+    pub(crate) fn end_load(&self, has_succeeded: bool) {
+        if self.is_loading.take() {
+            with_host(|host| host.end_load(has_succeeded));
+        }
+    }
+
     /// Notes an error that no script caught. Lua calls it where the error was raised.
     pub(crate) fn record_error(&self, lua: &Lua, problem: &Value) -> mlua::Result<()> {
         if interrupt::is_stopped() {

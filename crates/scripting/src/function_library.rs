@@ -22,7 +22,7 @@ pub struct LibraryFunction {
     pub name: String,
     /// The description for FUNCTION LIST.
     pub description: Option<Vec<u8>>,
-    /// The script that runs the library's code and then the function. It has the function's flags.
+    /// The script that calls the function. It has the function's flags.
     pub script: Arc<Script>,
 }
 

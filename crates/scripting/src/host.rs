@@ -48,6 +48,13 @@ pub trait Host {
     /// author could not expect the failure, so the host should roll its writes back. Called at most once, at the end of the run.
     fn limit_exceeded(&mut self) {}
 
+    /// Reports that the engine begins to compile a library, or to run its top level, before a call. It does that once and keeps the
+    /// result, so a host that stops slow scripts should allow more time for it.
+    fn begin_load(&mut self) {}
+
+    /// Reports the end of what [`begin_load`](Self::begin_load) has announced.
+    fn end_load(&mut self, _has_succeeded: bool) {}
+
     /// Takes each error of the script's reply, also within arrays, without `-` and the location in the script.
     fn error_returned(&mut self, _line: &[u8]) {}
 

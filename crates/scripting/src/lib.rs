@@ -10,6 +10,7 @@
 //! - nothing that waits for Lua's collector (a closure, an error) owns a handle of a Lua value: mlua has 8,000 handles in all
 
 mod arguments;
+mod barriers;
 mod cache;
 mod compiler;
 mod engine;
@@ -28,7 +29,6 @@ mod script;
 mod string_builder;
 mod to_lua;
 mod to_reply;
-mod upvalues;
 
 pub use engine::{Engine, EngineOptions};
 pub use function_library::{FunctionLibrary, LibraryFunction};

@@ -8,7 +8,8 @@ use crate::library::add;
 use crate::raise;
 
 /// Makes a table of `pairs`, `rawget` and `rawset`. `views` maps each view to its real table, which no script may get.
-pub(crate) fn library(lua: &Lua, views: &Table) -> mlua::Result<Table> {
+/// `guarded` has the tables that need a [write barrier](crate::barriers).
+pub(crate) fn library(lua: &Lua, views: &Table, guarded: &Table) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let next: Function = lua.globals().get("next")?;
     let known = views.clone();
@@ -28,12 +29,16 @@ pub(crate) fn library(lua: &Lua, views: &Table) -> mlua::Result<Table> {
         real.as_ref().unwrap_or(table).raw_get::<Value>(args.any(1)?)
     })?;
     let known = views.clone();
+    let guarded = guarded.clone();
     add(lua, &library, "rawset", move |args| {
         let table = args.table(0)?;
         let key = args.any(1)?;
         let value = args.any(2)?;
         if known.raw_get(table)? {
             return Err(raise::plain("Attempt to modify a readonly table"));
+        }
+        if let Some(guard) = guarded.raw_get::<Option<Table>>(table)? {
+            guard.set(key, table)?;
         }
         table.raw_set(key, value)?;
         Ok(table.clone())

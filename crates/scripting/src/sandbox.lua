@@ -9,6 +9,9 @@ local caught, compile, record_error, is_stopped = native.caught, native.compile,
 local views, wrap_to_int = native.views, native.to_int
 local poll, is_lua, note_limit = native.poll, native.is_lua, native.note_limit
 local rawget, rawset, create, wrap = rawget, rawset, coroutine.create, coroutine.wrap
+-- The tables whose changes `library_state` has to know before they happen.
+local guarded, library_state = native.guarded, native.library_state
+local save_elements = library_state.save_elements
 
 local function refuse_write()
     error("Attempt to modify a readonly table", 2)
@@ -230,6 +233,9 @@ function tables.insert(...)
         error("Attempt to modify a readonly table", 0)
     end
     if count == 2 then
+        if guarded[list] then
+            save_elements(list, #list + 1, #list + 1)
+        end
         return insert(...)
     end
     position = to_int(position)
@@ -239,6 +245,9 @@ function tables.insert(...)
     if position < -1000 then
         note_limit()
         error("bad argument #2 to 'insert' (position out of bounds)", 2)
+    end
+    if guarded[list] then
+        save_elements(list, position, position > #list and position or #list + 1)
     end
     if #list - position <= SHIFTED_IN_C_MAX then
         return insert(list, position, value)
@@ -254,6 +263,9 @@ function tables.remove(...)
         refuse_arguments("remove", remove, ...)
     end
     local length = #list
+    if position >= 1 and guarded[list] then
+        save_elements(list, position, length)
+    end
     if position < 1 or length - position <= SHIFTED_IN_C_MAX then
         return remove(list, position)
     end
@@ -290,6 +302,9 @@ function tables.sort(...)
     if type(list) ~= "table" or (is_before ~= nil and type(is_before) ~= "function") then
         refuse_arguments("sort", sort, ...)
     end
+    if guarded[list] then
+        save_elements(list, 1, #list)
+    end
     if is_before ~= nil then
         return sort(list, interruptible(is_before))
     end
@@ -320,11 +335,10 @@ local environment = setmetatable({}, { __index = globals, __newindex = refuse_wr
 
 local scripts = {}
 
--- The code of a library runs before each call of a function. It sees only `loading_globals`, so it always registers the same.
-local next, getfenv, setfenv, PROBE = next, getfenv, setfenv, native.probe
+-- Each thread runs the code of a library for itself. That code sees only `loading_globals`, so it always registers the same functions.
+local next = next
 local library_metatable = { __newindex = refuse_write, __metatable = false }
--- While the global PROBE is true, the functions of a library only return their upvalues: see upvalues.rs.
-local library_environment = setmetatable({ [PROBE] = false }, library_metatable)
+setmetatable(library_state.environment, library_metatable)
 -- While that code runs: the callbacks by name, and during FUNCTION LOAD the list that `add_functions` in Rust reads.
 local callbacks, registered
 
@@ -379,7 +393,7 @@ for _, name in ipairs({ "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING",
 end
 
 function loading_api.log(...)
-    -- The code of a library would log before each call.
+    -- The code of a library would log on each thread.
     if not callbacks then
         globals.redis.log(...)
     end
@@ -410,116 +424,95 @@ end
 local loading_view = readonly(setmetatable(loading_api, strict))
 local loading_globals = setmetatable({ redis = loading_view, server = loading_view }, strict)
 
--- Our functions that the code of a library can get hold of, except the iterators of gmatch.
-local is_stateless = {}
-for _, source in ipairs({ loading_api, strings.__index }) do
-    for _, value in next, source do
-        is_stateless[value] = true
+-- An iterator of gmatch keeps its position where no barrier sees it. So a call must not use one that the top level has made.
+local gmatch = strings.__index.gmatch
+local function loading_gmatch(...)
+    local iterator = gmatch(...)
+    return not callbacks and iterator or function()
+        library_state.invalidate()
+        return iterator()
     end
 end
 
-local is_object = { table = true, ["function"] = true }
-
--- Returns a shallow copy of each table, and the upvalues of each function, that `callback` can reach.
-local function take_snapshot(callback)
-    local tables, closures, pending, count = {}, {}, { callback }, 1
-    library_environment[PROBE] = true
-    while count > 0 do
-        local object = pending[count]
-        count = count - 1
-        if not (tables[object] or closures[object] or is_stateless[object]) then
-            local contents, saved = object, nil
-            if type(object) == "table" then
-                saved = {}
-                tables[object] = saved
-            elseif getfenv(object) == library_environment then
-                saved = { object() }
-                contents, closures[object] = saved, saved
-            else
-                native.abort_on_mutation()
-            end
-            for key, value in next, contents do
-                saved[key] = value
-                if is_object[type(key)] then
-                    count = count + 1
-                    pending[count] = key
-                end
-                if is_object[type(value)] then
-                    count = count + 1
-                    pending[count] = value
-                end
-            end
-        end
+-- Replaces setmetatable while a function runs.
+local function guarded_setmetatable(...)
+    local target = ...
+    if type(target) ~= "table" or not library_state.set_metatable(...) then
+        refuse_arguments("setmetatable", setmetatable, ...)
     end
-    library_environment[PROBE] = false
-    return tables, closures
+    return target
 end
 
--- Compares two tables, and uses up `saved`. NaN equals NaN, and 0 differs from -0.
-local function differs(contents, saved)
-    for key, new in next, contents do
-        local old = saved[key]
-        if (new ~= old and (new == new or old == old)) or (new == 0 and 1 / new ~= 1 / old) then
-            return true
-        end
-        saved[key] = nil
-    end
-    return next(saved) ~= nil
+-- Sets what the code of a library sees while it runs. Without arguments, it sets what functions and scripts see.
+local function set_loading(by_name, list)
+    -- `callbacks` is set first and cleared last, so that it shows whether a stop has left anything behind.
+    callbacks = by_name or callbacks
+    local iterate = by_name and loading_gmatch or gmatch
+    strings.__index.gmatch, strings.__index.gfind = iterate, iterate
+    library_metatable.__index = by_name and loading_globals or globals
+    registered = list
+    callbacks = by_name
 end
 
--- Returns whether anything differs from the results of `take_snapshot`.
-local function has_changed(tables, closures)
-    -- The code of a library cannot set metatables. They are checked first, so that no comparison calls __eq.
-    for object in next, tables do
-        if getmetatable(object) ~= nil and not views[object] then
-            return true
-        end
-    end
-    for object, saved in next, tables do
-        if differs(object, saved) then
-            return true
-        end
-    end
-    library_environment[PROBE] = true
-    for object, saved in next, closures do
-        if differs({ object() }, saved) then
-            return true
-        end
-    end
-    return false
+-- Runs the code of a library. Returns true and its callbacks by name, or false and an error. `list` gets the details of its functions.
+local function run_top_level(library, list)
+    local by_name = {}
+    set_loading(by_name, list)
+    local ok, problem = raw_xpcall(library.chunk, record_error)
+    set_loading()
+    return ok, ok and by_name or problem
 end
 
--- Runs the code of a library, and then its function `name`. For an empty name it returns the list of its functions.
-local function run_library(library, keys, args, name, checks_upvalues)
-    local by_name, list = {}, name == "" and {}
-    globals.KEYS, globals.ARGV, library_environment[PROBE] = nil, nil, false
-    callbacks, registered, library_metatable.__index = by_name, list, loading_globals
-    local ok, problem = raw_xpcall(setfenv(library, library_environment), record_error)
-    callbacks, registered, library_metatable.__index = nil, nil, globals
-    if not ok or list then
+-- A call of a library whose values are all smaller than this many bytes needs no shorter poll interval.
+local SMALL_VALUE_BYTES_MAX = 65536
+
+-- Calls the function `name` of a library, whose code runs before the first call. For an empty name it returns the list of its functions.
+local function run_library(library, keys, args, name, refuses_changes)
+    globals.KEYS, globals.ARGV, globals.setmetatable = nil, nil, guarded_setmetatable
+    library_state.undo()
+    if name == "" then
+        local list = {}
+        local ok, problem = run_top_level(library, list)
         return ok, ok and list or problem
     end
-    local tables, closures, value
-    if checks_upvalues then
-        tables, closures = take_snapshot(by_name[name])
+    if not library.callbacks then
+        native.begin_load()
+        local ok, by_name = run_top_level(library)
+        if not ok then
+            return false, by_name
+        end
+        local variables, bytes, value_bytes = library_state.track(by_name)
+        library.variables, library.value_bytes = variables, math.max(value_bytes, library.value_bytes)
+        library.callbacks = by_name
+        native.end_load(bytes)
     end
-    ok, value = raw_xpcall(function()
-        return by_name[name](keys, args)
+    if library.value_bytes > SMALL_VALUE_BYTES_MAX then
+        native.expect_value(library.value_bytes)
+    end
+    local callback = library.callbacks[name]
+    library_state.begin_call(library)
+    local ok, value = raw_xpcall(function()
+        return callback(keys, args)
     end, record_error)
-    -- Redis also keeps the changes of a call that fails.
-    if checks_upvalues and has_changed(tables, closures) then
+    -- Redis also keeps the changes of a call that fails. Accepted changes are undone later, because the reply may contain them.
+    if refuses_changes and library_state.undo() then
         native.abort_on_mutation()
     end
     return ok, value
 end
 
-local function run(index, keys, args, function_name, checks_upvalues)
-    if function_name then
-        return run_library(scripts[index], keys, args, function_name, checks_upvalues)
+local function run(index, keys, args, function_name, refuses_changes)
+    -- The code of a library may have been stopped.
+    if callbacks then
+        set_loading()
     end
-    -- A library that was stopped may have left them.
-    callbacks, registered = nil, nil
-    globals.KEYS, globals.ARGV = keys, args
+    if function_name then
+        return run_library(scripts[index], keys, args, function_name, refuses_changes)
+    end
+    if not index then
+        library_state.undo()
+    end
+    globals.KEYS, globals.ARGV, globals.setmetatable = keys, args, setmetatable
     local ok, value = raw_xpcall(scripts[index], record_error)
     globals.KEYS, globals.ARGV = false, false
     return ok, value

@@ -7,7 +7,7 @@ use mlua::{Function, Lua, MultiValue, Table, Value};
 use crate::arguments::Arguments;
 use crate::engine::EngineState;
 use crate::script::STATELESS_COMMENT;
-use crate::{compiler, interrupt, library, memory, raise, readonly, redis, upvalues};
+use crate::{barriers, compiler, interrupt, library, memory, raise, readonly, redis};
 
 /// The name under which errors mention a script.
 pub(crate) const CHUNK_NAME: &str = "@user_script";
@@ -18,7 +18,7 @@ pub(crate) const SOURCE_NAME: &str = "=sandbox";
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
-/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name, checks_upvalues)`,
+/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name, refuses_changes)`,
 /// with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
@@ -29,9 +29,12 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
         .set("caught", lua.create_function(move |lua, problem| caught(lua, &shared, problem))?)?;
     library::add(lua, &native, "to_int", |args| args.int(0))?;
     let views = lua.create_table()?;
-    native.set("raw_access", readonly::library(lua, &views)?)?;
+    let guarded = lua.create_table()?;
+    native.set("raw_access", readonly::library(lua, &views, &guarded)?)?;
+    native.set("guarded", guarded)?;
     native.set("views", views)?;
-    library::add(lua, &native, "compile", compiler::load_string)?;
+    let shared = Rc::clone(state);
+    library::add(lua, &native, "compile", move |args| compiler::load_string(args, &shared))?;
     let shared = Rc::clone(state);
     native.set(
         "record_error",
@@ -43,8 +46,7 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
         interrupt::note_limit();
         Ok(())
     })?;
-    native.set("probe", upvalues::PROBE)?;
-    library::add(lua, &native, "abort_on_mutation", abort_on_mutation)?;
+    add_library_support(lua, &native, state)?;
     native.set("is_lua", lua.create_function(|_, f: Function| Ok(f.info().what != "C"))?)?;
     let shared = Rc::clone(state);
     native.set("random", lua.create_function(move |lua, args| random(lua, &shared, args))?)?;
@@ -59,6 +61,33 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
     let (environment, scripts, run): (Table, Table, Function) = builder.call(native)?;
     lua.set_globals(environment)?;
     Ok((scripts, run))
+}
+
+/// Adds to `native` what the sandbox needs to load libraries and to track their state.
+fn add_library_support(lua: &Lua, native: &Table, state: &Rc<EngineState>) -> mlua::Result<()> {
+    native.set("probe", barriers::PROBE)?;
+    native.set("assigned", barriers::ASSIGNED)?;
+    native.set("guarded_name", barriers::GUARDED)?;
+    let builder = lua.load(include_str!("library_state.lua")).set_name(SOURCE_NAME);
+    let library_state: Table = builder.call(native)?;
+    let environment: Table = library_state.get("environment")?;
+    lua.set_named_registry_value(barriers::ENVIRONMENT, environment)?;
+    native.set("library_state", library_state)?;
+    library::add(lua, native, "abort_on_mutation", abort_on_mutation)?;
+    library::add(lua, native, "expect_value", |args| {
+        interrupt::expect_value(args.lua(), args.long(0)? as usize)
+    })?;
+    let shared = Rc::clone(state);
+    library::add(lua, native, "begin_load", move |_| {
+        shared.begin_load();
+        Ok(())
+    })?;
+    let shared = Rc::clone(state);
+    library::add(lua, native, "end_load", move |args| {
+        shared.loaded_bytes.set(Some(args.long(0)? as usize));
+        shared.end_load(true);
+        Ok(())
+    })
 }
 
 /// Returns what a script gets for an error that it has caught. Errors of functions in Rust travel as userdata, which it never sees.
@@ -82,7 +111,7 @@ fn caught(lua: &Lua, state: &EngineState, error: Value) -> mlua::Result<Value> {
 /// Stops a function that has changed the variables of its library, so that the host rolls it back.
 fn abort_on_mutation(args: &Arguments<'_>) -> mlua::Result<()> {
     let reason = format!(
-        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, or can reach a gmatch iterator there. Those are reset before each call. Keep state in keys; if the reset does no harm, add the line '{STATELESS_COMMENT}'"
+        "The function was rolled back: it changes a top-level variable of its library, or a table or closure in one, or uses a gmatch iterator there. Those are reset before each call. Keep state in keys; if the reset does no harm, add the line '{STATELESS_COMMENT}'"
     );
     Err(interrupt::stop_at_limit(args.lua(), &reason))
 }

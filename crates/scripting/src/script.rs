@@ -87,6 +87,8 @@ impl ScriptFlags {
 const SHORT_MICROS_MAX: u64 = 4_000;
 /// Number of runs after a long one that are expected to be long, too.
 const EXPECTED_AFTER_LONG: u32 = 16;
+/// Number of calls of a function that are expected to be long after its library was too slow to load.
+const EXPECTED_AFTER_SLOW_LOAD: u32 = 4096;
 
 /// A script whose first line is valid; its Lua is not checked. Threads share it, and each compiles it.
 #[derive(Debug)]
@@ -95,7 +97,7 @@ pub struct Script {
     /// If the text is that of a library, the function to call; empty while the library is loaded.
     function: Option<Box<str>>,
     /// Whether the text is that of a library whose functions must not change its variables.
-    pub(crate) checks_upvalues: bool,
+    pub(crate) refuses_changes: bool,
     /// Where the Lua begins: at the end of the line with the flags, so that lines are counted from 1.
     body_start: usize,
     sha1: Sha1,
@@ -120,7 +122,7 @@ impl Script {
         Ok(Self {
             text: text.into(),
             function: None,
-            checks_upvalues: false,
+            refuses_changes: false,
             body_start,
             sha1: Sha1::of(text),
             flags,
@@ -133,7 +135,7 @@ impl Script {
         Self {
             text: code.into(),
             function: Some("".into()),
-            checks_upvalues: !code
+            refuses_changes: !code
                 .split(|byte| *byte == b'\n')
                 .any(|line| line.trim_ascii() == STATELESS_COMMENT.as_bytes()),
             body_start,
@@ -184,11 +186,16 @@ impl Script {
         let before = self.on_trial.load(Relaxed);
         let after = match micros {
             0..=SHORT_MICROS_MAX => before.saturating_sub(1),
-            _ => EXPECTED_AFTER_LONG,
+            _ => before.saturating_sub(1).max(EXPECTED_AFTER_LONG),
         };
         if after != before {
             self.on_trial.store(after, Relaxed);
         }
+    }
+
+    /// Notes that the library of this function could not be loaded within the limits of a responsive thread.
+    pub fn note_slow_load(&self) {
+        self.on_trial.store(EXPECTED_AFTER_SLOW_LOAD, Relaxed);
     }
 
     /// Returns the part that is Lua.

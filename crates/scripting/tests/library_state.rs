@@ -18,14 +18,29 @@ local function define(name, value) handlers[name] = function() return value end 
 define('seven', 7)
 ";
 
+/// The body of a function that shows the state of the library.
+const STATE: &str = "return {1 / n .. '', nan .. '', type(unset), cjson.encode({list, object.nested}), object.count,
+    packed.n, type(handlers.eight), type(next(by_table).x), type(getmetatable(list))}";
+
 #[derive(Default)]
 struct RollbackHost {
     has_rolled_back: bool,
+    loads: usize,
+    polls: usize,
 }
 
 impl Host for RollbackHost {
     fn call(&mut self, _: Args<'_>, reply: &mut Reply<'_>) {
         reply.ok();
+    }
+
+    fn must_stop(&mut self) -> Option<&'static str> {
+        self.polls += 1;
+        None
+    }
+
+    fn begin_load(&mut self) {
+        self.loads += 1;
     }
 
     fn limit_exceeded(&mut self) {
@@ -36,17 +51,21 @@ impl Host for RollbackHost {
 /// Calls a function with this body twice. Returns its reply, and whether it was rolled back.
 fn call(body: &str) -> (String, bool) {
     let mut engine = Engine::new(EngineOptions::default()).expect("an engine");
-    let code = format!("{TOP_LEVEL}redis.register_function('f', function(keys) {body} end)");
+    let code = format!(
+        "{TOP_LEVEL}redis.register_function('f', function(keys) {body} end) redis.register_function('state', function() {STATE} end)"
+    );
     let library = engine.load(code.as_bytes(), &mut RollbackHost::default()).expect(body);
     let args = OwnedArgs::from_iter(["FCALL", "f", "0"].map(str::as_bytes));
-    let [first, second] = [(); 2].map(|()| {
+    let [before, first, second, after] = [1, 0, 0, 1].map(|function| {
         let mut host = RollbackHost::default();
         let mut out = BytesMut::new();
         let mut reply = Reply::new(&mut out, Version::Resp2);
-        engine.run(&library.functions()[0].script, args.as_args(), 0, &mut host, &mut reply);
+        engine.run(&library.functions()[function].script, args.as_args(), 0, &mut host, &mut reply);
         (String::from_utf8_lossy(&out).trim_end().to_owned(), host.has_rolled_back)
     });
     assert_eq!(first, second, "{body}");
+    assert_eq!(before, after, "{body}");
+    assert!(before.0.starts_with('*'), "{before:?}");
     first
 }
 
@@ -75,6 +94,15 @@ fn a_call_that_changes_its_library_is_rolled_back_unless_the_library_accepts_the
         "coroutine.wrap(count)()",
         "loadstring('(...).x = 1')(list)",
         "count() error('failed')",
+        "table.insert(list, 1, 0)",
+        "table.insert(list, 9, 0)",
+        "table.remove(list, 1)",
+        "setmetatable(list, {__mode = 'v'})",
+        "setmetatable({}, {__newindex = list}).x = 1",
+        "local m = {} local it = setmetatable({}, m) m.__newindex = setmetatable({}, {__newindex = list}) it.x = 1",
+        "loadstring('return function(t) t.x = 1 end')()(list)",
+        "local function inner() n = 1 end inner()",
+        "for i = 1, 20000 do list[i] = i end",
         "error(setmetatable({}, {__index = count}))",
     ] {
         let (reply, has_rolled_back) = call(body);
@@ -97,6 +125,25 @@ fn a_call_that_leaves_its_library_unchanged_runs() {
         ("return handlers.seven()", ":7"),
         ("log(api.LOG_DEBUG, 'a') return #upper('a')", ":1"),
         ("local a, b return a == nil and b == nil", ":1"),
+        ("object.__index = object return #list", ":3"),
+        ("local n = 0 local function add() n = n + 1 end add() return n", ":1"),
+        (
+            "local t = {} for i = 1, 9 do if i % 2 == 0 then t[#t + 1] = i else t.x = i end end return #t + t.x",
+            ":13",
+        ),
+        (
+            "local t, i = {}, 0 repeat t[i] = i i = i + 1 until i > 3 for k in pairs(t) do t[k] = 1 end return #t",
+            ":3",
+        ),
+        (
+            "local count = 0 for _ in ('a b'):gmatch('%a') do count = count + 1 end return count",
+            ":2",
+        ),
+        ("\n-- annulet: stateless\nlist[1] = 7 list[2] = nil return list", "*1\r\n:7"),
+        (
+            "local own = unset own.x = 1",
+            "-ERR user_function:13: attempt to index local 'own' (a nil value) script: f, on @user_function:13.",
+        ),
         (&long_list, ":30000"),
         (&all_registers, ":246"),
         (
@@ -105,5 +152,82 @@ fn a_call_that_leaves_its_library_unchanged_runs() {
         ),
     ] {
         assert_eq!(call(body), (expected.to_owned(), false), "{body}");
+    }
+}
+
+/// Returns how often 100 calls poll their host, which is proportional to their instructions.
+fn polls_of_calls(function_count: usize, comment: &str, body: &str) -> usize {
+    let mut code = format!("#!lua name=library\n{comment}\nlocal module, scratch = {{}}\n");
+    for number in 0..function_count {
+        code += &format!(
+            "function module.f{number}(keys) {body} for i = 1, 200 do end return module and 1 end
+             redis.register_function('f{number}', module.f{number})\n"
+        );
+    }
+    let mut engine = Engine::new(EngineOptions::default()).expect("an engine");
+    let library = engine.load(code.as_bytes(), &mut RollbackHost::default()).expect("a library");
+    let args = OwnedArgs::from_iter(["FCALL", "f0", "0"].map(str::as_bytes));
+    let mut host = RollbackHost::default();
+    for call in 0..=100 {
+        let mut out = BytesMut::new();
+        let mut reply = Reply::new(&mut out, Version::Resp2);
+        engine.run(&library.functions()[0].script, args.as_args(), 0, &mut host, &mut reply);
+        assert_eq!(&out[..], b":1\r\n");
+        if call == 0 {
+            host.polls = 0;
+        }
+    }
+    assert_eq!(host.loads, 1);
+    host.polls
+}
+
+#[test]
+fn the_instructions_of_a_call_do_not_grow_with_its_library() {
+    for (comment, body) in
+        [("", ""), ("-- annulet: stateless", "scratch, module.last = keys, keys")]
+    {
+        assert_eq!(polls_of_calls(2000, comment, body), polls_of_calls(1, comment, body), "{body}");
+    }
+}
+
+#[test]
+fn the_changes_of_a_call_are_undone_wherever_it_is_stopped() {
+    struct StopAfter(usize);
+    impl Host for StopAfter {
+        fn call(&mut self, _: Args<'_>, _: &mut Reply<'_>) {}
+
+        fn must_stop(&mut self) -> Option<&'static str> {
+            self.0 = self.0.saturating_sub(1);
+            (self.0 == 0).then_some("stopped")
+        }
+    }
+    let code = format!(
+        "{TOP_LEVEL}redis.register_function('state', function() {STATE} end)
+         redis.register_function('f', function(keys, args)
+             for i = 1, args[1] do end
+             n = 5 setmetatable(list, {{}}) table.insert(list, 1, 0) object:add() define('eight', 8)
+         end)"
+    );
+    let run = |engine: &mut Engine, script, padding: usize, polls| {
+        let args =
+            OwnedArgs::from_iter(["FCALL", "f", "0", &padding.to_string()].map(str::as_bytes));
+        let mut out = BytesMut::new();
+        let mut reply = Reply::new(&mut out, Version::Resp2);
+        engine.run(script, args.as_args(), 0, &mut StopAfter(polls), &mut reply);
+        out
+    };
+    let mut engine = Engine::new(EngineOptions::default()).expect("an engine");
+    let library = engine.load(code.as_bytes(), &mut RollbackHost::default()).expect("a library");
+    let [state, change] = [0, 1].map(|index| &*library.functions()[index].script);
+    let expected = run(&mut engine, state, 0, usize::MAX);
+    for polls in 1..20 {
+        // The host is polled every 100 instructions, so the padding moves the stop over each of them.
+        for padding in 0..100 {
+            run(&mut engine, change, padding, polls);
+            assert_eq!(run(&mut engine, state, 0, usize::MAX), expected, "{polls} {padding}");
+        }
+        engine.forget_scripts();
+        run(&mut engine, change, 0, polls);
+        assert_eq!(run(&mut engine, state, 0, usize::MAX), expected, "{polls} while loading");
     }
 }

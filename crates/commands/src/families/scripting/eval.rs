@@ -78,6 +78,9 @@ const SHA1_DIGITS: usize = 40;
 /// Most distinct errors of commands that are remembered for the statistics of one script.
 const COMMAND_ERRORS_MAX: usize = 10_000;
 
+/// CPU time up to which a worker goes on loading a library, in microseconds. It does that only once for each library.
+const LOAD_MICROS_MAX: u64 = 100_000;
+
 /// A thread reports the memory of its engine again when it has changed by this many bytes.
 const REPORTED_BYTES_STEP: usize = 64 * 1024;
 
@@ -255,7 +258,6 @@ pub(super) fn run_script(
         cx.budget(Cost::Unknown)?;
     }
     let user = script_user::user_of(table, args)?;
-    let before_micros = supervisor.cpu_micros();
     let start = reply.position();
     cx.nested()?.progress.is_in_script = true;
     let is_read_only = is_read_only || flags.no_writes;
@@ -267,6 +269,9 @@ pub(super) fn run_script(
         supervisor,
         is_read_only,
         allows_oom: flags.allow_oom,
+        script,
+        began_micros: supervisor.cpu_micros(),
+        is_loading: false,
         has_exceeded_limit: false,
         command_errors: BTreeSet::new(),
     };
@@ -274,7 +279,7 @@ pub(super) fn run_script(
         engine.within(bytes_max, |engine| engine.run(script, args, keys, &mut host, reply));
         Ok(())
     })?;
-    script.note_run(supervisor.cpu_micros().saturating_sub(before_micros));
+    script.note_run(supervisor.cpu_micros().saturating_sub(host.began_micros));
     let has_exceeded_limit = host.has_exceeded_limit;
     let nested = cx.nested()?;
     nested.progress.is_in_script = false;
@@ -303,9 +308,24 @@ struct ScriptHost<'c, 'a> {
     /// Whether the script has the flag `allow-oom`.
     allows_oom: bool,
     supervisor: &'a dyn Supervisor,
+    script: &'c Script,
+    /// The supervisor's CPU time when the script began, after its library was loaded, in microseconds.
+    began_micros: u64,
+    /// Whether the engine is loading the library of the function.
+    is_loading: bool,
     has_exceeded_limit: bool,
     /// Digests of the errors that its commands have returned.
     command_errors: BTreeSet<Sha1>,
+}
+
+impl ScriptHost<'_, '_> {
+    /// Returns whether a worker is loading a library and may go on. If it stopped as early as for a script, it would never get a
+    /// large library, and each call would be offloaded.
+    fn may_go_on_loading(&self) -> bool {
+        self.is_loading
+            && self.cx.is_cost_limited()
+            && self.supervisor.cpu_micros() < LOAD_MICROS_MAX
+    }
 }
 
 impl Host for ScriptHost<'_, '_> {
@@ -367,11 +387,17 @@ impl Host for ScriptHost<'_, '_> {
     }
 
     fn must_stop(&mut self) -> Option<&'static str> {
+        if self.may_go_on_loading() {
+            return None;
+        }
         // The client gets the reason of the abort instead of this text.
         self.cx.nested().and_then(|nested| nested.check()).err().map(|_| "aborted")
     }
 
     fn before_slow_step(&mut self) -> Option<&'static str> {
+        if self.may_go_on_loading() {
+            return None;
+        }
         if let (Err(error), Ok(nested)) = (self.cx.budget(Cost::Unknown), self.cx.nested()) {
             nested.abort(error);
         }
@@ -380,6 +406,18 @@ impl Host for ScriptHost<'_, '_> {
 
     fn refuses_slow_steps(&self) -> bool {
         self.cx.is_cost_limited()
+    }
+
+    fn begin_load(&mut self) {
+        self.is_loading = true;
+    }
+
+    fn end_load(&mut self, has_succeeded: bool) {
+        self.is_loading = false;
+        self.began_micros = self.supervisor.cpu_micros();
+        if !has_succeeded && self.cx.is_cost_limited() {
+            self.script.note_slow_load();
+        }
     }
 
     fn limit_exceeded(&mut self) {

@@ -1,6 +1,6 @@
 //! FCALL function numkeys [key ...] [arg ...], FCALL_RO
 //!
-//! Runs a function like a script. The code of its library runs before each call, so no Lua variable keeps a value between calls.
+//! Runs a function like a script. No Lua variable of its library keeps a change from one call to the next.
 //! FCALL_RO runs only functions with the flag `no-writes`.
 //!
 //! > FUNCTION LOAD "#!lua name=tools\nredis.register_function('first', function(keys, args) return args[1] end)"
