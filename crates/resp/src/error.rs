@@ -220,6 +220,8 @@ pub enum Error {
     TooManyClients,
     /// The bytes of the request cannot be read; the connection is closed after this reply.
     Protocol(ProtocolError),
+    /// A whole line, its code included, for a request that a single Redis would have run. See [`Error::is_restriction`].
+    Restriction(String),
     /// A whole line, its code included: an error from another node, or a text that a single command uses.
     Other(String),
 }
@@ -232,6 +234,12 @@ impl Error {
         // Writing fails at the first space, which is expected.
         let _ = write!(word, "{self}");
         word.0
+    }
+
+    /// Returns whether a single Redis would have run the command that has failed with this error. No script or transaction is
+    /// prepared for such an error, so it must not leave one half applied.
+    pub fn is_restriction(&self) -> bool {
+        matches!(self, Self::Restriction(_) | Self::CrossSlot)
     }
 
     /// Returns the error for an unknown command, with the beginning of the request.

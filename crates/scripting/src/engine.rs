@@ -215,6 +215,8 @@ impl Engine {
             }
             host.error_returned(&error.line);
             write_failure(error, script, reply);
+        } else if interrupt::has_exceeded_limit() {
+            host.limit_caught();
         }
         self.clean_up();
     }
@@ -336,8 +338,7 @@ impl Engine {
             location: None,
         });
         let text = error.line.strip_prefix(b"ERR ").unwrap_or_default();
-        // Our `gsub` and `coroutine.wrap` use more of Lua's 200 levels of C calls than the originals.
-        if text == memory::EXHAUSTED.as_bytes() || text.ends_with(b"C stack overflow") {
+        if text == memory::EXHAUSTED.as_bytes() || raise::is_c_stack_overflow(text) {
             interrupt::note_limit();
         }
         error

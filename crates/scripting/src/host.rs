@@ -48,6 +48,10 @@ pub trait Host {
     /// author could not expect the failure, so the host should roll its writes back. Called at most once, at the end of the run.
     fn limit_exceeded(&mut self) {}
 
+    /// Reports that the script has caught the error of a limit that Redis does not have, and has then succeeded. It may have skipped
+    /// some of its writes, so the host should roll the others back. Called at most once, at the end of the run.
+    fn limit_caught(&mut self) {}
+
     /// Reports that the engine begins to compile a library, or to run its top level, before a call. It does that once and keeps the
     /// result, so a host that stops slow scripts should allow more time for it.
     fn begin_load(&mut self) {}

@@ -133,7 +133,7 @@ pub(crate) fn stop_at_limit(lua: &Lua, reason: &str) -> Error {
     stop(lua, reason)
 }
 
-/// Notes that the script gets an error for a limit that Redis does not have. The host is told if the script fails.
+/// Notes that the script gets an error for a limit that Redis does not have. The host is told at the end of the run.
 pub(crate) fn note_limit() {
     if !is_stopped() {
         HAS_EXCEEDED_LIMIT.set(true);

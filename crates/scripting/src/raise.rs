@@ -87,6 +87,12 @@ fn is_stack_exhausted(error: &Error) -> bool {
     }
 }
 
+/// Returns whether the text of an error says that Lua's 200 levels of C calls are used up. Our `gsub` and `coroutine.wrap` use more of
+/// them than the originals.
+pub(crate) fn is_c_stack_overflow(text: &[u8]) -> bool {
+    text.ends_with(b"C stack overflow")
+}
+
 /// Returns what a script catches for `error`.
 pub(crate) fn caught(lua: &Lua, state: &EngineState, error: &Error) -> mlua::Result<Value> {
     state.memory.count_error(lua, memory_bytes(error))?;

@@ -104,6 +104,10 @@ fn caught(lua: &Lua, state: &EngineState, error: Value) -> mlua::Result<Value> {
         Value::String(text) if text == memory::EXHAUSTED => {
             Err(interrupt::stop_at_limit(lua, memory::EXHAUSTED))
         }
+        Value::String(text) if raise::is_c_stack_overflow(&text.as_bytes()) => {
+            interrupt::note_limit();
+            Ok(Value::String(text))
+        }
         error => Ok(error),
     }
 }

@@ -113,7 +113,9 @@ impl Script {
     /// When the text is longer than 4 MiB, or when it begins with `#!` and the rest of that line is unknown.
     pub fn new(text: &[u8]) -> Result<Self, Error> {
         if text.len() > TEXT_BYTES_MAX {
-            return Err(error(format!("Script is longer than {TEXT_BYTES_MAX} bytes")));
+            return Err(Error::Restriction(format!(
+                "ERR Script is longer than {TEXT_BYTES_MAX} bytes"
+            )));
         }
         let (flags, body_start) = match text.starts_with(b"#!") {
             true => parse_shebang(text)?,

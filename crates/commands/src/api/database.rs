@@ -28,7 +28,7 @@ pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Resul
 pub fn check_nested_flushall(spec: &Spec, db: Db) -> Result<(), Error> {
     if spec.flags.contains(Flags::ALL_DATABASES) && db.is_unsharded() {
         let text = "ERR FLUSHALL cannot be part of a transaction or a script; use FLUSHDB for the selected database";
-        return Err(Error::Other(text.to_owned()));
+        return Err(Error::Restriction(text.to_owned()));
     }
     Ok(())
 }
@@ -36,5 +36,5 @@ pub fn check_nested_flushall(spec: &Spec, db: Db) -> Result<(), Error> {
 /// Returns the error for a command on keys of two unsharded databases in a transaction or a script.
 pub fn cross_database_error() -> Error {
     let text = "ERR a key can go to another database of this port by a command of its own only, not in a transaction or a script";
-    Error::Other(text.to_owned())
+    Error::Restriction(text.to_owned())
 }

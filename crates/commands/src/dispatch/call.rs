@@ -1,10 +1,11 @@
 //! Runs a command on slots that are locked already.
 
-use annulet_catalogue::Flags;
+use annulet_catalogue::{Flags, is_subcommand};
 use annulet_resp::{Args, Error, Reply, reply_too_large};
 
 use crate::api::context::{Context, Cost, PubSubMessage, SlotContext};
 use crate::api::database::check_nested_flushall;
+use crate::api::group::Group;
 use crate::api::partial_result::PartialResult;
 use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
 use crate::families::key::scan::{ScanArgs, ScanCursor, ScanPage};
@@ -47,6 +48,7 @@ pub(super) fn call(
         outcome = Err(cx.nested()?.abort(reply_too_large()));
     }
     if let Err(error) = &outcome {
+        cx.nested()?.note_error(error);
         reply.truncate(start);
         reply.error(error);
         if spec.runs_other_commands() && cx.nested()?.check_not_aborted().is_ok() {
@@ -56,7 +58,7 @@ pub(super) fn call(
     if has_change_records {
         supervisor.record(spec, args, Some(began), reply.since(start));
     }
-    cx.nested()?.check_not_aborted()
+    cx.nested()?.check_restriction()
 }
 
 /// Runs a command on the slots of a context, without blocking. A script or a transaction has to run within
@@ -99,6 +101,7 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
             let text = args.at(2).to_vec();
             let nested = cx.nested()?;
             let receivers = nested.supervisor.publish(PubSubMessage { kind, channel, text });
+            nested.has_published = true;
             reply.integer(receivers.map_err(|error| nested.abort(error))? as i64);
             Ok(())
         }
@@ -114,7 +117,10 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
 }
 
 fn needs_connection(spec: &Spec) -> Error {
-    Error::Other(format!("ERR {} cannot run in a script", spec.name.to_ascii_uppercase()))
+    let line = format!("ERR {} cannot run in a script", spec.name.to_ascii_uppercase());
+    // A single Redis refuses the subcommands of CLUSTER too. Scripts catch that error to learn that there is no cluster.
+    let fails_in_redis = spec.group == Group::Cluster && is_subcommand(spec.name);
+    if fails_in_redis { Error::Other(line) } else { Error::Restriction(line) }
 }
 
 /// Runs a command that concerns a whole database on the slot in which all of it lies.
@@ -171,7 +177,7 @@ fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>
 }
 
 fn needs_all_slots(spec: &Spec) -> Error {
-    Error::Other(format!(
+    Error::Restriction(format!(
         "ERR {} covers the keys of all nodes; in a transaction or a script it runs on the unsharded port only (7401 by default)",
         spec.name.to_ascii_uppercase()
     ))

@@ -148,7 +148,7 @@ impl WildcardTail<'_> {
 }
 
 fn too_complex(reason: String) -> Error {
-    Error::Other(format!("ERR the pattern is too complex: {reason}"))
+    Error::Restriction(format!("ERR the pattern is too complex: {reason}"))
 }
 
 #[cfg(test)]

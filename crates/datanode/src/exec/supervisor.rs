@@ -228,7 +228,7 @@ impl Supervisor for NodeSupervisor<'_> {
         // INFO locks every slot in turn. Only an offloaded script holds no lock.
         self.offloaded.ok_or(Error::NeedsOffload)?;
         let text = self.node.scripts.info.get().and_then(|info| info(args, db, slots));
-        text.ok_or_else(|| Error::Other("ERR the node is not running".to_owned()))
+        text.ok_or_else(|| Error::Restriction("ERR the node is not running".to_owned()))
     }
 
     fn observe(&self, spec: &Spec, args: Args<'_>, is_in_script: bool) {

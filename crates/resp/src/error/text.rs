@@ -55,7 +55,7 @@ impl fmt::Display for Error {
                 quote(f, "ERR Can't execute", command, ALLOWED_WHILE_SUBSCRIBED)
             }
             Self::Protocol(error) => write!(f, "ERR Protocol error: {error}"),
-            Self::Other(line) => f.write_str(line),
+            Self::Restriction(line) | Self::Other(line) => f.write_str(line),
             fixed => f.write_str(fixed.fixed_text()),
         }
     }

@@ -139,12 +139,34 @@ pub(crate) struct NestedState<'a> {
     pub(crate) progress: NestedProgress,
     /// Why it will be rolled back. Kept here because a script can catch an error.
     abort: Option<Error>,
+    /// The first [restriction](Error::is_restriction) that a command has met.
+    restriction: Option<Error>,
+    /// Whether a message has been published.
+    pub(crate) has_published: bool,
 }
 
 impl NestedState<'_> {
     /// Dooms the script or the transaction: no further command runs, and it ends with the first such error.
     pub(crate) fn abort(&mut self, error: Error) -> Error {
         self.abort.get_or_insert(error).clone()
+    }
+
+    /// Takes the error of a command, and keeps it if it is the first [restriction](Error::is_restriction).
+    pub(crate) fn note_error(&mut self, error: &Error) {
+        if error.is_restriction() && self.restriction.is_none() {
+            self.restriction = Some(error.clone());
+        }
+    }
+
+    /// Dooms a script or a transaction that has met a restriction and has also written or published, in either order. One that only
+    /// reads may catch the error. Returns the error that has doomed it, if there is one.
+    pub(crate) fn check_restriction(&mut self) -> Outcome {
+        if (self.progress.has_written || self.has_published)
+            && let Some(error) = self.restriction.take()
+        {
+            self.abort(error);
+        }
+        self.check_not_aborted()
     }
 
     /// Returns an error if the script or the transaction has to end now.
@@ -179,6 +201,8 @@ impl<'a> Context<'a> {
             supervisor,
             progress: NestedProgress::default(),
             abort: None,
+            restriction: None,
+            has_published: false,
         };
         let earlier = self.events.as_ref().map(|events| (events.list.len(), events.changes.len()));
         let mut nested = Context {

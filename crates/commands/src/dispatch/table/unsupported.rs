@@ -78,7 +78,7 @@ pub(super) fn error(words: &[&[u8]]) -> Option<Error> {
     let name = String::from_utf8(words.join(&b'|')).ok()?.to_ascii_lowercase();
     let reason = unsupported_reason(&name)?;
     let name = name.replace('|', " ").to_ascii_uppercase();
-    Some(Error::Other(format!("ERR {name} is not supported. {reason}")))
+    Some(Error::Restriction(format!("ERR {name} is not supported. {reason}")))
 }
 
 #[cfg(test)]

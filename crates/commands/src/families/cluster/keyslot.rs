@@ -1,6 +1,6 @@
 //! CLUSTER KEYSLOT key
 //!
-//! The slot of a key. Keys with the same text in braces share one.
+//! The slot of a key. Keys with the same text in braces share one. A script may call this command on every port.
 
 use annulet_ring::Slot;
 
@@ -16,11 +16,15 @@ pub(crate) const SPEC: Spec = Spec {
     keys: Keys::None,
     flags: CLUSTER_FLAGS,
     run: Run::Session(run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(|_, args, reply| write(args, reply)), ..Extras::NONE },
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     require_cluster(cx)?;
+    write(args, reply)
+}
+
+fn write(args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.integer(i64::from(Slot::of_key(args.at(2)).get()));
     Ok(())
 }

@@ -191,7 +191,7 @@ fn to_list(
         list.apply(ListEdit::PushBack(ByteStrings::Given(&[value.unwrap_or_default()])));
         if list.heap_bytes() > bytes_max {
             let text = "OOM the result of SORT is too large to store; use LIMIT, or give the node more memory";
-            return Err(Error::Other(text.to_owned()));
+            return Err(Error::Restriction(text.to_owned()));
         }
         Ok(())
     })?;

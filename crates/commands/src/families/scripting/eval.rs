@@ -319,6 +319,15 @@ struct ScriptHost<'c, 'a> {
 }
 
 impl ScriptHost<'_, '_> {
+    /// Takes an error that has not come from a running command. A [restriction](Error::is_restriction) may doom the script.
+    fn note_error(&mut self, error: &Error) {
+        if let Ok(nested) = self.cx.nested() {
+            nested.note_error(error);
+            // The script is stopped at its next poll, or at its end.
+            let _ = nested.check_restriction();
+        }
+    }
+
     /// Returns whether a worker is loading a library and may go on. If it stopped as early as for a script, it would never get a
     /// large library, and each call would be offloaded.
     fn may_go_on_loading(&self) -> bool {
@@ -332,7 +341,8 @@ impl Host for ScriptHost<'_, '_> {
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) {
         let start = reply.position();
         let spec = command(self.table, args, self.is_read_only);
-        if spec.is_err() {
+        if let Err(error) = &spec {
+            self.note_error(error);
             match self.table.find(args.name()) {
                 Some(known) => self.supervisor.record(known, args, None, b"-ERR"),
                 None => self.supervisor.record_error(b"ERR"),
@@ -424,6 +434,14 @@ impl Host for ScriptHost<'_, '_> {
         self.has_exceeded_limit = true;
     }
 
+    fn limit_caught(&mut self) {
+        // A worker has lower limits, so the script first runs again on another thread.
+        if self.before_slow_step().is_none() {
+            let text = "ERR the script was rolled back, because it has caught the error of a limit that Redis does not have. Remove pcall to see that error";
+            self.note_error(&Error::Restriction(text.to_owned()));
+        }
+    }
+
     fn log(&mut self, level: LogLevel, message: &[u8]) {
         self.supervisor.log(level, message);
     }
@@ -441,7 +459,7 @@ fn command(
             other("ERR Wrong number of args calling Redis command from script")
         }
         // The reason why the command is not supported.
-        Error::Other(_) => error,
+        Error::Restriction(_) => error,
         _ => other("ERR Unknown Redis command called from script"),
     })?;
     if spec.flags.contains(Flags::NO_SCRIPT) {

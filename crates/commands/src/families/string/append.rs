@@ -59,7 +59,7 @@ pub(super) fn check_growth(cx: &Context<'_>, before: usize, after: usize) -> Out
     if after <= before || after as u64 <= bytes_max {
         return Ok(());
     }
-    Err(Error::Other(format!(
+    Err(Error::Restriction(format!(
         "ERR the string would be longer than {bytes_max} bytes. Use several keys, give the node more memory, or lower 'maxmemory' to leave more for buffers"
     )))
 }

@@ -52,7 +52,7 @@ impl SizeLimit {
     /// Returns the error for the client if the limit was exceeded.
     pub(super) fn error(&self) -> Option<Error> {
         self.is_exceeded.get().then(|| {
-            Error::Other(format!(
+            Error::Restriction(format!(
                 "OOM the payload expands to more than {} bytes; check 'maxmemory', or write the value in parts",
                 self.bytes_max
             ))

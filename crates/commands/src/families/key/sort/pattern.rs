@@ -62,7 +62,7 @@ pub(super) fn check_slot(cx: &Context<'_>, option: &str, pattern: &[u8]) -> Outc
     if cx.db().is_unsharded() || has_tag && cx.holds(pattern) {
         return Ok(());
     }
-    Err(Error::Other(format!(
+    Err(Error::Restriction(format!(
         "ERR {option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots."
     )))
 }
