@@ -300,9 +300,19 @@ impl Engine {
         let strings = |skipped, len| args.iter().skip(skipped).take(len).map(ScriptArgument);
         let keys = lua.create_sequence_from(strings(FIRST_KEY, keys_len))?;
         let rest = lua.create_sequence_from(strings(FIRST_KEY + keys_len, args.len()))?;
+        // A host that refuses slow steps runs the script again elsewhere when a command turns out to be too long.
+        let takes_long_commands =
+            script.uses_unpack && !with_host(|host| host.refuses_slow_steps());
         match script.function() {
-            Some(name) => self.run_limited((index, keys, rest, name, script.refuses_changes)),
-            None => self.run_limited((index, keys, rest)),
+            Some(name) => self.run_limited((
+                index,
+                takes_long_commands,
+                keys,
+                rest,
+                name,
+                script.refuses_changes,
+            )),
+            None => self.run_limited((index, takes_long_commands, keys, rest)),
         }
     }
 

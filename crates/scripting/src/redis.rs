@@ -15,7 +15,8 @@ use crate::{LogLevel, Sha1, interrupt, memory, raise};
 const REDIS_VERSION: (&str, u32) = ("7.4.0", 0x0007_0400);
 /// `redis.REPL_ALL`: replicas and the append-only file.
 const REPLICATE_ALL: u32 = 3;
-/// Most arguments of a command. With more, Lua's stack might have no room for the reply after the command has run.
+/// Most arguments that a command gets on Lua's stack. With more, the stack might have no room for the reply after the command has run.
+/// Longer commands come through [`list_functions`].
 const ARGUMENTS_MAX: usize = 7990;
 /// A command is charged like copying this many bytes, so that the host is polled every few commands.
 const COMMAND_COST_BYTES: usize = 4096;
@@ -31,8 +32,8 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
         let state = Rc::clone(state);
         redis.raw_set(name, lua.create_function(move |lua, args| run(lua, &state, args))?)
     };
-    add("call", |lua, state, args| call(lua, state, args, true))?;
-    add("pcall", |lua, state, args| call(lua, state, args, false))?;
+    add("call", |lua, state, args| call(lua, state, from_stack(lua, args)?, true))?;
+    add("pcall", |lua, state, args| call(lua, state, from_stack(lua, args)?, false))?;
     add("error_reply", error_reply)?;
     add("status_reply", status_reply)?;
     add("sha1hex", sha1hex)?;
@@ -44,7 +45,7 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
     add_procedure("log", log)?;
     add_procedure("setresp", set_version)?;
     add_procedure("set_repl", set_replication)?;
-    add("acl_check_cmd", may_run)?;
+    add("acl_check_cmd", |lua, state, args| may_run(lua, state, from_stack(lua, args)?))?;
     // Effects are always replicated, and there is no debugger.
     add("replicate_commands", |_, _, _| Ok(Value::Boolean(true)))?;
     add("breakpoint", |_, _, _| Ok(Value::Boolean(false)))?;
@@ -66,8 +67,44 @@ pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table>
     Ok(redis)
 }
 
+/// Makes a table of `call`, `pcall` and `acl_check_cmd` in versions that take a list of any length, and that length.
+pub(crate) fn list_functions(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
+    let functions = lua.create_table()?;
+    for (name, raises) in [("call", Some(true)), ("pcall", Some(false)), ("acl_check_cmd", None)] {
+        let state = Rc::clone(state);
+        let function = lua.create_function(move |lua, (list, length): (Table, usize)| {
+            let args = (0..length).map(|index| list.raw_get(index + 1));
+            match raises {
+                Some(raises) => call(lua, &state, args, raises),
+                None => may_run(lua, &state, args),
+            }
+        })?;
+        functions.raw_set(name, function)?;
+    }
+    Ok(functions)
+}
+
+/// The name and the arguments of a command, as a script has passed them.
+trait CommandWords: ExactSizeIterator<Item = mlua::Result<Value>> {}
+
+impl<T: ExactSizeIterator<Item = mlua::Result<Value>>> CommandWords for T {}
+
+/// Returns the words of a command that has come on Lua's stack. Stops the script if they are too many for that.
+fn from_stack(lua: &Lua, args: MultiValue) -> mlua::Result<impl CommandWords> {
+    if args.len() > ARGUMENTS_MAX {
+        let reason = "The command has too many arguments; pass them with unpack";
+        return Err(interrupt::stop_at_limit(lua, reason));
+    }
+    Ok(args.into_iter().map(Ok))
+}
+
 /// `redis.call` raises the error of a command, `redis.pcall` returns it.
-fn call(lua: &Lua, state: &EngineState, args: MultiValue, raises: bool) -> mlua::Result<Value> {
+fn call(
+    lua: &Lua,
+    state: &EngineState,
+    args: impl CommandWords,
+    raises: bool,
+) -> mlua::Result<Value> {
     interrupt::fail_if_stopped()?;
     let answer = match read_request(lua, state, args)? {
         Err(problem) => CommandReply::Error(format!("ERR {problem}").into_bytes()),
@@ -114,19 +151,15 @@ enum RequestError {
 fn read_request(
     lua: &Lua,
     state: &EngineState,
-    args: MultiValue,
+    args: impl CommandWords,
 ) -> mlua::Result<Result<(), RequestError>> {
-    if args.is_empty() {
+    if args.len() == 0 {
         return Ok(Err(RequestError::NoArguments));
-    }
-    if args.len() > ARGUMENTS_MAX {
-        let reason = "The command has too many arguments; pass at most 7900 at a time";
-        return Err(interrupt::stop_at_limit(lua, reason));
     }
     let mut request = state.request.borrow_mut();
     request.clear();
     let mut bytes = 0;
-    for arg in &args {
+    for arg in args {
         let mut push = |arg: &[u8]| {
             bytes += arg.len();
             if bytes > state.memory.bytes_max() {
@@ -135,7 +168,7 @@ fn read_request(
             request.push(arg);
             interrupt::charge(lua, arg.len())
         };
-        match arg {
+        match &arg? {
             Value::String(text) => push(&text.as_bytes())?,
             Value::Integer(number) => push(format_double(*number as f64).as_bytes())?,
             // The pattern matches -0 too, which commands would not take for an integer.
@@ -244,7 +277,7 @@ fn set_replication(lua: &Lua, _: &EngineState, args: MultiValue) -> mlua::Result
     Ok(())
 }
 
-fn may_run(lua: &Lua, state: &EngineState, args: MultiValue) -> mlua::Result<Value> {
+fn may_run(lua: &Lua, state: &EngineState, args: impl CommandWords) -> mlua::Result<Value> {
     read_request(lua, state, args)?.map_err(|problem| raise::reply(format!("ERR {problem}")))?;
     let request = state.request.borrow();
     let args: Args<'_> = request.as_args();

@@ -107,13 +107,17 @@ function globals.unpack(...)
     if first == nil and last == nil and #list < 8000 then
         return unpack_all(list)
     end
+    local has_last = last ~= nil
     first, last = first == nil and 1 or to_int(first), last == nil and #list or to_int(last)
     if not (first and last) then
         refuse_arguments("unpack", unpack_all, ...)
     end
-    -- The stack holds 8,000 values, three of which are the arguments.
-    if last - first >= 7997 then
+    -- The stack holds 8,000 values, two or three of which are the arguments.
+    if last - first >= (has_last and 7997 or 7998) then
         error("too many results to unpack", 2)
+    end
+    if not has_last then
+        return unpack_all(list, first)
     end
     return unpack_all(list, first, last)
 end
@@ -501,7 +505,24 @@ local function run_library(library, keys, args, name, refuses_changes)
     return ok, value
 end
 
-local function run(index, keys, args, function_name, refuses_changes)
+-- A function in Rust cannot take 8,000 arguments. So `redis.call` and the like have a second version in Lua, which passes a long
+-- command as a list. That version is slower, and its errors have no line number in `return redis.call(...)`, which is a tail call.
+local STACK_ARGUMENTS_MAX = 1000
+local api, short_calls, long_calls = native.libraries.redis, {}, {}
+for name, call_with_list in next, native.list_functions do
+    local call = api[name]
+    short_calls[name], long_calls[name] = call, function(...)
+        local count = select("#", ...)
+        if count <= STACK_ARGUMENTS_MAX then
+            return call(...)
+        end
+        return call_with_list({ ... }, count)
+    end
+end
+
+local function run(index, takes_long_commands, keys, args, function_name, refuses_changes)
+    local calls = takes_long_commands and long_calls or short_calls
+    api.call, api.pcall, api.acl_check_cmd = calls.call, calls.pcall, calls.acl_check_cmd
     -- The code of a library may have been stopped.
     if callbacks then
         set_loading()

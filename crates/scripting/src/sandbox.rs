@@ -18,7 +18,7 @@ pub(crate) const SOURCE_NAME: &str = "=sandbox";
 
 /// Builds the globals that scripts see and makes them those of the state.
 ///
-/// Returns a table for compiled scripts, and what runs them: `run(index, keys, args, function_name, refuses_changes)`,
+/// Returns a table for compiled scripts, and what runs them: `run(index, takes_long_commands, keys, args, function_name, refuses_changes)`,
 /// with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
@@ -56,6 +56,7 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
     let libraries = library::all(lua, state)?;
     libraries.set("redis", redis::library(lua, state)?)?;
     native.set("libraries", libraries)?;
+    native.set("list_functions", redis::list_functions(lua, state)?)?;
 
     let builder = lua.load(include_str!("sandbox.lua")).set_name(SOURCE_NAME);
     let (environment, scripts, run): (Table, Table, Function) = builder.call(native)?;

@@ -98,6 +98,8 @@ pub struct Script {
     function: Option<Box<str>>,
     /// Whether the text is that of a library whose functions must not change its variables.
     pub(crate) refuses_changes: bool,
+    /// Whether the text contains `unpack`, by which a command may get thousands of arguments.
+    pub(crate) uses_unpack: bool,
     /// Where the Lua begins: at the end of the line with the flags, so that lines are counted from 1.
     body_start: usize,
     sha1: Sha1,
@@ -125,6 +127,7 @@ impl Script {
             text: text.into(),
             function: None,
             refuses_changes: false,
+            uses_unpack: uses_unpack(text),
             body_start,
             sha1: Sha1::of(text),
             flags,
@@ -140,6 +143,7 @@ impl Script {
             refuses_changes: !code
                 .split(|byte| *byte == b'\n')
                 .any(|line| line.trim_ascii() == STATELESS_COMMENT.as_bytes()),
+            uses_unpack: uses_unpack(code),
             body_start,
             sha1: Sha1::of(code),
             flags: ScriptFlags::default(),
@@ -204,6 +208,10 @@ impl Script {
     pub(crate) fn body(&self) -> &[u8] {
         &self.text[self.body_start..]
     }
+}
+
+fn uses_unpack(text: &[u8]) -> bool {
+    memchr::memmem::find(text, b"unpack").is_some()
 }
 
 fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), Error> {

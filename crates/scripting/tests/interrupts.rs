@@ -162,7 +162,7 @@ fn only_limits_that_redis_lacks_are_reported() {
         "local s = ('x'):rep(1e6) return {s, s, s}",
         "local s = ('x'):rep(9e6) redis.pcall('set', s, s)",
         "local s = ('0'):rep(9e6) string.format('%d%d', s, s)",
-        "local t = {} for i = 1, 7995 do t[i] = 'x' .. i end redis.call(unpack(t))",
+        "redis.call(('x'):rep(7995):byte(1, -1))",
         "table.insert({}, 2^31 + 5, 1)",
         "('a'):find(('a*'):rep(2000))",
         "cmsgpack.unpack(('\\145'):rep(1500))",

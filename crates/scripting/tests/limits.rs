@@ -196,8 +196,19 @@ fn a_long_script_is_refused_before_it_is_compiled() {
 
 #[test]
 fn a_command_takes_as_many_arguments_as_lua_unpacks() {
-    let script = "local t = {} for i = 1, 7000 do t[i] = 'element' .. i end return #redis.call('mget', unpack(t))";
-    assert_eq!(evaluate(script.as_bytes()), ":7000\\r\\n");
+    for (call, expected) in [
+        ("#redis.call('mget', unpack(t))", ":7999"),
+        ("#redis.pcall('mget', 1, 2, 3, unpack(t, 2))", ":8001"),
+        ("#select(2, pcall(redis.call, 'mget', unpack(t)))", ":7999"),
+        ("redis.acl_check_cmd('get', unpack(t))", ":1"),
+        ("redis.pcall('mget', nil, unpack(t))", "-ERR Lua redis lib command arguments must be"),
+        ("#{unpack(t, 1)}", "-ERR user_script:1: too many results to unpack"),
+    ] {
+        let script =
+            format!("local t = {{}} for i = 1, 7999 do t[i] = 'key' .. i end return {call}");
+        let reply = evaluate(script.as_bytes());
+        assert!(reply.starts_with(expected), "{call}: {reply}");
+    }
 }
 
 fn run_on(engine: &mut Engine, script: &str) -> String {

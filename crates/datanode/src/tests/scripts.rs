@@ -243,3 +243,17 @@ async fn a_script_that_reaches_another_slot_leaves_no_write_and_no_message() {
     client.receives(b":1\r\n").await;
     subscriber.receives(&request(&["message", "__keyspace@0__:b", "append"])).await;
 }
+
+#[tokio::test]
+async fn a_command_with_too_many_arguments_for_a_worker_runs_once() {
+    let member = Member::new();
+    let mut client = Wire::to(&member.client).await;
+    for (key, element) in [("{b}numbers", "i"), ("{b}strings", "'x'")] {
+        let script = format!(
+            "local t = {{}} for i = 1, 7999 do t[i] = {element} end redis.call('RPUSH', '{key}', 0)
+             return select(2, pcall(redis.call, 'RPUSH', '{key}', unpack(t)))"
+        );
+        client.send(&eval(&script)).await;
+        client.receives(b":8000\r\n").await;
+    }
+}

@@ -21,7 +21,7 @@ impl Engine {
         let outcome = HOST.set(host, || {
             let index = self.prepare(&library.script)?;
             prefix = "ERR Error registering functions: ";
-            let registered = self.run_limited((index, Value::Nil, Value::Nil, ""))?;
+            let registered = self.run_limited((index, false, Value::Nil, Value::Nil, ""))?;
             self.add_functions(&mut library, &self.lua.unpack(registered)?)
         });
         let outcome = outcome.map_err(|error| {
