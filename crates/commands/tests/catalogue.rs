@@ -22,6 +22,8 @@ fn every_command_describes_itself_as_redis_does() {
         .iter()
         // It takes the option FORCE, so its arity differs.
         .filter(|spec| spec.name != "script|kill")
+        // Scripts may call it, as in later versions of Redis.
+        .filter(|spec| spec.name != "waitaof")
         .filter_map(|spec| {
             let ours = Facts::ours(&mut server, spec);
             let theirs = Facts::of_redis(spec.name)?;

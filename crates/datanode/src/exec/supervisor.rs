@@ -10,6 +10,7 @@ use annulet_commands::{
 };
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
+use annulet_ring::Slot;
 use annulet_store::{Db, Entries};
 
 use super::admission::disk_error;
@@ -175,6 +176,21 @@ impl Supervisor for NodeSupervisor<'_> {
 
     fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory
+    }
+
+    fn is_persistent(&self) -> bool {
+        self.node.durability.persistence.is_some()
+    }
+
+    fn synchronous_replicas(&self, slots: &[Entries<'_>]) -> usize {
+        let view = self.node.topology.view();
+        let count = |slot| view.replicas(slot).len();
+        let fewest = match slots {
+            _ if !view.replication().is_sync() => None,
+            [] => Slot::all().map(count).min(),
+            _ => slots.iter().map(Entries::slot).map(count).min(),
+        };
+        fewest.unwrap_or(0)
     }
 
     fn check(&self, progress: NestedProgress) -> Outcome {

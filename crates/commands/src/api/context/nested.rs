@@ -34,6 +34,16 @@ pub trait Supervisor {
         false
     }
 
+    /// Returns whether the node has a data directory.
+    fn is_persistent(&self) -> bool {
+        false
+    }
+
+    /// Returns how many replicas will have the writes to `slots` when the reply is sent. Without slots, that concerns all slots.
+    fn synchronous_replicas(&self, _slots: &[Entries<'_>]) -> usize {
+        0
+    }
+
     /// Called before each command, and every few microseconds of a script.
     ///
     /// # Errors
@@ -246,6 +256,12 @@ impl<'a> Context<'a> {
     pub(crate) fn info(&mut self, args: Args<'_>) -> Result<String, Error> {
         let supervisor = self.nested()?.supervisor;
         supervisor.info(args, self.db, &self.locked)
+    }
+
+    /// Returns the reply to WAIT for the running script.
+    pub(crate) fn synchronous_replicas(&mut self) -> Result<usize, Error> {
+        let supervisor = self.nested()?.supervisor;
+        Ok(supervisor.synchronous_replicas(&self.locked))
     }
 
     /// Runs a write command of a script or a transaction, whose `keys` are in one slot, and notes its growth.

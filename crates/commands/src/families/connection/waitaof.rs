@@ -2,7 +2,11 @@
 //!
 //! Whether the owners, and how many replicas, have synced what this connection wrote. This file checks the arguments and replies
 //! zeros, which holds without a data directory. With one the node asks all copies of the written slots to sync.
+//! In a script it does not wait, and replies zeros.
 //!
+//! > EVAL "return redis.call('WAITAOF', 0, 1, 0)" 0
+//! 1) (integer) 0
+//! 2) (integer) 0
 //! > WAITAOF 0 0 -1
 //! (error) ERR timeout is negative
 //! > WAITAOF 2 0 0
@@ -19,12 +23,20 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::Exactly(4),
     keys: Keys::None,
-    flags: Flags::NO_SCRIPT.and(Flags::CONNECTION),
+    flags: Flags::CONNECTION,
     run: Run::Node(NodeCommand::WaitAof, run),
-    extras: &Extras::NONE,
+    extras: &Extras { without_session: Some(without_session), ..Extras::NONE },
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    write(args, cx.now_micros / 1000, cx.server.is_persistent(), reply)
+}
+
+fn without_session(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+    write(args, cx.now().0, cx.nested()?.supervisor.is_persistent(), reply)
+}
+
+fn write(args: Args<'_>, now_millis: u64, is_persistent: bool, reply: &mut Reply<'_>) -> Outcome {
     let local = parse_integer(args.at(1)).ok_or(Error::NotAnInteger)?;
     if !(0..=1).contains(&local) {
         return Err(Error::Other(
@@ -34,8 +46,8 @@ fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Ou
     if parse_integer(args.at(2)).is_none_or(|replicas| replicas < 0) {
         return Err(Error::Other("ERR value is out of range, must be positive".to_owned()));
     }
-    super::wait::check_timeout(cx, args.at(3))?;
-    if local == 1 && !cx.server.is_persistent() {
+    super::wait::check_timeout(now_millis, args.at(3))?;
+    if local == 1 && !is_persistent {
         return Err(Error::Other(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
                 .to_owned(),
