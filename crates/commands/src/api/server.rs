@@ -85,6 +85,11 @@ pub trait Server {
         false
     }
 
+    /// Returns the Unix time at which the node started, in seconds.
+    fn started_at_seconds(&self) -> u64 {
+        0
+    }
+
     /// Has the data directories asked before the command's reply is sent, which an error or the answer to LASTSAVE may replace.
     /// Only for a node that [is persistent](Self::is_persistent).
     fn save(&self, _action: SaveAction) {}

@@ -175,6 +175,10 @@ impl Server for ServerView<'_> {
         self.node.durability.persistence.is_some()
     }
 
+    fn started_at_seconds(&self) -> u64 {
+        self.node.lifecycle.started_at_millis / 1000
+    }
+
     fn save(&self, action: SaveAction) {
         self.deferred_action.set(Some(DeferredAction::Save(action)));
     }

@@ -160,3 +160,19 @@ async fn a_command_that_waits_for_its_slot_does_not_run_after_its_connection_was
     member.waits(0).await;
     call(&mut Wire::to(&member.client).await, &["EXISTS", "a"], ":0").await;
 }
+
+#[tokio::test]
+async fn without_a_data_directory_the_last_save_is_the_start() {
+    let member = Member::new();
+    let mut client = Wire::to(&member.client).await;
+    let started = member.node.lifecycle.started_at_millis / 1000;
+    call(&mut client, &["LASTSAVE"], &format!(":{started}\r\n")).await;
+    call(&mut client, &["INFO", "persistence"], "$").await;
+    let line = loop {
+        let line = client.line().await;
+        if line.starts_with("rdb_last_save_time:") {
+            break line;
+        }
+    };
+    assert_eq!(line, format!("rdb_last_save_time:{started}\r\n"));
+}

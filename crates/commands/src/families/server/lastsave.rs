@@ -1,7 +1,7 @@
 //! LASTSAVE
 //!
 //! The Unix time at which the latest snapshot ended, or else the node started: the oldest of all nodes, or on a cluster port that of
-//! this one. 0 without a data directory.
+//! this one. If a node has no data directory, it is the time at which this node started.
 //!
 //! > LASTSAVE now
 //! (error) ERR wrong number of arguments for 'lastsave' command
@@ -31,6 +31,6 @@ fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> O
     if cx.server.is_persistent() {
         cx.server.save(SaveAction::LastSave);
     }
-    reply.integer(0);
+    reply.integer(cx.server.started_at_seconds() as i64);
     Ok(())
 }

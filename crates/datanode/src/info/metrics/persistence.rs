@@ -75,13 +75,14 @@ pub(super) const PERSISTENCE: &[MetricRow] = &[
 ];
 
 fn status(metrics: &MetricsSnapshot) -> SnapshotStatus {
-    metrics
-        .node
-        .durability
-        .persistence
-        .as_ref()
-        .map(|it| it.snapshots.lock().clone())
-        .unwrap_or_default()
+    let node = &metrics.node;
+    match &node.durability.persistence {
+        Some(persistence) => persistence.snapshots.lock().clone(),
+        None => SnapshotStatus {
+            saved_at_s: node.lifecycle.started_at_millis / 1000,
+            ..SnapshotStatus::default()
+        },
+    }
 }
 
 fn of_log(metrics: &MetricsSnapshot, read: fn(&LogQueue) -> u64) -> u64 {
