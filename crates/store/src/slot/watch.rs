@@ -287,6 +287,21 @@ mod tests {
     }
 
     #[test]
+    fn a_key_changes_by_expiring_after_watch_and_not_by_having_expired_before() {
+        with_database(|entries, db| {
+            let earlier = UnixMillis(1);
+            for key in [&b"stale"[..], b"unread", b"read"] {
+                entries.put(earlier, db, key, b"", Some(UnixMillis(500)));
+                entries.watch(if key == b"stale" { NOW } else { earlier }, db, key, watcher(1));
+            }
+            assert!(entries.get(NOW, db, b"read").is_none());
+            assert!(!entries.remove(NOW, db, b"stale"));
+            let keys = [&b"stale"[..], b"unread", b"read"];
+            assert_eq!(keys.map(|key| exec(entries, db, key, watcher(1))), [true, false, false]);
+        });
+    }
+
+    #[test]
     fn a_flush_changes_only_the_keys_that_exist() {
         with_database(|entries, db| {
             entries.put(NOW, db, b"a", b"", None);
