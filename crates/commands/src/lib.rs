@@ -64,8 +64,8 @@ pub use families::scripting::{
 };
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{
-    EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal,
-    scripts_named_by, visit_requests,
+    CHECK_MEMORY, EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal,
+    needs_memory, scripts_named_by, visit_requests,
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{

@@ -7,11 +7,15 @@
 //! *exec (key part)...     part = a request as clients write it | `C` and a further part of a split request | `W` and a watcher of *watch
 //! ```
 
+mod check_memory;
 mod exec;
 mod specs;
 mod watch;
 
-pub use exec::{EXEC_PARTS, TransactionPart, exec_abort, scripts_named_by, visit_requests};
+pub use check_memory::CHECK_MEMORY;
+pub use exec::{
+    EXEC_PARTS, TransactionPart, exec_abort, needs_memory, scripts_named_by, visit_requests,
+};
 pub(crate) use specs::ROWS;
 pub(crate) use watch::parse_watcher;
 pub use watch::{UNWATCH_KEYS, WATCH_KEYS};
@@ -22,7 +26,7 @@ use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
 /// Returns the row of a command that only nodes send.
 pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
     let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM];
-    [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS]
+    [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
         .into_iter()
         .chain(transfers)
         .find(|spec| spec.name.as_bytes() == name)

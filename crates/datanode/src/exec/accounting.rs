@@ -3,6 +3,8 @@
 //! The node to which the client is connected records each request once, when its reply is final. So a request counts as one
 //! call however often it was tried, and into however many parts it was split.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use annulet_commands::{DenialContext, Spec, TABLE, number};
 use annulet_net::clock;
 use annulet_resp::{Args, Limits, Progress, RequestParser};
@@ -75,6 +77,9 @@ fn record_details(
             }
         }
     }
+    if is_out_of_memory(reply) {
+        stats.oom_reply_at_ms.store(clock::boot_millis(), Relaxed);
+    }
     stats.calls.add(&call);
     stats.errors.add(&call.error_code, (!is_counted).into());
     if stats.spikes.is_spike(micros) {
@@ -92,4 +97,10 @@ fn record_details(
         };
         log_slow(SlowCall::new(args, report.timing));
     }
+}
+
+/// Returns whether a reply says that a command or a transaction was refused by a full node.
+fn is_out_of_memory(reply: &[u8]) -> bool {
+    reply.starts_with(b"-OOM")
+        || reply.starts_with(b"-EXECABORT") && reply.windows(3).any(|word| word == b"OOM")
 }

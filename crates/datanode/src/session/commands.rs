@@ -20,6 +20,7 @@ pub(super) mod settings;
 pub(super) mod subscriptions;
 pub(super) mod tracking;
 pub(super) mod transaction;
+mod transaction_memory;
 mod transaction_queue;
 pub(super) mod transaction_split;
 pub(super) mod user_refresh;

@@ -156,7 +156,7 @@ impl RequestDispatcher {
                 return self.transaction.run(connection, node, step, request, is_monitored);
             }
             _ if self.transaction.is_open() && !transaction::runs_at_once(spec) => {
-                self.transaction.enqueue(connection, request)
+                return self.transaction.admit(connection, request);
             }
             Run::Node(NodeCommand::Monitor, _) if is_idle => {
                 monitor::start(connection, &mut self.subscriber, node, request)

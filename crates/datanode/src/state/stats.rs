@@ -64,6 +64,8 @@ pub(crate) struct Stats {
     pub(crate) watching_clients: AtomicU64,
     /// Number of keys that clients watch. A key counts once for each client.
     pub(crate) watched_keys: AtomicU64,
+    /// The boot time in milliseconds at which a client last got an OOM error; 0: never.
+    pub(crate) oom_reply_at_ms: AtomicU64,
     /// Number of members that have left the cluster or died, as far as this node has seen them.
     pub(crate) departed_members: AtomicU64,
     pub(crate) slots_sent: AtomicU64,

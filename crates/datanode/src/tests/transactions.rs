@@ -32,6 +32,33 @@ async fn transaction(client: &mut Wire, commands: &[&[&str]], expected: &str) {
     client.receives(expected.as_bytes()).await;
 }
 
+/// Queues commands while the node has room, and checks that EXEC is refused when the node is full again.
+async fn refused_at_exec(member: &Member, client: &mut Wire, commands: &[&[&str]]) {
+    member.node.memory.set_max(0);
+    call(client, &["MULTI"], "+OK").await;
+    for command in commands {
+        call(client, command, "+QUEUED").await;
+    }
+    member.node.memory.set_max(2 << 20);
+    call(client, &["EXEC"], &format!("-EXECABORT Transaction discarded because of: {OOM}")).await;
+}
+
+#[tokio::test]
+async fn a_full_node_refuses_to_queue_a_command_that_needs_memory() {
+    let (member, mut client) = full_node().await;
+    for command in
+        [&["SET", "b", "1"][..], &["MSET", "b", "1", "c", "1"], &["EVAL", "#!lua\n", "1", "b"]]
+    {
+        member.node.memory.set_max(2 << 20);
+        member.node.stats.oom_reply_at_ms.store(0, std::sync::atomic::Ordering::Relaxed);
+        client.send(&[&["MULTI"], command, &["LPOP", "{b}jobs"]].map(request).concat()).await;
+        client.receives(format!("+OK\r\n-{OOM}\r\n+QUEUED\r\n").as_bytes()).await;
+        member.node.memory.set_max(0);
+        call(&mut client, &["EXEC"], "-EXECABORT Transaction discarded because of previous").await;
+    }
+    transaction(&mut client, &[&["RPUSH", "{b}jobs", "4"]], "*1\r\n:4\r\n").await;
+}
+
 #[tokio::test]
 async fn a_full_node_refuses_a_script_before_its_first_write_or_not_at_all() {
     let (_member, mut client) = full_node().await;
@@ -54,11 +81,10 @@ async fn a_full_node_refuses_a_script_before_its_first_write_or_not_at_all() {
 
 #[tokio::test]
 async fn a_full_node_refuses_a_whole_transaction_or_runs_all_of_it() {
-    let (_member, mut client) = full_node().await;
+    let (member, mut client) = full_node().await;
     let pop: &[&str] = &["LPOP", "{b}jobs"];
-    let aborted = format!("-EXECABORT Transaction discarded because of: {OOM}\r\n");
-    transaction(&mut client, &[pop, &["SET", "b", "1"]], &aborted).await;
-    transaction(&mut client, &[pop, &["EVAL", "#!lua\nreturn 1", "1", "b"]], &aborted).await;
+    refused_at_exec(&member, &mut client, &[pop, &["SET", "b", "1"]]).await;
+    refused_at_exec(&member, &mut client, &[pop, &["EVAL", "#!lua\nreturn 1", "1", "b"]]).await;
     let add = ["EVAL", "return redis.call('INCR', KEYS[1])", "1", "b"];
     transaction(&mut client, &[pop, &add], "*2\r\n$1\r\n1\r\n:1\r\n").await;
     call(&mut client, &["DEL", "{b}large"], ":1").await;
@@ -75,8 +101,7 @@ async fn an_aborted_transaction_changes_neither_its_connection_nor_the_scripts()
         &["EVAL", "return 2", "1", "b"],
         &["SET", "b", "1"],
     ];
-    let aborted = format!("-EXECABORT Transaction discarded because of: {OOM}\r\n");
-    transaction(&mut client, &commands, &aborted).await;
+    refused_at_exec(&member, &mut client, &commands).await;
     call(&mut client, &["WATCH", "{b}large"], "+OK").await;
     call(&mut client, &["DEL", "{b}large"], ":1").await;
     call(&mut client, &["WATCH", "{b}large"], "+OK").await;

@@ -8,7 +8,9 @@ use annulet_scripting::{Script, Sha1};
 use annulet_store::WatchToken;
 
 use crate::api::acl::script_user::{command_name, resolve_checked};
+use crate::api::context::Supervisor;
 use crate::api::prelude::*;
+use crate::api::script_cache::ScriptCache;
 use crate::families::scripting::{ScriptSource, eval, fcall};
 
 /// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
@@ -125,21 +127,8 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
         return Ok(None);
     };
     let source = ScriptSource::of(spec, args.as_args());
-    let script = match source {
-        Some(ScriptSource::Sha1(sha1)) => {
-            cx.nested()?.supervisor.scripts().find(sha1).map(|cached| cached.script)
-        }
-        Some(ScriptSource::Text(text)) => match cx.nested()?.supervisor.scripts().find_text(text) {
-            Some(cached) => Some(cached.script),
-            None => Script::new(text).ok().map(Arc::new),
-        },
-        None if fcall::is_fcall(spec) => {
-            cx.nested()?.supervisor.functions().find(args.as_args().at(1))
-        }
-        None => None,
-    };
-    let grows =
-        spec.flags.contains(Flags::DENY_OOM) || script.as_deref().is_some_and(eval::needs_memory);
+    let script = find_script(cx.nested()?.supervisor, spec, args.as_args());
+    let grows = grows(spec, script.as_deref());
     if grows && cx.nested()?.is_out_of_memory() {
         return Err(exec_abort(&Error::OutOfMemory));
     }
@@ -147,6 +136,28 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
         cx.budget(Cost::Unknown)?;
     }
     Ok(script.filter(|_| matches!(source, Some(ScriptSource::Sha1(_)))))
+}
+
+/// Returns whether a full node refuses a transaction that contains this request. A script that `scripts` lacks does not count.
+pub fn needs_memory(scripts: &ScriptCache, spec: &Spec, args: Args<'_>) -> bool {
+    grows(spec, find_script(scripts, spec, args).as_deref())
+}
+
+fn grows(spec: &Spec, script: Option<&Script>) -> bool {
+    spec.flags.contains(Flags::DENY_OOM) || script.is_some_and(eval::needs_memory)
+}
+
+/// Returns the script or the function that a request runs, if the node has it.
+fn find_script(supervisor: &dyn Supervisor, spec: &Spec, args: Args<'_>) -> Option<Arc<Script>> {
+    match ScriptSource::of(spec, args) {
+        Some(ScriptSource::Sha1(sha1)) => supervisor.scripts().find(sha1).map(|it| it.script),
+        Some(ScriptSource::Text(text)) => match supervisor.scripts().find_text(text) {
+            Some(cached) => Some(cached.script),
+            None => Script::new(text).ok().map(Arc::new),
+        },
+        None if fcall::is_fcall(spec) => supervisor.functions().find(args.at(1)),
+        None => None,
+    }
 }
 
 /// Returns the scripts that a request runs by their SHA1: that of an EVALSHA, or those in a transaction.

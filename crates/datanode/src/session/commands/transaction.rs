@@ -14,6 +14,7 @@ use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
 use super::keyless::Placement;
+use super::transaction_memory::MemoryCheck;
 use super::transaction_queue::{PARTS, QueuedCommand, TransactionQueue, queued};
 use super::watch::WatchRegistration;
 use super::{keyless, monitor, watch};
@@ -151,6 +152,7 @@ impl TransactionState {
     ) {
         if let Some(queue) = &mut self.queue {
             queue.is_aborted = true;
+            queue.memory_check = MemoryCheck::default();
         }
         if spec.is_some_and(|spec| matches!(spec.run, Run::Transaction(Transaction::Exec))) {
             self.discard(connection);
@@ -166,8 +168,19 @@ impl TransactionState {
         }
     }
 
+    /// Queues a request like [`Self::enqueue`], unless it needs memory and the owner of its key is full.
+    pub(crate) fn admit(&mut self, connection: &mut Connection, request: Request<'_>) -> BatchFlow {
+        let Some(queue) = &mut self.queue else { return BatchFlow::Continue };
+        match queue.memory_check.is_refused(&connection.shared, request) {
+            None => return BatchFlow::Hold,
+            Some(true) => self.reject(connection, Some(request.spec), &Error::OutOfMemory),
+            Some(false) => self.enqueue(connection, request),
+        }
+        BatchFlow::Continue
+    }
+
     /// Adds a request to the open transaction and replies `QUEUED`. A request that cannot be part of a transaction is rejected.
-    pub(crate) fn enqueue(&mut self, connection: &mut Connection, request: Request<'_>) {
+    fn enqueue(&mut self, connection: &mut Connection, request: Request<'_>) {
         let Some(queue) = &mut self.queue else { return };
         let queued = match request.spec.group {
             Group::Scripting if !queue.is_aborted => {

@@ -12,6 +12,7 @@ use annulet_resp::{Args, Error, OwnedArgs, write_request};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::transaction_memory::MemoryCheck;
 use super::transaction_split::SplitCommand;
 use super::watch::WatchRegistration;
 use crate::exec::call::slots_of;
@@ -53,6 +54,7 @@ pub(crate) struct TransactionQueue {
     pub(super) has_scripts: bool,
     /// True if the user's permissions have changed since the queued commands were checked.
     pub(super) needs_recheck: bool,
+    pub(super) memory_check: MemoryCheck,
 }
 
 pub(super) enum QueuedCommand {
