@@ -62,7 +62,8 @@ pub struct DiskUsage {
 pub struct DataDirectory {
     path: PathBuf,
     pub(crate) checksum_seed: u32,
-    identity: Option<Identity>,
+    /// The format and the identity that it had when it was opened; `None` if it was new.
+    initial: Option<(u32, Identity)>,
     /// Whether a [`LogWriter`](crate::LogWriter) was opened.
     pub(crate) has_log_writer: AtomicBool,
     _lock: DirectoryLock,
@@ -82,14 +83,15 @@ impl DataDirectory {
         let mut directory = Self {
             path: path.to_owned(),
             checksum_seed,
-            identity: None,
+            initial: None,
             has_log_writer: AtomicBool::new(false),
             _lock,
         };
         let identity_path = path.join(IDENTITY);
         if directory.names()?.iter().any(|name| name == IDENTITY) {
-            let IdentityFile { checksum_seed, identity } = read_identity(&identity_path)?;
-            (directory.checksum_seed, directory.identity) = (checksum_seed, Some(identity));
+            let (format, IdentityFile { checksum_seed, identity }) = read_identity(&identity_path)?;
+            (directory.checksum_seed, directory.initial) =
+                (checksum_seed, Some((format, identity)));
         } else if !directory.logs()?.is_empty() || !directory.snapshots()?.is_empty() {
             return Err(DiskError::damaged(&identity_path, "the file is missing"));
         }
@@ -103,7 +105,7 @@ impl DataDirectory {
 
     /// Returns the identity that the directory had when it was opened; `None` if it was new.
     pub fn initial_identity(&self) -> Option<&Identity> {
-        self.identity.as_ref()
+        self.initial.as_ref().map(|(_, identity)| identity)
     }
 
     /// Replaces the identity file, atomically and durably. One with a cluster needs a [log](crate::LogWriter::open).
@@ -111,11 +113,28 @@ impl DataDirectory {
     /// # Errors
     /// When it cannot be written; then it is the old one or the new one.
     pub fn save_identity(&self, identity: &Identity) -> Result<(), DiskError> {
+        self.write_identity(FORMAT, identity)
+    }
+
+    /// Puts back the identity file that the directory had when it was opened, so that the release that wrote it can still use it.
+    ///
+    /// # Errors
+    /// As [`Self::save_identity`].
+    pub fn restore_identity(&self) -> Result<(), DiskError> {
+        let Some((format, identity)) = &self.initial else { return Ok(()) };
+        // The log may have records of the present format by now.
+        self.write_identity(
+            if self.has_log_writer.load(SeqCst) { FORMAT } else { *format },
+            identity,
+        )
+    }
+
+    fn write_identity(&self, format: u32, identity: &Identity) -> Result<(), DiskError> {
         let content =
             IdentityFile { checksum_seed: self.checksum_seed, identity: identity.clone() };
         let json = serde_json::to_string(&content).expect("an identity has string keys only");
         let text =
-            format!("{FIRST_LINE}{FORMAT}\n{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
+            format!("{FIRST_LINE}{format}\n{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
         let path = self.path.join(IDENTITY);
         let temporary = path.with_extension(TEMPORARY);
         let write = || {
@@ -203,7 +222,8 @@ impl DataDirectory {
     }
 }
 
-fn read_identity(path: &Path) -> Result<IdentityFile, DiskError> {
+/// Returns the format of a directory, and the content of its identity file.
+fn read_identity(path: &Path) -> Result<(u32, IdentityFile), DiskError> {
     let read = || {
         let file = File::open(path)?;
         let mut bytes = vec![0; file.size()?.min(IDENTITY_BYTES_MAX) as usize];
@@ -212,15 +232,16 @@ fn read_identity(path: &Path) -> Result<IdentityFile, DiskError> {
     let bytes = read().map_err(DiskError::io(path, "read"))?;
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
-    match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
+    let format = match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
         // Format 2 has only added to format 1. The identity file gets the new number before the log is written.
-        Some(1..=FORMAT) => {}
+        Some(format @ 1..=FORMAT) => format,
         Some(found) => return Err(DiskError::UnknownFormat { path: path.to_owned(), found }),
         None => return Err(DiskError::damaged(path, "it is no identity file of a DataNode")),
-    }
+    };
     let json = lines.next().unwrap_or_default();
     if lines.next() != Some(&format!("{:08x}", crc32fast::hash(json.as_bytes()))) {
         return Err(DiskError::damaged(path, "checksum mismatch"));
     }
-    serde_json::from_str(json).map_err(|error| DiskError::damaged(path, error.to_string()))
+    let content = serde_json::from_str(json);
+    Ok((format, content.map_err(|error| DiskError::damaged(path, error.to_string()))?))
 }

@@ -49,8 +49,7 @@ pub(crate) fn record_incarnation(node: &Node) -> Result<(), DiskError> {
 /// Undoes [`record_incarnation`] for a node that was refused at its start. Blocks.
 pub(crate) fn restore_identity(node: &Node) {
     if let Some(persistence) = &node.durability.persistence
-        && let Some(initial) = persistence.directory.initial_identity()
-        && let Err(error) = persistence.directory.save_identity(initial)
+        && let Err(error) = persistence.directory.restore_identity()
     {
         tracing::warn!(%error, "the identity file still names this process, which does no harm");
     }
