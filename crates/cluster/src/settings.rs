@@ -38,8 +38,8 @@ pub const CONFIGURED: &str = "configured";
 /// The reason for refusing a change of [`ACL`], [`FUNCTIONS`] or [`CONFIGURED`] that does not start from its latest version.
 pub const VERSION_CONFLICT: &str = "the setting has changed meanwhile";
 
-/// Returns whether a setting is none of CONFIG SET and CLIENT PAUSE. It may have password hashes or code, so no log and no status may
-/// show its value.
+/// Returns whether a setting is internal: users, functions or configured values. It may have password hashes or code, so logs and
+/// the status must not show its value.
 pub fn is_sensitive(name: &str) -> bool {
     // The NameNode keeps its own configured values under names with this prefix.
     matches!(name, ACL | ACL_WATCHERS | FUNCTIONS) || name.starts_with(CONFIGURED)

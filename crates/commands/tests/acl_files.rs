@@ -52,3 +52,10 @@ fn the_category_blocking_grants_no_more_than_in_any_version_of_redis() {
         assert!(!allows(&users, "WAIT 0 0") && !allows(&users, "WAITAOF 0 0 0"), "{rules}");
     }
 }
+
+#[test]
+fn fingerprints_do_not_change_between_releases() {
+    // Otherwise an upgrade would take each ACL file for an edit, and delete the users that commands have made.
+    let users = parse("~app:* %R~other &news -@all +@read +config|get (~x +set)").unwrap();
+    assert_eq!(users.fingerprint(), 1_028_260_657_108_693_306);
+}

@@ -165,6 +165,7 @@ fn an_edited_acl_file_counts_at_the_next_start_and_an_unchanged_one_does_not() {
         port
     };
     let first = start(None, &old, &["default", "old"]);
+    assert_eq!(texts(call(&mut Client::connect(observer), "ACL USERS")), ["default", "old"]);
     let second = start(None, &old, &["default", "old"]);
     start(Some(first), &new, &["default", "new"]);
     run(observer, "ACL SETUSER later");
@@ -197,6 +198,31 @@ fn an_edited_password_counts_at_the_next_start_and_an_unchanged_one_does_not() {
     assert_eq!(call(&mut start("one", "one"), "CONFIG SET requirepass two"), Value::ok());
     assert_error(&mut start("one", "two"), "AUTH one", "WRONGPASS");
     assert_error(&mut start("three", "three"), "AUTH two", "WRONGPASS");
+    start_with(&mut cluster, port, &[data_dir]);
+    cluster.settle();
+    assert_error(&mut Client::connect(port), "GET k", "NOAUTH");
+}
+
+#[test]
+fn requirepass_counts_again_when_the_line_for_the_default_user_is_deleted() {
+    let secret = ("ANNULET_SECRET", "0123456789abcdef0123456789abcdef");
+    let mut cluster = Cluster::start_with(1, &[secret]);
+    let port = cluster.next_port();
+    let path = cluster.directory.path().join("users.acl").display().to_string();
+    let variables =
+        [("ANNULET_DATANODE__ACLFILE", &*path), ("ANNULET_DATANODE__REQUIREPASS", "setting")];
+    let mut start = |file: &str, password: &str| {
+        std::fs::write(&path, file).unwrap();
+        start_with(&mut cluster, port, &variables);
+        let mut client = Client::connect(port);
+        assert_eq!(client.call(&["AUTH", password]), Value::ok());
+        client
+    };
+    let mut client = start("user default on >file ~* +@all\n", "file");
+    assert_eq!(call(&mut client, "ACL LOAD"), Value::ok());
+    let mut client = start("user one on\n", "setting");
+    assert_eq!(call(&mut client, "CONFIG SET requirepass command"), Value::ok());
+    start("user two on\n", "command");
 }
 
 #[test]

@@ -211,7 +211,4 @@ fn a_setting_that_was_edited_after_config_set_counts_on_its_node() {
     wait_for(&ports, "maxclients", "500");
     assert_eq!(restart(&mut cluster, ports[0], "600"), "500", "the command is later now");
     assert_eq!(restart(&mut cluster, ports[0], "700"), "700");
-    assert_eq!(restart(&mut cluster, ports[1], "700"), "700");
-    let newcomer = cluster.add_node();
-    assert_eq!(get(newcomer, "maxclients"), "10000", "no member has used the stored value");
 }

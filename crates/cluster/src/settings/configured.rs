@@ -12,8 +12,6 @@ use super::{CONFIGURED, Settings};
 const HISTORY_MAX: usize = 64;
 /// The most nodes that are remembered although they are no members. A node without a data directory leaves when it restarts.
 const FORMER_MEMBERS_MAX: usize = 32;
-/// The fingerprint of a `requirepass` that has been removed.
-const NO_PASSWORD: u64 = 0;
 
 /// A setting from which a node takes users when it starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,22 +107,9 @@ impl ConfiguredValues {
         if previous.is_some() { SourceChange::Edited } else { SourceChange::New }
     }
 
-    /// Records that a node has started without `requirepass`. Returns whether it is the last of `members` from which that was removed.
-    ///
-    /// The password stays until then, so that one node whose password was left out by mistake does not open the cluster.
-    pub fn note_start_without_password(&mut self, id: &NodeId, members: &[&NodeId]) -> bool {
-        let source = UserSource::Password;
-        let has_password =
-            |id: &NodeId| self.fingerprint(id, source).is_some_and(|it| it != NO_PASSWORD);
-        if !has_password(id) {
-            return false;
-        }
-        let is_last = !members.iter().any(|other| *other != id && has_password(other));
-        match is_last {
-            true => self.note_load(id, source, NO_PASSWORD),
-            false => self.update(id, |it| it.fingerprints[source as usize] = Some(NO_PASSWORD)),
-        }
-        is_last
+    /// Returns the fingerprint of the content that the cluster has loaded last from a source.
+    pub fn latest(&self, source: UserSource) -> Option<u64> {
+        self.histories[source as usize].last().copied()
     }
 
     /// Records that the users of the cluster now match this content of a node's source.
@@ -140,14 +125,6 @@ impl ConfiguredValues {
     pub fn is_superseded(&self, id: &NodeId, setting: &OverriddenSetting) -> bool {
         self.value(id, &setting.name).is_some_and(|it| {
             it.value != setting.configured || it.supersedes.as_ref() == Some(&setting.stored)
-        })
-    }
-
-    /// Returns whether all `members` have recorded that they ignore the stored value of a setting.
-    pub fn is_superseded_on_all(&self, members: &[&NodeId], setting: &OverriddenSetting) -> bool {
-        members.iter().all(|id| {
-            let value = self.value(id, &setting.name);
-            value.is_some_and(|it| it.supersedes.as_ref() == Some(&setting.stored))
         })
     }
 
@@ -249,20 +226,6 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_removed_by_the_last_member_and_can_be_put_back() {
-        let [a, b] = ["a", "b"].map(id);
-        let mut values = ConfiguredValues::default();
-        assert!(!values.note_start_without_password(&a, &[&a]));
-        assert_eq!(values, ConfiguredValues::default(), "an unused feature stores nothing");
-        values.note_start(&a, UserSource::Password, 1);
-        values.note_start(&b, UserSource::Password, 1);
-        assert!(!values.note_start_without_password(&a, &[&a, &b]));
-        assert!(values.note_start_without_password(&b, &[&a, &b]));
-        assert!(!values.note_start_without_password(&b, &[&a, &b]));
-        assert_eq!(values.note_start(&a, UserSource::Password, 1), Edited);
-    }
-
-    #[test]
     fn an_edited_setting_supersedes_the_stored_value_on_its_node_until_the_next_config_set() {
         let [a, b] = ["a", "b"].map(id);
         let [old, edited] = ["0", "60"].map(|configured| OverriddenSetting {
@@ -276,8 +239,6 @@ mod tests {
         assert!(!values.is_superseded(&a, &old) && values.is_superseded(&a, &edited));
         values.note_overrides(&a, std::slice::from_ref(&edited));
         assert!(values.is_superseded(&a, &edited) && !values.is_superseded(&b, &old));
-        assert!(values.is_superseded_on_all(&[&a], &edited));
-        assert!(!values.is_superseded_on_all(&[&a, &b], &edited));
         values.note_config_set("timeout");
         assert!(!values.is_superseded(&a, &edited));
     }

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use annulet_cluster::settings::{
-    ACL, CONFIGURED, ConfiguredValues, DEFAULT, OverriddenSetting, Settings, SourceChange,
-    UserSource,
+    CONFIGURED, ConfiguredValues, OverriddenSetting, Settings, SourceChange, UserSource,
 };
 use annulet_cluster::view::View;
 use annulet_commands::Users;
@@ -47,43 +46,38 @@ impl ConfiguredChange {
         let own = &node.acl.configured;
         let current = node.acl.users();
         let mut users = None;
+        let mut has_lost_default_line = false;
         if config.aclfile.is_some() {
-            let has_stored_users = self.view.settings().get(ACL).is_some_and(|it| it != DEFAULT);
+            let had_default_line =
+                self.configured.latest(UserSource::AclFile).is_some_and(Users::had_stored_default);
             let change =
                 self.configured.note_start(&self.me, UserSource::AclFile, own.fingerprint());
-            // An empty file that is added for ACL SAVE must not delete the users.
-            if must_store(change, has_stored_users && own.stored().next().is_some()) {
+            // A new file is stored for the same reason as an edit. But an empty file that is added for ACL SAVE must not delete the users.
+            if must_store(change, own.stored().next().is_some()) {
                 users = Some(current.replaced_by(own));
+                has_lost_default_line = had_default_line;
             }
         }
-        let password = config.requirepass.as_ref().map(|it| it.reveal().as_bytes());
-        let is_stored = current.is_default_stored();
-        let is_password_edited = if password.is_some() {
-            let fingerprint = Users::new(password).with_stored_default().fingerprint();
+        // A missing `requirepass` changes nothing, so that one node without it cannot open the cluster.
+        if let Some(password) = config.requirepass.as_ref().map(|it| it.reveal().as_bytes()) {
+            let fingerprint = Users::new(Some(password)).with_stored_default().fingerprint();
             let change = self.configured.note_start(&self.me, UserSource::Password, fingerprint);
-            must_store(change, is_stored)
-        } else {
-            let members = members(&self.view, &self.me);
-            self.configured.note_start_without_password(&self.me, &members) && is_stored
-        };
-        // A line for `default` in the ACL file wins over `requirepass`.
-        if is_password_edited && !own.is_default_stored() {
-            users = Some(users.as_ref().unwrap_or(&current).with_default_password(password));
+            let applies = has_lost_default_line || must_store(change, current.is_default_stored());
+            // A line for `default` in the ACL file wins over `requirepass`.
+            if applies && !own.is_default_stored() {
+                users =
+                    Some(users.as_ref().unwrap_or(&current).with_default_password(Some(password)));
+            }
         }
         self.values.extend(users.as_ref().map(acl::to_settings).unwrap_or_default());
     }
 
-    /// Records the node's own values of the settings that CONFIG SET has changed. Undoes a CONFIG SET that every member has superseded,
-    /// so that it does not apply to nodes that join later.
+    /// Records the node's own values of the settings that CONFIG SET has changed.
     pub(crate) fn note_overrides(&mut self, node: &Node) {
         let overrides = self.view.settings().overrides();
         let settings: Vec<_> =
             overrides.iter().filter_map(|(name, stored)| overridden(node, name, stored)).collect();
         self.configured.note_overrides(&self.me, &settings);
-        let members = members(&self.view, &self.me);
-        let superseded =
-            settings.into_iter().filter(|it| self.configured.is_superseded_on_all(&members, it));
-        self.values.extend(superseded.map(|it| (it.name, DEFAULT.to_owned())));
     }
 
     /// Returns the change of a CONFIG SET so that it also holds on the nodes whose own values were edited.
@@ -103,14 +97,14 @@ impl ConfiguredChange {
     }
 }
 
-/// Returns whether the users of a source have to be stored for the cluster.
+/// Returns whether the users of a source have to be stored for the cluster. `stores_new` decides for a source that the node has not had.
 ///
 /// An edit is stored even if no stored users override it. Otherwise a command on a node that has not restarted yet would store the old
 /// users.
-fn must_store(change: SourceChange, is_overridden: bool) -> bool {
+fn must_store(change: SourceChange, stores_new: bool) -> bool {
     match change {
         SourceChange::AlreadyLoaded => false,
-        SourceChange::New => is_overridden,
+        SourceChange::New => stores_new,
         SourceChange::Edited => true,
     }
 }
