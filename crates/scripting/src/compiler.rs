@@ -75,6 +75,12 @@ pub(crate) fn load_string(args: &Arguments<'_>, state: &EngineState) -> mlua::Re
             barriers::instrument(lua, &function, ChunkKind::Loaded)?.0.into_lua_multi(lua)
         }
         Ok(function) => function.into_lua_multi(lua),
-        Err(message) => (Value::Nil, message).into_lua_multi(lua),
+        Err(message) => {
+            // Redis's Lua compiles `[[` within `[[ ]]`.
+            if message.to_string_lossy().contains("nesting of [[") {
+                interrupt::note_limit();
+            }
+            (Value::Nil, message).into_lua_multi(lua)
+        }
     }
 }

@@ -10,10 +10,10 @@ local guarded, views, PROBE, ASSIGNED = native.guarded, native.views, native.pro
 
 -- Most `__newindex` tables that Lua follows for one assignment.
 local REDIRECTS_MAX = 100
--- A table does not shrink when its fields are removed. So a library is loaded again after a call that has written more fields than this.
-local SAVED_FIELDS_MAX = 10000
+-- A table does not shrink when its fields are removed. So a library is loaded again when its tables have grown by more fields than this.
+local ADDED_FIELDS_MAX = 10000
 -- Estimates of Lua's memory, in bytes.
-local OBJECT_BYTES, FIELD_BYTES = 64, 40
+local OBJECT_BYTES, FIELD_BYTES, ELEMENT_BYTES = 64, 40, 16
 -- Stands for nil among the saved fields.
 local ABSENT = {}
 
@@ -25,8 +25,8 @@ setmetatable(guarded, { __mode = "k" })
 
 -- The library of the latest call, until its changes are undone.
 local current
--- The old values of the fields that this call has written, by table and key, and their number.
-local saved_fields, saved_count = {}, 0
+-- The old values of the fields that this call has written, by table and key.
+local saved_fields = {}
 -- The tables of the library whose metatable this call has set.
 local given_metatables = {}
 
@@ -43,7 +43,6 @@ local function save_field(target, key)
     end
     if saved[key] == nil then
         local old = rawget(target, key)
-        saved_count = saved_count + 1
         saved[key] = old == nil and ABSENT or old
     end
 end
@@ -114,7 +113,7 @@ local function reset(variable)
 end
 
 -- Guards the tables that `callbacks` can reach. Returns the variables that functions assign, as lists by name. Also returns the
--- memory of the state and of its largest value, in bytes.
+-- memory of the state and of its largest value, in bytes, and the set of all its values.
 function state.track(callbacks)
     local variables, is_variable, is_seen, pending, count = {}, {}, {}, {}, 0
     local bytes, value_bytes = 0, 0
@@ -128,7 +127,7 @@ function state.track(callbacks)
         end
     end
 
-    -- Closures share variables. So each variable holds its own description for now, by which the next closure recognises it.
+    -- Several closures may share a variable. To list it once, we store its description in it during the walk, and restore its value afterwards.
     local function visit_upvalues(names, ...)
         local values, length = { ... }, select("#", ...)
         for position = 1, length do
@@ -161,18 +160,23 @@ function state.track(callbacks)
             end
         elseif not views[object] then
             guarded[object], size = library_guard, size + FIELD_BYTES
+            local next_index = 1
             for key, value in next, object do
                 reach(key)
                 reach(value)
-                size = size + FIELD_BYTES
+                if key == next_index then
+                    size, next_index = size + ELEMENT_BYTES, next_index + 1
+                else
+                    size = size + FIELD_BYTES
+                end
             end
         end
-        bytes, value_bytes = bytes + size, size > value_bytes and size or value_bytes
+        bytes, value_bytes = bytes + size + FIELD_BYTES, size > value_bytes and size or value_bytes
     end
     for variable in next, is_variable do
         reset(variable)
     end
-    return variables, bytes, value_bytes
+    return variables, bytes, value_bytes, is_seen
 end
 
 -- NaN equals NaN, and 0 differs from -0.
@@ -202,10 +206,10 @@ function state.undo()
     end
     if next(given_metatables) then
         for target in next, given_metatables do
-            -- The top level cannot set metatables. A weak table may have lost fields, and a protected metatable cannot be removed.
+            -- The top level cannot set metatables. A protected metatable cannot be removed.
             local metatable = metatables[target]
             has_changed = has_changed or metatable ~= nil
-            if not pcall(setmetatable, target, nil) or metatable and rawget(metatable, "__mode") then
+            if not pcall(setmetatable, target, nil) then
                 has_changed, library.callbacks = true, nil
             end
             metatables[target] = nil
@@ -214,20 +218,26 @@ function state.undo()
     end
     if next(saved_fields) then
         for target, saved in next, saved_fields do
+            local added = 0
             for key, old in next, saved do
                 if rawequal(old, ABSENT) then
-                    old = nil
+                    old, added = nil, added + 1
                 end
                 if differs(rawget(target, key), old) then
                     has_changed = true
                     rawset(target, key, old)
                 end
             end
+            -- A table keeps room for the most fields that one call has added to it.
+            local room = library.added_by_table[target] or 0
+            if added > room then
+                library.added_fields, library.added_by_table[target] = library.added_fields + added - room, added
+            end
         end
-        if saved_count > SAVED_FIELDS_MAX then
+        if library.added_fields > ADDED_FIELDS_MAX then
             library.callbacks = nil
         end
-        saved_fields, saved_count = {}, 0
+        saved_fields = {}
     end
     current = nil
     return has_changed

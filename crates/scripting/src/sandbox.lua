@@ -307,7 +307,8 @@ function tables.sort(...)
         refuse_arguments("sort", sort, ...)
     end
     if guarded[list] then
-        save_elements(list, 1, #list)
+        -- With an invalid order function, Lua 5.1 also writes the elements before and after the list.
+        save_elements(list, 0, #list + 1)
     end
     if is_before ~= nil then
         return sort(list, interruptible(is_before))
@@ -408,12 +409,7 @@ function loading_api.register_function(...)
     local count, name, callback = select("#", ...), ...
     local description, flags
     if count == 1 then
-        local named = name
-        -- FUNCTION LOAD has checked the arguments, so a call searches them only if their names are not in lower case.
-        if registered or not (named.function_name and named.callback) then
-            name, callback, description, flags = read_named_arguments(named)
-        end
-        name, callback = named.function_name or name, named.callback or callback
+        name, callback, description, flags = read_named_arguments(name)
     end
     if registered then
         require_that(count == 1 or count == 2, "wrong number of arguments to redis.register_function")
@@ -485,7 +481,9 @@ local function run_library(library, keys, args, name, refuses_changes)
         if not ok then
             return false, by_name
         end
-        local variables, bytes, value_bytes = library_state.track(by_name)
+        local variables, bytes, value_bytes, values = library_state.track(by_name)
+        -- `values` keeps them alive, so that a table which a call makes weak loses no field.
+        library.values, library.added_fields, library.added_by_table = values, 0, {}
         library.variables, library.value_bytes = variables, math.max(value_bytes, library.value_bytes)
         library.callbacks = by_name
         native.end_load(bytes)

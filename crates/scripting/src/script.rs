@@ -89,6 +89,10 @@ const SHORT_MICROS_MAX: u64 = 4_000;
 const EXPECTED_AFTER_LONG: u32 = 16;
 /// Number of calls of a function that are expected to be long after its library was too slow to load.
 const EXPECTED_AFTER_SLOW_LOAD: u32 = 4096;
+/// A long load of a library is paid off by this many calls without one.
+const CALLS_PER_LOAD_MIN: u32 = 256;
+/// Calls are expected to be long when eight loads have not been paid off.
+const LOAD_DEBT_MAX: u32 = 8 * CALLS_PER_LOAD_MIN;
 
 /// A script whose first line is valid; its Lua is not checked. Threads share it, and each compiles it.
 #[derive(Debug)]
@@ -106,6 +110,8 @@ pub struct Script {
     flags: ScriptFlags,
     /// Number of short runs until the script is expected to be short.
     on_trial: AtomicU32,
+    /// The number of calls that have yet to pay off the long loads of its library.
+    load_debt: AtomicU32,
 }
 
 impl Script {
@@ -132,6 +138,7 @@ impl Script {
             sha1: Sha1::of(text),
             flags,
             on_trial: AtomicU32::new(0),
+            load_debt: AtomicU32::new(0),
         })
     }
 
@@ -148,6 +155,7 @@ impl Script {
             sha1: Sha1::of(code),
             flags: ScriptFlags::default(),
             on_trial: AtomicU32::new(0),
+            load_debt: AtomicU32::new(0),
         }
     }
 
@@ -158,6 +166,7 @@ impl Script {
             function: Some(name.into()),
             flags,
             on_trial: AtomicU32::new(0),
+            load_debt: AtomicU32::new(0),
             ..*self
         }
     }
@@ -202,6 +211,22 @@ impl Script {
     /// Notes that the library of this function could not be loaded within the limits of a responsive thread.
     pub fn note_slow_load(&self) {
         self.on_trial.store(EXPECTED_AFTER_SLOW_LOAD, Relaxed);
+    }
+
+    /// Notes for how long a run has loaded its library, in microseconds. Each thread has to load it once. But a library that is too large
+    /// to keep, or whose changes cannot be undone, is loaded again and again, and then its calls count as long.
+    pub fn note_load(&self, micros: u64) {
+        let before = self.load_debt.load(Relaxed);
+        let after = match micros {
+            0..=SHORT_MICROS_MAX => before.saturating_sub(1),
+            _ => (before + CALLS_PER_LOAD_MIN).min(LOAD_DEBT_MAX),
+        };
+        if after != before {
+            self.load_debt.store(after, Relaxed);
+        }
+        if after == LOAD_DEBT_MAX {
+            self.note_slow_load();
+        }
     }
 
     /// Returns the part that is Lua.

@@ -5,7 +5,7 @@ use annulet_scripting::{Engine, EngineOptions, Host};
 use bytes::BytesMut;
 
 const TOP_LEVEL: &str = "#!lua name=library
-local n, unset, nan, list = 0, nil, 0/0, {3, 1, 2}
+local n, unset, nan, list, ones = 0, nil, 0/0, {3, 1, 2}, {1, 1, 1, 1, 1}
 local object = {count = 0, nested = {{}}}
 function object:add() self.count = self.count + 1 return self.count end
 object.__index = object
@@ -20,7 +20,7 @@ define('seven', 7)
 
 /// The body of a function that shows the state of the library.
 const STATE: &str = "return {1 / n .. '', nan .. '', type(unset), cjson.encode({list, object.nested}), object.count,
-    packed.n, type(handlers.eight), type(next(by_table).x), type(getmetatable(list))}";
+    #ones, packed.n, type(handlers.eight), type(next(by_table).x), type(getmetatable(list))}";
 
 #[derive(Default)]
 struct RollbackHost {
@@ -87,6 +87,7 @@ fn a_call_that_changes_its_library_is_rolled_back_unless_the_library_accepts_the
         "define('eight', 8)",
         "table.insert(list, 1)",
         "table.sort(list)",
+        "pcall(table.sort, ones, function(a, b) return a and b and a <= b end)",
         "pcall(rawset, list, 1, 0)",
         "setmetatable(list, {__metatable = false})",
         "local m = {__eq = function(a, b) setmetatable(a, nil) setmetatable(b, nil) return true end}
@@ -230,4 +231,41 @@ fn the_changes_of_a_call_are_undone_wherever_it_is_stopped() {
         run(&mut engine, change, 0, polls);
         assert_eq!(run(&mut engine, state, 0, usize::MAX), expected, "{polls} while loading");
     }
+}
+
+/// Calls the only function of a library with each of these arguments. Returns the replies, and how often the library was loaded.
+fn call_with(code: &str, arguments: impl Iterator<Item = usize>) -> (BytesMut, usize) {
+    let mut engine = Engine::new(EngineOptions::default()).expect("an engine");
+    let code = format!("#!lua name=library\n{code}");
+    let library = engine.load(code.as_bytes(), &mut RollbackHost::default()).expect("a library");
+    let mut host = RollbackHost::default();
+    let mut out = BytesMut::new();
+    for argument in arguments {
+        let args =
+            OwnedArgs::from_iter(["FCALL", "f", "0", &argument.to_string()].map(str::as_bytes));
+        let mut reply = Reply::new(&mut out, Version::Resp2);
+        engine.run(&library.functions()[0].script, args.as_args(), 0, &mut host, &mut reply);
+    }
+    assert!(!host.has_rolled_back);
+    (out, host.loads)
+}
+
+#[test]
+fn a_library_is_loaded_again_before_its_tables_have_grown_much() {
+    let code = "local all = {} for i = 1, 20 do all[i] = {} end
+        redis.register_function('f', function(_, args)
+            local one = all[args[1] + 0]
+            for i = 1, 3000 do one[-i] = 1 end for i = 1, 3000 do one[-i] = nil end
+        end)";
+    assert_eq!(call_with(code, [1; 20].into_iter()).1, 1, "the same room is used again");
+    assert_eq!(call_with(code, 1..=20).1, 5);
+}
+
+#[test]
+fn a_table_that_was_weak_for_a_moment_keeps_its_fields() {
+    let code = "local all = {one = {1}}
+        redis.register_function('f', function()
+            setmetatable(all, {__mode = 'v'}) collectgarbage() setmetatable(all, nil) return all.one[1]
+        end)";
+    assert_eq!(call_with(code, 0..2).0, ":1\r\n:1\r\n");
 }

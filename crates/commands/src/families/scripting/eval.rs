@@ -78,7 +78,7 @@ const SHA1_DIGITS: usize = 40;
 /// Most distinct errors of commands that are remembered for the statistics of one script.
 const COMMAND_ERRORS_MAX: usize = 10_000;
 
-/// CPU time up to which a worker goes on loading a library, in microseconds. It does that only once for each library.
+/// CPU time up to which a worker goes on loading a library, in microseconds.
 const LOAD_MICROS_MAX: u64 = 100_000;
 
 /// A thread reports the memory of its engine again when it has changed by this many bytes.
@@ -272,6 +272,7 @@ pub(super) fn run_script(
         script,
         began_micros: supervisor.cpu_micros(),
         is_loading: false,
+        load_micros: 0,
         has_exceeded_limit: false,
         command_errors: BTreeSet::new(),
     };
@@ -279,6 +280,7 @@ pub(super) fn run_script(
         engine.within(bytes_max, |engine| engine.run(script, args, keys, &mut host, reply));
         Ok(())
     })?;
+    script.note_load(host.load_micros);
     script.note_run(supervisor.cpu_micros().saturating_sub(host.began_micros));
     let has_exceeded_limit = host.has_exceeded_limit;
     let nested = cx.nested()?;
@@ -313,6 +315,8 @@ struct ScriptHost<'c, 'a> {
     began_micros: u64,
     /// Whether the engine is loading the library of the function.
     is_loading: bool,
+    /// The CPU time that this has taken, in microseconds.
+    load_micros: u64,
     has_exceeded_limit: bool,
     /// Digests of the errors that its commands have returned.
     command_errors: BTreeSet<Sha1>,
@@ -424,7 +428,9 @@ impl Host for ScriptHost<'_, '_> {
 
     fn end_load(&mut self, has_succeeded: bool) {
         self.is_loading = false;
-        self.began_micros = self.supervisor.cpu_micros();
+        let now_micros = self.supervisor.cpu_micros();
+        self.load_micros +=
+            now_micros.saturating_sub(std::mem::replace(&mut self.began_micros, now_micros));
         if !has_succeeded && self.cx.is_cost_limited() {
             self.script.note_slow_load();
         }
