@@ -220,9 +220,9 @@ impl<R: BufRead> RdbReader<R> {
     fn slot_import(&mut self) -> Step {
         self.strings(1)?;
         self.repeat(|it| {
-            let range = it.number()?..=it.number()?;
-            let slots = Slot::all().map(Slot::index);
-            it.importing_slots.extend(slots.filter(|slot| range.contains(&(*slot as u64))));
+            let first = it.number()?;
+            let last = it.number()?.min(Slot::LAST.index() as u64);
+            it.importing_slots.extend((first..=last).map(|slot| slot as usize));
             Ok(())
         })
     }

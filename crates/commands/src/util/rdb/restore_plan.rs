@@ -33,7 +33,7 @@ impl RestorePlan {
     /// # Errors
     /// The error of RESTORE, when the payload is decoded and invalid.
     pub fn new(payload: Vec<u8>) -> Result<Self, Error> {
-        // Valkey's type for such hashes has the first of these numbers.
+        // Types 22 to 25 are hashes with deadlines. Valkey uses 22 for its own format.
         let has_deadlines = matches!(
             payload.first(),
             Some(types::HASH_WITH_DEADLINES_PRE_GA..=types::HASH_LISTPACK_WITH_DEADLINES)
