@@ -45,11 +45,14 @@ fn an_error_that_a_single_redis_would_not_raise_leaves_no_script_half_applied() 
         let only_reads = format!("redis.pcall({command}) return redis.call('EXISTS', 'a')");
         assert_eq!(eval(&only_reads).0, ":0\r\n", "{command}");
     }
+    assert!(!eval(&format!("{WRITE} redis.pcall('XTRIM', 'a', 'MAXLEN', 1, 'DELREF')")).1);
+    assert!(eval(&format!("{WRITE} redis.call('REPLICAOF', 'NO', 'ONE')")).1, "as in Redis");
 }
 
 #[test]
 fn a_script_that_catches_a_limit_of_lua_is_rolled_back() {
     for action in [
+        "assert(loadstring('return [[ [[ ]]'))",
         "table.insert({}, -2000, 1)",
         "('a'):find(('a*'):rep(2000))",
         "local function f() ('a'):gsub('a', f) end f()",

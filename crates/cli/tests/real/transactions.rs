@@ -12,15 +12,22 @@ fn a_split_write_that_one_full_node_refuses_says_that_it_ran_in_part() {
     let keys: Vec<String> = key_of_each(&cluster).into_values().collect();
     let mut client = Client::connect(cluster.ports()[0]);
     assert_eq!(client.call(&["SETRANGE", &keys[0], "20000000", "x"]), Value::Integer(20_000_001));
-    client.call(&["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "16mb"]);
     let append = |key| vec!["APPEND", key, "x"];
+    let mut transaction = Client::connect(cluster.ports()[0]);
+    transaction.pipeline(&[vec!["MULTI"], append(&keys[0]), append(&keys[1])]);
+    client.call(&["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "16mb"]);
     let is_full = || client.call(&append(&keys[0])).is_error();
     wait::until("one node is full", Duration::from_secs(10), is_full);
     let mset = vec!["MSET", &keys[0], "1", &keys[1], "1"];
-    let replies =
-        client.pipeline(&[vec!["MULTI"], append(&keys[0]), append(&keys[1]), vec!["EXEC"], mset]);
-    for reply in replies[3..].iter().map(Value::text) {
+    for reply in transaction.pipeline(&[vec!["EXEC"], mset]).iter().map(Value::text) {
         assert!(reply.starts_with("INDETERMINATE The command ran for 1 of its 2 keys"), "{reply}");
+    }
+    // Both nodes have sent an OOM error now, so they ask the owner while a command is being queued.
+    for port in cluster.ports() {
+        let mut client = Client::connect(port);
+        assert!(client.call(&append(&keys[0])).is_error());
+        let replies = client.pipeline(&[vec!["MULTI"], append(&keys[1]), append(&keys[0])]);
+        assert!(!replies[1].is_error() && replies[2].text().starts_with("OOM"), "{replies:?}");
     }
 }
 

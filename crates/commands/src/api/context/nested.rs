@@ -156,7 +156,7 @@ pub(crate) struct NestedState<'a> {
 }
 
 impl NestedState<'_> {
-    /// Dooms the script or the transaction: no further command runs, and it ends with the first such error.
+    /// Aborts the script or the transaction: no further command runs, and it ends with the first such error.
     pub(crate) fn abort(&mut self, error: Error) -> Error {
         self.abort.get_or_insert(error).clone()
     }
@@ -168,8 +168,8 @@ impl NestedState<'_> {
         }
     }
 
-    /// Dooms a script or a transaction that has met a restriction and has also written or published, in either order. One that only
-    /// reads may catch the error. Returns the error that has doomed it, if there is one.
+    /// Aborts a script or a transaction that has met a restriction and has also written or published, in either order. One that only
+    /// reads may catch the error. Returns the error that has aborted it, if there is one.
     pub(crate) fn check_restriction(&mut self) -> Outcome {
         if (self.progress.has_written || self.has_published)
             && let Some(error) = self.restriction.take()
@@ -185,7 +185,7 @@ impl NestedState<'_> {
         self.supervisor.check(self.progress).map_err(|error| self.abort(error))
     }
 
-    /// Returns the error that has doomed the script or the transaction, if there is one.
+    /// Returns the error that has aborted the script or the transaction, if there is one.
     pub(crate) fn check_not_aborted(&self) -> Outcome {
         self.abort.clone().map_or(Ok(()), Err)
     }

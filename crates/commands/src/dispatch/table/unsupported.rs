@@ -8,6 +8,9 @@ const NAME_BYTES_MAX: usize = 32;
 /// The part before the dot in the commands of the modules that come with Redis 8 or with Valkey.
 const MODULE_PREFIXES: [&str; 11] =
     ["_ft", "bf", "cf", "cms", "ft", "json", "search", "tdigest", "timeseries", "topk", "ts"];
+/// Commands that Redis refuses in scripts too, so that their errors roll nothing back.
+const NOT_IN_SCRIPTS: [&str; 7] =
+    ["debug", "failover", "psync", "replconf", "replicaof", "slaveof", "sync"];
 const NO_VECTOR_SETS: &str = "There is no vector set type.";
 
 /// Implements [`Dispatcher::is_unsupported`](crate::Dispatcher::is_unsupported).
@@ -77,8 +80,9 @@ pub(super) fn error(words: &[&[u8]]) -> Option<Error> {
     }
     let name = String::from_utf8(words.join(&b'|')).ok()?.to_ascii_lowercase();
     let reason = unsupported_reason(&name)?;
+    let error = if NOT_IN_SCRIPTS.contains(&&*name) { Error::Other } else { Error::Restriction };
     let name = name.replace('|', " ").to_ascii_uppercase();
-    Some(Error::Restriction(format!("ERR {name} is not supported. {reason}")))
+    Some(error(format!("ERR {name} is not supported. {reason}")))
 }
 
 #[cfg(test)]

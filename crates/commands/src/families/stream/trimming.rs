@@ -36,8 +36,8 @@ impl TrimOptions {
             return Ok(Some(at + 1));
         }
         if option.eq_ignore_ascii_case(b"delref") || option.eq_ignore_ascii_case(b"acked") {
-            return Err(error(
-                "Trimming with DELREF or ACKED is not supported. It does not look at consumer groups; use XDELEX or XACKDEL",
+            return Err(Error::Restriction(
+                "ERR Trimming with DELREF or ACKED is not supported. It does not look at consumer groups; use XDELEX or XACKDEL".into(),
             ));
         }
         let Some(value) = args.get(at + 1) else { return Ok(None) };

@@ -147,7 +147,7 @@ impl<'a> XreadArgs<'a> {
                 Some(_) if has_group && is(b"claim") => {
                     let problem =
                         "ERR The CLAIM option is not supported. Use XAUTOCLAIM for idle entries";
-                    return Err(Error::Other(problem.into()));
+                    return Err(Error::Restriction(problem.into()));
                 }
                 _ if is(b"noack") => (request.is_acknowledged, at) = (true, at + 1),
                 _ => return Err(Error::Syntax),
