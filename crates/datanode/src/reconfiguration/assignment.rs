@@ -270,6 +270,13 @@ pub(crate) fn configure(
     let mut invalidates_caches =
         has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
     for change in &topology.slots {
+        let is_new =
+            |owner: &&NodeRef| change.slots.iter().any(|it| before.owner(it) != Some(owner));
+        change
+            .owner
+            .iter()
+            .filter(is_new)
+            .for_each(|it| node.pubsub.broker.note_cached_keys_of(it));
         for slot in change.slots.iter() {
             invalidates_caches |= change.failover.max(change.began) > before.epoch(slot);
             note_owner_failure(node, slot, change, &before, &view, &me);

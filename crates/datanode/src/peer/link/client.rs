@@ -286,7 +286,7 @@ impl PeerLink {
                 turn = socket.turn(true, missing) => {
                     let turn = turn?;
                     if !socket.input.is_empty() {
-                        node.pubsub.broker.note_answers_from(self.peer());
+                        node.pubsub.broker.note_cached_keys_of(self.peer());
                     }
                     missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut fragments))?;
                     if turn == IoOutcome::Closed {

@@ -120,8 +120,8 @@ pub(crate) struct PubSubPeer {
     pub(crate) delivered: u64,
     /// When the last acknowledged batch was sent, whose answer has given `announced`.
     announced_ms: u64,
-    /// Whether the peer has answered a request since the caches were last invalidated for its lag.
-    pub(super) has_answered: bool,
+    /// Whether the peer has answered a request or gained a slot since the caches were last invalidated for its lag.
+    pub(super) may_own_cached_keys: bool,
     /// Measured while clients of this node have caches.
     lag: Option<DeliveryLag>,
 }
@@ -328,7 +328,7 @@ impl PubSubPeer {
         lag.caught_up_ms = now_ms;
         // A cache gets the peer's values through this node, or from a connection to the peer that redirects its invalidations here.
         // So a peer that is down leaves nothing to invalidate after the first time.
-        std::mem::take(&mut self.has_answered)
+        std::mem::take(&mut self.may_own_cached_keys)
             || self.counts.of(ChannelKind::Tracking).contains_key(REMOTE_REDIRECT)
     }
 

@@ -287,7 +287,7 @@ fn caches_are_invalidated_when_a_node_answers_but_its_changes_do_not_arrive() {
         a.change("key");
         b.send(&a, now_ms);
         b.peer(|peer, _| {
-            peer.has_answered = true;
+            peer.may_own_cached_keys = true;
             peer.check_lag(true, now_ms)
         })
     };

@@ -398,11 +398,16 @@ impl PubSubBroker {
         })
     }
 
-    /// Notes that another node has answered requests of this one, whose results a client may cache.
+    /// Notes that a client may have cached keys of another node, because that node has answered requests of this one or gained a slot.
     #[inline]
-    pub(crate) fn note_answers_from(&self, node: &NodeRef) {
+    pub(crate) fn note_cached_keys_of(&self, node: &NodeRef) {
         if self.has_trackers() {
-            self.state.lock().peers.get_mut(node).into_iter().for_each(|it| it.has_answered = true);
+            self.state
+                .lock()
+                .peers
+                .get_mut(node)
+                .into_iter()
+                .for_each(|it| it.may_own_cached_keys = true);
         }
     }
 

@@ -219,6 +219,24 @@ fn a_member_that_is_down_invalidates_all_keys_once() {
 }
 
 #[test]
+fn a_cache_is_invalidated_when_its_key_migrates_to_a_node_behind_a_partition() {
+    let [a, b, c] = cluster::with().data_dirs().start();
+    let keys: Vec<String> =
+        keys::numbered(100).into_iter().filter(|it| cluster::owner(it) == c).collect();
+    let mut cache = Cache::new(a.connect(), &[]);
+    cache.get(&b.key()).is(NIL);
+    a.partition_from(b);
+    cache.wait_until_empty();
+    run_for(Duration::from_secs(2));
+    keys.iter().for_each(|key| _ = cache.get(key).is(NIL));
+    c.begin_drain();
+    wait_until("a key has migrated", || keys.iter().any(|it| cluster::owner(it) == b));
+    run_for(Duration::from_secs(1));
+    cache.catch_up();
+    assert!(cache.values.is_empty());
+}
+
+#[test]
 fn a_cache_that_is_filled_through_a_node_behind_a_partition_is_invalidated_again_and_again() {
     let [a, b] = cluster::with().data_dirs().start();
     let mut target = Cache::new(a.connect(), &["OPTIN"]);
