@@ -83,7 +83,9 @@ fn join_with(fault: Fault, variables: &[Variable]) -> Duration {
     let members = cluster.nodes.iter().filter(|it| cluster.processes.contains_key(it)).count();
     let share =
         owners(&cluster.ask("TOPOLOGY")).into_iter().filter(|it| *it == Some(newcomer)).count();
-    assert!(share >= 16384 / members, "{share}");
+    // The slots are not balanced while the cluster waits for a node.
+    let shares = members + usize::from(fault == Fault::MachineLost);
+    assert!(share >= 16384 / shares, "{share}");
     assert_holds(newcomer, "k", KEYS);
     let report = load.finish();
     report.assert_no_wrong_values();

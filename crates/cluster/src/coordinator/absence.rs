@@ -1,4 +1,4 @@
-//! Keeps the place of a node that has failed or stopped, so that a short outage costs no key and moves no slot between the others.
+//! Waits for a node that has failed or stopped, so that a short outage costs no key and moves no slot between the others.
 //!
 //! An *absence* begins when a member loses its copies: it fails, is demoted, falls out of sync, or [restarts](super::handover).
 //! While the node is away,
@@ -19,7 +19,7 @@ use super::plan::BootstrapState;
 use super::{Coordinator, Decision, Member};
 use crate::message::{MemberState, ToNode};
 
-/// The place of an absent node, as the NameNode stores it.
+/// The slots of an absent node, as the NameNode stores them.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Absence {
     /// The slots that the node should own.
@@ -38,7 +38,7 @@ pub(super) struct TimedAbsence {
 }
 
 impl Coordinator {
-    /// Notes the place of a member that is about to lose its copies. The caller makes a new plan.
+    /// Notes the slots of a member that is about to lose its copies. The caller makes a new plan.
     pub(super) fn begin_absence(&mut self, id: &NodeId) {
         let Some(member) = self.members.get(id) else { return };
         let is_leaving = matches!(member.info.state, MemberState::Draining | MemberState::Drained);
@@ -49,9 +49,8 @@ impl Coordinator {
         let is_restart = member.info.is_restarting;
         let since_ms = self.last_tick_ms;
         if let Some(known) = self.absences.get_mut(id) {
-            // A node that crashes again and again must not delay the new replicas for ever, so only a planned restart waits anew.
+            // The delay goes on, because a node that crashes again and again must not delay the new replicas for ever.
             if std::mem::replace(&mut known.absence.is_restart, is_restart) != is_restart {
-                known.since_ms = if is_restart { since_ms } else { known.since_ms };
                 self.store_absences();
             }
             return;
@@ -70,7 +69,7 @@ impl Coordinator {
         self.store_absences();
     }
 
-    /// Gives a node with a new id the place of one that has crashed, because it is probably its replacement.
+    /// Gives a node with a new id the slots of one that has crashed, because it is probably its replacement.
     pub(super) fn inherit_absence(&mut self, new: &NodeId) {
         let has_crashed = |(id, it): &(&NodeId, &TimedAbsence)| {
             !it.absence.is_restart && !self.members.contains_key(*id)
@@ -134,10 +133,13 @@ impl Coordinator {
         if !member.is_some_and(|it| it.has_share() && it.can_migrate()) {
             return is_due;
         }
-        // A node that is back has as much time as its migrations need, unless they fail.
-        let mut waiting = self.plan.waiting.keys().filter(|(_, target)| target == id).peekable();
-        let is_restored = waiting.peek().is_none() && !self.plan.touches(id);
-        is_restored || is_due && waiting.any(|pair| self.plan.is_failing(pair))
+        // A node that is back has as much time as its migrations need, unless they fail or their sources are down.
+        let mut waiting = self.plan.waiting.keys().filter(|(_, target)| target == id);
+        let can_start = |(source, _): &(NodeId, NodeId)| {
+            !is_due || self.members.get(source).is_some_and(Member::can_migrate)
+        };
+        let has_work = self.plan.touches(id) || waiting.clone().any(can_start);
+        !has_work || is_due && waiting.any(|pair| self.plan.is_failing(pair))
     }
 
     fn absence_left_ms(&self, now_ms: u64, id: &NodeId) -> u64 {
@@ -145,19 +147,19 @@ impl Coordinator {
         self.absences.get(id).map_or(0, |it| (it.since_ms + delay_ms).saturating_sub(now_ms))
     }
 
-    /// Returns whether a node is a member that should have slots. A node with an absence has returned then.
+    /// Returns whether a node is a member that should have slots. For a node with an absence, true means that it has returned.
     fn is_sharing(&self, id: &NodeId) -> bool {
         self.members.get(id).is_some_and(Member::has_share)
     }
 
-    /// Returns the places of the nodes that have returned, and do not have all their copies yet.
+    /// Returns the absences of the nodes that have returned, and do not have all their copies yet.
     pub(super) fn returned_nodes(&self) -> impl Iterator<Item = (&NodeId, &Absence)> {
         let returned = self.absences.iter().filter(|(id, _)| self.is_sharing(id));
         returned.map(|(id, it)| (id, &it.absence))
     }
 
-    /// Returns the places of the nodes that are still away.
-    fn absent_nodes(&self) -> impl Iterator<Item = (&NodeId, &Absence)> {
+    /// Returns the absences of the nodes that are still away.
+    pub(super) fn absent_nodes(&self) -> impl Iterator<Item = (&NodeId, &Absence)> {
         let away = self.absences.iter().filter(|(id, _)| !self.is_sharing(id));
         away.map(|(id, it)| (id, &it.absence))
     }
@@ -172,11 +174,11 @@ impl Coordinator {
     /// Computes which new replicas of the plan have to wait.
     pub(super) fn plan_rebuild(&mut self) {
         let is_delayed = self.is_rebuild_delayed();
-        let mut awaited = SlotSet::new();
+        let mut awaited = Vec::new();
         let mut has_crash = false;
         for (_, absence) in self.absent_nodes().filter(|_| is_delayed) {
             match absence.is_restart {
-                true => awaited.union_with(&absence.held),
+                true => awaited.push(absence.held.clone()),
                 false => has_crash = true,
             }
         }
@@ -195,8 +197,8 @@ impl Coordinator {
 
     /// Returns whether a node should keep the copy of a slot that it has loaded from disk, because it will get only the missed changes.
     pub(super) fn expects_partial_sync(&self, id: &NodeId, slot: Slot) -> bool {
-        let place = self.absences.get(id).map(|it| &it.absence);
-        place.is_some_and(|it| it.is_restart && it.held.contains(slot))
+        let absence = self.absences.get(id).map(|it| &it.absence);
+        absence.is_some_and(|it| it.is_restart && it.held.contains(slot))
             && (self.ring.owner(slot) == Some(id) || self.target_replicas(slot).contains(id))
     }
 
@@ -232,7 +234,8 @@ impl Coordinator {
                 true => "no new replicas are made",
                 false => "new replicas take only free memory",
             };
-            let command = if self.members.contains_key(id) { "drain" } else { "forget" };
+            let is_running = self.members.get(id).is_some_and(|it| it.failure_checked_ms.is_none());
+            let command = if is_running { "drain" } else { "forget" };
             (slots > 0).then(|| format!(
                 "{slots} slots lack a replica and wait up to {seconds} s for {id} to return; until then {until_then}; if it is gone for good, run \"annulet {command} {id}\""
             ))

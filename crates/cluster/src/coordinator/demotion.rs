@@ -1,7 +1,7 @@
 //! Takes the slots and replicas from an [unhealthy](super::health) member, and gives them back when it has been healthy for a while.
 //!
 //! A *demoted* member stays a member and has no share of the slots. If it cannot serve, its healthy in-sync replicas are promoted at once.
-//! If it only stalls, its slots migrate away as in a drain, which loses nothing in async mode either.
+//! If it only stalls, it hands its slots to their replicas by switchovers, which loses nothing in async mode either.
 //!
 //! A member without slots that does not answer other nodes is published as *out of service*. Otherwise it would delay every command that
 //! involves all nodes.
@@ -229,6 +229,22 @@ impl Coordinator {
             self.replan();
         } else if self.replace_if_unable_to_serve(id) {
             self.replan();
+        } else {
+            self.remove_stalling_replicas(now_ms, id);
+        }
+    }
+
+    /// Takes a member that stalls out of the in-sync replicas if the other nodes have no free memory to replace them. Otherwise writes
+    /// would wait for it during its whole [absence](super::absence).
+    fn remove_stalling_replicas(&mut self, now_ms: u64, id: &NodeId) {
+        let Some(member) = self.members.get(id) else { return };
+        if member.health.problem() == Some(HealthProblem::Stalling)
+            && self.plan.is_rebuild_delayed
+            && self.plan.has_full_target()
+            && self.slots.owned(id) == 0
+        {
+            let since_ms = now_ms.saturating_sub(2 * self.options.heartbeat_ms);
+            self.remove_replicas_of(&member.node().clone(), since_ms);
         }
     }
 

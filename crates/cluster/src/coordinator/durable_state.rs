@@ -95,10 +95,13 @@ pub struct DepartedNode {
     /// Whether the node had a data directory.
     #[serde(default)]
     pub is_persistent: bool,
+    /// Whether the node has stopped for a planned restart, and so has kept its copies.
+    #[serde(default)]
+    pub is_restarting: bool,
 }
 
 impl DepartedNode {
-    /// Returns the record of a member that has left after a drain.
+    /// Returns the record of a member that has left after a drain or a handover.
     pub(super) fn drained(info: &MemberInfo) -> Self {
         Self { dead: false, ..Self::dead(info) }
     }
@@ -106,8 +109,12 @@ impl DepartedNode {
     /// Returns the record of a member that was declared dead.
     pub(super) fn dead(info: &MemberInfo) -> Self {
         let node = info.node.clone();
-        let is_persistent = info.is_persistent;
-        Self { node, dead: true, is_persistent }
+        Self {
+            node,
+            dead: true,
+            is_persistent: info.is_persistent,
+            is_restarting: info.is_restarting,
+        }
     }
 }
 

@@ -16,6 +16,9 @@ use super::{
 use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
 
+/// The pause after an aborted switchover of a restarting node, in milliseconds. Its whole handover has only a few seconds.
+const HANDOVER_BACKOFF_MS: u64 = 50;
+
 /// Why a request to commit a migration is void. The message continues a log line that names the migration.
 #[derive(Debug, thiserror::Error)]
 enum CommitError {
@@ -78,9 +81,14 @@ impl Coordinator {
         let ready = |id: &NodeId| self.members.get(id).is_some_and(Member::can_migrate);
         let open = |pair: &(NodeId, NodeId)| {
             let (source, target) = pair;
+            let first = self.plan.waiting[pair].iter().find_map(|slot| self.next_migration(slot));
+            let is_paused = match first.is_some_and(|it| it.kind == MigrationKind::Switchover) {
+                true => self.plan.is_switchover_paused(now_ms, pair),
+                false => self.plan.is_paused(now_ms, pair),
+            };
             count(&leaving, source) < BATCHES_IN_FLIGHT_PER_SOURCE
                 && count(&arriving, target) < BATCHES_IN_FLIGHT_PER_TARGET
-                && !self.plan.is_paused(now_ms, pair)
+                && !is_paused
                 && ready(source)
                 && ready(target)
                 && (self.members[source].has_share() || !self.plan.is_vacating(now_ms, target))
@@ -276,11 +284,15 @@ impl Coordinator {
         else {
             return;
         };
+        // The backoff of a full target does not pause switchovers.
+        let cause = if batch.kind == MigrationKind::Switchover { AbortCause::Other } else { cause };
         let pair = batch.pair();
         let target = batch.target.clone();
         let slots = batch.slots.clone();
         let reason = reason.escape_debug().to_string();
-        let max_ms = if self.draining().is_empty() {
+        let max_ms = if self.is_restarting(sender) {
+            HANDOVER_BACKOFF_MS
+        } else if self.draining().is_empty() {
             MIGRATION_BACKOFF_MAX_MS
         } else {
             DRAIN_BACKOFF_MAX_MS
@@ -344,6 +356,8 @@ impl Coordinator {
     /// Aborts the migrations from and to an incarnation that is gone (R9).
     pub(super) fn abort_migrations_of(&mut self, gone: &NodeRef) {
         let forgets_target = mutant::is(Mutant::M12);
+        // Its migrations have failed because of the node, so their slots need not move one by one.
+        self.plan.failed_slots.clear();
         self.abort_where(|batch| {
             batch.source == *gone || (batch.target == *gone && !forgets_target)
         });

@@ -58,8 +58,8 @@ pub(super) struct MigrationPlan {
     pub(super) is_trimming_deferred: bool,
     /// Whether new replicas wait for the return of a node, and so take only free memory.
     pub(super) is_rebuild_delayed: bool,
-    /// The slots that get no new replica, because the node with their missing copy is restarting.
-    pub(super) awaiting_restart: SlotSet,
+    /// For each node that is restarting, the slots of which it has a copy on its disk. These copies are not replaced.
+    pub(super) awaiting_restart: Vec<SlotSet>,
     /// Number of attempts of this generation.
     pub(super) attempts: u64,
     /// Number of slots moved since the plan was last empty.
@@ -212,8 +212,18 @@ impl MigrationPlan {
 
     /// Whether migrations between the two nodes are paused.
     pub(super) fn is_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
-        let lasts = |backoff: &RetryBackoff| now_ms < backoff.until_ms;
-        self.backoffs.get(pair).is_some_and(lasts) || self.full.get(&pair.1).is_some_and(lasts)
+        self.is_switchover_paused(now_ms, pair)
+            || self.full.get(&pair.1).is_some_and(|it| now_ms < it.until_ms)
+    }
+
+    /// Whether even switchovers between the two nodes are paused, which need no memory at the target.
+    pub(super) fn is_switchover_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
+        self.backoffs.get(pair).is_some_and(|it| now_ms < it.until_ms)
+    }
+
+    /// Whether some node has refused its latest migration for lack of memory.
+    pub(super) fn has_full_target(&self) -> bool {
+        !self.full.is_empty()
     }
 
     /// Whether the last two migrations between two nodes, or more, were aborted.

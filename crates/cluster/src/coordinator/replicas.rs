@@ -83,7 +83,9 @@ impl Coordinator {
         let owner = self.ring.owner(slot)?;
         let is_replica = |id: &NodeId| record.replicas.iter().any(|replica| replica.id == *id);
         let (kind, target) = if source == owner {
-            let is_awaited = self.plan.awaiting_restart.contains(slot);
+            let awaited = self.plan.awaiting_restart.iter().filter(|it| it.contains(slot)).count();
+            let is_awaited =
+                awaited > 0 && record.replicas.len() + awaited >= self.replication().replicas;
             // A node that has returned does not wait for one that is still away.
             let may_start = |id: &&NodeId| !is_awaited || self.absences.contains_key(*id);
             let mut targets = self.target_replicas(slot).iter().filter(may_start);
@@ -273,8 +275,10 @@ impl Coordinator {
             .filter(|member| member.has_share() || member.demotion.is_some())
             .count();
         if (1..=replicas).contains(&nodes) {
+            let absent = self.absent_nodes().map(|(id, _)| format!(", or start {id} again")).next();
+            let absent = absent.unwrap_or_default();
             warnings.push(format!(
-                "replicas = {replicas} needs {} DataNodes, and the cluster has {nodes}; start more",
+                "replicas = {replicas} needs {} DataNodes, and the cluster has {nodes}; start more{absent}",
                 replicas + 1
             ));
         }

@@ -128,14 +128,15 @@ impl Coordinator {
         })
     }
 
-    /// Returns whether a member, or a dead node that may still return, can have former replicas on its disk.
+    /// Returns whether a member, or a former member that may still return, can have former replicas on its disk.
     fn may_have_stale_copies(&self) -> bool {
-        let mut dead =
-            self.departed.iter().filter(|it| it.dead && !self.members.contains_key(&it.node.id));
+        let mut away = self
+            .departed
+            .iter()
+            .filter(|it| (it.dead || it.is_restarting) && !self.members.contains_key(&it.node.id));
         self.replication().replicas > 0
             && (self.members.values().any(|it| it.info.is_persistent)
-                || self.absences.values().any(|it| it.absence.is_restart)
-                || dead.any(|it| it.is_persistent))
+                || away.any(|it| it.is_persistent))
     }
 
     /// Returns what would become of the slots of which a node has the last in-sync copy, if it were forgotten now.

@@ -342,7 +342,7 @@ impl Coordinator {
             {
                 reasons.push(format!("{id} is loading"));
             }
-            if member.info.is_restarting {
+            if member.info.is_restarting && member.failure_checked_ms.is_none() {
                 reasons.push(format!("{id} is restarting"));
             }
             match member.info.state {

@@ -233,6 +233,17 @@ fn a_stalling_node_hands_its_slots_over_without_a_failover() {
 }
 
 #[test]
+fn no_write_waits_for_a_stalling_node_although_the_others_have_no_room_for_its_replicas() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.failing_targets = ["b", "c"].map(|it| (world.node(it), AbortCause::TargetFull)).into();
+    world.fails_only_full_syncs = true;
+    world.stutter(&["a"], 34);
+    assert_eq!((world.demoted(), world.copies("a")), (vec!["a".to_owned()], 0));
+    assert!(world.take_orders().iter().all(|(target, _)| target != "a"));
+    world.assert_reason(&["for a to return", "annulet drain a"]);
+}
+
+#[test]
 fn late_heartbeats_count_as_stalls_and_a_single_long_stall_does_not() {
     let mut world = TestCluster::replicated(&THREE, 1);
     world.process("a").load.health.paused_ms += 10_000;

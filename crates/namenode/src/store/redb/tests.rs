@@ -67,7 +67,12 @@ fn groups() -> Vec<Vec<Decision>> {
         vec![slots("5,7-9", 1, 2, Some("b")), slots("7", 2, 3, None), Decision::Version(2)],
         vec![
             Decision::MemberGone(NodeId::new("b").unwrap()),
-            Decision::Departed(DepartedNode { node: node("b"), dead: true, is_persistent: true }),
+            Decision::Departed(DepartedNode {
+                is_restarting: false,
+                node: node("b"),
+                dead: true,
+                is_persistent: true,
+            }),
             Decision::EpochFloor(Epoch(40)),
             Decision::MembersRank(annulet_cluster::coordinator::TopologyRank {
                 epoch: Epoch(3),
@@ -170,6 +175,7 @@ fn only_the_latest_departed_are_remembered() {
     let many = annulet_cluster::coordinator::DEPARTED_NODES_MAX + 3;
     let departed = |n| {
         Decision::Departed(DepartedNode {
+            is_restarting: false,
             node: node(&format!("n{n}")),
             dead: false,
             is_persistent: false,

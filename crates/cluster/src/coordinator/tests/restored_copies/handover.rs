@@ -1,6 +1,7 @@
 //! Tests of planned restarts.
 
 use super::*;
+use crate::coordinator::tests::settings::change;
 
 const FOUR: [&str; 4] = ["a", "b", "c", "d"];
 
@@ -69,4 +70,50 @@ fn the_replicas_of_a_node_that_has_stopped_are_rebuilt_when_it_is_forgotten() {
     assert_eq!(forget(&mut world, "a"), Ok(0));
     world.settle();
     world.assert_replicated(&FOUR[1..], 1);
+}
+
+#[test]
+fn the_replicas_of_a_node_that_crashes_during_a_planned_restart_are_rebuilt() {
+    let mut world = persistent(&["a", "b", "c", "d", "e"], 2, ReplicationMode::Sync);
+    hand_over(&mut world, &["a"]);
+    stop(&mut world, "b", 5);
+    world.run(LONG_WAIT_MS);
+    assert_eq!(world.coordinator.replication_status().in_sync_min, 1);
+}
+
+#[test]
+fn the_absence_of_a_node_that_is_back_ends_although_a_source_of_its_copies_is_down() {
+    let mut world = persistent(&FOUR, 1, ReplicationMode::Sync);
+    change(&mut world, "c", &[("replica-rebuild-delay", "15000")]);
+    let disk = hand_over(&mut world, &["a"]);
+    stop(&mut world, "b", 5);
+    start(&mut world, "a", disk);
+    world.run(LONG_WAIT_MS);
+    assert!(world.stored.absences.is_empty());
+}
+
+#[test]
+fn a_second_restart_has_the_whole_delay() {
+    let mut world = persistent(&FOUR, 1, ReplicationMode::Sync);
+    change(&mut world, "c", &[("replica-rebuild-delay", "15000")]);
+    let disk = hand_over(&mut world, &["a"]);
+    world.run(10_000);
+    world.hold_after(0);
+    start(&mut world, "a", disk);
+    hand_over(&mut world, &["a"]);
+    world.run(10_000);
+    assert!(!world.stored.absences.is_empty());
+}
+
+#[test]
+fn a_node_without_a_disk_does_not_start_empty_while_a_stopped_one_has_its_slots() {
+    let mut world = persistent(&["a"], 1, ReplicationMode::Sync);
+    world.start("b");
+    world.settle();
+    change(&mut world, "b", &[("replica-rebuild-delay", "0")]);
+    hand_over(&mut world, &["a"]);
+    world.kill("b");
+    world.start("b");
+    world.run(LONG_WAIT_MS);
+    assert!(world.emptied().is_empty());
 }
