@@ -130,7 +130,7 @@ impl ResyncBacklogs {
         Some(backlog)
     }
 
-    /// Drops the backlog of a locked slot that this node no longer owns.
+    /// Drops the backlog of a locked slot, because no copy can be continued with it any more.
     pub(crate) fn remove(&self, slot: Slot) {
         self.cell(slot).and_then(|cell| self.take_from(&mut cell.lock()));
     }

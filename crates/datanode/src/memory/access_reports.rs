@@ -1,7 +1,8 @@
 //! Tells the replicas and the log which keys are in use, so that eviction keeps those keys after a failover or a restart.
 //!
 //! A background sweep visits the slots that this node owns, and records the statistics of the keys that were accessed since the pass
-//! before. It takes about a hundredth of a core, so a pass over ten million keys takes a minute or two. A cache of that size keeps its
+//! before. It takes about a hundredth of a core, so a pass over ten million keys takes from one to six minutes, the longer the more
+//! of them were read. A cache of that size keeps its
 //! keys for far longer, and the delay does not change which of them are evicted (decision 0078).
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,6 +20,8 @@ const WORK_PER_STEP: usize = 20_000;
 /// The work of locking a slot, and that of reporting a key, which the replicas and the disk have to take too.
 const WORK_PER_LOCK: usize = 2;
 const WORK_PER_REPORT: usize = 6;
+/// The sweep skips a slot that is busy in this many steps in a row.
+const WAITS_PER_SLOT_MAX: u32 = 50;
 /// The shortest time between the starts of two passes, in milliseconds.
 const PASS_INTERVAL_MS: u64 = 1000;
 /// No report is added while a replica lags by this many bytes, so that reports never make writes wait.
@@ -29,6 +32,8 @@ const LAG_BYTES_MAX: u64 = 256 * 1024;
 pub(crate) struct AccessReporter {
     /// The position of the pass that is under way.
     position: Option<(Slot, AccessSweep)>,
+    /// The number of steps in a row that have found the current slot busy.
+    waits: u32,
     /// When the latest pass began, in boot milliseconds and in Unix milliseconds.
     began_ms: u64,
     began_at: u64,
@@ -54,9 +59,19 @@ impl AccessReporter {
                 work += WORK_PER_LOCK + std::mem::take(&mut sweep.buckets);
                 work += WORK_PER_REPORT * std::mem::take(&mut sweep.reported);
                 if is_owned && !sweep.is_complete() {
+                    self.waits = 0;
                     continue;
                 }
+                // The slot may only be busy for a moment. The accesses of a slot that is skipped are never reported.
+                if !is_owned
+                    && memory.slots.lock(*slot).is_none()
+                    && self.waits < WAITS_PER_SLOT_MAX
+                {
+                    self.waits += 1;
+                    return;
+                }
             }
+            self.waits = 0;
             self.position = Slot::new(slot.get() + 1).map(|next| (next, memory.new_access_sweep()));
             if self.position.is_none() {
                 memory.accesses_reported_until.store(self.began_at, Relaxed);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use annulet_ring::Slot;
 
+use super::Effect;
+
 /// The changes of one slot between two unlocks. A replica applies them under one lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChangeRecord<'a> {
@@ -25,8 +27,7 @@ impl ChangeRecord<'_> {
     /// Returns whether the record only [tells which keys are in use](crate::Entries::record_accesses). No reply depends on such a record.
     #[inline]
     pub fn is_access_report(&self) -> bool {
-        // A write never begins with this effect.
-        self.effects.first() == Some(&super::effect::TOUCH)
+        Effect::is_access_report(self.effects)
     }
 }
 

@@ -235,6 +235,13 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Returns whether the encoded effects of a change record only tell which keys are in use. The record of a command never begins
+    /// with [`Effect::Touch`]. That of an import may, but the slot's next term is logged behind it, and replies wait for that.
+    #[inline]
+    pub fn is_access_report(effects: &[u8]) -> bool {
+        effects.first() == Some(&TOUCH)
+    }
+
     /// Returns the effects in `bytes`, in order. Ends after the first error.
     pub fn decode(bytes: &'a [u8]) -> EffectDecoder<'a> {
         EffectDecoder { bytes, offset: 0 }

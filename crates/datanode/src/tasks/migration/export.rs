@@ -102,6 +102,9 @@ impl ExportedSlot {
                 Some(_) => entries.start_export_of_changes(),
                 None => Effect::Flush { db: None }.encode(out),
             }
+        } else {
+            // The node has returned without its copy, or another node replaces it.
+            node.durability.resync_backlogs.remove(self.slot);
         }
         // The slot was busy when its migration began.
         if !entries.is_exporting() {

@@ -122,7 +122,11 @@ impl Applier {
             RecordAction::Duplicate | RecordAction::Diverged => {
                 return Err(ApplyError::SequenceGap);
             }
-            RecordAction::Apply if self.is_full && !changes.effects.is_empty() => {
+            RecordAction::Apply
+                if self.is_full
+                    && !changes.effects.is_empty()
+                    && !Effect::is_access_report(changes.effects) =>
+            {
                 return Err(ApplyError::OutOfMemory);
             }
             RecordAction::Apply => {}
