@@ -37,7 +37,7 @@ use annulet_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::expiry::ExpiredSearch;
+use self::expiry::{ExpiredSearch, ExpiryGrace};
 use self::headroom::EvictionHeadroom;
 use self::replicas::SharedEviction;
 use self::resident::ResidentMemory;
@@ -94,10 +94,14 @@ pub(crate) struct Memory {
     evictions: [KeyspaceEviction; 2],
     samples: AtomicU32,
     expired_search: Mutex<ExpiredSearch>,
+    /// Whether the background thread [evicts nothing yet](ExpiryGrace), and the owners of replicas should remove only expired keys.
+    awaits_expiry: AtomicBool,
     /// The [reports of accesses](access_reports) have covered the time before this one, in Unix milliseconds.
     accesses_reported_until: AtomicU64,
     /// Wakes the idle background thread when a write has found no free memory.
     shortage: Notify,
+    /// Whether a migration has brought entries since the background thread last measured the growth.
+    has_imported: AtomicBool,
     /// Number of evicted keys.
     pub(crate) evicted: AtomicU64,
     /// Bytes of the evicted keys.
@@ -180,7 +184,9 @@ impl Memory {
             shortage: Notify::new(),
             samples: AtomicU32::new(config.maxmemory_samples),
             expired_search: Mutex::default(),
+            awaits_expiry: AtomicBool::new(false),
             accesses_reported_until: AtomicU64::new(clock::unix_millis()),
+            has_imported: AtomicBool::new(false),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             resident: ResidentMemory::default(),
@@ -221,6 +227,11 @@ impl Memory {
     /// Wakes the background eviction, if it is idle.
     pub(crate) fn note_shortage(&self) {
         self.shortage.notify_one();
+    }
+
+    /// Notes that a migration has brought entries.
+    pub(crate) fn note_import(&self) {
+        self.has_imported.store(true, Relaxed);
     }
 
     /// Sets the limit, and from it the limit for the buffers of clients.
@@ -411,7 +422,8 @@ impl Memory {
     /// evicted, or none can be.
     fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
         let evict = |kind, target| {
-            self.evict_from(kind, usage.policy(kind), usage.excess_bytes(kind, target))
+            let measure = || MemoryUsage::for_eviction(self).excess_bytes(kind, target);
+            self.evict_from(kind, usage.policy(kind), usage.excess_bytes(kind, target), measure)
         };
         if usage.unsharded <= usage.sharded {
             return evict(DbKind::Sharded, target) || evict(DbKind::Unsharded, target);
@@ -430,15 +442,29 @@ impl Memory {
     }
 
     /// Removes some expired keys, or else runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has
-    /// to be evicted, or none can be.
-    fn evict_from(&self, kind: DbKind, policy: EvictionPolicy, bytes: u64) -> bool {
-        if bytes > 0 && self.reclaim_expired().is_some() {
+    /// to be evicted, or none can be. `measure` returns the present value of `bytes`.
+    fn evict_from(
+        &self,
+        kind: DbKind,
+        policy: EvictionPolicy,
+        bytes: u64,
+        measure: impl Fn() -> u64,
+    ) -> bool {
+        if bytes == 0 {
+            return false;
+        }
+        if self.reclaim_expired().is_some() {
+            return true;
+        }
+        // Another thread may have removed expired keys since `bytes` was measured.
+        let bytes = bytes.min(measure());
+        if bytes == 0 {
             return true;
         }
         let eviction = &self.evictions[kind as usize];
         let Some(rule) = policy.rule() else { return false };
         let rule = EvictionRule { skips_spilled: spill::is_unwritable(self), ..rule };
-        if bytes == 0 || clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
+        if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
             return false;
         }
         // Waits for short commands only, which never take the evictor's lock while they hold a slot.
@@ -495,6 +521,7 @@ impl Memory {
         let mut key_bytes = 0;
         let mut active_at = clock::boot_millis();
         let mut woken_at = active_at;
+        let mut expiry_grace = ExpiryGrace::default();
         let mut shared_eviction = SharedEviction::default();
         loop {
             let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
@@ -518,8 +545,9 @@ impl Memory {
                 self.resident.set_wasted(0);
                 continue;
             }
-            if is_idle {
-                // Growth during a long pause says nothing about that between two short ones.
+            // Growth during a long pause says nothing about that between two short ones. And keys that are imported or loaded must not
+            // be evicted to make room for writes at that rate.
+            if is_idle | self.has_imported.swap(false, Relaxed) | lifecycle.is_loading() {
                 headroom = EvictionHeadroom::default();
             }
             self.check_resident_memory(max);
@@ -528,8 +556,9 @@ impl Memory {
                 active_at = woken_at;
             }
             let target = max - headroom.bytes(key_bytes + stats::get(&self.evicted_bytes), max);
+            expiry_grace.update(self, target);
             let started_ms = clock::boot_millis();
-            while !spill::is_active(self) {
+            while !spill::is_active(self) && !self.awaits_expiry.load(Relaxed) {
                 let usage = MemoryUsage::for_eviction(self);
                 // The target is valid only for the limit from which it was computed.
                 if usage.max != max || !self.evict(usage, target) {

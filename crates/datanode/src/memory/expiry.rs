@@ -1,14 +1,18 @@
 //! Removes expired keys, on schedule and when memory is short.
 //!
 //! A node that is short of memory scans every slot that has an expired key or hash field, before it evicts a key or refuses a write.
-//! A cache that is always full and always has some expired key would do nothing else. So these scans spend *credit*, which is counted
-//! in buckets. Credit grows with time and with what the scans remove. Scans that find much therefore never run out of it.
+//! A full cache nearly always has an expired key, so unlimited scans would take all its CPU time. Therefore these scans spend *credit*,
+//! which is counted in buckets. Credit grows with time and with what the scans remove. A slot of which much has expired needs none.
+//!
+//! Only its owner may remove an expired key. So a node that holds replicas [lets all owners look first](ExpiryGrace).
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::{Entries, ExpiryProgress, UnixMillis};
 
-use super::Memory;
+use super::{Memory, replicas};
 use crate::state::lock_time::measured;
 
 /// Buckets of a slot's table that are examined under one lock.
@@ -24,6 +28,11 @@ const BYTES_PER_CREDIT: u64 = 16;
 const CREDIT_MAX: i64 = 16 << 20;
 /// The most credit after an eviction. The memory is full of live keys then, and a long scan would only delay writes.
 const CREDIT_AFTER_EVICTION_MAX: i64 = 64 << 10;
+
+/// How long the owners of this node's replicas have to remove expired keys, in milliseconds.
+const GRACE_MS: u64 = 500;
+/// A shortage is over when nothing had to be evicted for this long, in milliseconds.
+const SHORTAGE_MS: u64 = 5_000;
 
 /// The state of the search for expired keys while memory is short.
 #[derive(Debug)]
@@ -58,6 +67,35 @@ impl ExpiredSearch {
     }
 }
 
+/// Delays evictions at the beginning of a shortage, while this node and the owners of its replicas remove their expired keys.
+#[derive(Debug, Default)]
+pub(super) struct ExpiryGrace {
+    /// Since when the owners have been asked for memory without a break, in boot milliseconds.
+    asked_ms: Option<u64>,
+    /// Until when the node evicts without a delay, because that did not suffice.
+    evicts_until_ms: u64,
+}
+
+impl ExpiryGrace {
+    /// Decides whether evictions wait. `target` is the number of bytes above which the background thread would evict.
+    pub(super) fn update(&mut self, memory: &Memory, target: u64) {
+        let now_ms = clock::boot_millis();
+        let bytes = memory.counted_bytes();
+        let is_asking = bytes > replicas::soft_limit(memory.max());
+        self.asked_ms = is_asking.then(|| self.asked_ms.unwrap_or(now_ms));
+        let is_over = self.asked_ms.is_some_and(|it| now_ms >= it + GRACE_MS);
+        if is_over || now_ms < self.evicts_until_ms && (is_asking || bytes > target) {
+            self.evicts_until_ms = now_ms + SHORTAGE_MS;
+        }
+        let has_deadlines =
+            || memory.slots.keyspace().due(UnixMillis(u64::MAX), Slot::FIRST).is_some();
+        let waits = now_ms >= self.evicts_until_ms
+            && memory.durability.replication.is_enabled()
+            && has_deadlines();
+        memory.awaits_expiry.store(waits, Relaxed);
+    }
+}
+
 impl Memory {
     /// Continues the scheduled scan of a slot for a few buckets. Returns false if this node may not change the slot now.
     pub(crate) fn expire_due(&self, slot: Slot, now: UnixMillis) -> bool {
@@ -72,14 +110,18 @@ impl Memory {
         let now_ms = clock::boot_millis();
         search.add_credit_for_time(now_ms);
         // Looking at all slots takes too long to be repeated for each write.
-        if search.credit <= 0 || search.exhausted_ms == Some(now_ms) {
+        if search.exhausted_ms == Some(now_ms) {
             return None;
         }
         let now = UnixMillis(clock::unix_millis());
         let first = search.next.index();
         let slots = Slot::all().skip(first).chain(Slot::all().take(first));
+        let keyspace = self.slots.keyspace();
+        let has_credit = search.credit > 0;
         let has_expired = |slot: &Slot| {
-            self.slots.keyspace().may_have_expired(now, *slot) && !self.topology.is_remote(*slot)
+            keyspace.may_have_expired(now, *slot)
+                && (has_credit || keyspace.has_much_expired(now, *slot))
+                && !self.topology.is_remote(*slot)
         };
         let mut examined = 0;
         let mut freed = 0;
@@ -100,7 +142,8 @@ impl Memory {
                 break;
             }
         }
-        search.credit += (freed / BYTES_PER_CREDIT).cast_signed() - examined;
+        search.credit +=
+            (freed / BYTES_PER_CREDIT).cast_signed() - if has_credit { examined } else { 0 };
         search.exhausted_ms = (examined == 0).then_some(now_ms);
         (examined > 0).then_some(freed)
     }

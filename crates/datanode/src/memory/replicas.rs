@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_net::{clock, random};
 use annulet_ring::{NodeRef, Slot};
@@ -59,6 +60,15 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
             .excess_bytes(kind, max.saturating_add(max / MARGIN_SHARE))
             > 0;
         let excess_bytes = usage.excess_bytes(kind, soft_limit(max));
+        if excess_bytes > 0 && !is_full && memory.awaits_expiry.load(Relaxed) {
+            // Any owner may have the expired keys, so each is asked for enough to end the shortage.
+            return MemoryPressure {
+                excess_bytes: excess_bytes + max / MARGIN_SHARE,
+                policy: EvictionPolicy::NoEviction,
+                is_full,
+                is_spill_unwritable,
+            };
+        }
         let share = (u128::from(excess_bytes) * u128::from(held_bytes)
             / u128::from(all_bytes.max(1))) as u64;
         // The shares were measured up to a second ago, and may not know of this owner yet.
@@ -72,7 +82,7 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
 }
 
 /// Returns the bytes in use above which a node with the limit `max` shares its excess.
-fn soft_limit(max: u64) -> u64 {
+pub(super) fn soft_limit(max: u64) -> u64 {
     max - max / MARGIN_SHARE
 }
 
@@ -106,9 +116,10 @@ impl SharedEviction {
         let mut is_active = false;
         for kind in DbKind::ALL {
             if !memory.durability.replica.bytes_by_owner.lock().is_empty() {
-                let own = pressure_on(memory, None)[kind as usize];
+                let measure = || pressure_on(memory, None)[kind as usize];
+                let MemoryPressure { policy, excess_bytes, .. } = measure();
                 is_active |=
-                    own.excess_bytes > 0 && memory.evict_from(kind, own.policy, own.excess_bytes);
+                    memory.evict_from(kind, policy, excess_bytes, || measure().excess_bytes);
             }
             for stream in streams.iter() {
                 let report = stream.memory.take_report(kind);
@@ -155,7 +166,11 @@ impl SharedEviction {
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
                     memory.dispose_of_evicted(round);
                 }
-                if stream.memory.set_can_evict(kind, can_evict || has_skipped.get()) {
+                // A replica that is not full yet may only have asked for expired keys.
+                if stream
+                    .memory
+                    .set_can_evict(kind, can_evict || has_skipped.get() || !report.is_full)
+                {
                     // Writes that have waited for the eviction get `-OOM` now.
                     memory.slots.changed();
                 }

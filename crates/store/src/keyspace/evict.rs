@@ -298,11 +298,6 @@ impl Evictor {
         self.slots_without_candidate = 0;
         // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
         let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
-        if self.spills.is_none() && deadline.is_some_and(|deadline| deadline <= now) {
-            // An expired entry is worth nothing, and says nothing about the worth of the others.
-            round.evicted.bytes += bytes;
-            return true;
-        }
         let access = entry.access();
         let coldness = heat.coldness(access, now);
         let noise = noise(entry, self.salt);

@@ -35,7 +35,7 @@ const PROMPT_BUCKETS_MAX: usize = 64;
 /// In a larger table, a single expired entry waits this long per bucket before a scan starts.
 const DELAY_PER_BUCKET_MS: u64 = 16;
 /// Longest time that an expired entry waits for a scan.
-const DELAY_MS_MAX: u64 = 60_000;
+pub(crate) const DELAY_MS_MAX: u64 = 60_000;
 
 /// For each slot, a time before which none of its keys or hash fields expires. A removal does not raise it, only the next scan does.
 #[derive(Debug)]
@@ -239,7 +239,7 @@ impl Entries<'_> {
     pub(crate) fn note_deadline(&mut self, UnixMillis(deadline): UnixMillis, bytes: u64) {
         let next_scan = self.next_expiry.load(Ordering::Relaxed);
         if deadline >= next_scan && self.metadata.scan_mut().is_none() {
-            // The next scan is not before the earliest deadline, so this deadline lowers neither of them.
+            // This deadline is later than both the next scan and the earliest deadline, so neither changes.
             return;
         }
         // An import does not count its writes, but each of them adds bytes.

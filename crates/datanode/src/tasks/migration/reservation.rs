@@ -72,6 +72,7 @@ impl<'a> MemoryReservation<'a> {
 
     /// Notes that the memory of a slot has changed from `before` to `after` bytes.
     pub(super) fn note_arrival(&mut self, slot: Slot, before: u64, after: u64) {
+        self.node.memory.note_import();
         if !self.capacity().may_keep(slot) {
             return;
         }

@@ -91,6 +91,45 @@ fn a_node_that_returns_with_the_directory_of_its_previous_stop_gets_all_writes()
 }
 
 #[test]
+fn a_partial_sync_repeats_flushes_and_changes_of_collections_in_async_mode() {
+    let [a, b] = cluster::with().replicas(1).async_replication().data_dirs().start();
+    fill(a, 10_000);
+    let mut client = a.connect();
+    client.call("RPUSH list a b c").is(3);
+    client.call("HSET hash kept 1 deleted 2").is(2);
+    client.call("SELECT 1").ok();
+    client.call("SET flushed 1").ok();
+    b.stop();
+    client.call("FLUSHDB").ok();
+    client.call("SELECT 0").ok();
+    client.call("LPOP list").is("a");
+    client.call("HDEL hash deleted").is(1);
+    b.restart();
+    cluster::settle();
+    assert!(bytes_received() < 100_000, "{}", bytes_received());
+    a.kill();
+    let mut client = b.connect();
+    client.call("LINDEX list 0").is("b");
+    client.call("HLEN hash").is(1);
+    client.call("SELECT 1").ok();
+    client.call("DBSIZE").is(0);
+}
+
+#[test]
+fn a_handover_takes_five_seconds_at_most_although_the_replica_stands_still() {
+    let [a, b] = cluster::with().replicas(1).data_dirs().start();
+    let keys = fill(a, 1000);
+    b.pause();
+    let began = now();
+    a.stop();
+    assert!(now() - began <= Duration::from_secs(5), "{:?}", now() - began);
+    b.resume();
+    a.restart();
+    cluster::settle();
+    assert_holds(a, &keys);
+}
+
+#[test]
 fn a_crash_during_a_partial_sync_applies_no_write_twice() {
     let [a, b, c] = cluster::with().replicas(1).data_dirs().setting("fsync", "always").start();
     fill(a, 5000);
@@ -150,6 +189,49 @@ fn a_nearly_full_cache_loses_no_key_when_a_node_crashes_or_is_cut_off_for_a_whil
     cluster::settle();
     assert_eq!(cluster::total("evicted_keys"), 0);
     a.call("DBSIZE").is(count as i64);
+}
+
+#[test]
+fn a_node_evicts_nothing_of_the_full_database_that_it_gets_back() {
+    let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
+    let [a, b] = options.setting("unsharded-maxmemory-policy", "allkeys-lru").start();
+    let mut client = a.connect_to(Port::Unsharded);
+    let value = "x".repeat(10_000);
+    for number in 0.. {
+        if [a, b].iter().any(|it| it.info("used_memory") > 7_550_000) {
+            break;
+        }
+        client.call(["SET", &format!("key:{number}"), &value]).ok();
+        run_for(Duration::from_millis(5));
+    }
+    b.kill();
+    b.restart();
+    cluster::settle();
+    run_for(Duration::from_secs(1));
+    assert_eq!(cluster::total("evicted_keys"), 0);
+}
+
+#[test]
+fn a_node_evicts_nothing_while_its_replicas_hold_expired_values() {
+    let [a, b] = cluster::with().replicas(1).setting("maxmemory", "8mb").start();
+    let key = a.key();
+    let mut client = a.connect();
+    // One large slot, whose scheduled scans are rare.
+    let mut count = 0;
+    let small = "x".repeat(100);
+    fill(a, 2000);
+    while b.info("used_memory") < 7_900_000 {
+        client.call_all((count..count + 100).map(|it| format!("SET {{{key}}}:{it} {small}")));
+        count += 100;
+        run_for(Duration::from_millis(10));
+    }
+    assert_eq!(cluster::total("evicted_keys"), 0);
+    let value = "x".repeat(10_000);
+    for number in 0..300 {
+        client.call(format!("SET {{{key}}}:result:{number} {value} PX 10").as_str()).ok();
+        run_for(Duration::from_millis(10));
+    }
+    assert_eq!(cluster::total("evicted_keys"), 0);
 }
 
 /// Reads some keys often, lets `event` happen, and checks through the node that it returns that those keys still count as used.
