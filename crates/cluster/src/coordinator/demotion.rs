@@ -234,18 +234,21 @@ impl Coordinator {
         }
     }
 
-    /// Takes a member that stalls out of the in-sync replicas if the other nodes have no free memory to replace them. Otherwise writes
-    /// would wait for it during its whole [absence](super::absence).
+    /// Removes the replicas of a stalling member for whose replacements there is no free memory. Otherwise writes would wait for the
+    /// member during its whole [absence](super::absence).
     fn remove_stalling_replicas(&mut self, now_ms: u64, id: &NodeId) {
-        let Some(member) = self.members.get(id) else { return };
-        if member.health.problem() == Some(HealthProblem::Stalling)
-            && self.plan.is_rebuild_delayed
-            && self.plan.has_full_target()
-            && self.slots.owned(id) == 0
-        {
-            let since_ms = now_ms.saturating_sub(2 * self.options.heartbeat_ms);
-            self.remove_replicas_of(&member.node().clone(), since_ms);
-        }
+        let is_stalling = |it: &&Member| it.health.problem() == Some(HealthProblem::Stalling);
+        let member =
+            self.members.get(id).filter(is_stalling).filter(|_| self.plan.is_rebuild_delayed);
+        let Some(node) = member.map(|it| it.node().clone()) else { return };
+        // Only a healthy owner may be left with one copy less.
+        let stays = |it: &Member| self.is_healthy(it) && it.has_share();
+        let refused = self.plan.waiting.iter().filter(|((source, target), _)| {
+            self.plan.is_full(now_ms, target) && self.members.get(source).is_some_and(stays)
+        });
+        let slots = refused.flat_map(|(_, slots)| slots.iter());
+        let slots = slots.filter(|&slot| self.slots.get(slot).replicas.contains(&node)).collect();
+        self.remove_replicas(&node, &slots);
     }
 
     /// Gives a member its share of the slots back. The caller makes a new plan.

@@ -3,10 +3,10 @@
 //! 1. The node's heartbeats announce the restart. The NameNode publishes that, and the owners of its replicas begin to keep a backlog.
 //! 2. Each slot of the node goes to one of its replicas by a switchover. A slot without a replica that stays remains with the node.
 //! 3. The node closes its clients. The NameNode then takes it out of the in-sync replicas, so that no write waits for it.
-//! 4. A node without slots leaves as after a drain, and its [absence](super::absence) begins. A node that still has slots when it
+//! 4. A node without slots leaves as after a drain, and its [absence](super::absence) goes on. A node that still has slots when it
 //!    stops is treated as failed.
 
-use annulet_ring::{NodeId, NodeRef, Ring, SlotSet};
+use annulet_ring::{NodeId, NodeRef, Ring};
 
 use super::{Coordinator, Member, SlotRecord};
 
@@ -65,26 +65,16 @@ impl Coordinator {
         let closed = |member: &Member| Some((member.node().clone(), member.clients_closed_ms?));
         let closed: Vec<(NodeRef, u64)> = self.members.values().filter_map(closed).collect();
         for (node, closed_ms) in closed {
-            self.remove_replicas_of(&node, closed_ms);
-        }
-    }
-
-    /// Takes a node out of the in-sync replicas of the slots whose owners stay, and have sent a heartbeat after `since_ms`. An owner that
-    /// has failed or stops at the same moment must not be left with the only copy.
-    pub(super) fn remove_replicas_of(&mut self, node: &NodeRef, since_ms: u64) {
-        let stays = |owner: &NodeRef| {
-            self.members.get(&owner.id).is_some_and(|it| {
-                it.can_migrate() && !it.info.is_restarting && it.heard_ms > Some(since_ms)
-            })
-        };
-        let is_removed = |record: &SlotRecord| {
-            record.replicas.contains(node) && record.owner.as_ref().is_some_and(stays)
-        };
-        let removed: SlotSet = self.slots.slots_where(is_removed);
-        if !removed.is_empty() {
-            removed.iter().for_each(|slot| self.remove_replica(slot, node));
-            self.abort_where(|batch| batch.slots.intersects(&removed));
-            self.plan_migrations();
+            // An owner that has failed or stops at the same moment must not be left with the only copy.
+            let stays = |owner: &NodeRef| {
+                self.members.get(&owner.id).is_some_and(|it| {
+                    it.can_migrate() && !it.info.is_restarting && it.heard_ms > Some(closed_ms)
+                })
+            };
+            let is_removed = |record: &SlotRecord| {
+                record.replicas.contains(&node) && record.owner.as_ref().is_some_and(stays)
+            };
+            self.remove_replicas(&node, &self.slots.slots_where(is_removed));
         }
     }
 }

@@ -9,9 +9,9 @@ use super::fallback_replicas::FallbackSync;
 use super::plan::MigrationBatch;
 use super::{
     BATCH_BYTES, BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET,
-    BUSY_COMMANDS_PER_SECOND, Coordinator, DRAIN_BACKOFF_MAX_MS, LinkId, MIGRATION_BACKOFF_MAX_MS,
-    MIGRATION_OVERDUE_MS, Member, SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX,
-    SLOTS_PER_HANDOVER_BATCH_MAX,
+    BUSY_COMMANDS_PER_SECOND, Coordinator, DRAIN_BACKOFF_MAX_MS, LinkId,
+    MIGRATION_BACKOFF_FIRST_MS, MIGRATION_BACKOFF_MAX_MS, MIGRATION_OVERDUE_MS, Member,
+    SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX, SLOTS_PER_HANDOVER_BATCH_MAX,
 };
 use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
 use crate::mutant::{self, Mutant};
@@ -81,14 +81,11 @@ impl Coordinator {
         let ready = |id: &NodeId| self.members.get(id).is_some_and(Member::can_migrate);
         let open = |pair: &(NodeId, NodeId)| {
             let (source, target) = pair;
-            let first = self.plan.waiting[pair].iter().find_map(|slot| self.next_migration(slot));
-            let is_paused = match first.is_some_and(|it| it.kind == MigrationKind::Switchover) {
-                true => self.plan.is_switchover_paused(now_ms, pair),
-                false => self.plan.is_paused(now_ms, pair),
-            };
             count(&leaving, source) < BATCHES_IN_FLIGHT_PER_SOURCE
                 && count(&arriving, target) < BATCHES_IN_FLIGHT_PER_TARGET
-                && !is_paused
+                && !self.plan.is_switchover_paused(now_ms, pair)
+                && (!self.plan.is_paused(now_ms, pair)
+                    || self.waiting_switchovers(pair).next().is_some())
                 && ready(source)
                 && ready(target)
                 && (self.members[source].has_share() || !self.plan.is_vacating(now_ms, target))
@@ -99,13 +96,25 @@ impl Coordinator {
         next.map(|(pair, _)| pair.clone())
     }
 
+    /// Returns the waiting slots of a pair whose next migration is a switchover.
+    fn waiting_switchovers(&self, pair: &(NodeId, NodeId)) -> impl Iterator<Item = Slot> {
+        let slots = self.plan.waiting.get(pair).into_iter().flat_map(SlotSet::iter);
+        slots.filter(|&slot| {
+            self.next_migration(slot).is_some_and(|it| it.kind == MigrationKind::Switchover)
+        })
+    }
+
     fn start_batch(&mut self, now_ms: u64, pair: (NodeId, NodeId)) {
         let Some(source) = self.members.get(&pair.0) else { return };
         let slots_max = match source.info.is_restarting {
             true => SLOTS_PER_HANDOVER_BATCH_MAX,
             false => slots_per_batch(&source.load, self.slots.owned(&pair.0)),
         };
-        let mut slots = self.plan.take_waiting(&pair, slots_max);
+        let eligible = match self.plan.is_paused(now_ms, &pair) {
+            true => self.waiting_switchovers(&pair).collect(),
+            false => self.plan.waiting.get(&pair).cloned().unwrap_or_default(),
+        };
+        let mut slots = self.plan.take_waiting(&pair, &eligible, slots_max);
         // A batch is of one kind: that of its first slot.
         let kind_of = |slot| self.next_migration(slot).map(|next| next.kind);
         let Some(kind) = slots.iter().find_map(kind_of) else { return };
@@ -284,7 +293,7 @@ impl Coordinator {
         else {
             return;
         };
-        // The backoff of a full target does not pause switchovers.
+        // Switchovers ignore the backoff of a full target, so a refused one needs the backoff of its pair.
         let cause = if batch.kind == MigrationKind::Switchover { AbortCause::Other } else { cause };
         let pair = batch.pair();
         let target = batch.target.clone();
@@ -301,9 +310,12 @@ impl Coordinator {
         let backoff_ms = if is_fallback {
             self.plan.backoff_fallback(now_ms, pair, reason.clone())
         } else {
+            // The short backoff of a handover does not show whether earlier migrations have failed.
+            let is_repeated = self.is_restarting(sender) && self.plan.has_backoff(&pair);
             let backoff_ms = self.plan.backoff(now_ms, pair, cause, max_ms, reason.clone());
+            let is_first = !is_repeated && backoff_ms <= MIGRATION_BACKOFF_FIRST_MS;
             if cause == AbortCause::Other || slots.intersects(&self.plan.placement.large) {
-                self.plan.record_failure(attempt, &slots, backoff_ms);
+                self.plan.record_failure(attempt, &slots, is_first);
             }
             backoff_ms
         };
@@ -356,7 +368,7 @@ impl Coordinator {
     /// Aborts the migrations from and to an incarnation that is gone (R9).
     pub(super) fn abort_migrations_of(&mut self, gone: &NodeRef) {
         let forgets_target = mutant::is(Mutant::M12);
-        // Its migrations have failed because of the node, so their slots need not move one by one.
+        // This node may have caused the earlier failures, so no slot has to move alone any more.
         self.plan.failed_slots.clear();
         self.abort_where(|batch| {
             batch.source == *gone || (batch.target == *gone && !forgets_target)

@@ -117,9 +117,13 @@ impl MigrationPlan {
         self.failed_slots.clear();
     }
 
-    /// Takes the slots of the next batch of a pair, up to `slots_max`.
-    pub(super) fn take_waiting(&mut self, pair: &(NodeId, NodeId), slots_max: usize) -> SlotSet {
-        let Some(waiting) = self.waiting.get(pair) else { return SlotSet::new() };
+    /// Takes the slots of the next batch of a pair, up to `slots_max`. `waiting` has those of its waiting slots that may start now.
+    pub(super) fn take_waiting(
+        &mut self,
+        pair: &(NodeId, NodeId),
+        waiting: &SlotSet,
+        slots_max: usize,
+    ) -> SlotSet {
         let Placement { large, unplaced, .. } = &self.placement;
         let untroubled = || waiting.iter().filter(|slot| !self.failed_slots.contains_key(slot));
         let placed = || untroubled().filter(|slot| !unplaced.contains(*slot));
@@ -155,11 +159,11 @@ impl MigrationPlan {
         }
     }
 
-    /// Notes the slots of a migration that was aborted, with the backoff after it. If earlier migrations had failed
-    /// too, the slots are not the cause but the nodes, and are not noted.
-    pub(super) fn record_failure(&mut self, attempt: AttemptId, slots: &SlotSet, backoff_ms: u64) {
+    /// Notes the slots of a migration that was aborted. Unless it is the first of its pair that has failed,
+    /// the slots are not the cause but the nodes, and are not noted.
+    pub(super) fn record_failure(&mut self, attempt: AttemptId, slots: &SlotSet, is_first: bool) {
         for slot in slots.iter() {
-            if backoff_ms <= MIGRATION_BACKOFF_FIRST_MS || self.failed_slots.contains_key(&slot) {
+            if is_first || self.failed_slots.contains_key(&slot) {
                 self.failed_slots.insert(slot, attempt.number);
             }
         }
@@ -212,8 +216,7 @@ impl MigrationPlan {
 
     /// Whether migrations between the two nodes are paused.
     pub(super) fn is_paused(&self, now_ms: u64, pair: &(NodeId, NodeId)) -> bool {
-        self.is_switchover_paused(now_ms, pair)
-            || self.full.get(&pair.1).is_some_and(|it| now_ms < it.until_ms)
+        self.is_switchover_paused(now_ms, pair) || self.is_full(now_ms, &pair.1)
     }
 
     /// Whether even switchovers between the two nodes are paused, which need no memory at the target.
@@ -221,9 +224,14 @@ impl MigrationPlan {
         self.backoffs.get(pair).is_some_and(|it| now_ms < it.until_ms)
     }
 
-    /// Whether some node has refused its latest migration for lack of memory.
-    pub(super) fn has_full_target(&self) -> bool {
-        !self.full.is_empty()
+    /// Whether the latest migration between the two nodes was aborted.
+    pub(super) fn has_backoff(&self, pair: &(NodeId, NodeId)) -> bool {
+        self.backoffs.contains_key(pair)
+    }
+
+    /// Whether a node has recently refused a migration for lack of memory.
+    pub(super) fn is_full(&self, now_ms: u64, target: &NodeId) -> bool {
+        self.full.get(target).is_some_and(|it| now_ms < it.until_ms)
     }
 
     /// Whether the last two migrations between two nodes, or more, were aborted.

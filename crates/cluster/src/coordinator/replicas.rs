@@ -182,10 +182,17 @@ impl Coordinator {
         if !removed.is_empty() {
             self.begin_absence(&replica.id);
             self.plan_rebuild();
-            removed.iter().for_each(|slot| self.remove_replica(slot, replica));
             let count = removed.len();
             self.log_warning(format!("{replica}: out of sync for {count} slots: {reason}"));
-            self.abort_where(|batch| batch.slots.intersects(&removed));
+            self.remove_replicas(replica, &removed);
+        }
+    }
+
+    /// Takes a replica out of the in-sync sets of some slots, and aborts their migrations.
+    pub(super) fn remove_replicas(&mut self, replica: &NodeRef, slots: &SlotSet) {
+        if !slots.is_empty() {
+            slots.iter().for_each(|slot| self.remove_replica(slot, replica));
+            self.abort_where(|batch| batch.slots.intersects(slots));
             self.plan_migrations();
         }
     }

@@ -270,20 +270,20 @@ fn of_slots_in_trouble_the_one_that_failed_last_goes_last() {
     let all: SlotSet = Slot::all().take(5).collect();
     let mut plan = MigrationPlan::default();
     let attempt = |number| AttemptId { generation: Generation(1), number };
-    plan.record_failure(attempt(1), &all, MIGRATION_BACKOFF_FIRST_MS);
+    plan.record_failure(attempt(1), &all, true);
     let mut tried = Vec::new();
     for number in 2..10 {
         plan.waiting.insert(pair.clone(), all.clone());
-        let slots = plan.take_waiting(&pair, 64);
-        plan.record_failure(attempt(number), &slots, MIGRATION_BACKOFF_MAX_MS);
+        let slots = plan.take_waiting(&pair, &plan.waiting[&pair].clone(), 64);
+        plan.record_failure(attempt(number), &slots, false);
         tried.extend(slots.iter().map(Slot::get));
     }
     assert_eq!(tried, [0, 1, 2, 3, 4, 0, 1, 2]);
     // When all migrations fail, the slots are not the cause.
     let others: SlotSet = Slot::all().skip(100).take(5).collect();
-    plan.record_failure(attempt(10), &others, 2 * MIGRATION_BACKOFF_FIRST_MS);
+    plan.record_failure(attempt(10), &others, false);
     plan.waiting.insert(pair.clone(), others.clone());
-    assert_eq!(plan.take_waiting(&pair, 64), others);
+    assert_eq!(plan.take_waiting(&pair, &plan.waiting[&pair].clone(), 64), others);
 }
 
 #[test]
