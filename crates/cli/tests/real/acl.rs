@@ -201,6 +201,12 @@ fn an_edited_password_counts_at_the_next_start_and_an_unchanged_one_does_not() {
     start_with(&mut cluster, port, &[data_dir]);
     cluster.settle();
     assert_error(&mut Client::connect(port), "GET k", "NOAUTH");
+    let replies = Client::connect(port)
+        .pipeline(&[vec!["AUTH", "three"], vec!["CONFIG", "SET", "requirepass", ""]]);
+    assert_eq!(replies, [Value::ok(), Value::ok()]);
+    start_with(&mut cluster, port, &[("ANNULET_DATANODE__REQUIREPASS", "three"), data_dir]);
+    cluster.settle();
+    assert_error(&mut Client::connect(port), "GET k", "NOAUTH");
 }
 
 #[test]

@@ -57,6 +57,9 @@ pub struct ConfiguredValues {
 struct NodeValues {
     /// For each [`UserSource`], the fingerprint of the content that the node has last read or written.
     fingerprints: [Option<u64>; 2],
+    /// Whether the node has had `requirepass`, and was last started without it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_password_removed: bool,
     /// The settings that CONFIG SET has changed, by name.
     settings: BTreeMap<String, ConfiguredValue>,
 }
@@ -107,9 +110,18 @@ impl ConfiguredValues {
         if previous.is_some() { SourceChange::Edited } else { SourceChange::New }
     }
 
-    /// Returns the fingerprint of the content that the cluster has loaded last from a source.
-    pub fn latest(&self, source: UserSource) -> Option<u64> {
-        self.histories[source as usize].last().copied()
+    /// Returns the fingerprint of the content that a node has last had in a source. For a node that has had none, it returns the one
+    /// that the cluster has loaded last.
+    pub fn previous(&self, id: &NodeId, source: UserSource) -> Option<u64> {
+        self.fingerprint(id, source).or_else(|| self.histories[source as usize].last().copied())
+    }
+
+    /// Records whether a node has started with `requirepass`. Returns whether that setting was removed before, and is back now.
+    pub fn note_has_password(&mut self, id: &NodeId, has_password: bool) -> bool {
+        let was_removed = self.node(id).is_some_and(|it| it.is_password_removed);
+        let has_had_one = self.fingerprint(id, UserSource::Password).is_some();
+        self.update(id, |it| it.is_password_removed = has_had_one && !has_password);
+        was_removed && has_password
     }
 
     /// Records that the users of the cluster now match this content of a node's source.

@@ -48,21 +48,31 @@ impl ConfiguredChange {
         let mut users = None;
         let mut has_lost_default_line = false;
         if config.aclfile.is_some() {
-            let had_default_line =
-                self.configured.latest(UserSource::AclFile).is_some_and(Users::had_stored_default);
+            let had_default_line = self
+                .configured
+                .previous(&self.me, UserSource::AclFile)
+                .is_some_and(Users::had_stored_default);
             let change =
                 self.configured.note_start(&self.me, UserSource::AclFile, own.fingerprint());
-            // A new file is stored for the same reason as an edit. But an empty file that is added for ACL SAVE must not delete the users.
-            if must_store(change, own.stored().next().is_some()) {
+            // A file that is new to the cluster is stored too. But an empty one that is added for ACL SAVE must not delete the users, and
+            // the file of one new node must not remove the password of the others.
+            let removes_password = own.is_default_stored()
+                && own.default_user().needs_no_password()
+                && self.configured.previous(&self.me, UserSource::Password).is_some();
+            if must_store(change, own.stored().next().is_some() && !removes_password) {
                 users = Some(current.replaced_by(own));
                 has_lost_default_line = had_default_line;
             }
         }
-        // A missing `requirepass` changes nothing, so that one node without it cannot open the cluster.
+        let is_password_back =
+            self.configured.note_has_password(&self.me, config.requirepass.is_some());
+        // A missing `requirepass` does not change the stored users, so that one node without it cannot open the other nodes.
         if let Some(password) = config.requirepass.as_ref().map(|it| it.reveal().as_bytes()) {
             let fingerprint = Users::new(Some(password)).with_stored_default().fingerprint();
             let change = self.configured.note_start(&self.me, UserSource::Password, fingerprint);
-            let applies = has_lost_default_line || must_store(change, current.is_default_stored());
+            let applies = has_lost_default_line
+                || is_password_back && current.default_user().needs_no_password()
+                || must_store(change, current.is_default_stored());
             // A line for `default` in the ACL file wins over `requirepass`.
             if applies && !own.is_default_stored() {
                 users =
