@@ -545,8 +545,7 @@ impl Memory {
                 self.resident.set_wasted(0);
                 continue;
             }
-            // Growth during a long pause says nothing about that between two short ones. And keys that are imported or loaded must not
-            // be evicted to make room for writes at that rate.
+            // Growth during a long pause, an import or loading is no measure of the write rate.
             if is_idle | self.has_imported.swap(false, Relaxed) | lifecycle.is_loading() {
                 headroom = EvictionHeadroom::default();
             }

@@ -163,11 +163,10 @@ impl<S> Keyspace<S> {
             && self.may_hold(slot, true)
     }
 
-    /// Returns whether so much of a slot has probably expired that a scan is worth its time. Takes no lock.
+    /// Returns whether the scan of a slot is due, unless only because one entry has waited a minute. Takes no lock.
     pub fn has_much_expired(&self, now: UnixMillis, slot: Slot) -> bool {
         let scan_at = self.next_expiry[slot.index()].load(Ordering::Relaxed);
         let earliest = self.shared.earliest_deadlines.of(slot).load(Ordering::Relaxed);
-        // Otherwise the scan is due only because one entry has waited long enough.
         scan_at <= now.0 && scan_at < earliest.saturating_add(DELAY_MS_MAX)
     }
 

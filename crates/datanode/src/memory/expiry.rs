@@ -2,7 +2,8 @@
 //!
 //! A node that is short of memory scans every slot that has an expired key or hash field, before it evicts a key or refuses a write.
 //! A full cache nearly always has an expired key, so unlimited scans would take all its CPU time. Therefore these scans spend *credit*,
-//! which is counted in buckets. Credit grows with time and with what the scans remove. A slot of which much has expired needs none.
+//! which is counted in buckets. Credit grows with time and with what the scans remove. A slot in which many keys have expired is scanned
+//! even if that leaves a debt.
 //!
 //! Only its owner may remove an expired key. So a node that holds replicas [lets all owners look first](ExpiryGrace).
 
@@ -24,7 +25,7 @@ const CREDIT_PER_MS: i64 = 2_000;
 /// The credit for a removed key, and the number of removed bytes that earn a credit of 1.
 const CREDIT_PER_KEY: i64 = 16;
 const BYTES_PER_CREDIT: u64 = 16;
-/// The most credit, which pays for a scan of about ten million keys.
+/// The most credit and the most debt, which pays for a scan of about ten million keys.
 const CREDIT_MAX: i64 = 16 << 20;
 /// The most credit after an eviction. The memory is full of live keys then, and a long scan would only delay writes.
 const CREDIT_AFTER_EVICTION_MAX: i64 = 64 << 10;
@@ -110,7 +111,7 @@ impl Memory {
         let now_ms = clock::boot_millis();
         search.add_credit_for_time(now_ms);
         // Looking at all slots takes too long to be repeated for each write.
-        if search.exhausted_ms == Some(now_ms) {
+        if search.credit <= -CREDIT_MAX || search.exhausted_ms == Some(now_ms) {
             return None;
         }
         let now = UnixMillis(clock::unix_millis());
@@ -142,8 +143,7 @@ impl Memory {
                 break;
             }
         }
-        search.credit +=
-            (freed / BYTES_PER_CREDIT).cast_signed() - if has_credit { examined } else { 0 };
+        search.credit += (freed / BYTES_PER_CREDIT).cast_signed() - examined;
         search.exhausted_ms = (examined == 0).then_some(now_ms);
         (examined > 0).then_some(freed)
     }

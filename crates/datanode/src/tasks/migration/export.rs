@@ -103,7 +103,7 @@ impl ExportedSlot {
                 None => Effect::Flush { db: None }.encode(out),
             }
         } else {
-            // The node has returned without its copy, or another node replaces it.
+            // The target has no copy to continue. If a second node is restarting, it gets a full sync too.
             node.durability.resync_backlogs.remove(self.slot);
         }
         // The slot was busy when its migration began.
