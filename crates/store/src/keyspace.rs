@@ -163,11 +163,14 @@ impl<S> Keyspace<S> {
             && self.may_hold(slot, true)
     }
 
-    /// Returns whether the scan of a slot is due, unless only because one entry has waited a minute. Takes no lock.
+    /// Returns whether the scan of a slot is due, unless only because one entry has waited a minute, or because keys
+    /// [expire promptly](Self::expire_promptly). Takes no lock.
     pub fn has_much_expired(&self, now: UnixMillis, slot: Slot) -> bool {
         let scan_at = self.next_expiry[slot.index()].load(Ordering::Relaxed);
         let earliest = self.shared.earliest_deadlines.of(slot).load(Ordering::Relaxed);
-        scan_at <= now.0 && scan_at < earliest.saturating_add(DELAY_MS_MAX)
+        scan_at <= now.0
+            && scan_at < earliest.saturating_add(DELAY_MS_MAX)
+            && !self.shared.expires_promptly.load(Ordering::Relaxed)
     }
 
     /// Returns the first slot from `from` on that active expiry should scan. Takes no lock.
