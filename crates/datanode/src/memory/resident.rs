@@ -32,8 +32,11 @@ const WASTE_SHARE_MAX: u64 = 2;
 /// Memory counts as wasted only if this many samples in a row have found it. The figures of one sample are read one after the other, so
 /// a large reply that is freed in between looks like fragmentation.
 const SAMPLES: usize = 4;
-/// While scripts hold temporary memory, only fragmentation that lasts this many milliseconds counts.
+/// While scripts or resync backlogs hold temporary memory, only fragmentation that lasts this many milliseconds counts.
 const WINDOW_MS: u64 = 30_000;
+/// Resync backlogs count as temporary memory for this many milliseconds after they were freed. They leave holes between the entries,
+/// which the defragmentation closes meanwhile. Evicting keys for those holes would only make more of them.
+const AFTER_BACKLOGS_MS: u64 = 10_000;
 
 /// Measurements of the resident memory, in bytes.
 #[derive(Debug, Default)]
@@ -54,6 +57,8 @@ pub(crate) struct ResidentMemory {
     /// The least fragmentation since `window_began_ms`, in boot milliseconds; that is 0 while scripts hold no temporary memory.
     window_min: AtomicU64,
     window_began_ms: AtomicU64,
+    /// Until when resync backlogs count as temporary memory, in boot milliseconds.
+    backlogs_until_ms: AtomicU64,
 }
 
 impl ResidentMemory {
@@ -93,6 +98,14 @@ impl ResidentMemory {
         *self.samples.lock() = samples;
         self.window_began_ms.store(0, Relaxed);
         self.wasted.store(samples.into_iter().min().unwrap_or(0), Relaxed);
+    }
+
+    /// Returns whether the node has resync backlogs, or has had some a moment ago.
+    fn has_recent_backlogs(&self, has_backlogs: bool, now_ms: u64) -> bool {
+        if has_backlogs {
+            self.backlogs_until_ms.store(now_ms + AFTER_BACKLOGS_MS, Relaxed);
+        }
+        now_ms < self.backlogs_until_ms.load(Relaxed)
     }
 
     /// Takes a sample of the fragmentation while scripts hold temporary memory. Returns the least one at the end of each window.
@@ -167,7 +180,9 @@ impl Memory {
         }
         let may_waste = !self.settings.initial.shares_process && used >= max / 4;
         let now = if may_waste { now } else { 0 };
-        if !self.slots.busy.has_temporary_memory() {
+        let has_backlogs = self.durability.resync_backlogs.bytes() > 0;
+        let has_recent_backlogs = resident.has_recent_backlogs(has_backlogs, clock::boot_millis());
+        if !has_recent_backlogs && !self.slots.busy.has_temporary_memory() {
             resident.add_sample(resident.waste(now, used, max, process::fragmentation_bytes));
         } else if let Some(lasting) =
             resident.lasting_fragmentation(process::fragmentation_bytes(), clock::boot_millis())
