@@ -46,7 +46,8 @@ fn an_error_that_a_single_redis_would_not_raise_leaves_no_script_half_applied() 
         assert_eq!(eval(&only_reads).0, ":0\r\n", "{command}");
     }
     assert!(!eval(&format!("{WRITE} redis.pcall('XTRIM', 'a', 'MAXLEN', 1, 'DELREF')")).1);
-    assert!(eval(&format!("{WRITE} redis.call('REPLICAOF', 'NO', 'ONE')")).1, "as in Redis");
+    let (reply, has_written) = eval(&format!("{WRITE} redis.call('REPLICAOF', 'NO', 'ONE')"));
+    assert!(has_written && reply.starts_with("-ERR REPLICAOF is not supported"), "{reply}");
 }
 
 #[test]

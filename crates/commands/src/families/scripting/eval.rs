@@ -465,7 +465,7 @@ fn command(
             other("ERR Wrong number of args calling Redis command from script")
         }
         // The reason why the command is not supported.
-        Error::Restriction(_) => error,
+        Error::Restriction(_) | Error::Other(_) => error,
         _ => other("ERR Unknown Redis command called from script"),
     })?;
     if spec.flags.contains(Flags::NO_SCRIPT) {
