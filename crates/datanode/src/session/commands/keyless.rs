@@ -114,9 +114,9 @@ pub(super) async fn run(
             // The client's next read may go to any node, which must report changes by then.
             match node.pubsub.broker.confirm_tracker(shared.tracker_id.get()).await {
                 true => Ok(reply),
-                false => Err(Error::Other(
-                    "TRYAGAIN The node of the client to redirect to does not answer".to_owned(),
-                )),
+                false => Err(Error::TryAgain {
+reason: "The node of the client to redirect to does not answer; cache nothing until this command succeeds".to_owned(),
+}),
             }
         }
         NodeCommand::Unblock => {
