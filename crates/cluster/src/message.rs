@@ -14,6 +14,7 @@ use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
+pub use migration_order::MigrationOrder;
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
 pub use version::{IncompatibleRelease, PROTOCOL_VERSION, RELEASE, check_protocol};
@@ -516,22 +517,7 @@ pub enum ToNode {
     /// `CONFIG`: a new configuration.
     Config(Config),
     /// `MOVE`: export these slots to the target, then request the commit.
-    Migrate {
-        /// The attempt.
-        attempt: AttemptId,
-        /// What the target becomes.
-        kind: MigrationKind,
-        /// The node that receives the slots.
-        target: NodeRef,
-        /// The slots of the batch.
-        slots: SlotSet,
-        /// Bytes by which the target may exceed its memory limit, so that a drain loses no keys.
-        overcommit_bytes: u64,
-        /// Whether the target is to accept the slots although its spill file is unwritable: they would be lost otherwise.
-        is_urgent: bool,
-        /// Whether the target may evict keys to make room for evictable keys. Otherwise they must fit into its free memory.
-        may_evict: bool,
-    },
+    Migrate(MigrationOrder),
     /// `GRANT`: answer to a heartbeat.
     Grant {
         /// The number of the heartbeat; 0 in a keepalive of a NameNode that waits for its disk.
@@ -588,6 +574,7 @@ impl std::error::Error for MalformedMessage {}
 
 mod disk_report;
 mod health_report;
+mod migration_order;
 mod refusal;
 mod spill_stats;
 mod version;

@@ -13,7 +13,9 @@ use super::{
     MIGRATION_BACKOFF_FIRST_MS, MIGRATION_BACKOFF_MAX_MS, MIGRATION_OVERDUE_MS, Member,
     SLOTS_PER_BATCH_MAX, SLOTS_PER_BUSY_BATCH_MAX, SLOTS_PER_HANDOVER_BATCH_MAX,
 };
-use crate::message::{AbortCause, AttemptId, Load, MigrationKind, SlotsAtEpoch, ToNode};
+use crate::message::{
+    AbortCause, AttemptId, Load, MigrationKind, MigrationOrder, SlotsAtEpoch, ToNode,
+};
 use crate::mutant::{self, Mutant};
 
 /// The pause after an aborted switchover of a restarting node, in milliseconds. Its whole handover has only a few seconds.
@@ -151,7 +153,7 @@ impl Coordinator {
             AttemptId { generation: self.identity.generation, number: self.plan.attempts };
         let source = source.node().clone();
         let target = target.node().clone();
-        let message = ToNode::Migrate {
+        let message = ToNode::Migrate(MigrationOrder {
             attempt,
             kind,
             target: target.clone(),
@@ -159,7 +161,7 @@ impl Coordinator {
             overcommit_bytes,
             is_urgent,
             may_evict,
-        };
+        });
         let batch = MigrationBatch {
             kind,
             source,

@@ -32,7 +32,7 @@ use annulet_ring::{
 
 use super::*;
 use crate::message::{
-    AbortCause, Addresses, AttemptId, DiskReport, Load, MemberState, MigrationKind,
+    AbortCause, Addresses, AttemptId, DiskReport, Load, MemberState, MigrationKind, MigrationOrder,
     PROTOCOL_VERSION, Refusal, Registration, SlotsAtEpoch, ToNode,
 };
 use crate::view::View;
@@ -75,7 +75,7 @@ impl FakeNode {
 
     fn migrations(&self) -> Vec<(AttemptId, NodeRef, SlotSet)> {
         let as_move = |message: &ToNode| match message {
-            ToNode::Migrate { attempt, target, slots, .. } => {
+            ToNode::Migrate(MigrationOrder { attempt, target, slots, .. }) => {
                 Some((*attempt, target.clone(), slots.clone()))
             }
             _ => None,
@@ -412,7 +412,7 @@ impl TestCluster {
         if let ToNode::Welcome { config: Some(config), .. } | ToNode::Config(config) = &message {
             process.view = process.view.apply(config).expect("no gap and no outdated NameNode");
         }
-        if let ToNode::Migrate { attempt, kind, target, slots, .. } = &message {
+        if let ToNode::Migrate(MigrationOrder { attempt, kind, target, slots, .. }) = &message {
             for slot in slots.iter() {
                 assert_eq!(
                     process.view.owner(slot),

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    AbortCause, AttemptId, Config, HealthProblem, Load, MalformedMessage, MigrationKind, Refusal,
-    SlotsAtEpoch, ToNameNode, ToNode,
+    AbortCause, AttemptId, Config, HealthProblem, Load, MalformedMessage, Refusal, SlotsAtEpoch,
+    ToNameNode, ToNode,
 };
 use annulet_ring::{Generation, NodeId, NodeRef, SlotSet};
 
@@ -78,21 +78,6 @@ struct WelcomeBody {
 struct RefusedBody {
     refusal: Refusal,
     reason: String,
-}
-
-#[derive(Serialize, Deserialize)]
-struct MigrateBody {
-    attempt: AttemptId,
-    #[serde(default)]
-    kind: MigrationKind,
-    target: NodeRef,
-    slots: SlotSet,
-    #[serde(default)]
-    overcommit_bytes: u64,
-    #[serde(default)]
-    is_urgent: bool,
-    #[serde(default)]
-    may_evict: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -213,26 +198,7 @@ impl ToNode {
                 ("REFUSED", json(&RefusedBody { refusal, reason }))
             }
             Self::Config(config) => ("CONFIG", json(&config)),
-            Self::Migrate {
-                attempt,
-                kind,
-                target,
-                slots,
-                overcommit_bytes,
-                is_urgent,
-                may_evict,
-            } => (
-                "MOVE",
-                json(&MigrateBody {
-                    attempt,
-                    kind,
-                    target,
-                    slots,
-                    overcommit_bytes,
-                    is_urgent,
-                    may_evict,
-                }),
-            ),
+            Self::Migrate(order) => ("MOVE", json(&order)),
             Self::Grant { sequence, problem, suspects } => {
                 ("GRANT", json(&GrantBody { sequence, problem, suspects }))
             }
@@ -264,26 +230,7 @@ impl ToNode {
                 Self::Refused { refusal, reason }
             }
             b"CONFIG" => Self::Config(parse(verb, body)?),
-            b"MOVE" => {
-                let MigrateBody {
-                    attempt,
-                    kind,
-                    target,
-                    slots,
-                    overcommit_bytes,
-                    is_urgent,
-                    may_evict,
-                } = parse(verb, body)?;
-                Self::Migrate {
-                    attempt,
-                    kind,
-                    target,
-                    slots,
-                    overcommit_bytes,
-                    is_urgent,
-                    may_evict,
-                }
-            }
+            b"MOVE" => Self::Migrate(parse(verb, body)?),
             b"GRANT" => {
                 let GrantBody { sequence, problem, suspects } = parse(verb, body)?;
                 Self::Grant { sequence, problem, suspects }

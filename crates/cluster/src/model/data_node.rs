@@ -9,7 +9,8 @@ use super::migration_stream::{MigrationStream, ToTarget};
 use super::world::ModelCluster;
 use crate::coordinator::{LinkId, SlotRecord};
 use crate::message::{
-    AbortCause, AttemptId, Config, Refusal, Registration, SlotsAtEpoch, ToNameNode, ToNode,
+    AbortCause, AttemptId, Config, MigrationOrder, Refusal, Registration, SlotsAtEpoch, ToNameNode,
+    ToNode,
 };
 use crate::migration::{MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource};
 use crate::slot::{Slot, SlotEffect, SlotEvent, SlotState};
@@ -164,7 +165,7 @@ impl ModelCluster {
                 }
             }
             ToNode::Config(config) => drop(self.configure(n, config)),
-            ToNode::Migrate { attempt, target, slots, .. } => {
+            ToNode::Migrate(MigrationOrder { attempt, target, slots, .. }) => {
                 self.start(n, *attempt, target, slots)
             }
             ToNode::Refused { refusal: Refusal::DeclaredDead, .. } => self.rejoin_empty(n),

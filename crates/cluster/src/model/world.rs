@@ -12,8 +12,8 @@ use super::data_node::ModelDataNode;
 use super::migration_stream::MigrationStream;
 use crate::coordinator::{Coordinator, DurableState, LinkId, ProbeId, SlotRecord, StoredMember};
 use crate::message::{
-    Addresses, AttemptId, ClusterId, MemberInfo, MemberState, PROTOCOL_VERSION, Registration,
-    ToNameNode,
+    Addresses, AttemptId, ClusterId, MemberInfo, MemberState, MigrationOrder, PROTOCOL_VERSION,
+    Registration, ToNameNode,
 };
 use crate::mutant::{self, Mutant};
 use crate::slot::Access;
@@ -165,7 +165,7 @@ impl ModelCluster {
         use crate::message::ToNode;
         let asked =
             self.links.iter().flat_map(|link| &link.down).find_map(|message| match &**message {
-                ToNode::Migrate { slots, .. } => Some(slots.clone()),
+                ToNode::Migrate(MigrationOrder { slots, .. }) => Some(slots.clone()),
                 _ => None,
             });
         let asked = asked.expect("the shares differ by two");

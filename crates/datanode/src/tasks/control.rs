@@ -26,7 +26,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use self::wire::{prove, receive, send};
 use super::drain::shutdown;
-use super::migration::source::{self, MigrationOrder};
+use super::migration::source;
 use super::persistence;
 use crate::config::fsync_policy::FsyncPolicy;
 use crate::durability::log_queue::LogQueue;
@@ -507,28 +507,7 @@ impl ControlLink<'_> {
     /// Carries out a message other than a configuration.
     fn handle_message(&self, message: ToNode) -> Result<(), DisconnectReason> {
         match message {
-            ToNode::Migrate {
-                attempt,
-                kind,
-                target,
-                slots,
-                overcommit_bytes,
-                is_urgent,
-                may_evict,
-            } => {
-                source::start(
-                    self.node,
-                    MigrationOrder {
-                        attempt,
-                        kind,
-                        target,
-                        slots,
-                        overcommit_bytes,
-                        is_urgent,
-                        may_evict,
-                    },
-                );
-            }
+            ToNode::Migrate(order) => source::start(self.node, order),
             ToNode::Leaving { refused: Some(reason), .. } => {
                 self.node.lifecycle.drain.send_replace(DrainState::Refused(reason));
             }

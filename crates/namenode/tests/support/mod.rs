@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    Addresses, Load, PROTOCOL_VERSION, Registration, SlotsAtEpoch, ToNameNode, ToNode,
+    Addresses, Load, MigrationOrder, PROTOCOL_VERSION, Registration, SlotsAtEpoch, ToNameNode,
+    ToNode,
 };
 use annulet_cluster::view::View;
 use annulet_net::tcp::TcpListener;
@@ -358,7 +359,7 @@ impl Link {
                 }
             }
             ToNode::Config(config) => seen.view = seen.view.apply(&config).expect("no gap").into(),
-            ToNode::Migrate { attempt, target, slots, .. } => {
+            ToNode::Migrate(MigrationOrder { attempt, target, slots, .. }) => {
                 seen.migrations += 1;
                 let at = |slot| SlotsAtEpoch {
                     slots: SlotSet::from_iter([slot]),

@@ -16,7 +16,9 @@ impl TestCluster {
     /// Takes the migrations that were ordered since the last call: their targets, and whether these may evict.
     pub(super) fn take_orders(&mut self) -> BTreeSet<(String, bool)> {
         let order = |message| match message {
-            ToNode::Migrate { target, may_evict, .. } => Some((target.id.to_string(), may_evict)),
+            ToNode::Migrate(MigrationOrder { target, may_evict, .. }) => {
+                Some((target.id.to_string(), may_evict))
+            }
             _ => None,
         };
         self.processes.values_mut().flat_map(|it| it.inbox.drain(..)).filter_map(order).collect()

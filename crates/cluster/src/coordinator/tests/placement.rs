@@ -84,7 +84,9 @@ impl SizedCluster {
     }
 
     fn answer(&mut self, name: &str, message: ToNode) {
-        let ToNode::Migrate { attempt, target, slots, overcommit_bytes, .. } = message else {
+        let ToNode::Migrate(MigrationOrder { attempt, target, slots, overcommit_bytes, .. }) =
+            message
+        else {
             return;
         };
         let mut large = self.large_of(&target.id);
@@ -222,8 +224,9 @@ fn a_move_is_urgent_only_if_the_replica_is_stopping_too() {
         world.drain("c", false).unwrap();
         world.drain("a", false).unwrap();
         world.let_go();
-        let is_urgent =
-            |message: &ToNode| matches!(message, ToNode::Migrate { is_urgent: true, .. });
+        let is_urgent = |message: &ToNode| {
+            matches!(message, ToNode::Migrate(MigrationOrder { is_urgent: true, .. }))
+        };
         assert_eq!(world.process("a").inbox.iter().any(is_urgent), is_replica_stopping);
     }
 }

@@ -46,7 +46,7 @@ impl TestCluster {
     /// Returns the number of slots that nodes were asked to migrate in this way.
     pub(super) fn migrated(&self, wanted: MigrationKind) -> usize {
         let slots = |message: &ToNode| match message {
-            ToNode::Migrate { kind, slots, .. } if *kind == wanted => slots.len(),
+            ToNode::Migrate(MigrationOrder { kind, slots, .. }) if *kind == wanted => slots.len(),
             _ => 0,
         };
         self.processes.values().flat_map(|process| &process.inbox).map(slots).sum()

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::super::{Addresses, MemberInfo, MemberState, Registration, SlotsConfig};
 use super::*;
+use crate::message::{MigrationKind, MigrationOrder};
 use crate::replication::{ReplicationMode, ReplicationPolicy};
 use crate::settings::Settings;
 
@@ -148,7 +149,7 @@ fn all_to_node() -> Vec<ToNode> {
         },
         ToNode::Refused { refusal: Refusal::IdTaken, reason: "choose another id".into() },
         ToNode::Config(config()),
-        ToNode::Migrate {
+        ToNode::Migrate(MigrationOrder {
             attempt: attempt(),
             target: node("b:2", 5),
             slots: slots(&[1, 2, 3]),
@@ -156,7 +157,7 @@ fn all_to_node() -> Vec<ToNode> {
             overcommit_bytes: 9,
             is_urgent: true,
             may_evict: true,
-        },
+        }),
         ToNode::Grant {
             sequence: 12,
             problem: Some(crate::message::HealthProblem::DiskHung),

@@ -11,8 +11,8 @@ use crate::coordinator::{
     PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, RequestId,
 };
 use crate::message::{
-    AbortCause, AttemptId, Load, MemberState, MigrationKind, SlotsAtEpoch, SlotsConfig, ToNameNode,
-    ToNode,
+    self, AbortCause, AttemptId, Load, MemberState, MigrationKind, SlotsAtEpoch, SlotsConfig,
+    ToNameNode, ToNode,
 };
 use crate::model::control_link::HashedRc;
 use crate::model::world::ModelCluster;
@@ -261,7 +261,8 @@ impl ModelNameNode {
             }
             Effect::Send {
                 link,
-                message: ToNode::Migrate { attempt, kind, target, slots, .. },
+                message:
+                    ToNode::Migrate(message::MigrationOrder { attempt, kind, target, slots, .. }),
             } => {
                 let message = self.commit_request(attempt, target.clone(), &slots);
                 if !slots.contains(self.slot) {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind, ToNameNode};
+use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind, MigrationOrder, ToNameNode};
 use annulet_cluster::migration::{
     MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource,
 };
 use annulet_net::clock;
 use annulet_resp::{Progress, RequestParser, write_request};
-use annulet_ring::{NodeRef, SlotSet};
+use annulet_ring::NodeRef;
 use bytes::Buf;
 use tracing::Instrument;
 
@@ -46,20 +46,6 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 const ACCESS_REPORT_MS_MAX: u64 = 20;
 /// How long a migration waits until the topology that names its target is durable.
 const TOPOLOGY_SYNC_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A batch that the NameNode has asked this node to migrate.
-pub(crate) struct MigrationOrder {
-    pub(crate) attempt: AttemptId,
-    pub(crate) kind: MigrationKind,
-    pub(crate) target: NodeRef,
-    pub(crate) slots: SlotSet,
-    /// Bytes by which the target may exceed its memory limit.
-    pub(crate) overcommit_bytes: u64,
-    /// Whether the target is to accept the slots although its spill file is unwritable.
-    pub(crate) is_urgent: bool,
-    /// Whether the target may evict keys to make room for evictable keys.
-    pub(crate) may_evict: bool,
-}
 
 /// Starts to migrate a batch of slots.
 pub(crate) fn start(node: &Arc<Node>, order: MigrationOrder) {

@@ -37,7 +37,7 @@ fn start(source: &Member, target: &NodeRef, attempt: AttemptId, slots: &SlotSet)
     let slots = slots.clone();
     super::source::start(
         &node,
-        super::source::MigrationOrder {
+        annulet_cluster::message::MigrationOrder {
             attempt,
             kind,
             target,
