@@ -363,7 +363,8 @@ async fn expired_keys_and_fields_make_room_before_a_key_is_evicted_or_a_write_is
             }
             drop(guard);
             // The search rests for a millisecond after it has found nothing.
-            tokio::time::sleep(Duration::from_millis(2)).await;
+            let written_ms = annulet_net::clock::boot_millis();
+            until("the next millisecond", || annulet_net::clock::boot_millis() > written_ms).await;
         }
         assert_eq!(stats::get(&node.memory.evicted), 0, "{policy}");
     }
