@@ -230,7 +230,7 @@ pub struct Coordinator {
     restored_check_ms: u64,
     /// When the synced positions of the members may be stored next.
     positions_due_ms: u64,
-    /// The places of the nodes that have failed or stopped recently.
+    /// The nodes that have failed or stopped recently, with the slots that they had.
     absences: BTreeMap<NodeId, TimedAbsence>,
     last_tick_ms: u64,
     output: StepOutput,

@@ -163,8 +163,10 @@ impl<S> Keyspace<S> {
             && self.may_hold(slot, true)
     }
 
-    /// Returns whether the scan of a slot is due, unless only because one entry has waited a minute, or because keys
-    /// [expire promptly](Self::expire_promptly). Takes no lock.
+    /// Returns whether a scan of a slot is due because many of its entries or bytes have probably expired. Takes no lock.
+    ///
+    /// A scan is also due when one entry has waited a minute, and for each entry if keys [expire promptly](Self::expire_promptly). Those
+    /// cases do not count.
     pub fn has_much_expired(&self, now: UnixMillis, slot: Slot) -> bool {
         let scan_at = self.next_expiry[slot.index()].load(Ordering::Relaxed);
         let earliest = self.shared.earliest_deadlines.of(slot).load(Ordering::Relaxed);

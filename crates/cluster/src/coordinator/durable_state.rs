@@ -194,7 +194,7 @@ pub enum Decision {
     Timelines(TimelineHistory),
     /// All settings of the whole cluster.
     Settings(Settings),
-    /// The places of all absent nodes.
+    /// All absent nodes, with the slots that they had.
     Absences(BTreeMap<NodeId, Absence>),
 }
 
@@ -252,7 +252,7 @@ pub struct DurableState {
     pub slots: SlotMap<SlotRecord>,
     /// The settings of the whole cluster.
     pub settings: Settings,
-    /// The places of the nodes that have failed or stopped recently.
+    /// The nodes that have failed or stopped recently, with the slots that they had.
     pub absences: BTreeMap<NodeId, Absence>,
 }
 

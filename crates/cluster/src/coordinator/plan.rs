@@ -159,8 +159,8 @@ impl MigrationPlan {
         }
     }
 
-    /// Notes the slots of a migration that was aborted. Unless it is the first of its pair that has failed,
-    /// the slots are not the cause but the nodes, and are not noted.
+    /// Notes the slots of a migration that was aborted. `is_first` tells whether the migration before it between the same
+    /// nodes had succeeded. If not, the nodes are the likely cause, and no further slot is noted.
     pub(super) fn record_failure(&mut self, attempt: AttemptId, slots: &SlotSet, is_first: bool) {
         for slot in slots.iter() {
             if is_first || self.failed_slots.contains_key(&slot) {

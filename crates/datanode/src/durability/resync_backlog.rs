@@ -73,7 +73,7 @@ impl ResyncBacklogs {
         self.bytes.load(Relaxed)
     }
 
-    /// Returns the place of a slot's backlog; `None` while no slot has one. The slot's lock orders this after the start of its backlog.
+    /// Returns the cell for a slot's backlog; `None` while no slot has one. The slot's lock orders this after the start of its backlog.
     #[inline]
     fn cell(&self, slot: Slot) -> Option<&Mutex<Option<SlotBacklog>>> {
         (self.count.load(Relaxed) > 0).then(|| Some(&self.slots.get()?[slot.index()]))?

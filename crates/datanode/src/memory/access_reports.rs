@@ -1,9 +1,8 @@
 //! Tells the replicas and the log which keys are in use, so that eviction keeps those keys after a failover or a restart.
 //!
 //! A background sweep visits the slots that this node owns, and records the statistics of the keys that were accessed since the pass
-//! before. It takes about a hundredth of a core, so a pass over ten million keys takes from one to six minutes, the longer the more
-//! of them were read. A cache of that size keeps its
-//! keys for far longer, and the delay does not change which of them are evicted (decision 0078).
+//! before. It takes about a hundredth of a core, so a pass over ten million keys takes a minute, or six if most of them were read.
+//! A cache of that size usually keeps its keys for far longer, so the delay hardly changes which of them are evicted (decision 0078).
 
 use std::sync::atomic::Ordering::Relaxed;
 

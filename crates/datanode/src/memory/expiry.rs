@@ -25,7 +25,7 @@ const CREDIT_PER_MS: i64 = 2_000;
 /// The credit for a removed key, and the number of removed bytes that earn a credit of 1.
 const CREDIT_PER_KEY: i64 = 16;
 const BYTES_PER_CREDIT: u64 = 16;
-/// The most credit and the most debt, which pays for a scan of about ten million keys.
+/// The most credit, which pays for a scan of about ten million keys. The debt has the same limit.
 const CREDIT_MAX: i64 = 16 << 20;
 /// The most credit after an eviction. The memory is full of live keys then, and a long scan would only delay writes.
 const CREDIT_AFTER_EVICTION_MAX: i64 = 64 << 10;

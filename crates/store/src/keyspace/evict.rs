@@ -296,8 +296,6 @@ impl Evictor {
             return false;
         }
         self.slots_without_candidate = 0;
-        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
-        let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         let access = entry.access();
         let coldness = heat.coldness(access, now);
         let noise = noise(entry, self.salt);
@@ -307,6 +305,8 @@ impl Evictor {
             (EvictionOrder::SoonestToExpire, None) => 0,
             (EvictionOrder::Random, _) => noise as usize % RANKS,
         };
+        // Evicting a stub frees disk space, to which as many bytes of other values can be spilled.
+        let bytes = entry.allocated_bytes() + entry.spilled().map_or(0, SpilledValue::bytes);
         self.threshold.count(rank, bytes);
         round.evicted.candidate_bytes += bytes;
         self.heat_tuner.seen(heat, access, coldness);

@@ -323,7 +323,7 @@ struct ScriptHost<'c, 'a> {
 }
 
 impl ScriptHost<'_, '_> {
-    /// Takes an error that has not come from a running command. A [restriction](Error::is_restriction) may doom the script.
+    /// Takes an error that has not come from a running command. A [restriction](Error::is_restriction) may abort the script.
     fn note_error(&mut self, error: &Error) {
         if let Ok(nested) = self.cx.nested() {
             nested.note_error(error);

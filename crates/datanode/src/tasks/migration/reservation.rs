@@ -1,7 +1,7 @@
 //! Reserves memory for slots that arrive, so that a node accepts no more than it has room for (R13).
 //!
-//! Only keys that the node cannot evict need a reservation, unless the batch must fit into the free memory. Bytes count as reserved until they arrive, and as used from
-//! then on.
+//! Only keys that the node cannot evict need a reservation, unless the batch must fit into the free memory.
+//! Bytes count as reserved until they arrive, and as used from then on.
 
 use std::sync::atomic::Ordering::SeqCst;
 
