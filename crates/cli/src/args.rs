@@ -97,6 +97,9 @@ pub(crate) struct DevArgs {
     /// Disk space that each DataNode may take there, as in 20gb
     #[arg(long, value_name = "SIZE", requires = "spill_dir")]
     pub(crate) spill_max: Option<String>,
+    /// Port of the first DataNode for Sentinel clients, as in 26379; the other nodes get the ports after it
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub(crate) sentinel_port: Option<u16>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// Whether clients need a certificate [default: no]

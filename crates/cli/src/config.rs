@@ -86,7 +86,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
             // `false` or `0x10` would become a password that was not meant.
             _ if matches!(
                 &*key.replace('-', "_").to_ascii_lowercase(),
-                "requirepass" | "dashboard_password"
+                "requirepass" | "dashboard_password" | "sentinel_password"
             ) =>
             {
                 "a password is a text, in quotes"

@@ -38,8 +38,7 @@ impl fmt::Display for AttemptId {
     }
 }
 
-/// The addresses of a DataNode, each as `host:port`. The cluster, unsharded and drain ports are empty when they are
-/// off.
+/// The addresses of a DataNode, each as `host:port`. Those of ports that are off are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Addresses {
     /// The sharded port (default 7001).
@@ -53,6 +52,9 @@ pub struct Addresses {
     pub peer: String,
     /// Telnet drain port (client port + 300).
     pub drain: String,
+    /// The port for clients that are configured for Redis Sentinel.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub sentinel: String,
 }
 
 /// The registration of a DataNode when it opens the control link.
@@ -526,6 +528,8 @@ pub enum ToNode {
         problem: Option<HealthProblem>,
         /// The members to which the node should try to connect, because some node has a broken connection with them.
         suspects: Vec<NodeId>,
+        /// The members to which no client should be sent, because they have failed, cannot serve or are still loading.
+        unavailable: Vec<NodeId>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.
     Leaving {

@@ -13,12 +13,15 @@ pub use self::configured::{ConfiguredValues, OverriddenSetting, SourceChange, Us
 
 /// The largest number of settings.
 pub const SETTINGS_MAX: usize = 256;
-/// The largest total length of names and values in bytes of JSON, without [`FUNCTIONS`]: they are sent to every node that registers.
+/// The largest total length of names and values in bytes of JSON, without [`FUNCTIONS`] and [`SENTINEL_CLIENTS`]. The settings are sent
+/// to every node that registers.
 pub const SETTINGS_BYTES_MAX: usize = 512 * 1024;
 /// The part of [`SETTINGS_BYTES_MAX`] that the values of [`ACL`] and [`ACL_WATCHERS`] may take. The rest stays for CONFIG SET and CLIENT PAUSE.
 const USERS_BYTES_MAX: usize = SETTINGS_BYTES_MAX - 16 * 1024;
 /// The largest length of [`FUNCTIONS`] in bytes. It has a limit of its own, so that it leaves room for users.
 pub const FUNCTIONS_BYTES_MAX: usize = 1024 * 1024;
+/// The largest length of [`SENTINEL_CLIENTS`] in bytes.
+pub const SENTINEL_CLIENTS_BYTES_MAX: usize = 128 * 1024;
 
 /// The value that undoes a setting: each node returns to its own. It is stored like any value, so that it also
 /// overrides the older one on nodes that hear of it late.
@@ -35,14 +38,19 @@ pub const ACL_WATCHERS: &str = "acl-watchers";
 pub const FUNCTIONS: &str = "functions";
 /// The setting with the [`ConfiguredValues`] of the DataNodes.
 pub const CONFIGURED: &str = "configured";
-/// The reason for refusing a change of [`ACL`], [`FUNCTIONS`] or [`CONFIGURED`] that does not start from its latest version.
+/// The setting that says which node the Sentinel ports name as the master for each client address.
+pub const SENTINEL_CLIENTS: &str = "sentinel-clients";
+/// The settings whose new value is derived from the old one. A change of one of them has to start from its latest version.
+pub const VERSIONED: [&str; 4] = [ACL, FUNCTIONS, CONFIGURED, SENTINEL_CLIENTS];
+/// The reason for refusing a change of a [`VERSIONED`] setting that does not start from its latest version.
 pub const VERSION_CONFLICT: &str = "the setting has changed meanwhile";
 
-/// Returns whether a setting is internal: users, functions or configured values. It may have password hashes or code, so logs and
-/// the status must not show its value.
+/// Returns whether a setting is internal: users, functions, configured values or Sentinel clients. It may have password hashes or code,
+/// so logs and the status must not show its value.
 pub fn is_sensitive(name: &str) -> bool {
     // The NameNode keeps its own configured values under names with this prefix.
-    matches!(name, ACL | ACL_WATCHERS | FUNCTIONS) || name.starts_with(CONFIGURED)
+    matches!(name, ACL | ACL_WATCHERS | FUNCTIONS | SENTINEL_CLIENTS)
+        || name.starts_with(CONFIGURED)
 }
 
 /// Returns a line of [`ACL_WATCHERS`]. `hash` is the SHA-256 of a password, in hexadecimal.
@@ -60,6 +68,9 @@ pub enum SettingsLimitError {
     /// The function libraries would be too large.
     #[error("the functions of a cluster take at most {FUNCTIONS_BYTES_MAX} bytes")]
     Functions,
+    /// The table of Sentinel clients would be too large.
+    #[error("the Sentinel clients of a cluster take at most {SENTINEL_CLIENTS_BYTES_MAX} bytes")]
+    SentinelClients,
     /// The users would be too large.
     #[error("the users of a cluster take at most {USERS_BYTES_MAX} bytes")]
     Users,
@@ -154,10 +165,16 @@ impl Settings {
         if next.get(FUNCTIONS).is_some_and(|text| text.len() > FUNCTIONS_BYTES_MAX) {
             return Err(SettingsLimitError::Functions);
         }
+        if next.get(SENTINEL_CLIENTS).is_some_and(|text| text.len() > SENTINEL_CLIENTS_BYTES_MAX) {
+            return Err(SettingsLimitError::SentinelClients);
+        }
         if next.users_bytes() > USERS_BYTES_MAX.max(self.users_bytes()) {
             return Err(SettingsLimitError::Users);
         }
-        let others = next.0.iter().filter(|(name, _)| *name != FUNCTIONS);
+        let others = next
+            .0
+            .iter()
+            .filter(|(name, _)| !matches!(name.as_str(), FUNCTIONS | SENTINEL_CLIENTS));
         let bytes: usize = others.map(|(name, it)| json_bytes(name) + json_bytes(&it.value)).sum();
         if next.0.len() > SETTINGS_MAX || bytes > SETTINGS_BYTES_MAX {
             return Err(SettingsLimitError::Total);

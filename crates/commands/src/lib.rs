@@ -53,6 +53,7 @@ pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
 pub use dispatch::table::{TABLE, find, is_module_command, number, resolve, unsupported_reason};
+pub use families::connection::hello::HelloOptions;
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::fcall::is_fcall;

@@ -33,7 +33,7 @@ const DRAIN_PORT_OFFSET: u16 = 300;
 /// Distance of the port for unsharded databases from the sharded port.
 const UNSHARDED_PORT_OFFSET: u16 = 400;
 
-/// The value of `cluster_listen`, `unsharded_listen`, `drain_listen` or `metrics_listen` that turns the port off.
+/// The value of `cluster_listen`, `unsharded_listen`, `drain_listen`, `metrics_listen` or `sentinel_listen` that turns the port off.
 const PORT_OFF: &str = "off";
 
 /// A setting that cannot be used.
@@ -189,6 +189,8 @@ pub struct ListenAddresses {
     pub drain: Option<String>,
     /// The address for monitoring, if that port is open.
     pub metrics: Option<String>,
+    /// The address for Sentinel clients, if that port is open.
+    pub sentinel: Option<String>,
 }
 
 impl Config {
@@ -237,10 +239,8 @@ impl Config {
             peer: follow("peer_listen", &self.peer_listen, host, PEER_PORT_OFFSET)?,
             drain: optional("drain_listen", &self.drain_listen, "127.0.0.1", DRAIN_PORT_OFFSET)?,
             metrics: self.metrics_listen.clone().filter(|address| address != PORT_OFF),
+            sentinel: self.sentinel_listen.clone().filter(|address| address != PORT_OFF),
         };
-        if let Some(address) = &ports.metrics {
-            split("metrics_listen", address)?;
-        }
         let named = [
             ("listen", Some(&ports.client)),
             ("cluster_listen", ports.cluster.as_ref()),
@@ -248,9 +248,11 @@ impl Config {
             ("peer_listen", Some(&ports.peer)),
             ("drain_listen", ports.drain.as_ref()),
             ("metrics_listen", ports.metrics.as_ref()),
+            ("sentinel_listen", ports.sentinel.as_ref()),
         ];
         let named: Vec<_> = named.into_iter().filter_map(|(key, it)| Some((key, it?))).collect();
         for (index, (key, address)) in named.iter().enumerate() {
+            split(key, address)?;
             if let Some((other, _)) = named[..index].iter().find(|(_, other)| other == address) {
                 return Err(ConfigError::SamePort { key, other, address: (*address).clone() });
             }
@@ -281,9 +283,14 @@ impl Config {
         let cluster = listen.cluster.as_ref().map(|address| {
             follow("cluster_announce", &self.cluster_announce, "cluster_listen", address)
         });
-        // No client is redirected to this address: it is for people, and need not keep the node from starting.
+        let sentinel = listen.sentinel.as_ref().map(|address| {
+            follow("sentinel_announce", &self.sentinel_announce, "sentinel_listen", address)
+        });
+        // This address has no setting of its own, so a port that cannot be derived does not keep the node from starting.
         let unsharded = listen.unsharded.as_ref().map(|address| {
-            let has_same_host = address.rsplit_once(':').is_some_and(|(it, _)| it == listen_host);
+            let has_same_host = address
+                .rsplit_once(':')
+                .is_some_and(|(it, _)| it == listen_host || is_every_address(it));
             let announced = follow("unsharded_listen", &None, "unsharded_listen", address);
             announced.ok().filter(|_| has_same_host).unwrap_or_else(|| address.clone())
         });
@@ -293,6 +300,7 @@ impl Config {
             unsharded: unsharded.unwrap_or_default(),
             peer: follow("peer_announce", &self.peer_announce, "peer_listen", &listen.peer)?,
             drain: listen.drain.clone().unwrap_or_default(),
+            sentinel: sentinel.transpose()?.unwrap_or_default(),
         })
     }
 

@@ -6,6 +6,7 @@
 //! | layer | what it does |
 //! |---|---|
 //! | `server` | starts and stops a node, accepts connections, authenticates peers |
+//! | `sentinel` | the port for clients that are configured for Redis Sentinel |
 //! | `session` | one client connection: dispatch, order of commands and replies, forwarding, splitting |
 //! | `info` | INFO, metrics, and what commands read of the server |
 //! | `tasks` | background work: the link to the NameNode, migrations, drain, housekeeping |
@@ -33,6 +34,7 @@ mod node;
 mod peer;
 mod pubsub;
 mod reconfiguration;
+mod sentinel;
 mod server;
 mod session;
 #[cfg(annulet_sim)]

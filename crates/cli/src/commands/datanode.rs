@@ -187,7 +187,8 @@ pub(super) fn client_ports(addresses: &Addresses, config: &Config) -> String {
         let identity = if is_mutual { " --cert FILE --key FILE" } else { "" };
         format!("  all with TLS    add --tls --cacert {}{identity}\n", ca.display())
     });
-    let Addresses { client, unsharded, cluster, .. } = addresses;
+    let Addresses { client, unsharded, cluster, sentinel, .. } = addresses;
+    let master = &config.sentinel_master_name;
     line("sharded port", client, "", "caches, sessions: keys are spread over all nodes")
         + &line(
             "unsharded port",
@@ -200,6 +201,12 @@ pub(super) fn client_ports(addresses: &Addresses, config: &Config) -> String {
             cluster,
             " -c",
             "Redis Cluster clients: the keys of the sharded port",
+        )
+        + &line(
+            "Sentinel port",
+            sentinel,
+            "",
+            &format!("Sentinel clients: the master {master} is sharded, {master}-db0 is unsharded"),
         )
         + &tls
 }

@@ -35,6 +35,7 @@ const IGNORED_VARIABLES: &[&str] = &[
     "ANNULET_DATANODE__ANNOUNCE",
     "ANNULET_DATANODE__CLUSTER_ANNOUNCE",
     "ANNULET_DATANODE__PEER_ANNOUNCE",
+    "ANNULET_DATANODE__SENTINEL_ANNOUNCE",
     "ANNULET_NAMENODE__LISTEN",
     "ANNULET_NAMENODE__BOOTSTRAP_NODES",
     "ANNULET_NAMENODE__DATA_DIR",
@@ -55,6 +56,7 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     let flags = [
         ("spill_dir", args.spill_dir.clone()),
         ("spill_max", args.spill_max.clone()),
+        ("sentinel_listen", args.sentinel_port.map(|port| format!("127.0.0.1:{port}"))),
         ("tls_auth_clients", args.tls_auth_clients.clone()),
     ];
     let common: Config =
@@ -210,7 +212,9 @@ async fn start(
             peer_listen: for_node(&common.peer_listen),
             drain_listen: for_node(&common.drain_listen),
             metrics_listen: for_node(&common.metrics_listen),
+            sentinel_listen: for_node(&common.sentinel_listen),
             announce: None,
+            sentinel_announce: None,
             cluster_announce: None,
             peer_announce: None,
             ..common.clone()
@@ -288,6 +292,7 @@ mod tests {
             fsync: None,
             spill_dir: None,
             spill_max: None,
+            sentinel_port: None,
             tls: Default::default(),
             tls_auth_clients: None,
         };

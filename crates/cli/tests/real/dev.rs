@@ -7,7 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::support::cluster::{DRAIN, address};
+use crate::support::cluster::{DRAIN, SENTINEL, address};
 use crate::support::ports::PortRange;
 use crate::support::process::{Process, annulet};
 use crate::support::tools::{Telnet, redis_cli};
@@ -183,5 +183,23 @@ fn with_a_data_directory_it_keeps_its_keys_also_on_other_ports() {
     assert!(
         !fewer.wait_for_exit(Duration::from_secs(20)).success()
             && fewer.log().contains("use --nodes 2")
+    );
+}
+
+#[test]
+fn dev_opens_a_sentinel_port_on_each_node() {
+    let block = PortRange::take();
+    let directory = TempDir::new().expect("a temporary directory");
+    let first = block.base + 1;
+    let [port, sentinel] = [first, first + SENTINEL].map(|port| port.to_string());
+    let arguments = ["dev", "--nodes", "2", "--port", &port, "--sentinel-port", &sentinel];
+    let process = Process::start(directory.path(), "dev", &arguments, &[]);
+    wait::until("dev names the Sentinel port", Duration::from_secs(20), || {
+        process.output().contains(&format!("Sentinel port   redis-cli -p {sentinel}"))
+    });
+    let others =
+        Client::connect(first + 1 + SENTINEL).call(&["SENTINEL", "SENTINELS", "mymaster"]).items();
+    assert!(
+        matches!(&others[..], [Value::Array(fields)] if fields.contains(&Value::bulk(&sentinel)))
     );
 }

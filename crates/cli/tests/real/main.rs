@@ -60,6 +60,7 @@ mod ring_wraparound;
 mod scan;
 mod second_cluster;
 mod secret_rotation;
+mod sentinel;
 mod server_commands;
 mod settings;
 mod slow_readers;

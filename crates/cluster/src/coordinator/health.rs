@@ -237,6 +237,13 @@ impl Coordinator {
             others.filter(|(_, it)| is_suspect || it.health.broken_links > 0).collect();
         suspects.sort_by_key(|(_, it)| std::cmp::Reverse(it.health.broken_links));
         let suspects = suspects.into_iter().take(SUSPECTS_MAX).map(|(id, _)| id.clone()).collect();
-        ToNode::Grant { sequence, problem, suspects }
+        let is_unavailable = |member: &&Member| {
+            member.failure_checked_ms.is_some()
+                || member.load.is_loading
+                || member.health.has_outage() && has_alternative()
+        };
+        let unavailable =
+            self.members.values().filter(is_unavailable).map(|it| it.node().id.clone()).collect();
+        ToNode::Grant { sequence, problem, suspects, unavailable }
     }
 }

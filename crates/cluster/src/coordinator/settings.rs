@@ -6,7 +6,8 @@ use super::{AdminError, AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
 use crate::replication::ReplicationPolicy;
 use crate::settings::{
-    ACL, ACL_WATCHERS, CONFIGURED, DEFAULT, FUNCTIONS, Settings, VERSION_CONFLICT, is_sensitive,
+    ACL, ACL_WATCHERS, CONFIGURED, DEFAULT, FUNCTIONS, SENTINEL_CLIENTS, Settings,
+    VERSION_CONFLICT, VERSIONED, is_sensitive,
 };
 
 /// The largest number of changes that may wait until decisions are allowed.
@@ -69,9 +70,7 @@ impl Coordinator {
                 |name| settings.contains_key(name) && base_version < self.settings.version_of(name);
             let refused = match &pause_reason {
                 Some(reason) => Some(reason.clone()),
-                None if [ACL, FUNCTIONS, CONFIGURED].into_iter().any(is_outdated) => {
-                    Some(VERSION_CONFLICT.to_owned())
-                }
+                None if VERSIONED.into_iter().any(is_outdated) => Some(VERSION_CONFLICT.to_owned()),
                 // Cluster clients repeat a change of functions on every node.
                 None if settings.keys().eq([FUNCTIONS])
                     && self.settings.get(FUNCTIONS) == Some(&settings[FUNCTIONS]) =>
@@ -133,7 +132,10 @@ impl Coordinator {
         }
         self.settings.set(settings, self.version + 1)?;
         self.publish_settings();
-        self.log_info(format!("cluster settings changed: {}", text.join(", ")));
+        // Each new address of a client changes that setting, which is no news to an operator.
+        if text != [SENTINEL_CLIENTS] {
+            self.log_info(format!("cluster settings changed: {}", text.join(", ")));
+        }
         if self.replication().replicas != before.replicas {
             self.replan();
         }

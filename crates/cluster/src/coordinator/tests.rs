@@ -214,6 +214,7 @@ impl TestCluster {
                 unsharded: String::new(),
                 peer: format!("{name}:7201"),
                 drain: format!("{name}:7301"),
+                sentinel: String::new(),
             },
             weight: 100,
             domain: FailureDomain::default(),

@@ -87,6 +87,8 @@ struct GrantBody {
     problem: Option<HealthProblem>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     suspects: Vec<NodeId>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    unavailable: Vec<NodeId>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -199,8 +201,8 @@ impl ToNode {
             }
             Self::Config(config) => ("CONFIG", json(&config)),
             Self::Migrate(order) => ("MOVE", json(&order)),
-            Self::Grant { sequence, problem, suspects } => {
-                ("GRANT", json(&GrantBody { sequence, problem, suspects }))
+            Self::Grant { sequence, problem, suspects, unavailable } => {
+                ("GRANT", json(&GrantBody { sequence, problem, suspects, unavailable }))
             }
             Self::Leaving { refused, stay, evicts_bytes } => {
                 ("LEAVING", json(&LeavingBody { refused, stay, evicts_bytes }))
@@ -232,8 +234,8 @@ impl ToNode {
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => Self::Migrate(parse(verb, body)?),
             b"GRANT" => {
-                let GrantBody { sequence, problem, suspects } = parse(verb, body)?;
-                Self::Grant { sequence, problem, suspects }
+                let GrantBody { sequence, problem, suspects, unavailable } = parse(verb, body)?;
+                Self::Grant { sequence, problem, suspects, unavailable }
             }
             b"LEAVING" => {
                 let LeavingBody { refused, stay, evicts_bytes } = parse(verb, body)?;

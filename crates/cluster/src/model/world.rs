@@ -341,5 +341,6 @@ fn addresses(node: &NodeRef) -> Addresses {
         unsharded: address(7401),
         peer: address(7201),
         drain: address(7301),
+        sentinel: String::new(),
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use annulet_net::settings::{SettingValue, ValueError};
 
-/// A password of `requirepass`. Its `Debug` output does not show it.
+/// A password of `requirepass` or `sentinel_password`. Its `Debug` output does not show it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(String);
 

@@ -37,6 +37,12 @@ annulet_net::settings! {
         drain_allow_remote: bool = false, boolean;
         /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
         metrics_listen: Option<String> = None, string;
+        /// `host:port` for clients that are configured for Redis Sentinel; none by default.
+        sentinel_listen: Option<String> = None, string;
+        /// The name under which Sentinel clients find the sharded port. With `-db0` to `-db15` after it, they find an unsharded database.
+        sentinel_master_name: String = "mymaster".into(), master_name;
+        /// Password of the Sentinel port; without one, its clients need none.
+        sentinel_password: Option<Password> = None, Password::parse;
         /// `host` or `host:port` where others reach the sharded port; by default `listen`.
         announce: Option<String> = None, string;
         /// `host` or `host:port` where others reach the cluster port; by default the host of `announce`, and a port as
@@ -44,6 +50,8 @@ annulet_net::settings! {
         cluster_announce: Option<String> = None, string;
         /// `host` or `host:port` where others reach the peer port; by default derived like `cluster_announce`.
         peer_announce: Option<String> = None, string;
+        /// `host` or `host:port` where others reach the Sentinel port; by default derived like `cluster_announce`.
+        sentinel_announce: Option<String> = None, string;
         /// `host:port` of the NameNode, or of several with commas.
         namenode: String = "127.0.0.1:7000".into(), annulet_net::leader::parse_addresses;
         /// Worker threads that serve clients; 0 = one per core.
@@ -204,6 +212,18 @@ fn client_buffers(text: &str) -> Result<u64, SizeError> {
 fn policy(text: &str) -> Result<&str, ValueError> {
     let unknown = || ValueError::NotOneOf(EvictionPolicy::names());
     EvictionPolicy::parse(text).map(EvictionPolicy::name).ok_or_else(unknown)
+}
+
+fn master_name(text: &str) -> Result<String, ValueError> {
+    // Events separate their fields by spaces, and INFO by commas.
+    let is_valid = (1..=128).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
+    match is_valid {
+        true => Ok(text.to_owned()),
+        false => Err(ValueError::Malformed(
+            "expected 1 to 128 ASCII characters without spaces and commas",
+        )),
+    }
 }
 
 fn fsync(text: &str) -> Result<&str, ValueError> {

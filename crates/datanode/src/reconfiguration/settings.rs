@@ -15,7 +15,7 @@ use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::ReplicationPolicy;
 use annulet_cluster::settings::VERSION_CONFLICT;
 use annulet_cluster::settings::{
-    CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, Settings, is_sensitive,
+    CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, SENTINEL_CLIENTS, Settings, is_sensitive,
 };
 use annulet_commands::{EventClasses, FunctionLibraries, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
@@ -163,7 +163,7 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
 pub(crate) struct ConfigChange {
     /// By the names of their settings.
     pub(super) values: BTreeMap<String, String>,
-    /// The version of the users, functions or configured values from which new ones were derived.
+    /// The version of the setting from which its new value was derived, if it is [versioned](annulet_cluster::settings::VERSIONED).
     pub(super) base_version: u64,
 }
 
@@ -180,6 +180,11 @@ impl ConfigChange {
             values: [(FUNCTIONS.to_owned(), libraries.encode())].into(),
             base_version: libraries.version,
         }
+    }
+
+    /// Returns the change that replaces the table of Sentinel clients, if that is still at `base_version`.
+    pub(crate) fn of_sentinel_clients(text: String, base_version: u64) -> Self {
+        Self { values: [(SENTINEL_CLIENTS.to_owned(), text)].into(), base_version }
     }
 
     /// Returns the change that stores the state of CLIENT PAUSE.

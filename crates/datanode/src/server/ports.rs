@@ -13,6 +13,7 @@ pub(super) struct BoundPorts {
     pub(super) peer: TcpListener,
     pub(super) drain: Option<TcpListener>,
     pub(super) metrics: Option<ReservedPort>,
+    pub(super) sentinel: Option<ReservedPort>,
 }
 
 /// A port for clients, which refuses connections until it is opened.
@@ -23,7 +24,7 @@ pub(super) struct ClientPort {
 }
 
 impl BoundPorts {
-    /// Reserves the client ports and the metrics port, and opens the peer port and the drain port.
+    /// Reserves the client ports, the metrics port and the Sentinel port, and opens the peer port and the drain port.
     ///
     /// # Errors
     /// When a port is in use, or its address is not one of this machine.
@@ -48,6 +49,11 @@ impl BoundPorts {
             peer: open("peer_listen", &ports.peer)?,
             drain: ports.drain.as_ref().map(|it| open("drain_listen", it)).transpose()?,
             metrics: ports.metrics.as_ref().map(|it| reserve("metrics_listen", it)).transpose()?,
+            sentinel: ports
+                .sentinel
+                .as_ref()
+                .map(|it| reserve("sentinel_listen", it))
+                .transpose()?,
         })
     }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use annulet_cluster::message::Addresses;
 use annulet_commands::Mode;
 use annulet_disk::{DataDirectory, open_value_store};
-use annulet_net::tcp::{self, DetachedTcpStream, TcpListener, TcpStream};
+use annulet_net::tcp::{self, DetachedTcpStream, ReservedPort, TcpListener, TcpStream};
 use annulet_net::{LogRateLimiter, http, task};
 use annulet_ring::Slot;
 use tokio::sync::{mpsc, watch};
@@ -22,6 +22,7 @@ use crate::memory::spill::{self};
 use crate::node::{Node, NodeResources};
 use crate::peer::scripts;
 use crate::reconfiguration::assignment;
+use crate::sentinel::{self, Sentinel};
 use crate::session::ClientAcceptor;
 use crate::state::acl::Acl;
 use crate::state::lifecycle::OpenError;
@@ -135,7 +136,7 @@ impl DataNode {
         }
         let tls = config.load_tls(&resolved.announce.peer).map_err(ConfigError::from)?;
         let acl = Acl::load(&config)?;
-        let BoundPorts { clients, peer, drain, metrics } = BoundPorts::bind(ports)?;
+        let BoundPorts { clients, peer, drain, metrics, sentinel } = BoundPorts::bind(ports)?;
         let directory = config.data_dir.as_deref().map(DataDirectory::open).transpose();
         let directory = directory.map_err(|error| StartError::Disk(error.to_string()))?;
         let identity = directory.as_ref().and_then(|it| it.initial_identity().cloned());
@@ -191,7 +192,7 @@ impl DataNode {
         }
         tokio::spawn(watchdog::run(Arc::clone(&node)));
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
-        tokio::spawn(open(Arc::clone(&node), clients, drain, control_link, opened));
+        tokio::spawn(open(Arc::clone(&node), clients, drain, sentinel, control_link, opened));
         let (ended, ended_seen) = watch::channel(false);
         tokio::spawn(shutdown::run(Arc::clone(&node), ended));
         Ok(Self { node, opened: opened_seen, ended: ended_seen })
@@ -379,11 +380,12 @@ impl DataNode {
     }
 }
 
-/// Serves the drain port when the node is registered, and opens the client ports when every slot is served.
+/// Serves the drain port when the node is registered, and opens the client ports and the Sentinel port when every slot is served.
 async fn open(
     node: Arc<Node>,
     mut clients: Vec<ClientPort>,
     drain: Option<TcpListener>,
+    sentinel: Option<ReservedPort>,
     mut control_link: watch::Receiver<ControlLinkState>,
     opened: watch::Sender<Option<Result<(), OpenError>>>,
 ) {
@@ -427,7 +429,13 @@ async fn open(
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.pubsub.broker.snapshots_received().await;
         node.lifecycle.is_loading.store(false, Ordering::Relaxed);
-        accept_clients(&node, clients).inspect(|()| node.network.heartbeat_requested.notify_one())
+        accept_clients(&node, clients)?;
+        node.network.heartbeat_requested.notify_one();
+        if let Some(port) = sentinel {
+            let listener = port.listen().map_err(ports::naming("sentinel_listen"))?;
+            tokio::spawn(accept_sentinel_clients(Arc::clone(&node), listener));
+        }
+        Ok(())
     };
     let outcome = early.await.map_err(|error| OpenError::Listen(Arc::new(error)));
     if outcome.is_ok() {
@@ -484,6 +492,16 @@ pub(crate) fn accept(node: &Arc<Node>, mut listener: TcpListener, mode: Mode) {
             () = accept => {}
         }
     });
+}
+
+/// Accepts connections at the Sentinel port until the node stops. The port stays open during a drain, and names other nodes then.
+async fn accept_sentinel_clients(node: Arc<Node>, listener: TcpListener) {
+    let sentinel = Sentinel::start(&node).await;
+    while let Some(stream) = next_connection(&node, &listener).await {
+        let Ok(stream) = DetachedTcpStream::new(stream) else { continue };
+        let sentinel = Arc::clone(&sentinel);
+        node.workers.spawn(move |_| sentinel::serve(sentinel, stream)).await;
+    }
 }
 
 /// Waits until a drain is cancelled, and listens on a client port again.

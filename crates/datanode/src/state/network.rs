@@ -8,6 +8,8 @@ use std::sync::atomic::AtomicUsize;
 use annulet_cluster::message::ToNameNode;
 use annulet_net::secret::Secret;
 use annulet_net::tls::TlsContext;
+use annulet_ring::NodeId;
+use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
 
 use self::pending_changes::PendingConfigChanges;
@@ -33,6 +35,8 @@ pub(crate) struct Network {
     pub(crate) peers_inbound: AtomicUsize,
     /// Other nodes that this one cannot reach.
     pub(crate) unreachable: UnreachablePeers,
+    /// The members to which no client should be sent, by the NameNode's latest answer to a heartbeat.
+    pub(crate) unavailable: Mutex<Vec<NodeId>>,
 }
 
 /// The state of the link to the NameNode.
@@ -65,6 +69,7 @@ impl Network {
             config_changes: PendingConfigChanges::default(),
             peers_inbound: AtomicUsize::new(0),
             unreachable: UnreachablePeers::default(),
+            unavailable: Mutex::default(),
         }
     }
 

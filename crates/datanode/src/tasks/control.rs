@@ -540,9 +540,10 @@ impl ControlLink<'_> {
             ToNode::Changed { number, refused } => {
                 self.node.network.config_changes.answer(number, refused)
             }
-            ToNode::Grant { sequence: 1.., problem, suspects } => {
+            ToNode::Grant { sequence: 1.., problem, suspects, unavailable } => {
                 *self.node.lifecycle.health.verdict.lock() = problem;
                 self.node.network.unreachable.set_suspects(suspects);
+                *self.node.network.unavailable.lock() = unavailable;
             }
             ToNode::Config(_)
             | ToNode::ListRestored

@@ -277,6 +277,7 @@ impl Link {
             cluster_id: None,
             node: self.node.clone(),
             addresses: Addresses {
+                sentinel: String::new(),
                 client,
                 cluster,
                 unsharded: String::new(),

@@ -30,6 +30,7 @@ const LAYERS: &[CrateLayers] = &[
         name: "datanode",
         layers: &[
             &["server"],
+            &["sentinel"],
             &["session"],
             &["info"],
             &["tasks"],

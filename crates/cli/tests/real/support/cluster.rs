@@ -32,10 +32,13 @@ pub(crate) const ONE_REPLICA: Variable = ("ANNULET_NAMENODE__REPLICAS", "1");
 pub(crate) const TWO_REPLICAS: Variable = ("ANNULET_NAMENODE__REPLICAS", "2");
 /// Each DataNode has the data directory `node-PORT`. Only the tests read this variable.
 pub(crate) const DATA_DIRS: Variable = ("DATA_DIRS", "yes");
+/// Each DataNode has a Sentinel port, at the distance [`SENTINEL`]. Only the tests read this variable.
+pub(crate) const SENTINEL_PORTS: Variable = ("SENTINEL_PORTS", "yes");
 /// The size of a spill file. With it, each DataNode has the spill directory `node-PORT`.
 pub(crate) const SPILL_MAX: &str = "ANNULET_DATANODE__SPILL_MAX";
 
 /// Distances of a DataNode's other ports from its client port.
+pub(crate) const SENTINEL: u16 = 50;
 pub(crate) const CLUSTER: u16 = 100;
 pub(crate) const DRAIN: u16 = 300;
 /// Length of the values that `fill` writes.
@@ -184,6 +187,10 @@ impl Cluster {
         }
         if self.variables.iter().any(|(name, _)| *name == SPILL_MAX) {
             all.extend(["--spill-dir", &data_dir]);
+        }
+        let sentinel = address(port + SENTINEL);
+        if self.variables.contains(&SENTINEL_PORTS) {
+            all.extend(["--sentinel-listen", &sentinel]);
         }
         let secret = self.secret.map(|secret| (SECRET, secret));
         let variables = [secret.as_slice(), &self.variables].concat();

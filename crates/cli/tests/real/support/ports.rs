@@ -77,7 +77,7 @@ fn free_base(turn: u16) -> u16 {
 
 fn is_free(base: u16) -> bool {
     let namenode = [base, base + 80];
-    let datanodes =
-        (1..=NODES_MAX).flat_map(|node| [0, 100, 200, 300, 400].map(|offset| base + node + offset));
+    let datanodes = (1..=NODES_MAX)
+        .flat_map(|node| [0, 50, 100, 200, 300, 400].map(|offset| base + node + offset));
     namenode.into_iter().chain(datanodes).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }

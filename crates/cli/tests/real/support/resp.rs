@@ -1,11 +1,12 @@
 //! A small blocking client for RESP2 and RESP3, independent of the product's own, so that the two do not share errors.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls::{ClientConfig, ClientConnection};
+use socket2::{Domain, Socket, Type};
 
 use super::tls;
 
@@ -139,10 +140,18 @@ impl Client {
         client.unwrap_or_else(|error| panic!("connecting to {address}: {error}"))
     }
 
+    /// Connects to a port of this machine from another loopback address.
+    pub(crate) fn connect_from(source: Ipv4Addr, port: u16) -> io::Result<Self> {
+        let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+        socket.bind(&SocketAddr::from((source, 0)).into())?;
+        socket.connect(&SocketAddr::from((Ipv4Addr::LOCALHOST, port)).into())?;
+        Self::over(socket.into(), tls::client_config(port))
+    }
+
     fn over(stream: TcpStream, tls: Option<Arc<ClientConfig>>) -> io::Result<Self> {
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(READ_TIMEOUT))?;
-        let name = std::net::Ipv4Addr::LOCALHOST.into();
+        let name = Ipv4Addr::LOCALHOST.into();
         let tls = tls.map(|config| ClientConnection::new(config, name).expect("a TLS client"));
         Ok(Self { stream: BufReader::with_capacity(1 << 16, Transport { socket: stream, tls }) })
     }

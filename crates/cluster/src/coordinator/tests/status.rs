@@ -145,7 +145,12 @@ fn the_list_of_nodes_shows_load_and_age() {
     world.send("a", ToNameNode::Heartbeat { sequence: 99, version: 1, load });
     assert_eq!(
         world.process("a").inbox.last(),
-        Some(&ToNode::Grant { sequence: 99, problem: None, suspects: Vec::new() })
+        Some(&ToNode::Grant {
+            sequence: 99,
+            problem: None,
+            suspects: Vec::new(),
+            unavailable: Vec::new()
+        })
     );
     let rows = world.coordinator.nodes(world.now_ms + 30);
     assert_eq!((rows[0].load.keys, rows[0].load.used_bytes, rows[0].load.connections), (5, 600, 7));

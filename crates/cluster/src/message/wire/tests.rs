@@ -20,6 +20,7 @@ fn addresses() -> Addresses {
         unsharded: "127.0.0.1:7401".into(),
         peer: "127.0.0.1:7201".into(),
         drain: "[::1]:7301".into(),
+        sentinel: "127.0.0.1:26379".into(),
     }
 }
 
@@ -162,6 +163,7 @@ fn all_to_node() -> Vec<ToNode> {
             sequence: 12,
             problem: Some(crate::message::HealthProblem::DiskHung),
             suspects: vec![NodeId::new("b").unwrap()],
+            unavailable: vec![NodeId::new("b").unwrap()],
         },
         ToNode::Leaving { refused: Some("the last one".into()), stay: false, evicts_bytes: 0 },
         ToNode::Leaving { refused: None, stay: true, evicts_bytes: 7 },

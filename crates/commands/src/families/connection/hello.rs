@@ -74,15 +74,29 @@ fn describe(cx: &SessionContext<'_>, reply: &mut Reply<'_>) {
     reply.array(0);
 }
 
-/// The options of a request.
-struct HelloOptions<'a> {
-    version: Option<Version>,
-    credentials: Option<(&'a [u8], &'a [u8])>,
-    name: Option<&'a [u8]>,
+/// The options of a HELLO request.
+pub struct HelloOptions<'a> {
+    /// The version of the protocol that the client asks for.
+    pub version: Option<Version>,
+    /// The user name and the password.
+    pub credentials: Option<(&'a [u8], &'a [u8])>,
+    /// The new name of the connection.
+    pub name: Option<&'a [u8]>,
+}
+
+impl std::fmt::Debug for HelloOptions<'_> {
+    /// Shows no password.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("HelloOptions").field("version", &self.version).finish_non_exhaustive()
+    }
 }
 
 impl<'a> HelloOptions<'a> {
-    fn parse(args: Args<'a>) -> Result<Self, Error> {
+    /// Parses a whole request, with the name of the command.
+    ///
+    /// # Errors
+    /// For an unsupported version, an unknown option, or an invalid name.
+    pub fn parse(args: Args<'a>) -> Result<Self, Error> {
         let version = match args.get(1) {
             Some(number) => {
                 let number = parse_integer(number).ok_or(Error::ProtocolVersionNotAnInteger)?;

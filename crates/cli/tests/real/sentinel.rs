@@ -1,0 +1,205 @@
+//! The Sentinel port. `scripts/apps --sentinel` tries it with real client libraries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::time::Duration;
+
+use annulet_ring::Slot;
+use rustix::process::Signal;
+
+use crate::support::cluster::{
+    Cluster, DATA_DIRS, ONE_REPLICA, SENTINEL, SENTINEL_PORTS, address, text,
+};
+use crate::support::tls::TLS;
+use crate::support::{Client, Value, wait};
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The distance of the unsharded port from the sharded port.
+const UNSHARDED: u16 = 400;
+
+/// Returns so many client addresses that each node of a small cluster gets some.
+fn clients() -> impl Iterator<Item = Ipv4Addr> {
+    (1..=60).map(|number| Ipv4Addr::new(127, 0, 1, number))
+}
+
+/// Returns the port that `node` names to a client, or `None` if it does not answer.
+fn master(node: u16, client: Ipv4Addr, name: &str) -> Option<u16> {
+    let mut sentinel = Client::connect_from(client, node + SENTINEL).ok()?;
+    let reply = sentinel.try_call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name]).ok()?.items();
+    assert_eq!(reply[0].text(), "127.0.0.1");
+    reply[1].text().parse().ok()
+}
+
+/// Waits until all these nodes name the same master to each client, and all of them are masters. Returns the master of each client.
+fn agreed_masters(nodes: &[u16], masters: &[u16]) -> BTreeMap<Ipv4Addr, u16> {
+    wait::until_some("the nodes agree on live masters", TIMEOUT, || {
+        let agreed = |client| {
+            let first = master(nodes[0], client, "mymaster").filter(|it| masters.contains(it))?;
+            let is_agreed =
+                nodes.iter().all(|node| master(*node, client, "mymaster") == Some(first));
+            is_agreed.then_some((client, first))
+        };
+        clients().map(agreed).collect()
+    })
+}
+
+/// Waits until the NameNode has stored the masters that were named so far.
+fn wait_until_stored(cluster: &Cluster) {
+    for node in cluster.ports() {
+        wait::until("the assignments are stored", TIMEOUT, || {
+            let info = Client::connect(node + SENTINEL).call(&["INFO"]).text();
+            info.contains("sentinel_unstored_clients:0\r\n")
+        });
+    }
+}
+
+fn subscribe(node: u16, client: Ipv4Addr) -> Client {
+    let mut subscriber = Client::connect_from(client, node + SENTINEL).expect("connected");
+    subscriber.call(&["SUBSCRIBE", "+switch-master"]);
+    subscriber
+}
+
+/// Returns the old and the new port in the next `+switch-master` for a name.
+fn next_switch(subscriber: &mut Client, name: &str) -> [u16; 2] {
+    loop {
+        let message = subscriber.read().expect("an event").items()[2].text();
+        let fields: Vec<&str> = message.split(' ').collect();
+        if fields[0] == name {
+            return [2, 4].map(|index| fields[index].parse().expect("a port"));
+        }
+    }
+}
+
+fn owner_of_database(cluster: &Cluster, number: u8) -> u16 {
+    cluster.owners()[Slot::of_database(number).expect("a database").index()].expect("an owner")
+}
+
+#[test]
+fn clients_are_spread_and_keep_their_master_through_joins_until_it_drains() {
+    let mut cluster = Cluster::start_with(2, &[SENTINEL_PORTS]);
+    let old = cluster.ports();
+    let before = agreed_masters(&old, &old);
+    assert_eq!(before.values().collect::<BTreeSet<_>>().len(), 2);
+    wait_until_stored(&cluster);
+
+    cluster.restart_namenode();
+    let new = cluster.add_node();
+    cluster.settle();
+    let all = cluster.ports();
+    wait::until("a new client gets the new node", TIMEOUT, || {
+        (1..=60).any(|it| master(new, Ipv4Addr::new(127, 0, 3, it), "mymaster") == Some(new))
+    });
+    assert_eq!(agreed_masters(&all, &all), before);
+
+    let (&client, &drained) = before.first_key_value().expect("a client");
+    let mut subscribers = all.iter().map(|node| subscribe(*node, client)).collect::<Vec<_>>();
+    let mut connection = Client::connect(drained);
+    let drain = cluster.annulet(&["drain", &address(drained), "--stay"]);
+    assert!(drain.status.success(), "{}", text(&drain));
+    let staying: Vec<u16> = all.iter().copied().filter(|it| *it != drained).collect();
+    let after = agreed_masters(&all, &staying);
+    for subscriber in &mut subscribers {
+        assert_eq!(next_switch(subscriber, "mymaster"), [drained, after[&client]]);
+    }
+    assert_eq!(connection.call(&["SET", "the event comes before", "the close"]), Value::ok());
+    assert!(before.iter().all(|(client, master)| *master == drained || after[client] == *master));
+}
+
+#[test]
+fn the_name_of_a_database_follows_its_owner_through_a_crash_and_a_restart() {
+    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS, ONE_REPLICA, DATA_DIRS]);
+    let client = Ipv4Addr::LOCALHOST;
+    for signal in [Signal::KILL, Signal::TERM] {
+        let owner = owner_of_database(&cluster, 3);
+        let other = cluster.ports().into_iter().find(|it| *it != owner).expect("another node");
+        wait::until("the owner is named", TIMEOUT, || {
+            master(other, client, "mymaster-db3") == Some(owner + UNSHARDED)
+        });
+        let mut subscriber = subscribe(other, client);
+        let mut process = cluster.take_node(owner);
+        process.signal(signal);
+        let [old, new] = next_switch(&mut subscriber, "mymaster-db3");
+        assert_eq!([old, new], [owner, owner_of_database(&cluster, 3)].map(|it| it + UNSHARDED));
+        process.wait_for_exit(TIMEOUT);
+        cluster.start_node(owner);
+        cluster.settle();
+    }
+}
+
+#[test]
+fn a_dead_node_is_not_named_while_its_slots_wait_for_it() {
+    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS, DATA_DIRS]);
+    let all = cluster.ports();
+    agreed_masters(&all, &all);
+    cluster.take_node(all[0]).kill();
+    let after = agreed_masters(&all[1..], &all[1..]);
+    wait_until_stored(&cluster);
+
+    cluster.start_node(all[0]);
+    cluster.wait_until_loaded();
+    assert_eq!(agreed_masters(&all, &all), after);
+}
+
+#[test]
+fn without_a_namenode_dead_nodes_are_left_out_and_a_lone_node_does_not_answer() {
+    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS, ONE_REPLICA]);
+    let all = cluster.ports();
+    agreed_masters(&all, &all);
+    cluster.namenode().kill();
+    cluster.take_node(all[0]).kill();
+    agreed_masters(&all[1..], &all[1..]);
+    let quorum = Client::connect(all[1] + SENTINEL).call(&["SENTINEL", "CKQUORUM", "mymaster"]);
+    assert!(quorum.text().starts_with("NOQUORUM "), "{quorum:?}");
+
+    cluster.take_node(all[1]).kill();
+    wait::until("the last node closes connections", TIMEOUT, || {
+        master(all[2], Ipv4Addr::LOCALHOST, "mymaster").is_none()
+    });
+}
+
+#[test]
+fn the_port_has_tls_and_its_own_password_and_changes_nothing() {
+    let settings = [
+        SENTINEL_PORTS,
+        ("ANNULET_DATANODE__SENTINEL_PASSWORD", "watchword"),
+        ("ANNULET_DATANODE__SENTINEL_MASTER_NAME", "cache"),
+    ];
+    let cluster = Cluster::start_with(1, &[&TLS[..], &settings].concat());
+    let port = cluster.ports()[0];
+    let mut client =
+        wait::until_some("the port is open", TIMEOUT, || Client::try_connect(port + SENTINEL).ok());
+    for (request, error) in [
+        ("SENTINEL MASTERS", "NOAUTH "),
+        ("SUBSCRIBE +switch-master", "NOAUTH "),
+        ("HELLO 3", "NOAUTH "),
+        ("AUTH wrong", "WRONGPASS "),
+        ("HELLO 3 AUTH other watchword", "WRONGPASS "),
+        ("AUTH watchword", "OK"),
+        ("GET key", "ERR unknown command 'GET'"),
+        ("CONFIG GET *", "ERR unknown command 'CONFIG'"),
+        ("PUBLISH +switch-master x", "ERR PUBLISH is not supported on the Sentinel port"),
+        ("SENTINEL FAILOVER cache", "ERR SENTINEL FAILOVER is not supported. The NameNode decides"),
+        ("SENTINEL remove cache", "ERR SENTINEL REMOVE is not supported. The masters are"),
+        (
+            "SENTINEL SET cache quorum 1",
+            "ERR SENTINEL SET is not supported. This port has no state",
+        ),
+        ("SENTINEL MASTER mymaster", "ERR No such master with that name"),
+        ("SENTINEL MASTER", "ERR wrong number of arguments for 'sentinel|master' command"),
+    ] {
+        let reply = client.call(&request.split(' ').collect::<Vec<_>>()).text();
+        assert!(reply.starts_with(error), "{request}: {reply}");
+    }
+    assert_eq!(client.call(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "cache-db16"]), Value::Null);
+    assert_eq!(client.call(&["SENTINEL", "REPLICAS", "cache"]), Value::Array(Vec::new()));
+    assert!(client.call(&["INFO"]).text().contains("redis_mode:sentinel\r\n"));
+
+    assert!(matches!(client.call(&["HELLO", "3"]), Value::Map(_)));
+    let masters = client.call(&["SENTINEL", "MASTERS"]).items();
+    assert_eq!(masters.len(), 17);
+    let expected = ["name", "cache", "ip", "127.0.0.1", "port", &port.to_string()].map(Value::bulk);
+    assert!(
+        matches!(&masters[0], Value::Map(fields) if fields.starts_with(&expected)),
+        "{masters:?}"
+    );
+}

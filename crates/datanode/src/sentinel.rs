@@ -1,0 +1,23 @@
+//! The port for clients that are configured for Redis Sentinel (docs/sentinel.md, docs/decisions/0081).
+//!
+//! A client asks for the address of "the master", and gets that of a live node. Nothing is monitored or elected here: every answer
+//! follows from what the NameNode has published.
+//!
+//! | module | what it does |
+//! |---|---|
+//! | `connection` | one connection: authentication, subscriptions and the commands beside SENTINEL |
+//! | `subcommands` | the replies to SENTINEL and INFO |
+//! | `events` | what a subscriber is told when its master leaves |
+//! | `directory` | the state of the cluster that all connections share, and the tasks that keep it current |
+//! | `masters` | which node is the master of a client |
+//! | `assignments` | the stored table that keeps a client with its master when other nodes join |
+
+mod assignments;
+mod connection;
+mod directory;
+mod events;
+mod masters;
+mod subcommands;
+
+pub(crate) use self::connection::serve;
+pub(crate) use self::directory::Sentinel;
