@@ -34,6 +34,13 @@ service:
   type: ClusterIP
   annotations: {}
 
+# Port 26379 of that Service, for clients inside Kubernetes that are configured for Redis Sentinel; see docs/sentinel.md.
+sentinel:
+  enabled: false
+  masterName: mymaster
+  # A Secret with the key `sentinel-password`. Default: the port needs no password.
+  existingSecret: ""
+
 datanode:
   # The number of pods. Default: at the installation 3, or one for each volume of a previous installation; then whatever `kubectl scale` has set.
   count: null

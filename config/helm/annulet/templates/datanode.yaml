@@ -8,9 +8,16 @@
 {{- if $values.settings.spill_max }}
 {{- $_ := set $settings "spill_dir" "/var/lib/annulet/spill" }}
 {{- end }}
+{{- if .Values.sentinel.enabled }}
+{{- $_ := merge $settings (dict "sentinel_listen" "0.0.0.0:26379" "sentinel_master_name" .Values.sentinel.masterName) }}
+{{- end }}
 {{- if .Values.tls.enabled }}
-{{- /* Cluster clients check the certificate against the address that they are told. */}}
-{{- $_ := set $settings "cluster_announce" (printf "$(POD_NAME).%s-datanode-headless.%s.svc:7101" $name .Release.Namespace) }}
+{{- /* Cluster clients and Sentinel clients check the certificate against the address that they are told. */}}
+{{- $podHost := printf "$(POD_NAME).%s-datanode-headless.%s.svc" $name .Release.Namespace }}
+{{- $_ := set $settings "cluster_announce" (print $podHost ":7101") }}
+{{- if .Values.sentinel.enabled }}
+{{- $_ := mergeOverwrite $settings (dict "announce" $podHost "peer_announce" "$(POD_IP)") }}
+{{- end }}
 {{- end }}
 {{- $context := merge (dict "component" "datanode" "settings" $settings) . }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-datanode") }}
@@ -45,6 +52,9 @@ spec:
             - {name: peer, containerPort: 7201}
             - {name: unsharded, containerPort: 7401}
             - {name: metrics, containerPort: 7501}
+            {{- if .Values.sentinel.enabled }}
+            - {name: sentinel, containerPort: 26379}
+            {{- end }}
           env:
             - {name: HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
@@ -52,6 +62,10 @@ spec:
             - {name: ANNULET_STATEFULSET_POD, value: $(POD_NAME)}
             - name: ANNULET_DATANODE__REQUIREPASS
               valueFrom: {secretKeyRef: {name: {{ include "annulet.authSecret" . }}, key: password}}
+            {{- if and .Values.sentinel.enabled .Values.sentinel.existingSecret }}
+            - name: ANNULET_DATANODE__SENTINEL_PASSWORD
+              valueFrom: {secretKeyRef: {name: {{ .Values.sentinel.existingSecret }}, key: sentinel-password}}
+            {{- end }}
           lifecycle:
             preStop:
               exec:

@@ -19,6 +19,9 @@ spec:
     - {name: sharded, port: 7001}
     - {name: cluster, port: 7101}
     - {name: unsharded, port: 7401}
+    {{- if .Values.sentinel.enabled }}
+    - {name: sentinel, port: 26379}
+    {{- end }}
 ---
 apiVersion: v1
 kind: Service
