@@ -34,7 +34,7 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Port 26379 of that Service, for clients inside Kubernetes that are configured for Redis Sentinel; see docs/sentinel.md.
+# The Service NAME-sentinel with port 26379, for clients inside Kubernetes that are configured for Redis Sentinel; see docs/sentinel.md.
 sentinel:
   enabled: false
   masterName: mymaster

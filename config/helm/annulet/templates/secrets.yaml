@@ -28,7 +28,7 @@ data:
   {{- toYaml .data | nindent 2 }}
   {{- else }}
   {{- $hosts := list "localhost" (include "annulet.serverName" .) (printf "*.%s-datanode-headless.%s.svc" $name .Release.Namespace) }}
-  {{- range list $name (print $name "-namenode") }}
+  {{- range list $name (print $name "-namenode") (print $name "-sentinel") }}
   {{- $qualified := print . "." $.Release.Namespace }}
   {{- $hosts = concat $hosts (list . $qualified (print $qualified ".svc") (print $qualified ".svc." $.Values.clusterDomain)) }}
   {{- end }}

@@ -19,9 +19,19 @@ spec:
     - {name: sharded, port: 7001}
     - {name: cluster, port: 7101}
     - {name: unsharded, port: 7401}
-    {{- if .Values.sentinel.enabled }}
+{{- if .Values.sentinel.enabled }}
+{{- /* The client Service may be public, and the addresses that this port names work only inside Kubernetes. */}}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-sentinel
+  labels: {{- include "annulet.labels" $datanode | nindent 4 }}
+spec:
+  selector: {{- include "annulet.selectorLabels" $datanode | nindent 4 }}
+  ports:
     - {name: sentinel, port: 26379}
-    {{- end }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Service

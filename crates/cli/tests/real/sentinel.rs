@@ -141,12 +141,12 @@ fn a_dead_node_is_not_named_while_its_slots_wait_for_it() {
 }
 
 #[test]
-fn without_a_namenode_dead_nodes_are_left_out_and_a_lone_node_does_not_answer() {
-    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS, ONE_REPLICA]);
+fn without_a_namenode_silent_nodes_are_left_out_and_a_lone_node_does_not_answer() {
+    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS]);
     let all = cluster.ports();
     agreed_masters(&all, &all);
     cluster.namenode().kill();
-    cluster.take_node(all[0]).kill();
+    cluster.node(all[0]).pause();
     agreed_masters(&all[1..], &all[1..]);
     let quorum = Client::connect(all[1] + SENTINEL).call(&["SENTINEL", "CKQUORUM", "mymaster"]);
     assert!(quorum.text().starts_with("NOQUORUM "), "{quorum:?}");
@@ -194,6 +194,9 @@ fn the_port_has_tls_and_its_own_password_and_changes_nothing() {
     assert_eq!(client.call(&["SENTINEL", "REPLICAS", "cache"]), Value::Array(Vec::new()));
     assert!(client.call(&["INFO"]).text().contains("redis_mode:sentinel\r\n"));
 
+    let shown = Client::connect(port).call(&["CONFIG", "GET", "sentinel-password"]).items();
+    assert_eq!(shown[1].text(), "(redacted)");
+
     assert!(matches!(client.call(&["HELLO", "3"]), Value::Map(_)));
     let masters = client.call(&["SENTINEL", "MASTERS"]).items();
     assert_eq!(masters.len(), 17);
@@ -202,4 +205,31 @@ fn the_port_has_tls_and_its_own_password_and_changes_nothing() {
         matches!(&masters[0], Value::Map(fields) if fields.starts_with(&expected)),
         "{masters:?}"
     );
+}
+
+#[test]
+fn connections_without_the_password_do_not_displace_those_with_it() {
+    let cluster = Cluster::start_with(
+        1,
+        &[
+            SENTINEL_PORTS,
+            ("ANNULET_DATANODE__SENTINEL_PASSWORD", "watchword"),
+            ("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "4mb"),
+            ("ANNULET_DATANODE__AUTH_TIMEOUT_MS", "600000"),
+        ],
+    );
+    let port = cluster.ports()[0] + SENTINEL;
+    let mut client =
+        wait::until_some("the port is open", TIMEOUT, || Client::try_connect(port).ok());
+    assert_eq!(client.call(&["AUTH", "watchword"]), Value::ok());
+    assert_eq!(client.call(&["PING"]).text(), "PONG");
+
+    let connect = |_| {
+        let mut stranger = Client::connect(port);
+        assert!(stranger.call(&["PING"]).is_error());
+        stranger
+    };
+    let mut strangers: Vec<Client> = (0..300).map(connect).collect();
+    assert!(strangers[0].try_call(&["PING"]).is_err(), "the oldest one is closed");
+    assert_eq!(client.call(&["PING"]).text(), "PONG");
 }

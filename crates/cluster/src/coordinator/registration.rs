@@ -121,11 +121,12 @@ impl Coordinator {
             format!(
                 "the node has followed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
             )
-        } else if let Some(address) = [&addresses.cluster, &addresses.unsharded, &addresses.drain]
-            .into_iter()
-            .filter(|optional| !optional.is_empty())
-            .chain([&addresses.client, &addresses.peer])
-            .find(|address| !is_host_and_port(address))
+        } else if let Some(address) =
+            [&addresses.cluster, &addresses.unsharded, &addresses.drain, &addresses.sentinel]
+                .into_iter()
+                .filter(|optional| !optional.is_empty())
+                .chain([&addresses.client, &addresses.peer])
+                .find(|address| !is_host_and_port(address))
         {
             format!("{address:?} is not an address that other nodes can use; announce host:port")
         } else if let Some(elsewhere) = self.member_beyond_loopback(&addresses.peer) {

@@ -32,7 +32,7 @@ use crate::state::acl;
 const SEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the NameNode may take to answer then: after a start it decides nothing for a while.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(RECOVERY_WAIT_MS + 1000);
-/// What CONFIG GET shows for a password of which only the hash is known.
+/// What CONFIG GET shows for the Sentinel password, and for a password of which only the hash is known.
 const REDACTED: &str = "(redacted)";
 
 /// Returns the function that puts a setting into effect on a node that has joined a cluster; `None`: the setting cannot
@@ -141,6 +141,12 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
     let effective = Config {
         requirepass: (!user.is_passwordless())
             .then(|| configured.unwrap_or_else(|| REDACTED.to_owned().into())),
+        sentinel_password: node
+            .settings
+            .initial
+            .sentinel_password
+            .as_ref()
+            .map(|_| REDACTED.to_owned().into()),
         threads: node.workers.count(),
         maxclients: node.clients.max(),
         maxmemory: node.memory.max().to_string(),

@@ -8,7 +8,7 @@ use annulet_ring::NodeRef;
 use indexmap::IndexMap;
 
 /// The largest number of addresses in a table.
-pub(super) const CLIENTS_MAX: usize = 2048;
+const CLIENTS_MAX: usize = 2048;
 /// The longest line of the setting: an IPv6 address, a space, an [`IncarnationTag`] and a line feed.
 const LINE_BYTES_MAX: usize = 39 + 1 + 16 + 1;
 const _: () = assert!(CLIENTS_MAX * LINE_BYTES_MAX <= SENTINEL_CLIENTS_BYTES_MAX);
@@ -62,14 +62,12 @@ impl Assignments {
         self.0.iter().map(|(client, master)| (*client, *master))
     }
 
-    /// Assigns a master to a client. A full table first forgets the oldest quarter of its addresses. Returns whether it has done so.
-    pub(super) fn insert(&mut self, client: IpAddr, master: IncarnationTag) -> bool {
-        let overflows = self.0.len() >= CLIENTS_MAX && !self.0.contains_key(&client);
-        if overflows {
-            self.0.drain(..CLIENTS_MAX / 4);
-        }
+    /// Assigns a master to a client. A full table forgets its oldest address.
+    pub(super) fn insert(&mut self, client: IpAddr, master: IncarnationTag) {
         self.0.insert(client, master);
-        overflows
+        if self.0.len() > CLIENTS_MAX {
+            self.0.shift_remove_index(0);
+        }
     }
 
     pub(super) fn retain(&mut self, mut keeps: impl FnMut(IpAddr, IncarnationTag) -> bool) {
@@ -88,13 +86,12 @@ mod tests {
         let client = |number: usize| IpAddr::from(Ipv6Addr::from_bits(u128::MAX - number as u128));
         let master = IncarnationTag(u64::MAX);
         let mut table = Assignments::default();
-        assert!((0..CLIENTS_MAX).all(|number| !table.insert(client(number), master)));
-        assert!(!table.insert(client(0), master), "a known address needs no room");
+        (0..CLIENTS_MAX).for_each(|number| table.insert(client(number), master));
         assert_eq!(table.encode().len(), CLIENTS_MAX * LINE_BYTES_MAX);
         assert_eq!(Assignments::decode(&table.encode()), table);
 
-        assert!(table.insert(client(CLIENTS_MAX), master));
+        table.insert(client(CLIENTS_MAX), master);
         assert_eq!(table.get(client(0)), None);
-        assert_eq!(table.get(client(CLIENTS_MAX / 2)), Some(master));
+        assert_eq!(table.get(client(1)), Some(master));
     }
 }

@@ -2,18 +2,20 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_commands::{Glob, HelloOptions, REDIS_VERSION};
 use annulet_net::secret::constant_time_eq;
 use annulet_net::tcp::{DetachedTcpStream, TcpStream};
-use annulet_net::{FrameError, FrameReader, FrameWriter};
+use annulet_net::{FrameError, FrameReader, FrameWriter, LogRateLimiter, Stream};
 use annulet_resp::{Args, Error, Limits, ProtocolError, Reply, Version, is_http};
 use bytes::BytesMut;
+use tokio::io::{ReadHalf, WriteHalf};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::assignments::IncarnationTag;
 use super::directory::Sentinel;
 use super::events::{Event, Subscriber};
 use super::masters::Masters;
@@ -37,44 +39,76 @@ pub(crate) async fn serve(sentinel: Arc<Sentinel>, stream: DetachedTcpStream) {
     let Ok(stream) = stream.attach() else { return };
     let Ok(peer) = stream.peer_addr() else { return };
     let client = peer.ip().to_canonical();
-    let permit = sentinel.limiter.acquire(client);
     let mut stop = sentinel.node.lifecycle.stop.subscribe();
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => {}
-        () = permit.revoked() => {}
         _ = converse(&sentinel, stream, client) => {}
     }
 }
 
-/// Answers requests and sends events. Returns `None` when the connection is over.
+/// Admits a connection, and serves it. Returns `None` when it is over.
 async fn converse(sentinel: &Sentinel, stream: TcpStream, client: IpAddr) -> Option<()> {
-    let settings = &sentinel.node.settings.initial;
-    let auth_timeout = Duration::from_millis(settings.auth_timeout_ms);
-    let stream = timeout(auth_timeout, sentinel.tls.accept(stream)).await.ok()??;
-    let (read, write) = tokio::io::split(stream);
-    let mut reader = FrameReader::new(read, LIMITS);
-    let mut writer = FrameWriter::new(write);
-    let mut changes = sentinel.masters.subscribe();
-    let mut auth_deadline = pin!(sleep(auth_timeout));
+    static DISPLACED: LogRateLimiter = LogRateLimiter::new();
     let mut connection = Connection::new(sentinel, client);
-    while !connection.is_closing {
+    let permit = sentinel.pending.acquire(client);
+    let admission = async {
+        let (read, write) = tokio::io::split(sentinel.tls.accept(stream).await?);
+        let mut socket = Socket {
+            reader: FrameReader::new(read, LIMITS),
+            writer: FrameWriter::new(write),
+            changes: sentinel.masters.subscribe(),
+        };
+        while !connection.is_authenticated {
+            socket.exchange(&mut connection).await?;
+        }
+        Some(socket)
+    };
+    let mut socket = tokio::select! {
+        biased;
+        socket = admission => socket?,
+        () = permit.revoked() => return None,
+        () = sleep(Duration::from_millis(sentinel.node.settings.initial.auth_timeout_ms)) => return None,
+    };
+    drop(permit);
+    let permit = sentinel.admitted.acquire(client);
+    tokio::select! {
+        biased;
+        () = permit.revoked() => DISPLACED.log(|others| {
+            tracing::warn!(%client, others, "the Sentinel port is full, and has closed a connection; raise the limit of open files, or maxmemory-clients");
+        }),
+        () = async { while socket.exchange(&mut connection).await.is_some() {} } => {}
+    }
+    None
+}
+
+/// What a connection waits for and writes to.
+struct Socket {
+    reader: FrameReader<ReadHalf<Stream>>,
+    writer: FrameWriter<WriteHalf<Stream>>,
+    changes: watch::Receiver<Arc<Masters>>,
+}
+
+impl Socket {
+    /// Waits for a request or a change of the cluster, and sends the reply or the events. Returns `None` when the connection is over.
+    async fn exchange(&mut self, connection: &mut Connection<'_>) -> Option<()> {
         let request = tokio::select! {
             biased;
-            () = &mut auth_deadline, if !connection.is_authenticated => return None,
-            _ = changes.changed() => None,
-            request = reader.next() => Some(request),
+            _ = self.changes.changed() => None,
+            request = self.reader.next() => Some(request),
         };
-        let masters = Arc::clone(&changes.borrow_and_update());
-        // Every client goes on to its next Sentinel after a closed connection, but not after an error.
+        let masters = Arc::clone(&self.changes.borrow());
+        // An error reply would not do: some clients try their next Sentinel only after a closed connection.
         if masters.members.is_empty() {
             return None;
         }
-        let output = writer.buffer_mut();
+        let output = self.writer.buffer_mut();
         let wrong_passwords = connection.wrong_passwords;
-        connection.send_events(&masters, output);
         let outcome = match request {
-            None => Ok(()),
+            None => {
+                connection.send_events(&masters, output);
+                Ok(())
+            }
             Some(Ok(Some(args))) if !is_http(args.name()) => connection.run(&masters, args, output),
             Some(
                 Ok(_) | Err(FrameError::Io(_) | FrameError::Protocol(ProtocolError::Foreign(_))),
@@ -89,11 +123,20 @@ async fn converse(sentinel: &Sentinel, stream: TcpStream, client: IpAddr) -> Opt
         }
         drop(masters);
         if connection.wrong_passwords > wrong_passwords.max(QUICK_ATTEMPTS_MAX) {
-            sleep(Duration::from_millis(settings.auth_failure_delay_ms)).await;
+            sleep(Duration::from_millis(
+                connection.sentinel.node.settings.initial.auth_failure_delay_ms,
+            ))
+            .await;
         }
-        timeout(WRITE_TIMEOUT, writer.flush()).await.ok()?.ok()?;
+        timeout(WRITE_TIMEOUT, self.writer.flush()).await.ok()?.ok()?;
+        if connection.is_closing {
+            let _ = timeout(WRITE_TIMEOUT, self.writer.shutdown()).await;
+            return None;
+        }
+        // A pipeline of requests must not keep the worker from its other clients.
+        tokio::task::yield_now().await;
+        Some(())
     }
-    timeout(WRITE_TIMEOUT, writer.shutdown()).await.ok()?.ok()
 }
 
 /// Whether a subscription is to one channel, or to all that match a pattern.
@@ -107,6 +150,8 @@ enum SubscriptionKind {
 struct Connection<'a> {
     sentinel: &'a Sentinel,
     client: IpAddr,
+    /// The master of the sharded port that was last named on this connection.
+    master: Option<IncarnationTag>,
     id: u64,
     name: Vec<u8>,
     version: Version,
@@ -122,6 +167,7 @@ impl<'a> Connection<'a> {
         Self {
             sentinel,
             client,
+            master: None,
             id: sentinel.node.clients.next_id(),
             name: Vec::new(),
             version: Version::Resp2,
@@ -179,11 +225,17 @@ impl<'a> Connection<'a> {
         Ok(())
     }
 
-    fn view<'m>(&self, masters: &'m Masters) -> ClientView<'m> {
+    /// Returns what the client is told now, and assigns it a master if it has none.
+    fn view<'m>(&mut self, masters: &'m Masters) -> ClientView<'m> {
         let node = &self.sentinel.node;
+        self.master = self.sentinel.assign(masters, self.client, self.master);
         ClientView {
             masters,
-            named: self.sentinel.masters_of(masters, self.client),
+            named: masters.named(
+                &node.settings.initial.sentinel_master_name,
+                self.client,
+                self.master,
+            ),
             me: node.topology.me(),
             has_namenode: node.network.has_namenode(),
         }
@@ -280,7 +332,7 @@ impl<'a> Connection<'a> {
             || names().any(|name| name.len() > NAME_BYTES_MAX)
         {
             return Err(Error::Other(format!(
-                "ERR a connection to the Sentinel port has at most {SUBSCRIPTIONS_MAX} subscriptions of {NAME_BYTES_MAX} bytes each"
+                "ERR too many subscriptions, or a name is too long; the limits are {SUBSCRIPTIONS_MAX} subscriptions and {NAME_BYTES_MAX} bytes"
             )));
         }
         if self.subscriptions.is_empty() {
@@ -329,7 +381,8 @@ impl<'a> Connection<'a> {
 
     /// Returns the events since the last call.
     fn events(&mut self, masters: &Masters) -> Vec<Event> {
-        self.subscriber.update(masters, &self.sentinel.masters_of(masters, self.client))
+        let named = self.view(masters).named;
+        self.subscriber.update(masters, &named)
     }
 
     /// Appends a message for each new event and each subscription that covers it.

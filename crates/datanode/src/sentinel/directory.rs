@@ -10,10 +10,11 @@ use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, clock};
 use annulet_ring::{DATABASES, Slot};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 
 use super::assignments::{Assignments, IncarnationTag};
-use super::masters::{Masters, NamedMaster, Service, is_staying};
+use super::masters::{Masters, Service, is_staying};
 use crate::node::Node;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 
@@ -21,26 +22,27 @@ use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_clust
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a NameNode that has returned or taken over may need to find a failed node, in milliseconds.
 const FAILURE_DETECTION_MS: u64 = 10_000;
-/// The pause after an attempt to store assignments. It limits the writes that clients can cause at the NameNode.
-const STORE_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause after the table has overflowed. With more clients than it holds, they would displace each other all the time.
-const OVERFLOW_PAUSE: Duration = Duration::from_secs(60);
+/// How often new assignments are stored while the members do not change. It limits the writes that clients can cause at the NameNode.
+const STORE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause before assignments are sent again, after a conflict with another node or an error.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// About the most memory that a connection takes, in bytes.
 const CONNECTION_BYTES: usize = 32 << 10;
 /// The port takes this many connections even if memory and open files are scarce.
-const CONNECTIONS_MIN: usize = 128;
+const CONNECTIONS_MIN: usize = 256;
 
 /// The Sentinel port of one node.
 pub(crate) struct Sentinel {
     pub(super) node: Arc<Node>,
     pub(super) tls: TlsAcceptor,
-    pub(super) limiter: ConnectionLimiter,
-    /// The present state. Connections wait for its changes.
+    /// Limits the connections that have not finished their TLS handshake or shown the password. They displace only each other.
+    pub(super) pending: ConnectionLimiter,
+    /// Limits all other connections.
+    pub(super) admitted: ConnectionLimiter,
+    /// The present state. Receivers are woken when members or owners change, but not when only the stored assignments do.
     pub(super) masters: watch::Sender<Arc<Masters>>,
     /// The masters that this node has named to clients, and that the NameNode has not stored yet.
     unstored: Mutex<Assignments>,
-    /// Notified when `unstored` has a new entry.
-    assigned: Notify,
 }
 
 impl Sentinel {
@@ -48,14 +50,15 @@ impl Sentinel {
     pub(crate) async fn start(node: &Arc<Node>) -> Arc<Self> {
         // The connections of this port do not count towards `maxclients`, so they may use only the files that it leaves.
         let files = node.clients.ceiling().saturating_sub(node.clients.max());
-        let connections_max = files.min(node.clients.buffer_bytes_max() / CONNECTION_BYTES);
+        let connections_max =
+            files.min(node.clients.buffer_bytes_max() / CONNECTION_BYTES).max(CONNECTIONS_MIN);
         let sentinel = Arc::new(Self {
             node: Arc::clone(node),
             tls: TlsAcceptor::new(&node.network.tls),
-            limiter: ConnectionLimiter::new(connections_max.max(CONNECTIONS_MIN)),
+            pending: ConnectionLimiter::new(connections_max / 4),
+            admitted: ConnectionLimiter::new(connections_max / 4 * 3),
             masters: watch::Sender::default(),
             unstored: Mutex::default(),
-            assigned: Notify::new(),
         });
         sentinel.refresh(false);
         let running = Arc::clone(&sentinel);
@@ -72,26 +75,22 @@ impl Sentinel {
         sentinel
     }
 
-    /// Returns the masters of a client for all services that some member offers. From now on, the client keeps its master.
-    pub(super) fn masters_of<'a>(
+    /// Returns the master of a client for the sharded port, and sees to it that the client keeps that master.
+    ///
+    /// `previous` is the result of the last call for the same connection. It counts if the table has forgotten the client.
+    pub(super) fn assign(
         &self,
-        masters: &'a Masters,
+        masters: &Masters,
         client: IpAddr,
-    ) -> Vec<NamedMaster<'a>> {
-        let base = &self.node.settings.initial.sentinel_master_name;
+        previous: Option<IncarnationTag>,
+    ) -> Option<IncarnationTag> {
         let mut unstored = self.unstored.lock();
-        let master = masters.choose(Service::Sharded, client, unstored.get(client));
-        let master = master.filter(|it| is_staying(it)).map(|it| IncarnationTag::of(&it.node));
-        if let Some(master) = master.filter(|it| masters.stored.get(client) != Some(*it)) {
-            unstored.insert(client, master);
-            self.assigned.notify_one();
+        let master = masters.choose(Service::Sharded, client, unstored.get(client).or(previous))?;
+        let tag = IncarnationTag::of(&master.node);
+        if is_staying(master) && masters.stored.get(client) != Some(tag) {
+            unstored.insert(client, tag);
         }
-        drop(unstored);
-        let named = |service: Service| {
-            let member = masters.choose(service, client, master)?;
-            Some(NamedMaster { service, name: service.name(base), member })
-        };
-        Service::all().filter_map(named).collect()
+        Some(tag)
     }
 
     /// Returns the number of client addresses whose master the NameNode has not stored yet.
@@ -99,100 +98,116 @@ impl Sentinel {
         self.unstored.lock().len()
     }
 
+    /// Keeps [`Self::masters`] current.
+    ///
+    /// Normally only the NameNode says which nodes have failed, so that all nodes agree. While there is no NameNode, this node probes
+    /// the others itself.
     async fn follow_cluster(&self) {
-        let mut changes = self.node.slots.changes();
-        let mut distrusted_until_ms = 0;
+        let Node { slots, topology, network, .. } = &*self.node;
+        let mut changes = slots.changes();
+        let mut local_reachability_until_ms = 0;
         loop {
-            let _ = tokio::time::timeout(POLL_INTERVAL, changes.changed()).await;
+            let _ = timeout(POLL_INTERVAL, changes.changed()).await;
             let now_ms = clock::boot_millis();
-            if !self.node.network.has_namenode() {
-                distrusted_until_ms = now_ms + FAILURE_DETECTION_MS;
+            if !network.has_namenode() {
+                local_reachability_until_ms = now_ms + FAILURE_DETECTION_MS;
+                // The next answer to a heartbeat replaces this list.
+                let me = topology.me();
+                let view = topology.view();
+                let others = view.members().iter().filter(|it| it.node != me);
+                network.unreachable.set_suspects(others.map(|it| it.node.id.clone()).collect());
             }
-            self.refresh(now_ms < distrusted_until_ms);
+            self.refresh(now_ms < local_reachability_until_ms);
         }
     }
 
-    /// Reads the state of the cluster, and wakes the connections if it has changed.
-    ///
-    /// Normally only the NameNode says which nodes have failed, so that all nodes agree. With `is_namenode_behind`, this node also
-    /// leaves out the nodes that it cannot reach itself.
-    fn refresh(&self, is_namenode_behind: bool) {
+    /// Reads the state of the cluster. With `uses_local_reachability`, the members that this node cannot reach are left out.
+    fn refresh(&self, uses_local_reachability: bool) {
         let Node { topology, network, lifecycle, .. } = &*self.node;
         let view = topology.view();
+        let (unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) =
+            view.members_in_service().cloned().partition(|it| {
+                uses_local_reachability && network.unreachable.reason(&it.node).is_some()
+            });
+        // The rest of the cluster may have gone on without this node. Its clients should then ask another Sentinel port.
+        let is_isolated = !network.has_namenode() && !unreachable.is_empty() && members.len() <= 1;
+        let is_refused = lifecycle.suspension.is_refused();
         let unavailable = network.unavailable.lock().clone();
-        let is_unreachable =
-            |it: &MemberInfo| is_namenode_behind && network.unreachable.reason(&it.node).is_some();
-        let mut members: Vec<MemberInfo> = view
-            .members_in_service()
-            .filter(|it| !unavailable.contains(&it.node.id) && !is_unreachable(it))
-            .cloned()
-            .collect();
-        // The other nodes may have gone on without this one, and it would keep clients from finding them.
-        let is_cut_off = !network.has_namenode()
-            && view.members().len() > 1
-            && members.iter().all(|it| it.node == topology.me());
-        if is_cut_off || lifecycle.suspension.is_refused() {
-            members.clear();
-        }
+        members.retain(|it| !is_isolated && !is_refused && !unavailable.contains(&it.node.id));
+        let unreachable: Vec<_> =
+            unreachable.iter().map(|it| IncarnationTag::of(&it.node)).collect();
         let owner = |number| view.owner(Slot::of_database(number)?).cloned();
         let database_owners: Vec<_> = (0..DATABASES).map(owner).collect();
         let stored_version = view.settings().version_of(SENTINEL_CLIENTS);
 
         let before = Arc::clone(&self.masters.borrow());
-        if before.members == members
-            && before.database_owners == database_owners
-            && before.stored_version == stored_version
-        {
+        let has_changed = before.members != members
+            || before.unreachable != unreachable
+            || before.database_owners != database_owners;
+        if !has_changed && before.stored_version == stored_version {
             return;
         }
         if members.is_empty() && !before.members.is_empty() {
-            tracing::warn!(
-                "this node knows no node that serves, so its Sentinel port closes connections for now"
-            );
+            let reason = match (is_refused, is_isolated) {
+                (true, _) => "the NameNode refuses this node",
+                (false, true) => "this node reaches no NameNode and no other DataNode",
+                (false, false) => "no DataNode can serve clients",
+            };
+            tracing::warn!("the Sentinel port closes its connections for now: {reason}");
         }
-        let stored = Assignments::decode(view.settings().get(SENTINEL_CLIENTS).unwrap_or_default());
-        self.masters.send_replace(Arc::new(Masters {
-            members,
-            database_owners,
-            stored,
-            stored_version,
-        }));
+        let stored = match before.stored_version == stored_version {
+            true => before.stored.clone(),
+            false => Assignments::decode(view.settings().get(SENTINEL_CLIENTS).unwrap_or_default()),
+        };
+        self.masters.send_if_modified(|masters| {
+            *masters =
+                Arc::new(Masters { members, unreachable, database_owners, stored, stored_version });
+            has_changed
+        });
     }
 
-    /// Sends new assignments to the NameNode, which publishes them to all nodes. No client waits for that: until the members change,
-    /// all nodes compute the same master for a new client anyway.
+    /// Sends new assignments to the NameNode, which publishes them to all nodes.
+    ///
+    /// No client waits for that. While the members stay the same, all nodes compute the same master for a new client anyway. So the
+    /// assignments are sent at once only when the members change.
     async fn store_assignments(&self) {
+        let mut changes = self.masters.subscribe();
         loop {
-            let masters = Arc::clone(&self.masters.borrow());
-            // If another node has stored a master for the same client, that one counts.
-            let is_settled =
-                |client| masters.stored.get(client).is_some_and(|it| masters.keeps_clients(it));
-            let unstored = {
-                let mut unstored = self.unstored.lock();
-                unstored
-                    .retain(|client, master| !is_settled(client) && masters.keeps_clients(master));
-                unstored.clone()
-            };
-            if unstored.is_empty() {
-                self.assigned.notified().await;
-                continue;
+            let masters = Arc::clone(&changes.borrow_and_update());
+            if let Some(table) = self.next_table(&masters) {
+                let change =
+                    ConfigChange::of_sentinel_clients(table.encode(), masters.stored_version);
+                if !matches!(change_cluster(&self.node, change).await, Ok(ChangeOutcome::Applied)) {
+                    sleep(RETRY_INTERVAL).await;
+                    continue;
+                }
             }
-            let mut table = masters.stored.clone();
-            let view = self.node.topology.view();
-            table.retain(|_, master| {
-                view.members().iter().any(|it| IncarnationTag::of(&it.node) == master)
-            });
-            let mut overflows = false;
-            for (client, master) in unstored.iter() {
-                overflows |= table.insert(client, master);
-            }
-            // After a conflict or an error the entries are still unstored, and the next round sends them again.
-            let change = ConfigChange::of_sentinel_clients(table.encode(), masters.stored_version);
-            let outcome = change_cluster(&self.node, change).await;
-            if overflows && matches!(outcome, Ok(ChangeOutcome::Applied)) {
-                tokio::time::sleep(OVERFLOW_PAUSE).await;
-            }
-            tokio::time::sleep(STORE_INTERVAL).await;
+            let _ = timeout(STORE_INTERVAL, changes.changed()).await;
         }
+    }
+
+    /// Returns the stored table with this node's new assignments, or `None` if there are none.
+    fn next_table(&self, masters: &Masters) -> Option<Assignments> {
+        let mut unstored = self.unstored.lock();
+        // If another node has stored a master for the same client, that master counts.
+        let is_stored =
+            |client| masters.stored.get(client).is_some_and(|it| masters.keeps_clients(it));
+        unstored.retain(|client, master| !is_stored(client) && masters.keeps_clients(master));
+        let mut new = unstored.clone();
+        drop(unstored);
+        // A master that only this node cannot reach keeps its clients in the table.
+        new.retain(|client, _| {
+            masters.stored.get(client).is_none_or(|it| !masters.unreachable.contains(&it))
+        });
+        if new.is_empty() {
+            return None;
+        }
+        let mut table = masters.stored.clone();
+        let view = self.node.topology.view();
+        table.retain(|_, master| {
+            view.members().iter().any(|it| IncarnationTag::of(&it.node) == master)
+        });
+        new.iter().for_each(|(client, master)| table.insert(client, master));
+        Some(table)
     }
 }

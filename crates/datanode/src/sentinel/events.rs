@@ -6,7 +6,7 @@
 use annulet_cluster::message::MemberInfo;
 
 use super::assignments::IncarnationTag;
-use super::masters::{Masters, NamedMaster, Service, host_and_port};
+use super::masters::{Masters, NamedMaster, Service, host_and_port, is_staying};
 
 /// A message on one of Sentinel's channels.
 #[derive(Debug, PartialEq, Eq)]
@@ -25,6 +25,11 @@ pub(super) struct Subscriber {
 impl Subscriber {
     /// Takes note of the subscriber's present masters, and returns the events since the last call.
     pub(super) fn update(&mut self, masters: &Masters, named: &[NamedMaster<'_>]) -> Vec<Event> {
+        for (_, used) in &mut self.used {
+            if let Some(present) = masters.members.iter().find(|it| it.node == used.node) {
+                used.clone_from(present);
+            }
+        }
         let mut events = Vec::new();
         for NamedMaster { service, name, member } in named {
             let (new_host, new_port) = host_and_port(service.address(member));
@@ -35,8 +40,9 @@ impl Subscriber {
             };
             for (_, old) in self.used.extract_if(.., has_to_leave) {
                 let (host, port) = host_and_port(service.address(&old));
+                // The node has failed, since it was not leaving when it was last seen.
                 // node-redis listens only for this event. It needs none in a drain, which ends with the close of its connection.
-                if masters.members.iter().all(|it| it.node != old.node) {
+                if is_staying(&old) {
                     events.push(Event {
                         channel: "+sdown",
                         message: format!("master {name} {host} {port}"),

@@ -17,12 +17,12 @@ pub(super) enum Service {
 }
 
 impl Service {
-    pub(super) fn all() -> impl Iterator<Item = Self> {
+    fn all() -> impl Iterator<Item = Self> {
         [Self::Sharded].into_iter().chain((0..DATABASES).map(Self::Database))
     }
 
     /// Returns the master name of this service. `base` is the setting `sentinel_master_name`.
-    pub(super) fn name(self, base: &str) -> String {
+    fn name(self, base: &str) -> String {
         match self {
             Self::Sharded => base.to_owned(),
             Self::Database(number) => format!("{base}-db{number}"),
@@ -66,6 +66,8 @@ pub(super) struct NamedMaster<'a> {
 pub(super) struct Masters {
     /// The members that serve clients now, also those that are leaving. It is empty while this node is cut off from its cluster.
     pub(super) members: Vec<MemberInfo>,
+    /// The nodes that are missing from `members` because this node cannot reach them, although no NameNode has found them dead.
+    pub(super) unreachable: Vec<IncarnationTag>,
     /// The owner of each unsharded database, by its number.
     pub(super) database_owners: Vec<Option<NodeRef>>,
     /// The assignments that the NameNode has stored.
@@ -89,12 +91,14 @@ impl Masters {
         };
         let stored = self.stored.get(client);
         let candidates = self.members.iter().filter(|it| !service.address(it).is_empty());
-        // Each criterion decides only among the members that are equal in those before it.
+        // An owner that drains is named until the database has moved, so that its clients move only once.
+        if let Some(owner) = candidates.clone().find(|it| owner == Some(&it.node)) {
+            return Some(owner);
+        }
+        // The criteria are in order of priority.
         candidates.max_by_key(|member| {
             let tag = Some(IncarnationTag::of(&member.node));
             (
-                // An owner that drains is named until the database has moved, so that its clients move only once.
-                owner == Some(&member.node),
                 is_staying(member),
                 tag == stored,
                 tag == unstored,
@@ -103,6 +107,20 @@ impl Masters {
                 rendezvous_score(client, member),
             )
         })
+    }
+
+    /// Returns the masters of a client for all services that some member offers. `base` is the setting `sentinel_master_name`.
+    pub(super) fn named(
+        &self,
+        base: &str,
+        client: IpAddr,
+        unstored: Option<IncarnationTag>,
+    ) -> Vec<NamedMaster<'_>> {
+        let named = |service: Service| {
+            let member = self.choose(service, client, unstored)?;
+            Some(NamedMaster { service, name: service.name(base), member })
+        };
+        Service::all().filter_map(named).collect()
     }
 
     /// Returns whether the clients of an incarnation can stay with it.
@@ -118,6 +136,8 @@ fn rendezvous_score(client: IpAddr, member: &MemberInfo) -> u64 {
         IpAddr::V6(address) => address,
     };
     let bytes = member.node.id.as_str().bytes().chain(address.octets());
+    // The further rounds spread the last byte, in which neighbouring addresses differ.
+    let bytes = bytes.chain([0; 3]);
     bytes.fold(0, |hash: u64, byte| {
         // Multiplicative hashing by the golden ratio. The shift lets the high bits take part in the next round.
         let product = (hash ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
@@ -164,7 +184,7 @@ pub(super) mod tests {
     }
 
     fn clients() -> impl Iterator<Item = IpAddr> {
-        (0..1600_u32).map(|number| IpAddr::from((0x0a01_0000 + number).to_be_bytes()))
+        (0..100_u32).map(|number| IpAddr::from((0x0a01_0000 + number).to_be_bytes()))
     }
 
     fn chosen(masters: &Masters, service: Service, client: IpAddr) -> u128 {
@@ -172,12 +192,16 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn neighbouring_addresses_are_spread_evenly() {
-        let masters = cluster(16);
-        for node in 1..=16 {
-            let count =
-                clients().filter(|it| chosen(&masters, Service::Sharded, *it) == node).count();
-            assert!((70..=130).contains(&count), "node {node} has {count} of 1600 clients");
+    fn the_addresses_of_each_subnet_are_spread_evenly() {
+        let masters = cluster(3);
+        for subnet in 0..=255 {
+            let mut counts = [0; 3];
+            for host in 1..=150 {
+                counts[chosen(&masters, Service::Sharded, [10, 244, subnet, host].into())
+                    as usize
+                    - 1] += 1;
+            }
+            assert!(counts.iter().all(|count| (27..=73).contains(count)), "{subnet}: {counts:?}");
         }
     }
 

@@ -207,7 +207,7 @@ fn refusal(subcommand: &[u8]) -> Option<&'static str> {
             "The masters are the nodes of this cluster; start a node to add it, or use \"annulet drain\" to remove it"
         }
         b"set" | b"config" | b"flushconfig" | b"debug" | b"simulate-failure" => {
-            "This port has no state of its own; its settings are those of the DataNode that begin with \"sentinel_\""
+            "This port has no state of its own; change the sentinel_* settings of the DataNode, and restart it"
         }
         b"is-master-down-by-addr" | b"info-cache" => {
             "The NameNode monitors the nodes, and no Sentinel takes part; see \"annulet status\""

@@ -271,7 +271,7 @@ impl ControlLink<'_> {
         let ours = stream.local_addr().ok()?.ip();
         let theirs = stream.peer_addr().ok()?.ip();
         let announce = &self.node.settings.resolved.announce;
-        let local = [&announce.client, &announce.cluster, &announce.peer]
+        let local = [&announce.client, &announce.cluster, &announce.peer, &announce.sentinel]
             .into_iter()
             .find(|address| tcp::names_loopback(address))?;
         // Both ends of a connection within one machine have the same address, or loopback addresses.
