@@ -48,6 +48,10 @@ annulet_net::settings! {
         etcd_key_file: Option<PathBuf> = None, path;
         /// `host:port` at which stand-bys tell others to reach this NameNode; by default `listen`, or the host name.
         announce: Option<String> = None, single_address;
+        /// The availability zone or rack, under the name that its DataNodes use.
+        zone: Option<String> = None, string;
+        /// The name of the machine, as its DataNodes give it; by default the announced host.
+        host: Option<String> = None, string;
         /// How long a new cluster waits after the first registration, in milliseconds, so that nodes that are started
         /// together share the slots from the beginning.
         bootstrap_ms: u64 = Options::default().bootstrap_ms, duration(0);
