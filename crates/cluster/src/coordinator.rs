@@ -31,6 +31,7 @@ mod event;
 mod failover;
 mod failure_detector;
 mod fallback_replicas;
+mod fault_tolerance;
 mod handover;
 mod health;
 mod member;
@@ -72,6 +73,7 @@ pub use durable_state::{
 use empty_store::Rebuild;
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 use failure_detector::PendingProbes;
+pub use fault_tolerance::NameNodeLocation;
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
 pub use node_losses::{LossTotals, NodeLoss};
@@ -232,6 +234,8 @@ pub struct Coordinator {
     positions_due_ms: u64,
     /// The nodes that have failed or stopped recently, with the slots that they had.
     absences: BTreeMap<NodeId, TimedAbsence>,
+    /// This NameNode and its stand-bys; empty until their locations are reported.
+    namenodes: Vec<NameNodeLocation>,
     last_tick_ms: u64,
     output: StepOutput,
 }
@@ -281,6 +285,7 @@ impl Coordinator {
             restored_check_ms: 0,
             positions_due_ms: 0,
             absences: stored.absences.into_iter().map(absence).collect(),
+            namenodes: Vec::new(),
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };
@@ -305,6 +310,7 @@ impl Coordinator {
             Event::Message { link, message } => self.receive(now_ms, link, message),
             Event::LinkLost { link } => self.lose_link(now_ms, link),
             Event::ProbeAnswered { probe, outcome } => self.probe_answered(now_ms, probe, outcome),
+            Event::NameNodesLocated(namenodes) => self.namenodes = namenodes,
             Event::Drain { request, id, stay } => self.drain_requested(request, &id, stay),
             Event::Forget { request, id } => self.forget_requested(request, &id),
             Event::ResetUsers { request } => self.reset_users_requested(request),

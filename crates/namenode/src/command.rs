@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use annulet_cluster::coordinator::NameNodeLocation;
 use annulet_cluster::message::{IncompatibleRelease, Registration, ToNameNode, check_protocol};
 use annulet_resp::{Args, Error, Version, parse_integer};
 use annulet_ring::NodeId;
@@ -44,6 +45,8 @@ pub(crate) enum Command {
     ResetUsers,
     /// `REBALANCE [DRYRUN] [WEIGHT id weight ...]`.
     Rebalance { weights: BTreeMap<NodeId, u32>, dry_run: bool },
+    /// `STANDBY json`: a stand-by says where it runs.
+    Standby(Box<NameNodeLocation>),
     /// `CLIENT ID`.
     ClientId,
     /// `CLIENT GETNAME`; names are accepted but not stored.
@@ -101,6 +104,7 @@ impl Command {
                 .and_then(|()| Ok(Self::Forget { id: parse_id(args.at(1))? }))?,
             b"resetusers" => exactly(1, "resetusers").map(|()| Self::ResetUsers)?,
             b"rebalance" => parse_rebalance(args)?,
+            b"standby" => exactly(2, "standby").and_then(|()| parse_standby(args.at(1)))?,
             b"client" => parse_client(args)?,
             b"command" => Self::Commands,
             b"quit" => Self::Quit,
@@ -170,6 +174,7 @@ impl Command {
             Self::Forget { .. } => "forget",
             Self::ResetUsers => "resetusers",
             Self::Rebalance { .. } => "rebalance",
+            Self::Standby(_) => "standby",
             Self::ClientId | Self::ClientName | Self::Accepted => "client",
             Self::Commands => "command",
             Self::Quit => "quit",
@@ -275,6 +280,12 @@ fn parse_rebalance(args: Args<'_>) -> Result<Command, Error> {
         }
     }
     Ok(Command::Rebalance { weights, dry_run })
+}
+
+fn parse_standby(document: &[u8]) -> Result<Command, Error> {
+    serde_json::from_slice(document)
+        .map(Command::Standby)
+        .map_err(|error| Error::Other(format!("ERR malformed location of a stand-by: {error}")))
 }
 
 fn parse_client(args: Args<'_>) -> Result<Command, Error> {

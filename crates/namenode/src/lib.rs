@@ -26,6 +26,7 @@ mod observer;
 mod publisher;
 mod server;
 mod session;
+mod standbys;
 mod store;
 mod watcher;
 

@@ -20,6 +20,7 @@ use tokio::task::{JoinHandle, JoinSet};
 use crate::election::{Election, ElectionState};
 use crate::etcd::Etcd;
 use crate::leader::{Leader, LeaderHandle};
+use crate::standbys::{self, NameNodeLocations};
 use crate::{Config, ConfigError, MetaStore, Observer, StoreError, info, session};
 
 /// How long a refused client may take to read the error.
@@ -55,6 +56,7 @@ pub(crate) struct ServerState {
     /// `None` without etcd.
     election: Option<watch::Receiver<ElectionState>>,
     pub(crate) local_address: SocketAddr,
+    pub(crate) locations: NameNodeLocations,
     /// The cluster secret, if there is one.
     pub(crate) secret: Option<Secret>,
     pub(crate) tls: TlsContext,
@@ -195,6 +197,7 @@ impl NameNode {
             step_downs: watch::Sender::new(()),
             election,
             local_address,
+            locations: NameNodeLocations::new(config, local_address),
             secret,
             tls_acceptor: TlsAcceptor::new(&tls),
             tls,
@@ -314,11 +317,13 @@ async fn accept_during(
 ) -> Result<(), StoreError> {
     let mut sessions = JoinSet::new();
     let mut role = std::pin::pin!(role);
+    let mut reports = std::pin::pin!(standbys::report_locations(&shared));
     let result = loop {
         tokio::select! {
             stream = accept(&listener) => admit(&shared, &mut sessions, stream),
             Some(_) = sessions.join_next() => {}
             result = &mut role => break result,
+            never = &mut reports => match never {},
         }
     };
     sessions.shutdown().await;
@@ -345,6 +350,7 @@ fn admit(shared: &Arc<ServerState>, sessions: &mut JoinSet<()>, stream: TcpStrea
     {
         return drop(sessions.spawn(refuse(stream)));
     }
+    shared.locations.note_local_address(stream.local_addr());
     let address =
         stream.peer_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
     let permit = shared.unauthenticated.acquire(address);

@@ -365,6 +365,10 @@ impl Session {
                     Err(error) => self.reply().error(&error),
                 }
             }
+            Command::Standby(location) => {
+                self.shared.locations.add_standby(*location);
+                self.reply().ok();
+            }
             Command::ClientId => {
                 let id = self.id as i64;
                 self.reply().integer(id);

@@ -61,6 +61,8 @@ pub enum Event {
         /// The probe's outcome.
         outcome: ProbeOutcome,
     },
+    /// Says where this NameNode and the stand-bys that could take over run now.
+    NameNodesLocated(Vec<super::NameNodeLocation>),
     /// An administrator asks to drain a node.
     Drain {
         /// Answered with [`AdminReply::Drain`].

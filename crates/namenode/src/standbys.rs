@@ -1,0 +1,179 @@
+//! Tells the leader where all NameNodes run, so that `STATUS` can name the single points of failure.
+//!
+//! Each stand-by that could take over sends `STANDBY json` to the leader twice a second, after it has proved the cluster secret. The
+//! leader keeps the reports in memory only. So this works in the same way with every store, and costs no write.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use annulet_cluster::coordinator::{Event, NameNodeLocation};
+use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake};
+use annulet_net::{FrameReader, FrameWriter};
+use annulet_net::{Stream, clock, leader, sanitize, tcp};
+use annulet_resp::{Limits, OwnedArgs};
+use annulet_ring::FailureDomain;
+use tokio::io::{ReadHalf, WriteHalf};
+
+use crate::Config;
+use crate::event_loop::LoopInput;
+use crate::server::ServerState;
+
+/// How often a stand-by reports to the leader, and the leader passes the reports to its coordinator.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a report may take, with the connection and the handshake.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A stand-by counts for this long after its last report, in milliseconds.
+const REPORT_LIFETIME_MS: u64 = 2500;
+/// The leader keeps the reports of at most this many stand-bys.
+const STANDBYS_MAX: usize = 64;
+/// A NameNode remembers at most this many IP addresses of its machine.
+const LOCAL_IPS_MAX: usize = 16;
+
+/// The location of this NameNode, and those that stand-bys have reported to it.
+#[derive(Debug)]
+pub(crate) struct NameNodeLocations(Mutex<KnownLocations>);
+
+#[derive(Debug)]
+struct KnownLocations {
+    own: NameNodeLocation,
+    /// The last report of each stand-by with its boot time in milliseconds, by the stand-by's address.
+    standbys: BTreeMap<String, (NameNodeLocation, u64)>,
+}
+
+impl NameNodeLocations {
+    /// Creates the locations of a NameNode that listens on `local`.
+    pub(crate) fn new(config: &Config, local: SocketAddr) -> Self {
+        let address = config.announced_address(local);
+        let announced_host = address.rsplit_once(':').map_or("", |(host, _)| host);
+        let domain = FailureDomain {
+            zone: config.zone.clone().unwrap_or_default(),
+            host: config.host.clone().unwrap_or_else(|| announced_host.to_owned()),
+        };
+        // For the leader, a loopback address would name its own machine.
+        let as_seen_by_others = |member: &str| match member.rsplit_once(':') {
+            Some((_, port)) if tcp::names_loopback(member) && !tcp::names_loopback(&address) => {
+                format!("{announced_host}:{port}")
+            }
+            Some(_) | None => member.to_owned(),
+        };
+        let etcd = config.etcd.iter().flat_map(|it| leader::split(it)).map(as_seen_by_others);
+        let etcd = etcd.collect();
+        let own = NameNodeLocation { address, domain, local_ips: BTreeSet::new(), etcd };
+        Self(Mutex::new(KnownLocations { own, standbys: BTreeMap::new() }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, KnownLocations> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes the local address of a connection. A NameNode that listens on all addresses announces its host name, and only such an
+    /// address shows that a DataNode is on the same machine.
+    pub(crate) fn note_local_address(&self, address: io::Result<SocketAddr>) {
+        let ip = match address.map(|it| it.ip().to_canonical()) {
+            Ok(IpAddr::V4(ip)) if !ip.is_loopback() => ip.to_string(),
+            Ok(IpAddr::V6(ip)) if !ip.is_loopback() => format!("[{ip}]"),
+            Ok(_) | Err(_) => return,
+        };
+        let local_ips = &mut self.lock().own.local_ips;
+        if local_ips.len() < LOCAL_IPS_MAX {
+            local_ips.insert(ip);
+        }
+    }
+
+    /// Stores the report of a stand-by.
+    pub(crate) fn add_standby(&self, location: NameNodeLocation) {
+        let standbys = &mut self.lock().standbys;
+        if standbys.len() < STANDBYS_MAX || standbys.contains_key(&location.address) {
+            standbys.insert(location.address.clone(), (location, clock::boot_millis()));
+        }
+    }
+
+    /// Returns the location of this NameNode, followed by those of the stand-bys that have reported recently.
+    pub(crate) fn all(&self) -> Vec<NameNodeLocation> {
+        let now_ms = clock::boot_millis();
+        let KnownLocations { own, standbys } = &mut *self.lock();
+        standbys.retain(|_, (_, reported_ms)| now_ms < *reported_ms + REPORT_LIFETIME_MS);
+        std::iter::once(&*own).chain(standbys.values().map(|(it, _)| it)).cloned().collect()
+    }
+}
+
+/// Reports this NameNode's location to the leader while it is a stand-by, and all locations to the coordinator while it leads.
+pub(crate) async fn report_locations(shared: &ServerState) -> Infallible {
+    let mut connection = None;
+    loop {
+        // A stand-by without a lease could not take over.
+        let election = shared.election().filter(|it| it.has_lease() && !it.is_own_address_first);
+        if let Some(leader) = shared.leader() {
+            connection = None;
+            let event = Event::NameNodesLocated(shared.locations.all());
+            // A full inbox misses only this report.
+            drop(leader.inbox.try_send(LoopInput::Event(event)));
+        } else if let Some(address) = election.and_then(|it| it.namenodes.into_iter().next()) {
+            let report = report(shared, &address, connection.take());
+            match tokio::time::timeout(REPORT_TIMEOUT, report).await {
+                Ok(Ok(open)) => connection = Some(open),
+                Ok(Err(error)) => tracing::debug!(%error, "cannot report to the leader {address}"),
+                Err(_) => tracing::debug!("the leader {address} does not answer a report"),
+            }
+        }
+        tokio::time::sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Sends one report to the leader at `address`, over `open` if that leads there. Returns the connection for the next report.
+async fn report(
+    shared: &ServerState,
+    address: &str,
+    open: Option<LeaderConnection>,
+) -> io::Result<LeaderConnection> {
+    let mut connection = match open.filter(|it| it.address == address) {
+        Some(connection) => connection,
+        None => LeaderConnection::open(shared, address).await?,
+    };
+    let document = crate::publisher::json(&shared.locations.lock().own);
+    match connection.call([b"STANDBY".as_slice(), &document]).await?.as_args().name() {
+        b"+OK" => Ok(connection),
+        refusal => Err(io::Error::other(sanitize(refusal))),
+    }
+}
+
+/// A stand-by's connection to the leader.
+struct LeaderConnection {
+    address: String,
+    reader: FrameReader<ReadHalf<Stream>>,
+    writer: FrameWriter<WriteHalf<Stream>>,
+}
+
+impl LeaderConnection {
+    /// Connects to the leader, and proves the cluster secret if there is one.
+    async fn open(shared: &ServerState, address: &str) -> io::Result<Self> {
+        let stream = tcp::connect(address, REPORT_TIMEOUT).await?;
+        shared.locations.note_local_address(stream.local_addr());
+        let (read, write) = tokio::io::split(shared.tls.handshake(address, stream).await?);
+        let mut connection = Self {
+            address: address.to_owned(),
+            reader: FrameReader::new(read, Limits::unauthenticated()),
+            writer: FrameWriter::new(write),
+        };
+        if let Some(secret) = &shared.secret {
+            let mut caller = ClientHandshake::new(secret.clone(), CLIENT_IDENTITY);
+            let answer = connection.call(caller.challenge().map(str::as_bytes)).await?;
+            let proof = caller.prove(&Vec::from_iter(answer.as_args().iter()));
+            let proof = proof.map_err(io::Error::other)?;
+            let answer = connection.call(proof.each_ref().map(String::as_bytes)).await?;
+            caller.check(&Vec::from_iter(answer.as_args().iter())).map_err(io::Error::other)?;
+        }
+        Ok(connection)
+    }
+
+    /// Sends a request, and returns the words of the answer. A simple reply such as `+OK` is read as an inline frame.
+    async fn call<const N: usize>(&mut self, request: [&[u8]; N]) -> io::Result<OwnedArgs> {
+        self.writer.send(request).await?;
+        let answer = self.reader.next().await.map_err(io::Error::other)?;
+        Ok(answer.ok_or(io::ErrorKind::UnexpectedEof)?.to_owned())
+    }
+}
