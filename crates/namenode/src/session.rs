@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use annulet_cluster::coordinator::NameNodeLocation;
 use annulet_cluster::message::{Refusal, Registration, ToNode};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_net::tcp::TcpStream;
@@ -365,10 +366,7 @@ impl Session {
                     Err(error) => self.reply().error(&error),
                 }
             }
-            Command::Standby(location) => {
-                self.shared.locations.add_standby(*location);
-                self.reply().ok();
-            }
+            Command::Standby(location) => self.note_standby(*location),
             Command::ClientId => {
                 let id = self.id as i64;
                 self.reply().integer(id);
@@ -388,6 +386,11 @@ impl Session {
             }
         }
         SessionAction::Continue
+    }
+
+    fn note_standby(&mut self, location: NameNodeLocation) {
+        self.shared.locations.add_standby(location);
+        self.reply().ok();
     }
 
     fn pong(&mut self, message: Option<&[u8]>) {
