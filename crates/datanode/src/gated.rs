@@ -11,6 +11,7 @@ use annulet_resp::Error;
 use annulet_store::ColdBox;
 
 use crate::pubsub::PubSub;
+use crate::state::network::Network;
 use crate::state::stats::{CallReport, Completion};
 
 /// A placeholder for the sequence number of a command's last Pub/Sub message. A message gets its number only when it is sent, and it
@@ -128,8 +129,16 @@ impl<T> Gated<T> {
 
     /// Waits until a client may see the value, and returns it. Returns the error for the client instead if the replicas or the log
     /// fail to acknowledge the writes that the value depends on.
-    pub(crate) async fn open(self, pubsub: &PubSub, is_write: bool) -> Result<T, Error> {
-        self.hold.released(pubsub).await.map_err(|failure| failure_error(failure, is_write))?;
+    pub(crate) async fn open(
+        self,
+        pubsub: &PubSub,
+        network: &Network,
+        is_write: bool,
+    ) -> Result<T, Error> {
+        self.hold
+            .released(pubsub)
+            .await
+            .map_err(|failure| failure_error(network, failure, is_write))?;
         Ok(self.value)
     }
 }
@@ -137,17 +146,24 @@ impl<T> Gated<T> {
 impl Gated<Completion> {
     /// Waits until the reply may be sent, and returns it. Returns an error reply instead if the replicas or the log fail to
     /// acknowledge the writes that the reply depends on.
-    pub(crate) async fn pass(self, pubsub: &PubSub, is_write: bool) -> Completion {
+    pub(crate) async fn pass(
+        self,
+        pubsub: &PubSub,
+        network: &Network,
+        is_write: bool,
+    ) -> Completion {
         match self.hold.released(pubsub).await {
             Ok(()) => self.value,
-            Err(failure) => Completion::error(&failure_error(failure, is_write), self.value.report),
+            Err(failure) => {
+                Completion::error(&failure_error(network, failure, is_write), self.value.report)
+            }
         }
     }
 }
 
 /// Returns the error that replaces a reply if a replica or the disk has failed to acknowledge the data behind that reply. The error is
 /// `-INDETERMINATE` for a write, and `-TRYAGAIN` for a read.
-pub(crate) fn failure_error(failure: NotAcknowledged, is_write: bool) -> Error {
+pub(crate) fn failure_error(network: &Network, failure: NotAcknowledged, is_write: bool) -> Error {
     use NotAcknowledged::{DiskFailed, ReplicaUnresponsive, Revoked};
     let reason = match (failure, is_write) {
         (Revoked | ReplicaUnresponsive, true) => "The command may or may not have run: a replica of its slot has not acknowledged it",
@@ -156,5 +172,6 @@ pub(crate) fn failure_error(failure: NotAcknowledged, is_write: bool) -> Error {
         (DiskFailed, false) => "The read depends on a write that has not reached the disk",
     }
     .to_owned();
-    if is_write { Error::Indeterminate { reason } } else { Error::TryAgain { reason } }
+    let error = if is_write { Error::Indeterminate { reason } } else { Error::TryAgain { reason } };
+    network.explain_wait(error)
 }

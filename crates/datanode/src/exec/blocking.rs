@@ -62,7 +62,7 @@ pub(crate) async fn wait(
     let end_ms = clock::boot_millis().saturating_add(budget_ms);
     match wait_for_element(node, slot, request, budget_ms).await {
         WaitOutcome::Reply(done) => {
-            WaitOutcome::Reply(done.pass(&node.pubsub, spec.is_write()).await)
+            WaitOutcome::Reply(done.pass(&node.pubsub, &node.network, spec.is_write()).await)
         }
         // The client may be told next that there is no element, which only the owner can know.
         WaitOutcome::Again(args)

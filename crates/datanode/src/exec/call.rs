@@ -8,6 +8,7 @@ use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
 use crate::durability::dedup::DedupRequest;
+use crate::state::network::Network;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
 
@@ -128,15 +129,15 @@ pub(crate) fn slots_of(spec: &Spec, db: Db, args: Args<'_>) -> Slots {
 }
 
 /// Returns the error for a command that may have run.
-pub(crate) fn outcome_unknown(spec: &Spec, reason: &str) -> Error {
-    match spec.is_write() {
+pub(crate) fn outcome_unknown(network: &Network, spec: &Spec, reason: &str) -> Error {
+    network.explain_wait(match spec.is_write() {
         true => Error::Indeterminate {
             reason: format!("The command may or may not have run: {reason}"),
         },
         false => {
             Error::TryAgain { reason: format!("The owner of the key cannot be reached ({reason})") }
         }
-    }
+    })
 }
 
 /// Returns whether a reply says that a blocking command has found nothing.

@@ -123,7 +123,7 @@ pub(crate) async fn gather_local(
                         PartialGather::default()
                     };
                     let results = Gated::new(results, std::mem::take(&mut hold));
-                    progress(results.open(&node.pubsub, is_write).await?);
+                    progress(results.open(&node.pubsub, &node.network, is_write).await?);
                     reported_at = clock::boot_millis();
                 }
             }
@@ -134,5 +134,5 @@ pub(crate) async fn gather_local(
         drop(flush);
         node.pubsub.broker.arrived(node.pubsub.broker.last_invalidation()).await;
     }
-    Gated::new(part, hold).open(&node.pubsub, is_write).await
+    Gated::new(part, hold).open(&node.pubsub, &node.network, is_write).await
 }

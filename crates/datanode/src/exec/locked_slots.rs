@@ -75,6 +75,7 @@ impl<'n> LockedSlots<'_, 'n> {
             PriorOutcome::Replied(reply) => Some(reply[..].into()),
             PriorOutcome::Unknown => {
                 let error = outcome_unknown(
+                    &self.invocation.node.network,
                     call.spec,
                     "its slot has another owner, which has no record of it",
                 );

@@ -47,7 +47,7 @@ pub(crate) async fn run(
         let result = load::run(node, &mut pinned, &call, &slots, &deadline).await;
         if !matches!(result, Err(NotRun::NeedsOffload)) {
             drop(pinned);
-            return Ok(result?.pass(&node.pubsub, call.head.spec.is_write()).await);
+            return Ok(result?.pass(&node.pubsub, &node.network, call.head.spec.is_write()).await);
         }
     }
     let reads_snapshot =
@@ -118,7 +118,7 @@ pub(crate) async fn run(
     if matches!(result, Err(NotRun::Stalled(_))) {
         notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
     }
-    Ok(result?.pass(&node.pubsub, spec.is_write()).await)
+    Ok(result?.pass(&node.pubsub, &node.network, spec.is_write()).await)
 }
 
 /// The right to run a slow command.

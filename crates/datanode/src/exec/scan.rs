@@ -55,5 +55,5 @@ pub(crate) async fn scan_local(
         }
         slice.step().await;
     }
-    Gated::new(obstacle, hold).open(&node.pubsub, false).await
+    Gated::new(obstacle, hold).open(&node.pubsub, &node.network, false).await
 }

@@ -74,7 +74,7 @@ where
         // No error may say that the command did not run if an earlier attempt may have.
         if let (Some(attempt), Some(Err(error))) = (shared.take_in_doubt(reply_index), &mut outcome)
         {
-            *error = outcome_unknown(attempt.spec, &attempt.reason);
+            *error = outcome_unknown(&shared.node.network, attempt.spec, &attempt.reason);
         }
         let mut report = command.report.take();
         if let Some(Err(error)) = &outcome {

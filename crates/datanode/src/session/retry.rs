@@ -6,6 +6,7 @@ use annulet_ring::Slot;
 
 use crate::exec::call::NotRun;
 use crate::node::Node;
+use crate::state::network::Network;
 use crate::state::stall::Stall;
 use crate::util::notify;
 
@@ -40,7 +41,11 @@ impl From<NotRun> for WaitReason {
 
 impl WaitReason {
     /// Returns the client's error (`-TRYAGAIN` or `-CLUSTERDOWN`) for a command that timed out for this reason without having run.
-    pub(crate) fn error(&self, slot: Slot) -> Error {
+    pub(crate) fn error(&self, network: &Network, slot: Slot) -> Error {
+        network.explain_wait(self.plain_error(slot))
+    }
+
+    fn plain_error(&self, slot: Slot) -> Error {
         match self {
             Self::Stalled(stall) | Self::StalledAtOwner(stall) => Error::TryAgain {
                 reason: format!("Slot {slot} {}; the command did not run", stall.description()),
@@ -51,7 +56,7 @@ impl WaitReason {
                 ),
             },
             Self::Overloaded => {
-                Self::Unreachable("too many commands wait there".to_owned()).error(slot)
+                Self::Unreachable("too many commands wait there".to_owned()).plain_error(slot)
             }
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
             Self::Unreachable(reason) => Error::TryAgain {
@@ -119,6 +124,6 @@ impl<'a> Retry<'a> {
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         self.renew();
-        if ends_by_itself { Ok(()) } else { Err(reason.error(slot)) }
+        if ends_by_itself { Ok(()) } else { Err(reason.error(&self.node.network, slot)) }
     }
 }

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use annulet_cluster::message::ToNameNode;
 use annulet_net::secret::Secret;
 use annulet_net::tls::TlsContext;
+use annulet_resp::Error;
 use annulet_ring::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, watch};
@@ -76,5 +77,20 @@ impl Network {
     /// Returns whether the link to the NameNode is up, so that slots in doubt will be decided.
     pub(crate) fn has_namenode(&self) -> bool {
         *self.control_link.borrow() == ControlLinkState::Linked
+    }
+
+    /// Completes the error of a command that has waited in vain for another node. If the link to the NameNode is down, the error
+    /// says so, because that is why no failover has ended the wait.
+    #[cold]
+    pub(crate) fn explain_wait(&self, mut error: Error) -> Error {
+        if let Error::TryAgain { reason }
+        | Error::Indeterminate { reason }
+        | Error::ClusterDown { reason } = &mut error
+            && !self.has_namenode()
+        {
+            reason
+                .push_str(". No NameNode can be reached, and nothing fails over until one is back");
+        }
+        error
     }
 }

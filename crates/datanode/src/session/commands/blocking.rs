@@ -219,12 +219,10 @@ async fn ask(
     shared.debug_assert_retries_have_ids([command.reply_index], &ids);
     let answer = exchange(&route.owner, deadline, |id, out| {
         request_id = id;
-        let db = head.db;
-        let version = head.version;
         BlockRequest {
             id,
-            db,
-            version,
+            db: head.db,
+            version: head.version,
             since,
             has_waited,
             budget_ms,
@@ -261,7 +259,9 @@ async fn ask(
             Ok(result.unwrap_or(WaitOutcome::NotRun))
         }
         PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
-            let Some(sent) = sent else { return Err(outcome_unknown(head.spec, &reason)) };
+            let Some(sent) = sent else {
+                return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
+            };
             shared.note_in_doubt(
                 command.reply_index,
                 InDoubtRequest { spec: head.spec, slot, owner, sent, reason },

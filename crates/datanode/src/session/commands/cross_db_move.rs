@@ -69,7 +69,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                         PeerResponse::Stalled(stall) => WaitReason::StalledAtOwner(stall),
                         PeerResponse::Unsent(reason) => WaitReason::Unreachable(reason),
                         PeerResponse::Unknown { reason, .. } => {
-                            return Err(outcome_unknown(head.spec, &reason));
+                            return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
                         }
                     }
                 }
@@ -157,7 +157,7 @@ async fn move_key(
                 let reason = format!(
                     "The key is in database {target}, and may still be in database {source}: its node has not answered"
                 );
-                return Err(Error::Indeterminate { reason });
+                return Err(shared.node.network.explain_wait(Error::Indeterminate { reason }));
             }
             Ok(_) | Err(_) => {}
         }

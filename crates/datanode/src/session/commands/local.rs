@@ -103,7 +103,9 @@ pub(crate) async fn run_on_connection(
             }
             (out, Some(DeferredAction::ConfirmRead(slot))) => {
                 let confirmed = shared.node.durability.confirm_read(&shared.node.slots, slot).await;
-                return confirmed.map(|()| out).map_err(|failure| failure_error(failure, false));
+                return confirmed
+                    .map(|()| out)
+                    .map_err(|failure| failure_error(&shared.node.network, failure, false));
             }
             (out, Some(DeferredAction::Pause(pause))) => {
                 return client_pause::change(shared, pause).await.map(|()| out);

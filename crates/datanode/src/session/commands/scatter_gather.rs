@@ -92,10 +92,9 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
         if rounds.todo.len() < left {
             retry.renew();
         }
-        retry
-            .wait(slot, &reason)
-            .await
-            .map_err(|_| unfinished(&command.head, rounds.todo.len()))?;
+        retry.wait(slot, &reason).await.map_err(|_| {
+            shared.node.network.explain_wait(unfinished(&command.head, rounds.todo.len()))
+        })?;
     }
 }
 
@@ -132,7 +131,7 @@ async fn round(
             Ok(()) => take(parts, &slots, rounds)?,
             // A node that did not answer may still run the command; a retry would hide that from the client.
             Err(AskError::Unknown(reason)) if command.head.spec.is_write() => {
-                failure = Some(outcome_unknown(command.head.spec, &reason));
+                failure = Some(outcome_unknown(&shared.node.network, command.head.spec, &reason));
             }
             // Reads may run twice on a slot.
             Err(AskError::Unknown(_)) => {

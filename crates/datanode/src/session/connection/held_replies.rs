@@ -123,7 +123,7 @@ impl ConnectionState {
                     self.note_published(number);
                 }
                 Poll::Ready(Err(failure)) => {
-                    let error = failure_error(failure, first.is_write);
+                    let error = failure_error(&self.node.network, failure, first.is_write);
                     self.node.stats.errors.add(&error.code(), 1);
                     replies.fill(first.reply_index, &encode(&error));
                 }

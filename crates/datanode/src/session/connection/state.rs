@@ -379,8 +379,9 @@ impl ConnectionState {
     /// have run, the client gets `-INDETERMINATE` (outcome unknown) instead of `error`.
     pub(crate) fn fail(&self, reply_index: ReplyIndex, spec: &Spec, error: &Error) {
         // No error may say that a command did not run if an earlier attempt may have.
-        let unknown =
-            self.take_in_doubt(reply_index).map(|lost| outcome_unknown(lost.spec, &lost.reason));
+        let unknown = self
+            .take_in_doubt(reply_index)
+            .map(|lost| outcome_unknown(&self.node.network, lost.spec, &lost.reason));
         let error = unknown.as_ref().unwrap_or(error);
         let report = CallReport { is_rejected: is_rejection(error), ..CallReport::default() };
         let reply = encode(error);

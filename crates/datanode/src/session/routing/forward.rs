@@ -174,7 +174,11 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             if !is_late {
                 return AttemptOutcome::Stalled(wait_reason);
             }
-            shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
+            shared.fail(
+                command.reply_index,
+                command.head.spec,
+                &wait_reason.error(&node.network, slot),
+            );
             return AttemptOutcome::Settled;
         }
         let wait_reason = match (run_local(shared, slot, command), shared.mode) {
@@ -216,7 +220,11 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         if now < command.deadline.get() {
             return AttemptOutcome::Stalled(wait_reason);
         }
-        shared.fail(command.reply_index, command.head.spec, &wait_reason.error(slot));
+        shared.fail(
+            command.reply_index,
+            command.head.spec,
+            &wait_reason.error(&node.network, slot),
+        );
         AttemptOutcome::Settled
     }
 
@@ -440,7 +448,7 @@ impl ConnectionState {
                     self.fail(
                         command.reply_index,
                         command.spec,
-                        &outcome_unknown(command.spec, reason),
+                        &outcome_unknown(&self.node.network, command.spec, reason),
                     );
                     FrameOutcome::Answered
                 }

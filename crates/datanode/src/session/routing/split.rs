@@ -207,7 +207,7 @@ async fn round(
             }
             PeerResponse::Unknown { reason, may_fail_over, .. } if spec.is_write() => {
                 let Some((index, sent)) = retryable.filter(|_| may_fail_over) else {
-                    return Err(outcome_unknown(spec, &reason));
+                    return Err(outcome_unknown(&shared.node.network, spec, &reason));
                 };
                 let slot = split.slot(0);
                 let owner = owner.peer().clone();
@@ -245,9 +245,10 @@ pub(crate) async fn run_local(
     let mut reply = BytesMut::new();
     let slots = slots_of(head.spec, head.db, call.args.as_args());
     match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
-        Ok(executed) => {
-            Ok(executed.with_reply(reply).pass(&node.pubsub, head.spec.is_write()).await)
-        }
+        Ok(executed) => Ok(executed
+            .with_reply(reply)
+            .pass(&node.pubsub, &node.network, head.spec.is_write())
+            .await),
         Err(NotRun::NeedsOffload) => fetch_and_offload(node, call, slots, || u64::MAX).await,
         Err(reason) => Err(reason),
     }
