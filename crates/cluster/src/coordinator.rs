@@ -73,7 +73,9 @@ pub use durable_state::{
 use empty_store::Rebuild;
 pub use event::{AdminReply, Effect, Event, LinkId, ProbeId, ProbeOutcome, RequestId};
 use failure_detector::PendingProbes;
-pub use fault_tolerance::NameNodeLocation;
+pub use fault_tolerance::{
+    FailureCause, FailureScope, FaultTolerance, NameNodeLocation, SinglePointOfFailure,
+};
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
 pub use node_losses::{LossTotals, NodeLoss};

@@ -77,6 +77,9 @@ pub struct Registration {
     pub pid: u32,
     /// [`RELEASE`] of the node.
     pub release: String,
+    /// The addresses at which the node looks for the leading NameNode, with commas.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namenodes: String,
     /// Seed of the key hash in that cluster, so that a NameNode that has lost its store can continue.
     #[serde(default)]
     pub hash_seed: Option<u64>,

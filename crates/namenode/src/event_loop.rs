@@ -332,13 +332,20 @@ impl EventLoop {
         }
         // It reads every slot, which is too slow for each heartbeat.
         let counted_at = (self.coordinator.version(), now_ms / 1000);
-        let replication = match self.replication_counted_at.replace(counted_at) == Some(counted_at)
-        {
-            true => self.publisher.summary().progress.replication,
+        let counted_before = self.replication_counted_at.replace(counted_at);
+        let published = self.publisher.summary().progress;
+        let replication = match counted_before == Some(counted_at) {
+            true => published.replication,
             false => self.coordinator.replication_status(),
+        };
+        // Once a second is enough for an alert, however often the topology changes.
+        let fault_tolerance = match counted_before.is_some_and(|it| it.1 == counted_at.1) {
+            true => published.fault_tolerance,
+            false => self.coordinator.fault_tolerance().map(Into::into),
         };
         self.publisher.set_progress(ClusterStats {
             replication,
+            fault_tolerance,
             moves: self.coordinator.migration_progress(),
             health: self.coordinator.health_totals(),
             losses: self.coordinator.loss_totals(),

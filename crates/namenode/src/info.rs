@@ -8,7 +8,7 @@ use annulet_net::{clock, process};
 use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
 
 use crate::election::ElectionState;
-use crate::publisher::{TopologyPublisher, TopologySummary};
+use crate::publisher::{FaultToleranceTotals, TopologyPublisher, TopologySummary};
 use crate::server::ServerState;
 
 /// One row of the table, for every NameNode.
@@ -133,6 +133,19 @@ const CLUSTER: &[ClusterRow] = &[
         .exported("annulet_namenode_degraded", "Whether the store is not writable"),
 ];
 
+/// The leader has these metrics only while it can tell their values, so that a 0 always means that the cluster is safe.
+const FAULT_TOLERANCE: &[Metric<FaultToleranceTotals>] = &[
+    Metric::<FaultToleranceTotals>::gauge("machines", |it| it.machines as u64)
+        .exported("annulet_cluster_machines", "Machines that have copies of slots"),
+    Metric::<FaultToleranceTotals>::gauge("single_points_of_failure", |it| {
+        it.single_points_of_failure as u64
+    })
+    .exported(
+        "annulet_cluster_single_points_of_failure",
+        "Machines and zones whose loss the cluster would not survive",
+    ),
+];
+
 /// Returns the text of INFO with the requested sections, or with all.
 pub(crate) fn text(snapshot: &MetricsSnapshot, wanted: &[String]) -> String {
     let is_wanted = |heading: &str| {
@@ -152,6 +165,9 @@ pub(crate) fn text(snapshot: &MetricsSnapshot, wanted: &[String]) -> String {
     }
     if let Some(cluster) = snapshot.cluster.as_ref().filter(|_| is_wanted("Cluster")) {
         write_section("Cluster", CLUSTER, cluster, &mut lines);
+        if let Some(totals) = &cluster.summary.progress.fault_tolerance {
+            FAULT_TOLERANCE.iter().for_each(|row| row.write_line(totals, 0, &mut lines));
+        }
     }
     lines.as_str().to_owned()
 }
@@ -174,6 +190,11 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
             }
             if let Some(cluster) = &snapshot.cluster {
                 CLUSTER.iter().for_each(|row| row.write_sample(cluster, 0, &mut exposition));
+                if let Some(totals) = &cluster.summary.progress.fault_tolerance {
+                    FAULT_TOLERANCE
+                        .iter()
+                        .for_each(|it| it.write_sample(totals, 0, &mut exposition));
+                }
             }
             Some(Response::ok(exposition.into_text()))
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::coordinator::{
-    HealthTotals, LossTotals, MigrationProgress, ReplicationStatus,
+    FaultTolerance, HealthTotals, LossTotals, MigrationProgress, ReplicationStatus,
 };
 use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, SlotsConfig};
 use annulet_cluster::view::View;
@@ -36,9 +36,24 @@ pub(crate) struct ClusterStats {
     pub(crate) losses: LossTotals,
     pub(crate) health: HealthTotals,
     pub(crate) replication: ReplicationStatus,
+    /// `None` while the coordinator cannot tell.
+    pub(crate) fault_tolerance: Option<FaultToleranceTotals>,
     pub(crate) slots_assigned: usize,
     /// Whether the cluster is settled as far as the NameNode knows, without asking the nodes.
     pub(crate) looks_settled: bool,
+}
+
+/// The numbers of a [`FaultTolerance`], for INFO.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct FaultToleranceTotals {
+    pub(crate) machines: usize,
+    pub(crate) single_points_of_failure: usize,
+}
+
+impl From<FaultTolerance> for FaultToleranceTotals {
+    fn from(it: FaultTolerance) -> Self {
+        Self { machines: it.machines, single_points_of_failure: it.count() }
+    }
 }
 
 /// A summary of the topology, for INFO.

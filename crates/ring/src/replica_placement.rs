@@ -15,7 +15,7 @@ const PARTNERS: usize = 4;
 const TOLERANCE_SHARE: usize = 32;
 
 /// What fails together with a node.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FailureDomain {
     /// The availability zone or rack; empty if none was given.

@@ -39,6 +39,7 @@ mod functions;
 mod hash_migration;
 mod join;
 mod large_migrations;
+mod machine_loss;
 mod malicious_commands;
 mod malicious_input;
 mod metrics;

@@ -1,9 +1,18 @@
-//! Where the NameNodes of a cluster run.
+//! Finds the single points of failure: the machines and zones whose loss the cluster would not survive.
+//!
+//! The cluster *survives* a loss if it serves all keys again, for reads and writes, without an operator. The analysis assumes the
+//! worst kind of loss: all processes of the machine fall silent at once, and none of them returns. [`FailureCause`] lists what can
+//! prevent the recovery. The result is only shown, and no decision depends on it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::FailureDomain;
+use annulet_ring::{FailureDomain, NodeRef, Slot};
 use serde::{Deserialize, Serialize};
+
+use super::{Coordinator, Member};
+
+/// A warning names at most this many machines or zones.
+const NAMES_MAX: usize = 5;
 
 /// Where a NameNode runs, and on which members of etcd it depends.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -18,4 +27,322 @@ pub struct NameNodeLocation {
     pub local_ips: BTreeSet<String>,
     /// The `host:port` of each member in the setting `etcd`; empty with another store.
     pub etcd: Vec<String>,
+}
+
+/// Which losses the cluster would survive in its present state.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct FaultTolerance {
+    /// The number of machines that have copies of slots.
+    pub machines: usize,
+    /// The number of zones that have copies of slots. The loss of a zone is considered only if there are two or more.
+    pub zones: usize,
+    /// One entry for each machine or zone and each cause. Empty: the cluster survives the loss of any one of them.
+    pub single_points_of_failure: Vec<SinglePointOfFailure>,
+}
+
+/// A machine or zone whose loss the cluster would not survive, with one cause of that.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SinglePointOfFailure {
+    /// Whether `name` is a machine or a zone.
+    pub scope: FailureScope,
+    /// The `host` or the `zone` of the DataNodes there.
+    pub name: String,
+    /// What would prevent the recovery.
+    pub cause: FailureCause,
+    /// The cause, for people.
+    pub reason: String,
+    /// What an operator can do about the cause.
+    pub remedy: String,
+}
+
+/// How much is lost at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureScope {
+    /// All processes with the same `host` and `zone`.
+    Machine,
+    /// All processes with the same `zone`.
+    Zone,
+}
+
+/// What keeps a cluster from recovering after the loss of a machine or zone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FailureCause {
+    /// Some slots have no in-sync copy elsewhere.
+    LastCopy,
+    /// No NameNode is left to decide the failover.
+    LastNamenode,
+    /// A NameNode is left, but a surviving DataNode does not have its address.
+    UnlistedStandby,
+    /// etcd loses its quorum, so no NameNode can lead.
+    EtcdQuorum,
+    /// More than half of the DataNodes are silent, so the failure detector declares none of them dead.
+    MostDatanodes,
+    /// Too few DataNodes are left to rebuild the replicas that `min-replicas-to-write` requires.
+    MinReplicasToWrite,
+}
+
+impl FaultTolerance {
+    /// Returns the number of machines and zones that are single points of failure.
+    pub fn count(&self) -> usize {
+        let names = self.single_points_of_failure.iter().map(|it| (it.scope, &it.name));
+        names.collect::<BTreeSet<_>>().len()
+    }
+
+    /// Returns one warning for each scope and cause. What the operator has evidently chosen gets no warning: a cluster on one machine,
+    /// and the loss of keys in a cluster without replicas.
+    pub(super) fn warnings(&self, replicas: usize) -> Vec<String> {
+        let mut groups: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for it in &self.single_points_of_failure {
+            if self.machines > 1 && (replicas > 0 || it.cause != FailureCause::LastCopy) {
+                let key = (it.scope, it.cause, &it.reason, &it.remedy);
+                groups.entry(key).or_default().push(&it.name);
+            }
+        }
+        let mut warnings = Vec::new();
+        for ((scope, _, reason, remedy), names) in groups {
+            let mut list = names[..names.len().min(NAMES_MAX)].join(" or ");
+            if names.len() > NAMES_MAX {
+                list += &format!(" or {} more", names.len() - NAMES_MAX);
+            }
+            let scope = scope.noun();
+            warnings.push(format!(
+                "the cluster would not survive the loss of {scope} {list}: {reason}; {remedy}"
+            ));
+        }
+        warnings
+    }
+}
+
+impl FailureScope {
+    fn noun(self) -> &'static str {
+        match self {
+            Self::Machine => "machine",
+            Self::Zone => "zone",
+        }
+    }
+}
+
+impl FailureCause {
+    /// Returns the reason and the remedy, for a cluster that should have this many replicas of each slot.
+    fn explain(self, scope: FailureScope, replicas: usize) -> (&'static str, String) {
+        let noun = scope.noun();
+        let elsewhere = match scope {
+            FailureScope::Machine => "on another machine",
+            FailureScope::Zone => "in another zone",
+        };
+        match self {
+            Self::LastCopy if replicas == 0 => {
+                ("its slots have no replicas", "set replicas to 1 or more".to_owned())
+            }
+            Self::LastCopy => (
+                "some slots have no in-sync copy elsewhere",
+                format!("wait until their replicas are in sync, or add a DataNode {elsewhere}"),
+            ),
+            Self::LastNamenode if scope == FailureScope::Machine => (
+                "no NameNode would be left to fail over its slots",
+                format!(
+                    "start a stand-by NameNode {elsewhere}, or move the NameNode to a machine without DataNodes"
+                ),
+            ),
+            Self::LastNamenode => (
+                "no NameNode of another zone would be left to fail over its slots",
+                format!(
+                    "start a stand-by NameNode {elsewhere}, and give every NameNode its setting zone"
+                ),
+            ),
+            Self::UnlistedStandby => (
+                "some DataNodes know the address of no NameNode elsewhere",
+                "list all NameNodes in the setting namenode of every DataNode".to_owned(),
+            ),
+            Self::EtcdQuorum => (
+                "etcd would lose its quorum, so no NameNode could fail over its slots",
+                format!(
+                    "spread the members of etcd over three {noun}s, and list them all in the setting etcd"
+                ),
+            ),
+            Self::MostDatanodes => (
+                "it has more than half of the DataNodes, and nothing fails over while so many are silent",
+                format!("add DataNodes {elsewhere}, until no {noun} has more than half"),
+            ),
+            Self::MinReplicasToWrite => (
+                "too few DataNodes would be left for min-replicas-to-write, so writes would be refused",
+                format!("add a DataNode {elsewhere}, or lower min-replicas-to-write"),
+            ),
+        }
+    }
+}
+
+/// The processes of a cluster, each with the machine on which it runs.
+struct ClusterLayout<'a> {
+    /// The members that serve now.
+    live: Vec<&'a Member>,
+    /// The number of members that own slots and do not serve.
+    silent_owners: usize,
+    /// For each group of slots with the same holders: the machines of their live in-sync copies.
+    copies: BTreeSet<BTreeSet<&'a FailureDomain>>,
+    namenodes: Vec<&'a FailureDomain>,
+    /// The machine behind each host name and IP address; `None` if processes on different machines announce the same one.
+    machines: BTreeMap<&'a str, Option<&'a FailureDomain>>,
+    /// The machine of each member of etcd; `None` if no process of the cluster is known to run there.
+    etcd: Vec<Option<&'a FailureDomain>>,
+}
+
+impl Coordinator {
+    /// Returns which losses the cluster would survive. Returns `None` while that is unknown, as just after a start of the NameNode,
+    /// and while some slots have no running copy anyway.
+    pub fn fault_tolerance(&self) -> Option<FaultTolerance> {
+        let layout = self.layout()?;
+        let machines: BTreeSet<&FailureDomain> = layout.copies.iter().flatten().copied().collect();
+        let zones: BTreeSet<&str> =
+            machines.iter().map(|it| it.zone.as_str()).filter(|it| !it.is_empty()).collect();
+        let replicas = self.replication().replicas;
+        let mut single_points_of_failure = Vec::new();
+        let mut add = |scope, name: &str, causes: Vec<FailureCause>| {
+            single_points_of_failure.extend(causes.into_iter().map(|cause| {
+                let (reason, remedy) = cause.explain(scope, replicas);
+                let name = name.to_owned();
+                SinglePointOfFailure { scope, name, cause, reason: reason.to_owned(), remedy }
+            }));
+        };
+        let mut machine_causes = BTreeMap::new();
+        for &machine in &machines {
+            let causes = self.failure_causes(&layout, |it| it == machine, |it| it == machine);
+            machine_causes.insert(machine, causes.clone());
+            match machines.iter().filter(|it| it.host == machine.host).count() {
+                1 => add(FailureScope::Machine, &machine.host, causes),
+                _ => add(
+                    FailureScope::Machine,
+                    &format!("{}/{}", machine.zone, machine.host),
+                    causes,
+                ),
+            }
+        }
+        for &zone in zones.iter().filter(|_| zones.len() > 1) {
+            // A NameNode without a zone may run in any of them.
+            let may_be_lost = |it: &FailureDomain| it.zone == zone || it.zone.is_empty();
+            let mut causes = self.failure_causes(&layout, |it| it.zone == zone, may_be_lost);
+            // What is said about the only machine of a zone is not repeated.
+            if let [only] = Vec::from_iter(machines.iter().filter(|it| it.zone == zone))[..] {
+                causes.retain(|cause| !machine_causes[only].contains(cause));
+            }
+            add(FailureScope::Zone, zone, causes);
+        }
+        Some(FaultTolerance {
+            machines: machines.len(),
+            zones: zones.len(),
+            single_points_of_failure,
+        })
+    }
+
+    /// Returns what would prevent the recovery from the loss of some machines that have copies of slots. NameNodes count as lost
+    /// on all machines for which `may_be_lost` holds.
+    fn failure_causes(
+        &self,
+        layout: &ClusterLayout<'_>,
+        is_lost: impl Fn(&FailureDomain) -> bool,
+        may_be_lost: impl Fn(&FailureDomain) -> bool,
+    ) -> Vec<FailureCause> {
+        let (lost, survivors): (Vec<&Member>, Vec<&Member>) =
+            layout.live.iter().partition(|it| is_lost(&it.info.domain));
+        let loses_copy = layout.copies.iter().any(|copies| copies.iter().all(|it| is_lost(it)));
+        let loses_namenodes = layout.namenodes.iter().all(|it| may_be_lost(it));
+        let is_lost_address = |address| layout.machine_at(address).is_some_and(&is_lost);
+        let is_stranded = survivors.iter().any(|it| it.namenodes.split(',').all(&is_lost_address));
+        let lost_etcd = layout.etcd.iter().flatten().filter(|it| is_lost(it)).count();
+        // The rule of `reaches_half_since`.
+        let lost_owners = lost.iter().filter(|it| self.slots.owned(&it.node().id) > 0).count();
+        let loses_majority = survivors.len() < lost_owners + layout.silent_owners;
+        let required = survivors.iter().map(|it| it.load.min_replicas_to_write).max().unwrap_or(0);
+        let sharing = survivors.iter().filter(|it| it.has_share()).count();
+        let causes = [
+            (FailureCause::LastCopy, loses_copy),
+            (FailureCause::LastNamenode, loses_namenodes),
+            (FailureCause::UnlistedStandby, is_stranded && !loses_namenodes),
+            (FailureCause::EtcdQuorum, lost_etcd > 0 && 2 * lost_etcd >= layout.etcd.len()),
+            (FailureCause::MostDatanodes, loses_majority),
+            (FailureCause::MinReplicasToWrite, required > 0 && sharing <= required),
+        ];
+        causes.into_iter().filter_map(|(cause, applies)| applies.then_some(cause)).collect()
+    }
+
+    /// Returns where the processes run; `None` if that is unknown, or a slot has no live copy.
+    fn layout(&self) -> Option<ClusterLayout<'_>> {
+        if self.namenodes.is_empty() || self.are_decisions_paused() {
+            return None;
+        }
+        let (live, silent): (Vec<&Member>, Vec<&Member>) =
+            self.members.values().partition(|it| it.can_migrate() && !it.health.has_outage());
+        let mut layout = ClusterLayout {
+            silent_owners: silent.iter().filter(|it| self.slots.owned(&it.node().id) > 0).count(),
+            copies: self.machines_of_copies(&live)?,
+            live,
+            namenodes: Vec::new(),
+            machines: BTreeMap::new(),
+            etcd: Vec::new(),
+        };
+        for info in self.members.values().map(|it| &it.info) {
+            let announced = [&info.addresses.client, &info.addresses.peer].map(|it| host_of(it));
+            layout.add_names(announced.into_iter().chain([&*info.domain.host]), &info.domain);
+        }
+        // A NameNode is on the machine of a DataNode with the same name or address, even if their settings differ otherwise.
+        let machine_of_name = |name: &str| layout.machines.get(name).copied().flatten();
+        layout.namenodes = Vec::from_iter(
+            self.namenodes
+                .iter()
+                .map(|it| it.names().find_map(machine_of_name).unwrap_or(&it.domain)),
+        );
+        for (namenode, machine) in self.namenodes.iter().zip(layout.namenodes.clone()) {
+            layout.add_names(namenode.names(), machine);
+        }
+        let etcd: BTreeSet<&String> = self.namenodes.iter().flat_map(|it| &it.etcd).collect();
+        layout.etcd = etcd.into_iter().map(|it| layout.machine_at(it)).collect();
+        Some(layout)
+    }
+
+    /// Returns the distinct sets of machines on which slots have live in-sync copies; `None` if a slot has no such copy.
+    fn machines_of_copies<'a>(
+        &self,
+        live: &[&'a Member],
+    ) -> Option<BTreeSet<BTreeSet<&'a FailureDomain>>> {
+        let machines: BTreeMap<&NodeRef, &FailureDomain> =
+            live.iter().map(|it| (it.node(), &it.info.domain)).collect();
+        let mut records: Vec<_> = Slot::all().map(|slot| self.slots.get(slot)).collect();
+        // Neighbouring slots mostly have the same holders.
+        records
+            .dedup_by(|next, first| next.owner == first.owner && next.replicas == first.replicas);
+        let mut sets = BTreeSet::new();
+        for record in records {
+            sets.insert(BTreeSet::from_iter(
+                record.holders().filter_map(|it| machines.get(it).copied()),
+            ));
+        }
+        (!sets.contains(&BTreeSet::new())).then_some(sets)
+    }
+}
+
+impl NameNodeLocation {
+    /// Returns the names and IP addresses of the NameNode's machine, the setting `host` first.
+    fn names(&self) -> impl Iterator<Item = &str> {
+        let local_ips = self.local_ips.iter().map(String::as_str);
+        [&*self.domain.host, host_of(&self.address)].into_iter().chain(local_ips)
+    }
+}
+
+impl<'a> ClusterLayout<'a> {
+    fn add_names(&mut self, names: impl Iterator<Item = &'a str>, machine: &'a FailureDomain) {
+        for name in names.filter(|it| !it.is_empty()) {
+            self.machines.entry(name).or_insert(Some(machine)).take_if(|known| *known != machine);
+        }
+    }
+
+    /// Returns the machine of a `host:port`, if a process of the cluster shows which one it is.
+    fn machine_at(&self, address: &str) -> Option<&'a FailureDomain> {
+        self.machines.get(host_of(address)).copied().flatten()
+    }
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
 }

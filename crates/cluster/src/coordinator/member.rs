@@ -18,6 +18,8 @@ pub(super) struct Member {
     pub(super) link: Option<LinkId>,
     /// The release that the node runs; empty until it has registered with this NameNode.
     pub(super) release: String,
+    /// The node's setting `namenode`; empty until it has registered with this NameNode.
+    pub(super) namenodes: String,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(super) heard_ms: Option<u64>,
     /// When the node last answered a probe of a health check.
@@ -66,6 +68,7 @@ impl Member {
             stay: stored.stay,
             link: None,
             release: String::new(),
+            namenodes: String::new(),
             heard_ms: None,
             answered_ms: None,
             // Treated as busy until its first heartbeat, so that a restart of the NameNode does not disturb its

@@ -225,6 +225,7 @@ impl Coordinator {
         let Some(member) = self.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
         member.release.clone_from(&registration.release);
+        member.namenodes.clone_from(&registration.namenodes);
         member.acknowledged = 0;
         member.health_check = None;
         member.absence_noted = false;

@@ -2,7 +2,7 @@
 //!
 //! A copy is added before another one is removed, so joins and drains do not lower the number of copies.
 
-use annulet_ring::{Isolation, NodeId, NodeRef, ReplicaCandidate, Slot, SlotSet, place_replicas};
+use annulet_ring::{NodeId, NodeRef, ReplicaCandidate, Slot, SlotSet, place_replicas};
 use serde::{Deserialize, Serialize};
 
 use super::restored_copies::ForgetOutcome;
@@ -272,39 +272,21 @@ impl Coordinator {
         reasons
     }
 
-    /// Returns warnings about too few nodes, and about copies that fail together.
-    pub(super) fn replication_warnings(&self) -> Vec<String> {
+    /// Returns a warning if the cluster has too few nodes for its number of replicas.
+    pub(super) fn too_few_nodes_warning(&self) -> Option<String> {
         let replicas = self.replication().replicas;
-        let mut warnings = Vec::new();
         let nodes = self
             .members
             .values()
             .filter(|member| member.has_share() || member.demotion.is_some())
             .count();
-        if (1..=replicas).contains(&nodes) {
+        (1..=replicas).contains(&nodes).then(|| {
             let absent = self.absent_nodes().map(|(id, _)| format!(", or start {id} again")).next();
             let absent = absent.unwrap_or_default();
-            warnings.push(format!(
+            format!(
                 "replicas = {replicas} needs {} DataNodes, and the cluster has {nodes}; start more{absent}",
                 replicas + 1
-            ));
-        }
-        let shares_one_host = |record: &SlotRecord| {
-            if record.replicas.is_empty() {
-                return false;
-            }
-            let members = record.holders().filter_map(|node| self.members.get(&node.id));
-            let mut domains = members.map(|member| &member.info.domain);
-            domains.next().is_some_and(|first| {
-                domains.all(|it| it.isolation_from(first) == Isolation::Process)
-            })
-        };
-        let slots = self.slots.slots_where(shares_one_host).len();
-        if slots > 0 {
-            warnings.push(format!(
-                "all copies of {slots} slots are on one host: they survive the end of a process, not of the machine"
-            ));
-        }
-        warnings
+            )
+        })
     }
 }

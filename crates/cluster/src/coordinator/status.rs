@@ -9,8 +9,8 @@ use super::empty_store::SURVIVOR_WAIT_REASON;
 use super::failure_detector::ProbePurpose;
 use super::plan::BootstrapState;
 use super::{
-    AdminReply, Coordinator, DepartedNode, Effect, NodeLoss, ProbeId, ReplicationStatus, RequestId,
-    STATUS_REQUESTS_MAX, StoreState,
+    AdminReply, Coordinator, DepartedNode, Effect, FaultTolerance, NodeLoss, ProbeId,
+    ReplicationStatus, RequestId, STATUS_REQUESTS_MAX, StoreState,
 };
 use crate::message::{
     Addresses, ClusterId, DatabaseLoad, HealthProblem, Load, MemberState, RecentErrors,
@@ -44,6 +44,9 @@ pub struct Status {
     /// Copies and their lag.
     #[serde(default)]
     pub replication: ReplicationStatus,
+    /// Which machine or zone the cluster would not survive; absent while that is unknown, or some slots have no running copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fault_tolerance: Option<FaultTolerance>,
     /// The unsharded databases that have an owner, by number.
     #[serde(default)]
     pub databases: Vec<DatabaseRow>,
@@ -214,11 +217,15 @@ impl Coordinator {
 
     /// Returns the status of a cluster that is unsettled for these reasons, if any.
     pub(super) fn status_with(&self, reasons: Vec<String>) -> Status {
+        let fault_tolerance = self.fault_tolerance();
+        let mut warnings = self.warnings();
+        let replicas = self.replication().replicas;
+        warnings.extend(fault_tolerance.iter().flat_map(|it| it.warnings(replicas)));
         Status {
             namenodes: Vec::new(),
             settled: reasons.is_empty(),
             reasons,
-            warnings: self.warnings(),
+            warnings,
             cluster_id: self.identity.cluster_id.clone(),
             version: self.version,
             generation: self.identity.generation,
@@ -227,6 +234,7 @@ impl Coordinator {
             is_store_stale: self.store_state == StoreState::Stale,
             moves: self.migration_progress(),
             replication: self.replication_status(),
+            fault_tolerance,
             databases: self.databases(),
             losses: self.recent_losses(),
             settings: self.settings.overrides(),
@@ -255,7 +263,7 @@ impl Coordinator {
         let lost = |from: &NodeId, to: &NodeId| {
             self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
         };
-        let mut warnings = self.replication_warnings();
+        let mut warnings = Vec::from_iter(self.too_few_nodes_warning());
         warnings.extend(self.disk_warnings());
         warnings.extend(self.health_warnings());
         warnings.extend(self.refusal_warnings());

@@ -10,6 +10,7 @@ mod drain;
 mod empty_store;
 mod failover;
 mod failure_detector;
+mod fault_tolerance;
 mod health;
 mod migrations;
 mod placement;
@@ -220,6 +221,7 @@ impl TestCluster {
             domain: FailureDomain::default(),
             pid: 1,
             release: "test".to_owned(),
+            namenodes: String::new(),
             hash_seed: known.then_some(self.stored.hash_seed),
             epoch_max: process.view.epoch_max(),
             generation_max: process.view.generation(),

@@ -190,6 +190,7 @@ impl ModelCluster {
             domain: FailureDomain::default(),
             pid: 1,
             release: String::new(),
+            namenodes: String::new(),
             hash_seed: None,
             epoch_max: Epoch::default(),
             generation_max: Generation::default(),

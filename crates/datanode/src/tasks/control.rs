@@ -319,6 +319,7 @@ impl ControlLink<'_> {
             domain: node.settings.failure_domain(),
             pid: process::id(),
             release: RELEASE.to_owned(),
+            namenodes: self.node.settings.initial.namenode.clone(),
             hash_seed: node.topology.hash_seed(),
             epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),

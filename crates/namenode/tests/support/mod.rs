@@ -287,6 +287,7 @@ impl Link {
             weight: 100,
             pid: std::process::id(),
             release: "fake".to_owned(),
+            namenodes: String::new(),
             hash_seed: None,
             epoch_max: view.epoch_max(),
             generation_max: view.generation(),

@@ -1,7 +1,7 @@
 //! Formats the status of the cluster for one screen.
 
 use annulet_cluster::coordinator::{
-    DatabaseRow, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
+    DatabaseRow, FaultTolerance, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
 };
 use annulet_cluster::message::MemberState;
 use annulet_cluster::replication::ReplicationMode;
@@ -68,6 +68,12 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     if status.replication.replicas > 0 {
         text += &format!("{}\n", describe_replication(&status.replication));
     }
+    let replicas = status.replication.replicas;
+    if let Some(line) =
+        status.fault_tolerance.as_ref().and_then(|it| describe_tolerance(it, replicas))
+    {
+        text += &format!("{line}\n");
+    }
     if nodes.iter().any(|node| node.load.spill.is_some()) {
         text += &format!("\n{}", spill_files(nodes, style));
     }
@@ -102,6 +108,20 @@ fn describe_replication(status: &ReplicationStatus) -> String {
         text += &format!(", {} unavailable", count(status.unavailable_slots as u64, "slot"));
     }
     text + &format!(", lag {}", size(status.lag_bytes))
+}
+
+/// Returns what the loss of a machine would cost, unless the warnings say that, or the cluster is one machine without replicas.
+fn describe_tolerance(tolerance: &FaultTolerance, replicas: usize) -> Option<&'static str> {
+    match (tolerance.machines, replicas) {
+        (..=1, 0) => None,
+        (..=1, _) => Some(
+            "all copies are on one machine: they survive the end of a process, not of the machine",
+        ),
+        (_, 0) => Some("no replicas: the keys of a machine are lost with it, or wait for its disk"),
+        _ if !tolerance.single_points_of_failure.is_empty() => None,
+        _ if tolerance.zones > 1 => Some("survives the loss of any one machine or zone"),
+        _ => Some("survives the loss of any one machine"),
+    }
 }
 
 /// Returns which node died when, and what it held.
@@ -344,6 +364,20 @@ mod tests {
         status.warnings.push("a:7001 cannot reach b:7001".to_owned());
         let text = render(&status, &[], Style::PLAIN);
         assert!(text.ends_with("settled\nwarning: a:7001 cannot reach b:7001\n"), "{text}");
+    }
+
+    #[test]
+    fn one_line_says_what_the_loss_of_a_machine_costs_unless_there_is_one_without_replicas() {
+        let line = |machines, zones, replicas| {
+            let tolerance =
+                FaultTolerance { machines, zones, single_points_of_failure: Vec::new() };
+            describe_tolerance(&tolerance, replicas).unwrap_or_default()
+        };
+        assert_eq!(line(1, 0, 0), "");
+        assert!(line(1, 0, 1).starts_with("all copies are on one machine"));
+        assert!(line(3, 0, 0).starts_with("no replicas"));
+        assert_eq!(line(3, 1, 1), "survives the loss of any one machine");
+        assert_eq!(line(3, 3, 1), "survives the loss of any one machine or zone");
     }
 
     #[test]
