@@ -16,6 +16,65 @@ tests:
             exp_annotations: {summary: "No node serves some of the keys.", runbook: "docs/runbook.md#annuletslotsunavailable"}
       - {eval_time: 28m, alertname: AnnuletSlotsUnavailable, exp_alerts: []}
 
+  - name: "AnnuletSinglePointOfFailure: outlasts a restart of the NameNode and of a DataNode, and ends with the repair"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 1x29 stale _x2 2x3 1x9 0x9}
+      - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x29 stale _x2 100x3 0x19}
+      - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 1x29 stale _x2 1x23}
+      - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 2x29 stale _x2 1x3 2x19}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+      - eval_time: 21m
+        alertname: AnnuletSinglePointOfFailure
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet}
+            exp_annotations: {summary: "The cluster would not survive the loss of one of its machines or zones.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+      - eval_time: 32m
+        alertname: AnnuletSinglePointOfFailure
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet}
+            exp_annotations: {summary: "The cluster would not survive the loss of one of its machines or zones.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+      - eval_time: 36m
+        alertname: AnnuletSinglePointOfFailure
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet}
+            exp_annotations: {summary: "The cluster would not survive the loss of one of its machines or zones.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+      - {eval_time: 48m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+
+  - name: "AnnuletSinglePointOfFailure: a long rolling restart, in which the replicas are seldom complete"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 0x4 2x12 0 2x12 0 2x39 0x9}
+      - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x4 100x12 0 100x12 0 100x39 0x9}
+      - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 1x82}
+      - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 3x82}
+    alert_rule_test:
+      - {eval_time: 30m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+      - {eval_time: 50m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+      - {eval_time: 72m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+      - {eval_time: 80m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+
+  - name: "AnnuletSinglePointOfFailure: a cache without replicas"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 3x40}
+      - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x40}
+      - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 0x40}
+      - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 3x40}
+    alert_rule_test:
+      - {eval_time: 40m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+
+  - name: "AnnuletSinglePointOfFailure: everything on one machine"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 1x40}
+      - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x40}
+      - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 1x40}
+      - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 1x40}
+    alert_rule_test:
+      - {eval_time: 40m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
+
   - name: "AnnuletNodeUnhealthy: a short demotion, then a node that stays unhealthy"
     interval: 1m
     input_series:

@@ -54,6 +54,20 @@ groups:
           summary: "Lost replicas are not rebuilt."
           runbook: docs/runbook.md#annuletunderreplicated
 
+      # A restart makes a machine a single point of failure for a moment, so every sample of 15 minutes has to show one. These
+      # windows also bridge the restart of a NameNode. Slots that lack replicas for so long are left to AnnuletUnderReplicated.
+      - alert: AnnuletSinglePointOfFailure
+        expr: |
+          min by (job, namespace) (min_over_time(annulet_cluster_single_points_of_failure{job="annulet"}[15m])) > 0
+          and min by (job, namespace) (min_over_time(annulet_cluster_under_replicated_slots{job="annulet"}[15m])) == 0
+          and max by (job, namespace) (max_over_time(annulet_cluster_replicas{job="annulet"}[15m])) > 0
+          and max by (job, namespace) (max_over_time(annulet_cluster_machines{job="annulet"}[15m])) > 1
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster would not survive the loss of one of its machines or zones."
+          runbook: docs/runbook.md#annuletsinglepointoffailure
+
       - alert: AnnuletNodeUnhealthy
         expr: max by (job, namespace) (annulet_cluster_unhealthy_nodes{job="annulet"} + annulet_cluster_demoted_nodes{job="annulet"}) > 0
         for: 5m
