@@ -6,14 +6,13 @@ import itertools
 import json
 import os
 import pathlib
-import re
 import secrets
 import shutil
 import signal
 import ssl
 import threading
 
-from .. import ROOT, Failed, programs, require
+from .. import Failed, programs, require
 from ..processes import run
 from ..resp import Connection, slot_of
 from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, UNSHARDED_OFFSET, create_certificates
@@ -295,16 +294,23 @@ class Cluster:
         return node
 
 
-class DocumentedEtcdCluster(Cluster):
-    """Three machines with a member of etcd, a NameNode and a DataNode each, started by the commands in docs/deployment.md."""
+# The processes of one machine of `ThreeMachineCluster`.
+THREE_MACHINES = """
+"$ETCD" --name $IP --listen-peer-urls http://$IP:2380 --initial-advertise-peer-urls http://$IP:2380 &
+"$ANNULET" namenode --listen $IP:7000 --replicas 1 --etcd 127.0.0.1:2379 &
+"$ANNULET" datanode --listen $IP:7001 --data-dir data &
+wait"""
+
+
+class ThreeMachineCluster(Cluster):
+    """Three machines with a member of etcd, a NameNode and a DataNode each. As in docs/deployment.md, a NameNode uses the local member."""
 
     def _create_namenodes_and_datanodes(self):
-        commands = re.search(r"^IP=\S+ .*?\n(.*?)^```", (ROOT / "docs/deployment.md").read_text(), re.MULTILINE | re.DOTALL)[1]
-        (self._folder / "annulet").symlink_to(self._annulet)
-        (self._folder / "etcd").symlink_to(programs.etcd())
-        for number in (1, 2, 3):
-            machine = self._add_service(f"machine-{number}")
-            machine.argv = ["sh", "-c", f'echo "$ANNULET_SECRET" >annulet.secret; unset ANNULET_SECRET\n{commands}wait']
-            machine.env = {"PATH": f"{self._folder}:{os.environ['PATH']}", "IP": machine.host.ip}
-            self.namenodes.append(machine)
-            self.nodes.append(machine)
+        machines = [self._add_service(f"machine-{number}") for number in (1, 2, 3)]
+        for machine in machines:
+            machine.argv = ["sh", "-c", THREE_MACHINES]
+            machine.env = {"ANNULET": self._annulet, "ETCD": programs.etcd(), "IP": machine.host.ip,
+                           "ANNULET_NAMENODE": ",".join(f"{it.host.ip}:7000" for it in machines),
+                           "ETCD_INITIAL_CLUSTER": ",".join(f"{it.host.ip}=http://{it.host.ip}:2380" for it in machines)}
+        self.namenodes += machines
+        self.nodes += machines

@@ -10,7 +10,7 @@ import time
 
 from .. import Failed, require, wait_until
 from . import now
-from .cluster import METRICS_PORT, Cluster, DocumentedEtcdCluster
+from .cluster import METRICS_PORT, Cluster, ThreeMachineCluster
 from .experiment import IDLE_KEYS, POLL_INTERVAL_S
 from .network import both_ways
 from .probe import Probe
@@ -321,9 +321,9 @@ def isolated_namenode(experiment):
         expect_status(experiment, "silent nodes", lambda status: not status["settled"])
 
 
-@scenario(DocumentedEtcdCluster, etcd=True, tls=False)
+@scenario(ThreeMachineCluster, etcd=True, tls=False)
 def isolated_etcd_machine(experiment):
-    """Of the three machines in docs/deployment.md, the one whose NameNode leads is cut off. The others serve all keys again."""
+    """Of three machines with etcd, the one whose NameNode leads is cut off but keeps running. The others serve all keys again."""
     cluster = experiment.cluster
     leader_ip = cluster.status()["namenodes"][0].partition(":")[0]
     lost = next(machine for machine in cluster.nodes if machine.host.ip == leader_ip)

@@ -28,7 +28,7 @@ def build(annulet, folder, *options):
 
 
 def check(annulet):
-    _, one_machine, several_machines, restart = documented_commands("Debian package")
+    _, one_machine, restart = documented_commands("Debian package")
     with boot("man-db", "fish", "zsh") as machine:
         build(annulet, machine.root / "root", "--fast")
         build(annulet, machine.root / "root/next", "--fast", "--deb-revision", "2")
@@ -44,33 +44,33 @@ def check(annulet):
         machine.wait_for("systemctl show annulet-datanode | grep -x NRestarts=1")
         machine.check_keys("redis-cli -p 7001")
 
-        # The settings for several machines, on loopback.
-        machine.shell("openssl rand -hex 32 >annulet.secret\n"
-                      r"sed -i -E '/replicas/!s/^# (\w+ =)/\1/; s/10.0.0.1/127.0.0.1/' /etc/annulet/*.toml")
-        machine.shell(f"{several_machines}systemctl restart {UNITS}")
-        client = "REDISCLI_AUTH='long and random' redis-cli -p 7001"
+        # The services read the file with variables. three_machines.py has a cluster of several machines.
+        machine.shell(f"echo ANNULET_DATANODE__REQUIREPASS=sesame >/etc/annulet/environment; systemctl restart {UNITS}")
+        machine.wait_for("redis-cli -p 7001 get key | grep NOAUTH")
+        client = "REDISCLI_AUTH=sesame redis-cli -p 7001"
         machine.check_keys(client)
 
         # An upgrade keeps the processes and the settings.
         state = f"{PROCESS_IDS}; cat /etc/annulet/*; stat -c '%a %G' /etc/annulet"
+        machine.shell("echo 'maxclients = 500' >>/etc/annulet/datanode.toml")
         before = machine.shell(state)
         machine.shell("apt-get install ./next/annulet_*.deb")
         machine.expect(state, before)
-        machine.shell("NODES=1\n" + restart.replace("10.0.0.1", "127.0.0.1"))
+        machine.shell("NODES=1\n" + restart)
         machine.check_keys(client)
 
         # Removal stops the processes, and not even a purge deletes keys.
         machine.shell("dpkg --remove annulet")
         machine.expect(PROCESS_IDS, "0 0")
         machine.shell("dpkg --purge annulet")
-        machine.expect("find /etc /usr -path '*annulet*' ! -type d", "/etc/annulet/secret")
-        machine.shell("apt-get install ./next/annulet_*.deb\n" + one_machine)
+        machine.expect("find /etc /usr -path '*annulet*' ! -type d", "/etc/annulet/environment")
+        machine.shell("rm /etc/annulet/environment; apt-get install ./next/annulet_*.deb\n" + one_machine)
         machine.check_keys("redis-cli -p 7001")
 
 
 def _check_files(machine):
     machine.expect("stat -c '%a %U:%G' /etc/annulet", "750 root:annulet")
-    machine.expect("systemd-analyze verify /lib/systemd/system/annulet-*.service 2>&1", "")
+    machine.expect("systemd-analyze verify /lib/systemd/system/annulet-*node.service 2>&1", "")
     machine.shell("man annulet | grep annulet-drain; man annulet-datanode | grep -e --maxmemory")
     machine.shell(". /usr/share/bash-completion/completions/annulet; complete -p annulet")
     machine.expect("fish -c 'complete -C \"annulet reb\"' | cut -f1", "rebalance")
