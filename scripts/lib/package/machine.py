@@ -1,9 +1,9 @@
-"""A fresh Debian that boots systemd in private namespaces, without a network. Needs root."""
+"""A fresh Debian that boots systemd in private namespaces. Needs root."""
 import contextlib
-import os
 import pathlib
 import re
 import shutil
+import uuid
 
 from .. import ROOT, Failed, containers, programs, wait_until
 from ..processes import Processes, run
@@ -16,10 +16,24 @@ ISOLATE = """echo 0 >"$0/cgroup.procs" && exec unshare --pid --fork --mount-proc
 
 
 class Machine:
-    """A running machine: `root` is its file system, `pid` its systemd."""
+    """A machine with the file system `root`. `run` switches it on."""
 
-    def __init__(self, root, pid):
-        self.root, self._pid = root, pid
+    def __init__(self, processes, template):
+        self.root, self._processes, self._pid = processes.folder() / "machine", processes, None
+        run(["cp", "--archive", template, self.root])
+
+    @contextlib.contextmanager
+    def run(self, nspawn_options=(), wrapper=()):
+        """Boots the machine, and kills all its processes at once at the end. `wrapper` is a command that runs systemd-nspawn."""
+        with _cgroup() as cgroup:
+            process = self._processes.start([*wrapper, "sh", "-c", ISOLATE, cgroup, *nspawn(), "--boot", "--directory", self.root,
+                                             "--register=no", "--keep-unit", "--link-journal=no", *nspawn_options])
+            try:
+                process.wait_for("boot", lambda: "multi-user.target" in process.output())
+                self._pid = (cgroup / "payload/init.scope/cgroup.procs").read_text().split()[0]
+                yield self
+            finally:
+                _kill(cgroup)
 
     def shell(self, script):
         """Runs a bash script in /root and returns its output. Raises `Failed` at the first command that fails."""
@@ -44,30 +58,27 @@ class Machine:
         self.shell(f"seq {KEYS} | sed 's/^/get key:/' | {client} | diff - <(seq {KEYS}) | head")
 
 
-def documented_commands(heading):
-    """The code blocks of a section of docs/install.md."""
-    section = (ROOT / "docs/install.md").read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
+def documented_commands(heading, page="install.md"):
+    """The code blocks of a section of a page in docs/."""
+    section = (ROOT / "docs" / page).read_text().split(f"\n## {heading}\n")[1].split("\n## ")[0]
     return re.findall(r"```sh\n(.*?)```", section, re.DOTALL)
 
 
 @contextlib.contextmanager
 def boot(*packages, nspawn_options=()):
-    """Yields a `Machine` with systemd, redis-cli and these Debian packages."""
-    template, nspawn = _root_with(packages), programs.from_debian("systemd-nspawn", "systemd-container")
-    with _cgroup() as cgroup, Processes() as processes:
-        root = processes.folder() / "machine"
-        run(["cp", "--archive", template, root])
-        process = processes.start(["sh", "-c", ISOLATE, cgroup, *nspawn, "--boot", "--directory", root, "--private-network",
-                                   "--register=no", "--keep-unit", "--link-journal=no", *nspawn_options])
-        init = cgroup / "payload/init.scope/cgroup.procs"
-        try:
-            process.wait_for("boot", lambda: "multi-user.target" in process.output())
-            yield Machine(root, init.read_text().split()[0])
-        finally:
-            _kill(cgroup)
+    """Yields a running `Machine` without a network, with systemd, redis-cli and these Debian packages."""
+    template = root_with(packages)
+    with Processes() as processes, Machine(processes, template).run(["--private-network", *nspawn_options]) as machine:
+        yield machine
 
 
-def _root_with(packages):
+def nspawn():
+    """The command that starts systemd-nspawn, which is downloaded the first time."""
+    return programs.from_debian("systemd-nspawn", "systemd-container")
+
+
+def root_with(packages, cached=()):
+    """The folder of a Debian with systemd, redis-cli and `packages`. Its apt can install the packages `cached` without a network."""
     base = containers.debian_root()
 
     def install(_, folder):
@@ -82,16 +93,18 @@ def _root_with(packages):
         run([*apt, "update"])
         run([*apt, "install", "--yes", "--no-install-recommends", "systemd", "redis-tools", "openssl", *packages])
         run([*apt, "clean"])
+        if cached:
+            run([*apt, "install", "--yes", "--download-only", *cached])
         policy.unlink()
 
-    return programs.downloaded("+".join(["debian", *packages]), install)
+    return programs.downloaded("+".join(["debian", *packages, *(f"cached-{name}" for name in cached)]), install)
 
 
 @contextlib.contextmanager
 def _cgroup():
     mount = run(["findmnt", "--noheadings", "--first-only", "--types", "cgroup2", "--output", "TARGET"]).strip()
     own = re.search(r"^0::(.*)", pathlib.Path("/proc/self/cgroup").read_text(), re.MULTILINE)[1]
-    cgroup = pathlib.Path(mount + own) / f"annulet-package-{os.getpid()}"
+    cgroup = pathlib.Path(mount + own) / f"annulet-package-{uuid.uuid4()}"
     cgroup.mkdir()
     try:
         yield cgroup
