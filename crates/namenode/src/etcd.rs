@@ -10,6 +10,7 @@ use std::ops::Range;
 pub use self::gateway::Gateway;
 #[cfg(any(test, annulet_sim))]
 pub use self::memory::MemoryEtcd;
+use crate::RemoteError;
 
 /// The id of a lease. Keys that are attached to a lease are deleted when it expires or is revoked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,32 +90,21 @@ pub struct KeyValue {
     pub create_revision: i64,
 }
 
-/// Why a request has failed. It may have run nevertheless, or may still run.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum EtcdError {
-    /// etcd cannot be reached or cannot serve now.
-    #[error("{0}")]
-    Unavailable(String),
-    /// The settings do not fit this etcd: credentials, certificates or the protocol.
-    #[error("{0}")]
-    Misconfigured(String),
-}
-
-/// A client of etcd. Each call blocks for a limited time, and returns an [`EtcdError`] if it has no answer by then.
+/// A client of etcd. Each call blocks for a limited time, and returns a [`RemoteError`] if it has no answer by then.
 #[allow(clippy::missing_errors_doc)]
 pub trait Etcd: fmt::Debug + Send + Sync {
     /// Runs a transaction.
-    fn transaction(&self, transaction: &Transaction) -> Result<Response, EtcdError>;
+    fn transaction(&self, transaction: &Transaction) -> Result<Response, RemoteError>;
 
     /// Creates a lease that lasts at least `ttl_s` seconds.
-    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, EtcdError>;
+    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, RemoteError>;
 
     /// Renews a lease, and returns for how many seconds; 0 if it has ended.
-    fn renew_lease(&self, lease: LeaseId) -> Result<u64, EtcdError>;
+    fn renew_lease(&self, lease: LeaseId) -> Result<u64, RemoteError>;
 
     /// Ends a lease. One that has ended already is no error.
-    fn revoke_lease(&self, lease: LeaseId) -> Result<(), EtcdError>;
+    fn revoke_lease(&self, lease: LeaseId) -> Result<(), RemoteError>;
 
     /// Discards the history of all keys before a revision. One that is discarded already is no error.
-    fn compact(&self, revision: i64) -> Result<(), EtcdError>;
+    fn compact(&self, revision: i64) -> Result<(), RemoteError>;
 }

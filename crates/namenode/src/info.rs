@@ -19,7 +19,7 @@ type ClusterRow = Metric<ClusterSnapshot>;
 /// The metrics of a NameNode at one time.
 pub(crate) struct MetricsSnapshot {
     shared: Arc<ServerState>,
-    /// `None` without etcd.
+    /// `None` with the embedded store.
     election: Option<ElectionState>,
     /// `None` on a stand-by.
     cluster: Option<ClusterSnapshot>,

@@ -24,6 +24,7 @@ mod info;
 mod leader;
 mod observer;
 mod publisher;
+mod remote;
 mod server;
 mod session;
 mod standbys;
@@ -32,5 +33,6 @@ mod watcher;
 
 pub use config::{Config, ConfigError};
 pub use observer::Observer;
+pub use remote::RemoteError;
 pub use server::{NameNode, StartError};
-pub use store::{EtcdKeys, LogHead, MemoryStore, MetaStore, RedbStore, StoreError};
+pub use store::{EtcdKeys, LogHead, MemoryStore, MetaStore, RedbStore, StoreError, StoreService};

@@ -20,7 +20,7 @@ impl Observer {
         self.0.upgrade().map(|shared| (shared.tls.clone(), shared.secret.clone()))
     }
 
-    /// Returns the addresses of all NameNodes, the leader first; none without etcd.
+    /// Returns the addresses of all NameNodes, the leader first; none with the embedded store.
     pub fn namenodes(&self) -> Vec<String> {
         self.0.upgrade().and_then(|shared| shared.election()).unwrap_or_default().namenodes
     }

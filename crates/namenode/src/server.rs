@@ -17,7 +17,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::election::{Election, ElectionState};
+use crate::election::{Election, ElectionBackend, ElectionState, EtcdElection};
 use crate::etcd::Etcd;
 use crate::leader::{Leader, LeaderHandle};
 use crate::standbys::{self, NameNodeLocations};
@@ -53,7 +53,7 @@ pub(crate) struct ServerState {
     leader: Mutex<Option<LeaderHandle>>,
     /// Changes when the leader steps down. That ends all sessions, so none of them meets two leaders.
     step_downs: watch::Sender<()>,
-    /// `None` without etcd.
+    /// `None` with the embedded store.
     election: Option<watch::Receiver<ElectionState>>,
     pub(crate) local_address: SocketAddr,
     pub(crate) locations: NameNodeLocations,
@@ -94,7 +94,7 @@ impl ServerState {
         }
     }
 
-    /// Returns what this NameNode knows of the election; `None` without etcd.
+    /// Returns what this NameNode knows of the election; `None` with the embedded store.
     pub(crate) fn election(&self) -> Option<ElectionState> {
         self.election.as_ref().map(|it| it.borrow().clone())
     }
@@ -159,9 +159,17 @@ impl NameNode {
     /// # Errors
     /// When the address is taken, the embedded store in `data_dir` cannot be read, or a setting is invalid.
     pub fn start_on_etcd(config: &Config, etcd: Arc<dyn Etcd>) -> Result<Self, StartError> {
-        let ports = Ports::open(config)?;
+        Self::start_in_election(config, Ports::open(config)?, EtcdElection::new(config, etcd))
+    }
+
+    fn start_in_election(
+        config: &Config,
+        ports: Ports,
+        backend: impl ElectionBackend,
+    ) -> Result<Self, StartError> {
         let address = config.announced_address(ports.listener.local_addr()?);
-        let (election, mut ended) = Election::start(config, etcd, address, ports.secret.as_ref())?;
+        let (election, mut ended) =
+            Election::start(config, backend, address, ports.secret.as_ref())?;
         let options = config.options();
         Self::serve(config, ports, Some(election.state.clone()), |shared, mut stopped| async move {
             let result = tokio::select! {
@@ -283,25 +291,25 @@ async fn lead_when_elected(
     options: Options,
 ) -> StoreError {
     loop {
-        let lease = election.won().await;
+        let term = election.won().await;
         let lead = async {
             let mut leader =
-                Leader::start(options.clone(), election.store(lease), shared.tls.clone()).await?;
+                Leader::start(options.clone(), election.store(term), shared.tls.clone()).await?;
             shared.set_leader(Some(&leader));
             Ok::<_, StartError>(leader.run().await?)
         };
-        // The event loop is not waited for: it may be in a request to etcd, and what it decides reaches no connection any more.
+        // The event loop is not waited for: it may be in a request to the store, and what it decides reaches no connection any more.
         let reason = tokio::select! {
-            () = election.lost(lease) => "its key in etcd is gone, or its lease was not renewed in time".to_owned(),
+            () = election.lost(term) => "its lease is gone, or was not renewed in time".to_owned(),
             result = lead => match result {
-                Err(StartError::Store(error @ (StoreError::EtcdCorrupt { .. } | StoreError::UnknownFormat { .. } | StoreError::EpochConflict(_)))) => return error,
+                Err(StartError::Store(error @ (StoreError::SharedCorrupt { .. } | StoreError::UnknownFormat { .. } | StoreError::EpochConflict(_)))) => return error,
                 Err(error) => error.to_string(),
                 Ok(()) => "its event loop has ended".to_owned(),
             },
         };
         let has_led = shared.leader().is_some();
         shared.set_leader(None);
-        election.resign(lease);
+        election.resign(term);
         tracing::warn!("the leader steps down: {reason}; DataNodes keep serving");
         if !has_led {
             tokio::time::sleep(FAILED_START_BACKOFF).await;

@@ -1,21 +1,48 @@
 //! The durable store of decisions. Nothing is published before it is stored here.
 
 mod etcd;
+mod log;
 mod redb;
 
+use std::fmt;
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::{Decision, DurableState, EpochConflict};
 
+pub(crate) use self::etcd::EtcdLog;
 pub use self::etcd::{EtcdKeys, LogHead};
-pub(crate) use self::etcd::{EtcdStore, EtcdStoreOptions};
+pub(crate) use self::log::{LogOptions, LogStore, StateId};
 pub use self::redb::RedbStore;
-use crate::etcd::EtcdError;
+use crate::RemoteError;
 
 /// Version of the stored state, in the file and in etcd.
 const FORMAT: u32 = 4;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
 const _: () = assert!(FORMAT == 4 && annulet_cluster::message::PROTOCOL_VERSION == 21);
+
+/// A service in which several NameNodes share a store and elect their leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StoreService {
+    /// An etcd.
+    Etcd,
+}
+
+impl StoreService {
+    /// Returns the name of the setting that tells apart the stores of several clusters.
+    fn setting(self) -> &'static str {
+        match self {
+            Self::Etcd => "etcd_prefix",
+        }
+    }
+}
+
+impl fmt::Display for StoreService {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Etcd => "etcd",
+        })
+    }
+}
 
 /// Why the store cannot be read or written.
 #[derive(Debug, thiserror::Error)]
@@ -46,20 +73,22 @@ pub enum StoreError {
         reason: String,
     },
     /// Another NameNode has taken over, or may do so; this one must step down.
-    #[error("this NameNode is no longer the leader in etcd")]
+    #[error("this NameNode is no longer the leader")]
     Fenced,
     /// A request to etcd has failed.
     #[error(transparent)]
-    Etcd(#[from] EtcdError),
-    /// The content of etcd is not valid.
+    Remote(#[from] RemoteError),
+    /// The content of a store that NameNodes share is not valid.
     #[error(
-        "the keys below {prefix} in etcd cannot be used: {reason}; choose another etcd_prefix for all NameNodes: they find their cluster by the DataNodes that run"
+        "{location} cannot be used: {reason}; {remedy}: they find their cluster by the DataNodes that run"
     )]
-    EtcdCorrupt {
-        /// The common beginning of the keys.
-        prefix: String,
-        /// What is wrong with the keys.
+    SharedCorrupt {
+        /// The keys or objects, as in "the keys below /annulet/ in etcd".
+        location: String,
+        /// What is wrong with the content.
         reason: String,
+        /// How the operator gives the NameNodes an empty store.
+        remedy: String,
     },
     /// An incompatible release has written the store.
     #[error(
@@ -71,13 +100,16 @@ pub enum StoreError {
         /// The format of the store.
         found: u64,
     },
-    /// The keys in etcd were created by a NameNode with another cluster secret.
+    /// The shared store was created by a NameNode with another cluster secret.
     #[error(
-        "the state in etcd belongs to a cluster with another secret; nothing was changed; check the secret, or choose another etcd_prefix; if you have changed the secret on purpose, run \"etcdctl del {key}\""
+        "the state in {service} belongs to a cluster with another secret; nothing was changed; check the secret, or choose another {setting}; if you have changed the secret on purpose, run \"{command}\"",
+        setting = service.setting()
     )]
     OtherSecret {
-        /// The key with the fingerprint of the secret.
-        key: String,
+        /// Where the store is.
+        service: StoreService,
+        /// The command that deletes the fingerprint of the secret.
+        command: String,
     },
     /// The data directory is that of a NameNode on etcd.
     #[error("{} shows that this NameNode has its store in etcd, or was about to move it there; start with --etcd; to do without etcd, stop all its NameNodes and delete that file", path.display())]
@@ -85,14 +117,16 @@ pub enum StoreError {
         /// The marker file.
         path: PathBuf,
     },
-    /// The file and etcd both have a state, and the one in etcd does not continue the one in the file.
-    #[error("{} has {ours}, but etcd has {theirs}; nothing was changed; to use the file, choose another etcd_prefix; to use etcd, choose another data_dir", path.display())]
+    /// The file and the shared store both have a state, and the shared one does not continue the one in the file.
+    #[error("{} has {ours}, but {service} has {theirs}; nothing was changed; to use the file, choose another {}; to use {service}, choose another data_dir", path.display(), service.setting())]
     ImportConflict {
+        /// Where the shared store is.
+        service: StoreService,
         /// The file.
         path: PathBuf,
         /// The cluster and the generation in the file.
         ours: String,
-        /// The cluster and the generation in etcd.
+        /// The cluster and the generation in the shared store.
         theirs: String,
     },
 }

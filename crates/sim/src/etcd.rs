@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::{Decision, DurableState};
 use annulet_namenode::etcd::{
-    Etcd, EtcdError, KeyValue, LeaseId, MemoryEtcd, Operation, Response, Transaction,
+    Etcd, KeyValue, LeaseId, MemoryEtcd, Operation, Response, Transaction,
 };
-use annulet_namenode::{EtcdKeys, LogHead, MetaStore};
+use annulet_namenode::{EtcdKeys, LogHead, MetaStore, RemoteError};
 use annulet_net::sim::{self, Random};
 
 use crate::disk::Disk;
@@ -76,7 +76,7 @@ impl SimEtcd {
     }
 
     /// Runs a request other than a transaction. One that times out has run, or is lost.
-    fn request<T>(&self, run: impl FnOnce(&mut EtcdState) -> T) -> Result<T, EtcdError> {
+    fn request<T>(&self, run: impl FnOnce(&mut EtcdState) -> T) -> Result<T, RemoteError> {
         let mut state = self.state();
         match state.outcome() {
             Outcome::Answered => return Ok(run(&mut state)),
@@ -97,8 +97,8 @@ enum Outcome {
     Lost,
 }
 
-fn timeout() -> EtcdError {
-    EtcdError::Unavailable("the request to etcd has timed out".to_owned())
+fn timeout() -> RemoteError {
+    RemoteError::Unavailable("the request to etcd has timed out".to_owned())
 }
 
 fn is_election_key(key: &str) -> bool {
@@ -163,14 +163,14 @@ impl EtcdState {
     }
 
     /// Runs a transaction, and records the group of decisions that it commits.
-    fn run(&mut self, transaction: &Transaction) -> Result<Response, EtcdError> {
+    fn run(&mut self, transaction: &Transaction) -> Result<Response, RemoteError> {
         let keys = EtcdKeys::new(PREFIX);
         let commits = transaction
             .success
             .iter()
             .any(|it| matches!(it, Operation::Put { key, .. } if *key == keys.head()));
         if commits && self.disk.content().full {
-            return Err(EtcdError::Unavailable("database space exceeded".to_owned()));
+            return Err(RemoteError::Unavailable("database space exceeded".to_owned()));
         }
         let response = self.memory.transaction(transaction)?;
         if commits
@@ -201,7 +201,7 @@ impl EtcdState {
 }
 
 impl Etcd for SimEtcd {
-    fn transaction(&self, transaction: &Transaction) -> Result<Response, EtcdError> {
+    fn transaction(&self, transaction: &Transaction) -> Result<Response, RemoteError> {
         let mut state = self.state();
         match state.outcome() {
             Outcome::Answered => return state.run(transaction),
@@ -215,7 +215,7 @@ impl Etcd for SimEtcd {
         Err(timeout())
     }
 
-    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, EtcdError> {
+    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, RemoteError> {
         self.request(|state| {
             state.leases_granted += 1;
             let lease = LeaseId(state.leases_granted);
@@ -226,7 +226,7 @@ impl Etcd for SimEtcd {
         })
     }
 
-    fn renew_lease(&self, lease: LeaseId) -> Result<u64, EtcdError> {
+    fn renew_lease(&self, lease: LeaseId) -> Result<u64, RemoteError> {
         self.request(|state| {
             state.leases.get_mut(&lease).map_or(0, |lease| {
                 lease.expires = sim::elapsed() + lease.ttl;
@@ -235,14 +235,14 @@ impl Etcd for SimEtcd {
         })
     }
 
-    fn revoke_lease(&self, lease: LeaseId) -> Result<(), EtcdError> {
+    fn revoke_lease(&self, lease: LeaseId) -> Result<(), RemoteError> {
         self.request(|state| {
             state.leases.remove(&lease);
             state.memory.revoke_lease(lease);
         })
     }
 
-    fn compact(&self, _revision: i64) -> Result<(), EtcdError> {
+    fn compact(&self, _revision: i64) -> Result<(), RemoteError> {
         self.request(|_| ())
     }
 }

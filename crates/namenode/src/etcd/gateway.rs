@@ -7,16 +7,16 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use annulet_net::tls::{PemFile, crypto_provider};
+use annulet_net::tls::PemFile;
 use annulet_net::{leader, sanitize};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use rustls::pki_types::CertificateDer;
 use serde_json::{Value, json};
 use ureq::Agent;
-use ureq::tls::{Certificate, ClientCert, PrivateKey, RootCerts, TlsConfig};
+use ureq::tls::{ClientCert, PrivateKey, TlsConfig};
 
-use super::{Compare, Etcd, EtcdError, KeyValue, LeaseId, Operation, Response, Transaction};
+use super::{Compare, Etcd, KeyValue, LeaseId, Operation, RemoteError, Response, Transaction};
+use crate::remote::{http_agent, http_certificates, tls_trusting};
 use crate::{Config, ConfigError};
 
 /// The longest response, in bytes.
@@ -82,17 +82,11 @@ impl Gateway {
         };
         let tls = tls_config(config)?;
         let scheme = if tls.is_some() { "https" } else { "http" };
-        let agent = Agent::config_builder()
-            // A member that does not answer leaves time to renew the lease at another one.
-            .timeout_global(Some(Duration::from_secs(config.etcd_lease_s) / 2))
-            .http_status_as_error(false)
-            .max_redirects(0)
-            .proxy(None)
-            .tls_config(tls.unwrap_or_default())
-            .build();
+        // A member that does not answer leaves time to renew the lease at another one.
+        let timeout = Duration::from_secs(config.etcd_lease_s) / 2;
         let endpoints = leader::split(config.etcd.as_deref().unwrap_or_default());
         Ok(Self {
-            agent: agent.into(),
+            agent: http_agent(timeout, tls.unwrap_or_default()),
             endpoints: endpoints.map(|address| format!("{scheme}://{address}")).collect(),
             current: AtomicUsize::new(0),
             credentials,
@@ -101,7 +95,12 @@ impl Gateway {
     }
 
     /// Sends a request to the member in use. An error with the status code `accepted` counts as an empty response.
-    fn call(&self, path: &str, request: &Value, accepted: Option<i64>) -> Result<Value, EtcdError> {
+    fn call(
+        &self,
+        path: &str,
+        request: &Value,
+        accepted: Option<i64>,
+    ) -> Result<Value, RemoteError> {
         let index = self.current.load(Relaxed);
         let endpoint = &self.endpoints[index];
         let mut outcome = self.post_with_token(endpoint, path, request);
@@ -183,7 +182,7 @@ impl Gateway {
 }
 
 impl Etcd for Gateway {
-    fn transaction(&self, transaction: &Transaction) -> Result<Response, EtcdError> {
+    fn transaction(&self, transaction: &Transaction) -> Result<Response, RemoteError> {
         let request = json!({
             "compare": transaction.compare.iter().map(compare_json).collect::<Value>(),
             "success": transaction.success.iter().map(operation_json).collect::<Value>(),
@@ -205,22 +204,22 @@ impl Etcd for Gateway {
         })
     }
 
-    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, EtcdError> {
+    fn grant_lease(&self, ttl_s: u64) -> Result<LeaseId, RemoteError> {
         let response = self.call("lease/grant", &json!({ "TTL": ttl_s }), None)?;
         Ok(LeaseId(integer(&response["ID"])))
     }
 
-    fn renew_lease(&self, lease: LeaseId) -> Result<u64, EtcdError> {
+    fn renew_lease(&self, lease: LeaseId) -> Result<u64, RemoteError> {
         let request = json!({ "ID": lease.0.to_string() });
         let response = self.call("lease/keepalive", &request, Some(NOT_FOUND))?;
         Ok(integer(&response["TTL"]).try_into().unwrap_or(0))
     }
 
-    fn revoke_lease(&self, lease: LeaseId) -> Result<(), EtcdError> {
+    fn revoke_lease(&self, lease: LeaseId) -> Result<(), RemoteError> {
         self.call("lease/revoke", &json!({ "ID": lease.0.to_string() }), Some(NOT_FOUND)).map(drop)
     }
 
-    fn compact(&self, revision: i64) -> Result<(), EtcdError> {
+    fn compact(&self, revision: i64) -> Result<(), RemoteError> {
         let request = json!({ "revision": revision.to_string() });
         self.call("kv/compaction", &request, Some(OUT_OF_RANGE)).map(drop)
     }
@@ -253,10 +252,10 @@ fn base64(bytes: impl AsRef<[u8]>) -> String {
     BASE64_STANDARD.encode(bytes)
 }
 
-fn bytes(field: &Value) -> Result<Vec<u8>, EtcdError> {
+fn bytes(field: &Value) -> Result<Vec<u8>, RemoteError> {
     let decoded = BASE64_STANDARD.decode(field.as_str().unwrap_or_default());
     decoded
-        .map_err(|error| EtcdError::Unavailable(format!("malformed response from etcd: {error}")))
+        .map_err(|error| RemoteError::Unavailable(format!("malformed response from etcd: {error}")))
 }
 
 fn integer(field: &Value) -> i64 {
@@ -267,8 +266,8 @@ fn elements(field: &Value) -> impl Iterator<Item = &Value> {
     field.as_array().into_iter().flatten()
 }
 
-fn describe(endpoint: &str, failure: Failure) -> EtcdError {
-    use EtcdError::{Misconfigured, Unavailable};
+fn describe(endpoint: &str, failure: Failure) -> RemoteError {
+    use RemoteError::{Misconfigured, Unavailable};
     let is_tls =
         |error: &std::io::Error| error.get_ref().is_some_and(|it| it.is::<rustls::Error>());
     match failure {
@@ -305,9 +304,6 @@ fn describe(endpoint: &str, failure: Failure) -> EtcdError {
 
 /// Returns the TLS configuration, or `None` for clear text.
 fn tls_config(config: &Config) -> Result<Option<TlsConfig>, ConfigError> {
-    let convert = |chain: &[CertificateDer<'_>]| -> Vec<Certificate<'static>> {
-        chain.iter().map(|it| Certificate::from_der(it).to_owned()).collect()
-    };
     let client_cert = match (&config.etcd_cert_file, &config.etcd_key_file) {
         (None, None) => None,
         (Some(cert_path), Some(key_path)) if config.etcd_ca_cert_file.is_some() => {
@@ -316,13 +312,10 @@ fn tls_config(config: &Config) -> Result<Option<TlsConfig>, ConfigError> {
             let chain = PemFile::read("etcd certificate", cert_path)?.with_key(&key)?.cert;
             let key = PrivateKey::from_pem(key.bytes())
                 .map_err(|_| ConfigError::InvalidEtcdKey(key_path.clone()))?;
-            Some(ClientCert::new_with_certs(&convert(&chain), key))
+            Some(ClientCert::new_with_certs(&http_certificates(&chain), key))
         }
         _ => return Err(ConfigError::IncompleteEtcdCertificate),
     };
     let Some(path) = &config.etcd_ca_cert_file else { return Ok(None) };
-    let roots =
-        RootCerts::new_with_certs(&convert(&PemFile::read("etcd CA", path)?.certificates()?));
-    let builder = TlsConfig::builder().unversioned_rustls_crypto_provider(crypto_provider());
-    Ok(Some(builder.root_certs(roots).client_cert(client_cert).build()))
+    Ok(Some(tls_trusting(&PemFile::read("etcd CA", path)?, client_cert)?))
 }

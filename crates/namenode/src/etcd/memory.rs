@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Compare, EtcdError, KeyValue, LeaseId, Operation, Response, Transaction};
+use super::{Compare, KeyValue, LeaseId, Operation, RemoteError, Response, Transaction};
 
 /// The keys and leases of an etcd.
 #[derive(Debug, Clone, Default)]
@@ -19,7 +19,7 @@ impl MemoryEtcd {
     ///
     /// # Errors
     /// When it names a lease that has ended; nothing is changed then.
-    pub fn transaction(&mut self, transaction: &Transaction) -> Result<Response, EtcdError> {
+    pub fn transaction(&mut self, transaction: &Transaction) -> Result<Response, RemoteError> {
         let succeeded = transaction.compare.iter().all(|compare| match compare {
             Compare::Exists(key) => self.entries.contains_key(key),
             Compare::Missing(key) => !self.entries.contains_key(key),
@@ -29,7 +29,7 @@ impl MemoryEtcd {
         });
         let operations = if succeeded { &transaction.success } else { &transaction.failure };
         if operations.iter().any(|it| matches!(it, Operation::Put { lease: Some(lease), .. } if !self.leases.contains_key(lease))) {
-            return Err(EtcdError::Unavailable("requested lease not found".to_owned()));
+            return Err(RemoteError::Unavailable("requested lease not found".to_owned()));
         }
         self.revision += 1;
         let mut entries = Vec::new();

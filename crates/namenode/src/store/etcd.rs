@@ -1,21 +1,23 @@
-//! The store in etcd: a checkpoint and a log of the decisions since, written by one leader at a time (R22).
+//! The [log](super::log) in etcd.
 //!
-//! The log is a sequence of JSON arrays of [`Decision`]s, the first of which is the checkpoint. etcd limits the size of a request, so the
-//! log is cut into numbered chunks. The key `head` says which chunks count: writing it commits a group. Every transaction requires that
-//! the leader's key in the election exists, and that `head` is as this leader has last seen it.
+//! etcd limits the size of a request, so the log is cut into numbered chunks. The key `head` says which chunks count: writing it
+//! commits a group. Every transaction requires that the leader's key in the election exists, and that `head` is as this leader has
+//! last seen it.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
-use annulet_cluster::coordinator::{Decision, DurableState};
 use annulet_cluster::message::ClusterId;
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_net::LogRateLimiter;
 use annulet_ring::Generation;
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT, MetaStore, StoreError};
+use super::log::{LogAppend, LogStorage, StateId, parse_head};
+use super::{FORMAT, StoreError, StoreService};
 use crate::etcd::{Compare, Etcd, Operation, Response, Transaction};
 use crate::publisher::json;
+use serde::de::IgnoredAny;
 
 /// The largest chunk, in bytes. etcd accepts 1.5 MB in a request by default.
 const CHUNK_BYTES_MAX: usize = if cfg!(annulet_sim) { 2 << 10 } else { 256 << 10 };
@@ -59,8 +61,12 @@ impl EtcdKeys {
         format!("{}election/{lease:016x}", self.prefix)
     }
 
-    fn corrupt(&self, reason: impl std::fmt::Display) -> StoreError {
-        StoreError::EtcdCorrupt { prefix: self.prefix.clone(), reason: reason.to_string() }
+    fn corrupt(&self, reason: impl Display) -> StoreError {
+        StoreError::SharedCorrupt {
+            location: format!("the keys below {} in etcd", self.prefix),
+            reason: reason.to_string(),
+            remedy: "choose another etcd_prefix for all NameNodes".to_owned(),
+        }
     }
 }
 
@@ -86,14 +92,11 @@ impl LogHead {
     /// # Errors
     /// When it is no head, or has another format.
     pub fn parse(keys: &EtcdKeys, value: &[u8]) -> Result<Self, StoreError> {
-        let malformed = |error| keys.corrupt(format!("the key head is malformed: {error}"));
-        let head: serde_json::Value = serde_json::from_slice(value).map_err(malformed)?;
-        match head["format"].as_u64().filter(|&it| it != u64::from(FORMAT)) {
-            Some(found) => {
-                Err(StoreError::UnknownFormat { location: "the state in etcd".to_owned(), found })
-            }
-            None => serde_json::from_value(head).map_err(malformed),
-        }
+        parse_head(StoreService::Etcd, value, |reason| keys.corrupt(reason))
+    }
+
+    pub(crate) fn state_id(&self) -> StateId {
+        StateId { cluster_id: self.cluster_id.clone(), generation: self.generation }
     }
 }
 
@@ -107,51 +110,24 @@ struct Log {
     checkpoint_bytes: usize,
 }
 
-/// The store of one leader. After [`StoreError::Fenced`] it is of no further use.
+/// The log of one leader.
 #[derive(Debug)]
-pub(crate) struct EtcdStore {
+pub(crate) struct EtcdLog {
     etcd: Arc<dyn Etcd>,
     keys: EtcdKeys,
     /// The leader's key in the election. No NameNode creates it a second time.
     fence: String,
-    options: EtcdStoreOptions,
-    /// The state after the committed log; before the first commit to a new store, the state to import.
-    state: Option<DurableState>,
+    /// Whether etcd's history is compacted with each checkpoint.
+    compacts: bool,
     log: Log,
     /// The revision of the last checkpoint, or else of the load.
     revision: i64,
-    was_emptied: bool,
 }
 
-/// How an [`EtcdStore`] starts and is maintained.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct EtcdStoreOptions {
-    /// The state with which an empty etcd is filled.
-    pub(crate) import: Option<Arc<DurableState>>,
-    /// Whether this process has seen a state in etcd, so that an empty one has lost it.
-    pub(crate) had_state: bool,
-    /// Whether etcd's history is compacted with each checkpoint.
-    pub(crate) compacts: bool,
-}
-
-impl EtcdStore {
-    /// Creates the store of the leader whose key in the election is `fence`.
-    pub(crate) fn new(
-        etcd: Arc<dyn Etcd>,
-        keys: EtcdKeys,
-        fence: String,
-        options: EtcdStoreOptions,
-    ) -> Self {
-        Self {
-            etcd,
-            keys,
-            fence,
-            options,
-            state: None,
-            log: Log::default(),
-            revision: 0,
-            was_emptied: false,
-        }
+impl EtcdLog {
+    /// Creates the log of the leader whose key in the election is `fence`.
+    pub(crate) fn new(etcd: Arc<dyn Etcd>, keys: EtcdKeys, fence: String, compacts: bool) -> Self {
+        Self { etcd, keys, fence, compacts, log: Log::default(), revision: 0 }
     }
 
     /// Runs operations if this NameNode still leads and nothing else has written. Else the response has the present head.
@@ -198,7 +174,7 @@ impl EtcdStore {
     fn compact(&mut self, checkpoint_revision: i64) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         let previous = std::mem::replace(&mut self.revision, checkpoint_revision);
-        if self.options.compacts
+        if self.compacts
             && let Err(error) = self.etcd.compact(previous)
             && LOG.check().is_some()
         {
@@ -207,66 +183,49 @@ impl EtcdStore {
     }
 }
 
-impl MetaStore for EtcdStore {
-    fn load(&mut self) -> Result<Option<DurableState>, StoreError> {
+impl LogStorage for EtcdLog {
+    fn read(&mut self) -> Result<Option<(Vec<u8>, StateId)>, StoreError> {
         let success = vec![Operation::get(&self.keys.head())];
         let mut response =
             self.etcd.transaction(&Transaction { success, ..Transaction::default() })?;
         self.revision = response.revision;
-        let Some(entry) = response.entries.pop() else {
-            self.was_emptied = self.options.had_state;
-            self.state = self.options.import.take().map(Arc::unwrap_or_clone);
-            return Ok(self.state.clone());
-        };
+        let Some(entry) = response.entries.pop() else { return Ok(None) };
         let head = LogHead::parse(&self.keys, &entry.value)?;
         self.log = Log { head: Some(entry.value), chunks: head.first..head.end, ..Log::default() };
         let bytes = self.read_log()?;
-        let mut state = DurableState::default();
-        let mut groups = serde_json::Deserializer::from_slice(&bytes).into_iter::<Vec<Decision>>();
-        while let Some(group) = groups.next() {
-            for decision in group.map_err(|error| self.keys.corrupt(error))? {
-                state.apply(&decision).map_err(|error| self.keys.corrupt(error))?;
-            }
-            if self.log.checkpoint_bytes == 0 {
-                self.log.checkpoint_bytes = groups.byte_offset();
-            }
-        }
-        if (&state.cluster_id, state.generation) != (&head.cluster_id, head.generation) {
-            return Err(self.keys.corrupt("the log does not match the key head"));
-        }
+        let mut groups = serde_json::Deserializer::from_slice(&bytes).into_iter::<IgnoredAny>();
+        groups.next();
+        self.log.checkpoint_bytes = groups.byte_offset();
         self.log.bytes = bytes.len();
-        self.state = Some(state);
-        Ok(self.state.clone())
+        Ok(Some((bytes, head.state_id())))
+    }
+
+    fn corrupt(&self, reason: &dyn Display) -> StoreError {
+        self.keys.corrupt(reason)
     }
 
     fn deletion_step(&self) -> String {
         format!("run \"etcdctl del --prefix {}\"", self.keys.prefix)
     }
 
-    fn was_emptied(&self) -> bool {
-        self.was_emptied
-    }
-
     /// Nothing here changes before the commit is confirmed, so a retry sends the same transactions. A transaction that is delayed
     /// beyond the commit finds another head, and does nothing.
-    fn apply(&mut self, decisions: &[Decision]) -> Result<(), StoreError> {
-        let mut state = self.state.clone().unwrap_or_default();
-        decisions.iter().try_for_each(|decision| state.apply(decision))?;
+    fn append(&mut self, append: &LogAppend<'_>) -> Result<(), StoreError> {
         let old = &self.log;
         let is_checkpoint = old.head.is_none()
             || old.chunks.end - old.chunks.start >= LOG_CHUNKS_MAX
             || old.bytes > LOG_BYTES_MAX.max(2 * old.checkpoint_bytes);
         let mut bytes = Vec::new();
         if is_checkpoint {
-            bytes.extend(json(&self.state.clone().unwrap_or_default().to_decisions()));
+            bytes.extend(json(&append.before.cloned().unwrap_or_default().to_decisions()));
         }
-        bytes.extend(json(&decisions));
+        bytes.extend(append.group);
         let end = old.chunks.end + bytes.len().div_ceil(CHUNK_BYTES_MAX) as u64;
         let first = if is_checkpoint { old.chunks.end } else { old.chunks.start };
         let head = LogHead {
             format: FORMAT,
-            cluster_id: state.cluster_id.clone(),
-            generation: state.generation,
+            cluster_id: append.after.cluster_id.clone(),
+            generation: append.after.generation,
             first,
             end,
             writer: self.fence.clone(),
@@ -298,7 +257,6 @@ impl MetaStore for EtcdStore {
             bytes: if is_checkpoint { bytes.len() } else { old.bytes + bytes.len() },
             checkpoint_bytes: if is_checkpoint { bytes.len() } else { old.checkpoint_bytes },
         };
-        self.state = Some(state);
         if is_checkpoint && first > 0 {
             self.compact(revision);
         }

@@ -3,11 +3,13 @@
 use std::collections::VecDeque;
 use std::sync::Mutex;
 
-use annulet_cluster::coordinator::SlotRecord;
+use annulet_cluster::coordinator::{Decision, SlotRecord};
 use annulet_ring::{Epoch, Slot, SlotSet};
 
 use super::*;
-use crate::etcd::{EtcdError, LeaseId, MemoryEtcd};
+use crate::etcd::{LeaseId, MemoryEtcd};
+use crate::store::{LogOptions, LogStore};
+use crate::{MetaStore, RemoteError};
 
 /// What becomes of a transaction.
 #[derive(Debug, Clone, Copy)]
@@ -29,28 +31,28 @@ struct FlakyEtcd {
 }
 
 impl Etcd for FlakyEtcd {
-    fn transaction(&self, transaction: &Transaction) -> Result<Response, EtcdError> {
+    fn transaction(&self, transaction: &Transaction) -> Result<Response, RemoteError> {
         match self.fates.lock().unwrap().pop_front().unwrap_or(Fate::Answered) {
             Fate::Answered => return self.memory.lock().unwrap().transaction(transaction),
             Fate::Unanswered => drop(self.memory.lock().unwrap().transaction(transaction)),
             Fate::Delayed => self.delayed.lock().unwrap().push(transaction.clone()),
         }
-        Err(EtcdError::Unavailable("timeout".to_owned()))
+        Err(RemoteError::Unavailable("timeout".to_owned()))
     }
 
-    fn grant_lease(&self, _: u64) -> Result<LeaseId, EtcdError> {
+    fn grant_lease(&self, _: u64) -> Result<LeaseId, RemoteError> {
         unreachable!("the store has no lease of its own")
     }
 
-    fn renew_lease(&self, _: LeaseId) -> Result<u64, EtcdError> {
+    fn renew_lease(&self, _: LeaseId) -> Result<u64, RemoteError> {
         unreachable!("the store has no lease of its own")
     }
 
-    fn revoke_lease(&self, _: LeaseId) -> Result<(), EtcdError> {
+    fn revoke_lease(&self, _: LeaseId) -> Result<(), RemoteError> {
         unreachable!("the store has no lease of its own")
     }
 
-    fn compact(&self, revision: i64) -> Result<(), EtcdError> {
+    fn compact(&self, revision: i64) -> Result<(), RemoteError> {
         self.compactions.lock().unwrap().push(revision);
         Ok(())
     }
@@ -58,7 +60,7 @@ impl Etcd for FlakyEtcd {
 
 impl FlakyEtcd {
     /// Removes the former leader's key, and returns the store of a new leader, not loaded yet.
-    fn elect(self: &Arc<Self>, number: u64) -> EtcdStore {
+    fn elect(self: &Arc<Self>, number: u64) -> LogStore<EtcdLog> {
         let keys = EtcdKeys::new("/test");
         let mut memory = self.memory.lock().unwrap();
         let key = keys.candidate(number);
@@ -67,8 +69,7 @@ impl FlakyEtcd {
             Operation::Put { key: key.clone(), value: Vec::new(), lease: None },
         ];
         memory.transaction(&Transaction { success, ..Transaction::default() }).unwrap();
-        let options = EtcdStoreOptions { compacts: true, ..EtcdStoreOptions::default() };
-        EtcdStore::new(Arc::clone(self) as _, keys, key, options)
+        LogStore::new(EtcdLog::new(Arc::clone(self) as _, keys, key, true), LogOptions::default())
     }
 
     fn run_delayed(&self) {
@@ -79,7 +80,7 @@ impl FlakyEtcd {
 }
 
 /// Returns an etcd with a cluster, and the store of its first leader.
-fn started() -> (Arc<FlakyEtcd>, EtcdStore) {
+fn started() -> (Arc<FlakyEtcd>, LogStore<EtcdLog>) {
     let etcd = Arc::new(FlakyEtcd::default());
     let mut store = etcd.elect(1);
     assert_eq!(store.load().unwrap(), None);
@@ -115,7 +116,7 @@ fn a_group_of_unknown_outcome_is_applied_once_when_it_is_repeated() {
                 .lock()
                 .unwrap()
                 .extend(vec![Fate::Answered; position].into_iter().chain([fate]));
-            assert!(matches!(store.apply(&raise(count, 0)), Err(StoreError::Etcd(_))));
+            assert!(matches!(store.apply(&raise(count, 0)), Err(StoreError::Remote(_))));
             if runs_before_retry {
                 etcd.run_delayed();
             }
@@ -186,6 +187,6 @@ fn damaged_keys_are_reported() {
         }
         drop(memory);
         let error = etcd.elect(2).load().unwrap_err();
-        assert!(matches!(error, StoreError::EtcdCorrupt { .. }), "{error}");
+        assert!(matches!(error, StoreError::SharedCorrupt { .. }), "{error}");
     }
 }
