@@ -205,7 +205,7 @@ fn is_unknown_command(error: &ServerError) -> bool {
 fn unreachable(address: &str, error: &io::Error) -> CliError {
     let reason = match error.kind() {
         io::ErrorKind::ConnectionRefused => "connection refused".to_owned(),
-        // Starting a NameNode would not help, and one without etcd would do harm.
+        // Starting a NameNode would not help, and one with an embedded store would do harm.
         io::ErrorKind::ResourceBusy => {
             return CliError::Failed(format!("no NameNode at {address} leads: {error}"));
         }

@@ -1,15 +1,12 @@
 //! Asks the Kubernetes API whether this pod is being removed by a scale-down, or will return (docs/decisions/0068).
 
-use std::path::Path;
 use std::time::Duration;
 
-use annulet_net::tls::{PemFile, crypto_provider};
+use annulet_namenode::kubernetes::{
+    KubernetesApi, KubernetesClient, ObjectDetail, ObjectKind, ObjectRef,
+};
 use serde_json::Value;
-use ureq::Agent;
-use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
-/// Where Kubernetes mounts the credentials of a pod.
-const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,7 +37,7 @@ impl StatefulSetPod {
         let mut attempts = 1;
         loop {
             let name = self.stateful_set.clone();
-            let fetched = tokio::task::spawn_blocking(move || fetch_stateful_set(&name)).await;
+            let fetched = tokio::task::spawn_blocking(move || fetch_stateful_set(name)).await;
             match fetched.map_err(|error| error.to_string()).flatten() {
                 Ok(stateful_set) => return Ok(stateful_set.is_some_and(|it| self.is_outside(&it))),
                 Err(error) if attempts == ATTEMPTS_MAX => return Err(error),
@@ -62,38 +59,11 @@ impl StatefulSetPod {
 }
 
 /// Returns the StatefulSet of this name in the pod's namespace; `None` if it was deleted. Blocks.
-fn fetch_stateful_set(name: &str) -> Result<Option<Value>, String> {
-    let directory = Path::new(SERVICE_ACCOUNT_DIR);
-    let read = |file| {
-        std::fs::read_to_string(directory.join(file))
-            .map_err(|error| format!("{SERVICE_ACCOUNT_DIR}/{file}: {error}"))
-    };
-    let variable = |name| std::env::var(name).map_err(|error| format!("{name}: {error}"));
-    let host = variable("KUBERNETES_SERVICE_HOST")?;
-    let port = variable("KUBERNETES_SERVICE_PORT")?;
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let namespace = read("namespace")?;
-    let token = read("token")?;
-    let url =
-        format!("https://{host}:{port}/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
-
-    let roots = PemFile::read("Kubernetes CA", &directory.join("ca.crt"))
-        .and_then(|file| file.certificates())
-        .map_err(|error| error.to_string())?;
-    let tls = TlsConfig::builder()
-        .unversioned_rustls_crypto_provider(crypto_provider())
-        .root_certs(RootCerts::from(roots.iter().map(|it| Certificate::from_der(it).to_owned())));
-    let agent = Agent::config_builder()
-        .timeout_global(Some(REQUEST_TIMEOUT))
-        .proxy(None)
-        .tls_config(tls.build());
-    let request = agent.build().new_agent().get(&url);
-    let response = request.header("Authorization", format!("Bearer {token}")).call();
-    match response.and_then(|mut response| response.body_mut().read_to_vec()) {
-        Ok(body) => serde_json::from_slice(&body).map_err(|error| format!("{url}: {error}")),
-        Err(ureq::Error::StatusCode(404)) => Ok(None),
-        Err(error) => Err(format!("{url}: {error}")),
-    }
+fn fetch_stateful_set(name: String) -> Result<Option<Value>, String> {
+    let client = KubernetesClient::in_pod(REQUEST_TIMEOUT).map_err(|error| error.to_string())?;
+    let object = ObjectRef { kind: ObjectKind::StatefulSet, name };
+    let found = client.get(&object, ObjectDetail::Full).map_err(|error| error.to_string())?;
+    Ok(found.map(|it| it.json))
 }
 
 #[cfg(test)]

@@ -20,7 +20,7 @@ pub(crate) fn start(filter: &str) -> CliResult {
     if !names_a_level(filter) {
         return Err(wrong(&"no such level"));
     }
-    // The HTTP client for etcd logs the bytes of its requests, with password and token.
+    // The HTTP client for etcd and Kubernetes logs the bytes of its requests, with password and token.
     let filter = filter.replace(' ', "");
     let parts = filter.split(',').filter(|part| !part.starts_with("ureq"));
     let filter = parts.chain(["ureq=off"]).collect::<Vec<_>>().join(",");

@@ -64,7 +64,9 @@ impl Collector {
             Some(connection) => connection,
             None => {
                 let namenodes = self.observer.namenodes();
-                let address = namenodes.first().ok_or("no leader is known; check etcd")?;
+                let address = namenodes
+                    .first()
+                    .ok_or("no leader is known; check etcd or the Kubernetes API")?;
                 self.authenticate(leader::connect(address, &self.tls, TIMEOUT).await?).await?
             }
         };

@@ -15,6 +15,9 @@ use annulet_net::settings::{ValueError, boolean, duration, integer, path, string
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
 
+use crate::StoreService;
+use crate::kubernetes::ServiceAccountError;
+
 annulet_net::settings! {
     /// The settings of a NameNode. Values are checked when they are parsed.
     pub struct Config {
@@ -46,6 +49,11 @@ annulet_net::settings! {
         etcd_cert_file: Option<PathBuf> = None, path;
         /// PEM file with the key of `etcd_cert_file`.
         etcd_key_file: Option<PathBuf> = None, path;
+        /// The name of a Lease and of Secrets in the pod's namespace. With it the store is in the Kubernetes API, and further NameNodes
+        /// are stand-bys.
+        kubernetes_store: Option<String> = None, object_name;
+        /// The leader's lease in the Kubernetes API, in seconds.
+        kubernetes_lease_s: u64 = 4, integer::<u64>(2..=600);
         /// `host:port` at which stand-bys tell others to reach this NameNode; by default `listen`, or the host name.
         announce: Option<String> = None, single_address;
         /// The availability zone or rack, under the name that its DataNodes use.
@@ -117,6 +125,12 @@ pub enum ConfigError {
         "dashboard_listen = {0:?} is not loopback and there is no password: any machine that reaches it could read key names; set dashboard_password (or ANNULET_NAMENODE__DASHBOARD_PASSWORD)"
     )]
     NoDashboardPassword(String),
+    /// Both `etcd` and `kubernetes_store` are set.
+    #[error("etcd and kubernetes_store name two different stores; set only one of them")]
+    TwoStores,
+    /// `kubernetes_store` is set, and the process cannot use the Kubernetes API.
+    #[error("kubernetes_store cannot be used: {0}")]
+    ServiceAccount(#[from] ServiceAccountError),
     /// Only one of `etcd_user` and `etcd_password_file` is set.
     #[error("set both etcd_user and etcd_password_file, or neither")]
     IncompleteEtcdUser,
@@ -158,6 +172,19 @@ impl Config {
         Ok(secret.or_else(|| self.password_secret.clone()))
     }
 
+    /// Returns the service that has the store; `None` for the embedded store.
+    ///
+    /// # Errors
+    /// When the settings name two stores.
+    pub fn store_service(&self) -> Result<Option<StoreService>, ConfigError> {
+        match (&self.etcd, &self.kubernetes_store) {
+            (None, None) => Ok(None),
+            (Some(_), None) => Ok(Some(StoreService::Etcd)),
+            (None, Some(_)) => Ok(Some(StoreService::Kubernetes)),
+            (Some(_), Some(_)) => Err(ConfigError::TwoStores),
+        }
+    }
+
     /// Returns the address at which others reach the NameNode that listens on `local`.
     pub(crate) fn announced_address(&self, local: SocketAddr) -> String {
         self.announce.clone().unwrap_or_else(|| match local.ip().is_unspecified() {
@@ -187,6 +214,21 @@ fn etcd_addresses(text: &str) -> Result<String, ValueError> {
     let expected =
         "expected HOST:PORT without http://, as in 127.0.0.1:2379, or several with commas";
     parse_addresses(text).map_err(|_| ValueError::Malformed(expected))
+}
+
+/// Accepts a name that is valid for objects of Kubernetes, and as the value of a label.
+fn object_name(text: &str) -> Result<String, ValueError> {
+    let is_alphanumeric = |it: char| it.is_ascii_lowercase() || it.is_ascii_digit();
+    let is_valid = text.len() <= 63
+        && text.chars().all(|it| is_alphanumeric(it) || it == '-')
+        && text.starts_with(is_alphanumeric)
+        && text.ends_with(is_alphanumeric);
+    match is_valid {
+        true => Ok(text.to_owned()),
+        false => Err(ValueError::Malformed(
+            "expected at most 63 lowercase letters and digits, with hyphens between them, as in annulet-store",
+        )),
+    }
 }
 
 fn password(text: &str) -> Result<String, ValueError> {

@@ -4,6 +4,7 @@
 //! only tells a leader when to step down, and safety does not depend on it.
 
 mod etcd;
+mod kubernetes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +15,7 @@ use annulet_net::{clock, sanitize, task};
 use tokio::sync::watch;
 
 pub(crate) use self::etcd::EtcdElection;
+pub(crate) use self::kubernetes::KubernetesElection;
 use crate::store::{LogOptions, StateId};
 use crate::{Config, MetaStore, RedbStore, RemoteError, StoreError, StoreService};
 
@@ -34,6 +36,8 @@ pub(crate) trait ElectionBackend: Send + 'static {
     const SERVICE: StoreService;
     /// The pause between two calls of [`Self::poll`].
     const POLL_INTERVAL: Duration;
+    /// Whether the service knows the stand-bys, and not only the leader.
+    const LISTS_STANDBYS: bool;
 
     /// Returns the number of the service's addresses. Each request that fails moves on to the next address.
     fn endpoints(&self) -> usize;
@@ -53,11 +57,14 @@ pub(crate) trait ElectionBackend: Send + 'static {
 pub(crate) struct ElectionState {
     /// The addresses of all NameNodes at the last successful poll, the leader first.
     pub(crate) namenodes: Vec<String>,
+    /// Whether `namenodes` has the stand-bys. Else it has only the leader, until [`Self::add_standbys`] is called.
+    lists_standbys: bool,
     /// Whether the lease that leads has this NameNode's address: its own lease, or that of its previous process until that expires.
     pub(crate) is_own_address_first: bool,
     /// This NameNode's term, if it was the leader at the last successful poll.
     pub(crate) elected: Option<Term>,
-    /// The boot time in milliseconds until which this NameNode's lease lasts for certain.
+    /// The boot time in milliseconds until which this NameNode's lease lasts for certain. A stand-by in Kubernetes has no
+    /// lease of its own, and each successful poll counts as a renewal.
     pub(crate) lease_until_ms: u64,
     /// Why the last poll has failed.
     pub(crate) error: Option<RemoteError>,
@@ -68,6 +75,13 @@ impl ElectionState {
     /// Whether this NameNode's lease was renewed in time.
     pub(crate) fn has_lease(&self) -> bool {
         clock::boot_millis() < self.lease_until_ms
+    }
+
+    /// Adds the other NameNodes behind the leader, unless the service has listed them.
+    pub(crate) fn add_standbys(&mut self, addresses: impl Iterator<Item = String>) {
+        if let (false, Some(leader)) = (self.lists_standbys, self.namenodes.first().cloned()) {
+            self.namenodes.extend(addresses.filter(|it| *it != leader));
+        }
     }
 
     /// Returns the term in which this NameNode may lead now.
@@ -101,8 +115,11 @@ impl Election {
         let mut file = RedbStore::open_existing(&config.data_dir)?;
         let import = file.as_mut().map(RedbStore::load).transpose()?.flatten().map(Arc::new);
         let store_options = LogOptions { import, had_state: false };
-        let (state_sender, state) =
-            watch::channel(ElectionState { store_options, ..ElectionState::default() });
+        let (state_sender, state) = watch::channel(ElectionState {
+            store_options,
+            lists_standbys: B::LISTS_STANDBYS,
+            ..ElectionState::default()
+        });
         let (resigned, resignations) = watch::channel(None);
         let open_store = backend.store_opener();
         let candidate = Candidate {

@@ -249,6 +249,9 @@ impl EventLoop {
             self.perform(decided);
             if write_ms >= SLOW_WRITE_MS {
                 tokio::time::sleep(group_commit_delay(write_ms)).await;
+            } else if !decisions.is_empty() && write_ms < self.store.write_interval_ms() {
+                let rest_ms = self.store.write_interval_ms() - write_ms;
+                tokio::time::sleep(Duration::from_millis(rest_ms)).await;
             }
         }
         Ok(())

@@ -199,7 +199,9 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
             Some(Response::ok(exposition.into_text()))
         }
         "/readyz" if shared.election().is_some_and(|it| !it.has_lease()) => {
-            Some(Response::unavailable("etcd is not available; see the log\n"))
+            Some(Response::unavailable(
+                "the store in etcd or the Kubernetes API is not available; see the log\n",
+            ))
         }
         "/readyz" if shared.leader().is_some_and(|it| it.publisher.is_degraded()) => Some(
             Response::unavailable("the store is not writable; check its disk, and see the log\n"),

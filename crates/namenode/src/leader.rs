@@ -1,5 +1,5 @@
-//! The part of a NameNode that decides: the event loop and the published state. It runs for as long as the process, or with etcd
-//! for as long as the process leads.
+//! The part of a NameNode that decides: the event loop and the published state. It runs for as long as the process, or with a
+//! shared store for as long as the process leads.
 
 use std::io;
 use std::sync::Arc;

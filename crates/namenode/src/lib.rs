@@ -12,7 +12,8 @@
 //! One thread owns the coordinator and the store and handles inputs in groups. Requests for the topology are answered
 //! with the latest published one, so that they work even while the store accepts no writes.
 //!
-//! With its store in etcd, a NameNode runs that thread only while it is the elected leader. As a stand-by it names the leader.
+//! With its store in etcd or in the Kubernetes API, a NameNode runs that thread only while it is the elected leader.
+//! As a stand-by it names the leader.
 
 mod command;
 mod config;
@@ -21,6 +22,7 @@ mod election;
 pub mod etcd;
 mod event_loop;
 mod info;
+pub mod kubernetes;
 mod leader;
 mod observer;
 mod publisher;

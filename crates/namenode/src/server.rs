@@ -10,15 +10,16 @@ use annulet_cluster::coordinator::{LinkId, Options};
 use annulet_net::secret::Secret;
 use annulet_net::tcp::{ReservedPort, TcpListener, TcpStream};
 use annulet_net::tls::{TlsAcceptor, TlsContext};
-use annulet_net::{ConnectionLimiter, clock, http, process, task, tcp};
+use annulet_net::{ConnectionLimiter, clock, http, process, sanitize, task, tcp};
 use annulet_resp::{Error, Reply, Version};
 use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::election::{Election, ElectionBackend, ElectionState, EtcdElection};
+use crate::election::{Election, ElectionBackend, ElectionState, EtcdElection, KubernetesElection};
 use crate::etcd::Etcd;
+use crate::kubernetes::KubernetesApi;
 use crate::leader::{Leader, LeaderHandle};
 use crate::standbys::{self, NameNodeLocations};
 use crate::{Config, ConfigError, MetaStore, Observer, StoreError, info, session};
@@ -96,7 +97,9 @@ impl ServerState {
 
     /// Returns what this NameNode knows of the election; `None` with the embedded store.
     pub(crate) fn election(&self) -> Option<ElectionState> {
-        self.election.as_ref().map(|it| it.borrow().clone())
+        let mut state = self.election.as_ref()?.borrow().clone();
+        state.add_standbys(self.locations.all().iter().map(|it| sanitize(&it.address)));
+        Some(state)
     }
 
     /// Returns the error with which a stand-by answers requests for the leader.
@@ -159,17 +162,33 @@ impl NameNode {
     /// # Errors
     /// When the address is taken, the embedded store in `data_dir` cannot be read, or a setting is invalid.
     pub fn start_on_etcd(config: &Config, etcd: Arc<dyn Etcd>) -> Result<Self, StartError> {
-        Self::start_in_election(config, Ports::open(config)?, EtcdElection::new(config, etcd))
+        Self::start_in_election(config, |_| EtcdElection::new(config, etcd))
     }
 
-    fn start_in_election(
+    /// Starts a NameNode with its store in the objects of the Kubernetes API whose names begin with `name`, on the current runtime. It
+    /// is a stand-by until it is elected.
+    ///
+    /// # Errors
+    /// When the address is taken, the embedded store in `data_dir` cannot be read, or a setting is invalid.
+    pub fn start_on_kubernetes(
         config: &Config,
-        ports: Ports,
-        backend: impl ElectionBackend,
+        api: Arc<dyn KubernetesApi>,
+        name: &str,
     ) -> Result<Self, StartError> {
+        Self::start_in_election(config, |address| {
+            KubernetesElection::new(config, api, name.to_owned(), address.to_owned())
+        })
+    }
+
+    /// Starts a NameNode in an election. `backend` gets the address that the NameNode announces.
+    fn start_in_election<B: ElectionBackend>(
+        config: &Config,
+        backend: impl FnOnce(&str) -> B,
+    ) -> Result<Self, StartError> {
+        let ports = Ports::open(config)?;
         let address = config.announced_address(ports.listener.local_addr()?);
         let (election, mut ended) =
-            Election::start(config, backend, address, ports.secret.as_ref())?;
+            Election::start(config, backend(&address), address, ports.secret.as_ref())?;
         let options = config.options();
         Self::serve(config, ports, Some(election.state.clone()), |shared, mut stopped| async move {
             let result = tokio::select! {

@@ -1,6 +1,9 @@
 //! The durable store of decisions. Nothing is published before it is stored here.
 
+#[cfg(test)]
+pub(crate) mod contract;
 mod etcd;
+mod kubernetes;
 mod log;
 mod redb;
 
@@ -11,11 +14,12 @@ use annulet_cluster::coordinator::{Decision, DurableState, EpochConflict};
 
 pub(crate) use self::etcd::EtcdLog;
 pub use self::etcd::{EtcdKeys, LogHead};
+pub(crate) use self::kubernetes::{FINGERPRINT_KEY, KubernetesLog, StoreObjects, lease_holder};
 pub(crate) use self::log::{LogOptions, LogStore, StateId};
 pub use self::redb::RedbStore;
 use crate::RemoteError;
 
-/// Version of the stored state, in the file and in etcd.
+/// Version of the stored state, in every kind of store.
 const FORMAT: u32 = 4;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
 const _: () = assert!(FORMAT == 4 && annulet_cluster::message::PROTOCOL_VERSION == 21);
@@ -25,13 +29,24 @@ const _: () = assert!(FORMAT == 4 && annulet_cluster::message::PROTOCOL_VERSION 
 pub enum StoreService {
     /// An etcd.
     Etcd,
+    /// The API of the Kubernetes in which the NameNodes run.
+    Kubernetes,
 }
 
 impl StoreService {
+    /// Returns the command line option that puts the store there.
+    fn flag(self) -> &'static str {
+        match self {
+            Self::Etcd => "--etcd",
+            Self::Kubernetes => "--kubernetes-store",
+        }
+    }
+
     /// Returns the name of the setting that tells apart the stores of several clusters.
     fn setting(self) -> &'static str {
         match self {
             Self::Etcd => "etcd_prefix",
+            Self::Kubernetes => "kubernetes_store",
         }
     }
 }
@@ -40,6 +55,7 @@ impl fmt::Display for StoreService {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Etcd => "etcd",
+            Self::Kubernetes => "the Kubernetes API",
         })
     }
 }
@@ -75,7 +91,7 @@ pub enum StoreError {
     /// Another NameNode has taken over, or may do so; this one must step down.
     #[error("this NameNode is no longer the leader")]
     Fenced,
-    /// A request to etcd has failed.
+    /// A request to etcd or to the Kubernetes API has failed.
     #[error(transparent)]
     Remote(#[from] RemoteError),
     /// The content of a store that NameNodes share is not valid.
@@ -95,7 +111,7 @@ pub enum StoreError {
         "{location} has format {found}, and this release reads format {FORMAT}; run the release that wrote it"
     )]
     UnknownFormat {
-        /// The file, or "the state in etcd".
+        /// The file, or for example "the state in etcd".
         location: String,
         /// The format of the store.
         found: u64,
@@ -111,9 +127,11 @@ pub enum StoreError {
         /// The command that deletes the fingerprint of the secret.
         command: String,
     },
-    /// The data directory is that of a NameNode on etcd.
-    #[error("{} shows that this NameNode has its store in etcd, or was about to move it there; start with --etcd; to do without etcd, stop all its NameNodes and delete that file", path.display())]
-    MovedToEtcd {
+    /// The data directory is that of a NameNode with a shared store.
+    #[error("{} shows that this NameNode has its store in {service}, or was about to move it there; start with {}; to do without {service}, stop all its NameNodes and delete that file", path.display(), service.flag())]
+    Moved {
+        /// Where the store is.
+        service: StoreService,
         /// The marker file.
         path: PathBuf,
     },
@@ -131,7 +149,7 @@ pub enum StoreError {
     },
 }
 
-/// The store of a NameNode: a file, or keys in etcd.
+/// The store of a NameNode: a file, keys in etcd, or Secrets in the Kubernetes API.
 pub trait MetaStore: Send {
     /// Returns the stored state, or `None` when the store is new.
     ///
@@ -147,6 +165,11 @@ pub trait MetaStore: Send {
     /// Whether the store existed before it was opened but was empty: its cluster may still run.
     fn was_emptied(&self) -> bool {
         false
+    }
+
+    /// Returns the least time from the beginning of one write to that of the next, in milliseconds. Decisions are collected meanwhile.
+    fn write_interval_ms(&self) -> u64 {
+        0
     }
 
     /// Applies a group of decisions in order, all or none. They are durable when this returns.

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use annulet_dashboard::Dashboard;
 use annulet_namenode::etcd::Gateway;
-use annulet_namenode::{Config, NameNode, RedbStore, StartError};
+use annulet_namenode::kubernetes::KubernetesClient;
+use annulet_namenode::{Config, ConfigError, NameNode, RedbStore, StartError, StoreService};
 use annulet_net::tcp;
 
 use crate::args::NamenodeArgs;
@@ -31,23 +32,9 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     drop(tcp::reserve(&config.listen).map_err(|error| cannot_start(&error))?);
     let dashboard = Dashboard::reserve(&config).map_err(start_error)?;
     let mut banner = banner(&config, &program());
-    let (started, location) = match config.etcd {
-        Some(_) => {
-            let etcd = Gateway::new(&config).map_err(|error| CliError::Usage(error.to_string()))?;
-            if let Err(error) = RedbStore::mark_as_using_etcd(&config.data_dir) {
-                tracing::warn!(
-                    "cannot write to {}: {error}; a start without --etcd would not be refused, and would make a second leader",
-                    config.data_dir.display()
-                );
-            }
-            (NameNode::start_on_etcd(&config, Arc::new(etcd)), "in etcd")
-        }
-        None => {
-            let store = RedbStore::open(&config.data_dir).map_err(|error| cannot_start(&error))?;
-            (NameNode::start(config, Box::new(store)).await, "on disk")
-        }
-    };
-    let mut namenode = started.map_err(start_error)?;
+    let service = config.store_service().map_err(|error| CliError::Usage(error.to_string()))?;
+    let location = service.map_or("on disk".to_owned(), |it| format!("in {it}"));
+    let mut namenode = start(config, service).await.map_err(start_error)?;
     if let Some(dashboard) = dashboard {
         banner += &format!("\ndashboard: {}", dashboard.serve(&namenode).map_err(start_error)?);
     }
@@ -55,10 +42,40 @@ pub(crate) async fn run(args: &NamenodeArgs) -> CliResult {
     tokio::select! {
         ended = namenode.ended() => ended.map_err(|error| CliError::Failed(format!("stopped: {error}"))),
         signal = signals.next() => {
-            // With etcd this gives up the lease. Nothing is lost if it takes too long.
+            // With a shared store this gives up the lease. Nothing is lost if it takes too long.
             let _ = tokio::time::timeout(STOP_TIMEOUT, namenode.stop()).await;
             tracing::info!("{signal}: stopped; the cluster metadata is {location}");
             Ok(())
+        }
+    }
+}
+
+/// Starts the NameNode on its store, which is in `service` or else embedded.
+async fn start(config: Config, service: Option<StoreService>) -> Result<NameNode, StartError> {
+    let Some(service) = service else {
+        let store = RedbStore::open(&config.data_dir)?;
+        return NameNode::start(config, Box::new(store)).await;
+    };
+    let mark_data_dir = || {
+        if let Err(error) = RedbStore::mark_as_using(&config.data_dir, service) {
+            tracing::warn!(
+                "cannot write to {}: {error}; a start without {service} would not be refused, and would make a second leader",
+                config.data_dir.display()
+            );
+        }
+    };
+    match &config.kubernetes_store {
+        Some(name) => {
+            // A request that gets no answer leaves time for another one before the lease ends.
+            let timeout = Duration::from_secs(config.kubernetes_lease_s) / 2;
+            let api = KubernetesClient::in_pod(timeout).map_err(ConfigError::from)?;
+            mark_data_dir();
+            NameNode::start_on_kubernetes(&config, Arc::new(api), name)
+        }
+        None => {
+            let etcd = Gateway::new(&config)?;
+            mark_data_dir();
+            NameNode::start_on_etcd(&config, Arc::new(etcd))
         }
     }
 }
@@ -88,9 +105,10 @@ fn settings(args: &NamenodeArgs) -> CliResult<Config> {
 
 fn banner(config: &Config, annulet: &str) -> String {
     let listen = &config.listen;
-    let data_dir = match &config.etcd {
-        Some(etcd) => format!("etcd at {etcd}, below {}", config.etcd_prefix),
-        None => config.data_dir.display().to_string(),
+    let data_dir = match (&config.etcd, &config.kubernetes_store) {
+        (Some(etcd), _) => format!("etcd at {etcd}, below {}", config.etcd_prefix),
+        (None, Some(name)) => format!("the Kubernetes API, in the Secret {name}"),
+        (None, None) => config.data_dir.display().to_string(),
     };
     let (host, port) = listen.rsplit_once(':').unwrap_or((listen, "7000"));
     let is_every_address = matches!(host, "0.0.0.0" | "[::]");
@@ -103,8 +121,8 @@ fn banner(config: &Config, annulet: &str) -> String {
             "{annulet} datanode --listen {host}:7001 --namenode {listen}\n(on another machine: --listen with the address of that one)"
         ),
     };
-    let standbys =
-        if config.etcd.is_some() { "\n(give --namenode all NameNodes, with commas)" } else { "" };
+    let is_shared = config.etcd.is_some() || config.kubernetes_store.is_some();
+    let standbys = if is_shared { "\n(give --namenode all NameNodes, with commas)" } else { "" };
     let tls = if config.tls_cert_file.is_some() {
         "\n(add its --tls-cert-file, --tls-key-file and --tls-ca-cert-file)"
     } else {

@@ -56,7 +56,7 @@ pub struct Status {
     /// The settings that CONFIG SET has changed for the cluster.
     #[serde(default)]
     pub settings: BTreeMap<String, String>,
-    /// With etcd: the addresses of all NameNodes, the leader first and then the stand-bys in the order in which they would take over.
+    /// With a shared store: the addresses of all NameNodes, the leader first. With etcd, the stand-bys would take over in this order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namenodes: Vec<String>,
 }

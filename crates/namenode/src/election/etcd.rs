@@ -42,6 +42,7 @@ impl CandidateLease {
 impl ElectionBackend for EtcdElection {
     const SERVICE: StoreService = StoreService::Etcd;
     const POLL_INTERVAL: Duration = Duration::from_millis(200);
+    const LISTS_STANDBYS: bool = true;
 
     fn endpoints(&self) -> usize {
         self.members

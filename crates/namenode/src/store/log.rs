@@ -50,6 +50,9 @@ pub(crate) struct LogAppend<'a> {
 
 /// Where the log of one leader is kept. After [`StoreError::Fenced`] it is of no further use.
 pub(crate) trait LogStorage: Send {
+    /// The value of [`MetaStore::write_interval_ms`].
+    const WRITE_INTERVAL_MS: u64 = 0;
+
     /// Returns the committed log, and the state that it must lead to; `None` if the store is empty. From then on, no earlier leader
     /// can commit.
     fn read(&mut self) -> Result<Option<(Vec<u8>, StateId)>, StoreError>;
@@ -107,6 +110,10 @@ impl<S: LogStorage> MetaStore for LogStore<S> {
 
     fn was_emptied(&self) -> bool {
         self.was_emptied
+    }
+
+    fn write_interval_ms(&self) -> u64 {
+        S::WRITE_INTERVAL_MS
     }
 
     fn apply(&mut self, decisions: &[Decision]) -> Result<(), StoreError> {

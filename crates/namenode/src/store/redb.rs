@@ -16,14 +16,20 @@ use redb::{
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{FORMAT, MetaStore, StoreError};
+use super::{FORMAT, MetaStore, StoreError, StoreService};
 
 /// Name of the file in the data directory.
 const FILE_NAME: &str = "namenode.redb";
-/// Name of the file after its state has moved to etcd.
+/// Name of the file after its state has moved to a shared store.
 const RETIRED_FILE_NAME: &str = "namenode.redb.imported";
-/// Name of the empty file that shows that a NameNode with this data directory has run on etcd.
-const ETCD_MARKER_FILE_NAME: &str = "uses-etcd";
+
+/// Returns the empty file that shows that a NameNode with this data directory has had its store in `service`.
+fn marker_path(data_dir: &Path, service: StoreService) -> PathBuf {
+    data_dir.join(match service {
+        StoreService::Etcd => "uses-etcd",
+        StoreService::Kubernetes => "uses-kubernetes",
+    })
+}
 
 /// Single values by name, as JSON.
 const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
@@ -45,12 +51,14 @@ impl RedbStore {
     /// Opens the store in `data_dir`, and creates both if they are missing.
     ///
     /// # Errors
-    /// When another process uses it, it cannot be opened, or a NameNode on etcd has used the directory.
+    /// When another process uses it, it cannot be opened, or a NameNode with a shared store has used the directory.
     pub fn open(data_dir: &Path) -> Result<Self, StoreError> {
-        // This NameNode would lead beside the leader on etcd: with a new store, or with one that was imported but not yet renamed.
-        let marker = data_dir.join(ETCD_MARKER_FILE_NAME);
-        if marker.exists() {
-            return Err(StoreError::MovedToEtcd { path: marker });
+        // This NameNode would lead beside the elected one: with a new store, or with one that was imported but not yet renamed.
+        for service in [StoreService::Etcd, StoreService::Kubernetes] {
+            let path = marker_path(data_dir, service);
+            if path.exists() {
+                return Err(StoreError::Moved { service, path });
+            }
         }
         Self::open_ignoring_marker(data_dir)
     }
@@ -70,17 +78,17 @@ impl RedbStore {
         Ok(store)
     }
 
-    /// Marks `data_dir` as that of a NameNode on etcd, so that [`Self::open`] refuses it.
+    /// Marks `data_dir` as that of a NameNode with its store in `service`, so that [`Self::open`] refuses it.
     ///
     /// # Errors
     /// When the directory cannot be written.
-    pub fn mark_as_using_etcd(data_dir: &Path) -> std::io::Result<()> {
+    pub fn mark_as_using(data_dir: &Path, service: StoreService) -> std::io::Result<()> {
         fs::create_dir_all(data_dir)?;
-        File::create(data_dir.join(ETCD_MARKER_FILE_NAME))?;
+        File::create(marker_path(data_dir, service))?;
         File::open(data_dir)?.sync_all()
     }
 
-    /// Opens the store in `data_dir` if there is one, to import it into etcd.
+    /// Opens the store in `data_dir` if there is one, to import it into a shared store.
     pub(crate) fn open_existing(data_dir: &Path) -> Result<Option<Self>, StoreError> {
         let path = data_dir.join(FILE_NAME);
         let exists = path.try_exists().map_err(unavailable(&path))?;
@@ -92,7 +100,7 @@ impl RedbStore {
         &self.path
     }
 
-    /// Renames the file after its state has moved to etcd, so that it is never taken for the present state. Returns the new name.
+    /// Renames the file after its state has moved to a shared store, so that it is never taken for the present state. Returns the new name.
     pub(crate) fn retire(&self) -> Result<PathBuf, StoreError> {
         let retired = self.path.with_file_name(RETIRED_FILE_NAME);
         fs::rename(&self.path, &retired).map_err(unavailable(&self.path))?;

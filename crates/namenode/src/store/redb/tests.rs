@@ -1,133 +1,34 @@
-//! Tests that applied decisions are read again, and nothing else.
+//! Tests of the embedded store.
 
-use annulet_cluster::message::{Addresses, AttemptId, MemberInfo, MemberState};
-use annulet_cluster::settings::Settings;
-use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Ring, Slot};
-
-use super::super::MemoryStore;
 use super::*;
+use crate::store::contract::samples::{groups, slots};
+use crate::store::contract::{self, StoreFixture};
 
-fn node(id: &str) -> NodeRef {
-    NodeRef { id: NodeId::new(id).unwrap(), inc: Incarnation(u128::MAX) }
+struct Directory(tempfile::TempDir);
+
+impl Default for Directory {
+    fn default() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
 }
 
-fn member(id: &str) -> StoredMember {
-    let address = format!("{id}:1");
-    let [client, cluster, peer, drain] = std::array::from_fn(|_| address.clone());
-    let addresses = Addresses {
-        client,
-        cluster,
-        unsharded: String::new(),
-        peer,
-        drain,
-        sentinel: String::new(),
-    };
-    let info = MemberInfo {
-        is_persistent: false,
-        is_out_of_service: false,
-        is_restarting: false,
-        domain: Default::default(),
-        node: node(id),
-        addresses,
-        state: MemberState::Draining,
-        weight: 3,
-        pid: 9,
-    };
-    StoredMember { info, stay: true, synced_position: 7 }
+impl StoreFixture for Directory {
+    fn open(&self) -> Box<dyn MetaStore> {
+        Box::new(RedbStore::open(self.0.path()).unwrap())
+    }
+
+    fn delete(&self) {
+        fs::remove_file(self.0.path().join(FILE_NAME)).unwrap();
+    }
 }
 
-fn slots(text: &str, expected: u64, epoch: u64, owner: Option<&str>) -> Decision {
-    let attempt = Some(AttemptId { generation: Generation(1), number: epoch });
-    let record = SlotRecord {
-        replicas: Vec::new(),
-        failover: Epoch(0),
-        waiting_since: owner.is_none().then_some(Epoch(1)),
-        epoch: Epoch(epoch),
-        owner: owner.map(node),
-        attempt,
-        began: Epoch(1),
-    };
-    Decision::Slots { slots: text.parse().unwrap(), expected: Epoch(expected), record }
-}
-
-fn settings() -> Settings {
-    let mut settings = Settings::default();
-    settings.set([("maxclients".into(), "5".into())].into(), 2).unwrap();
-    settings
-}
-
-fn groups() -> Vec<Vec<Decision>> {
-    let mut ring = Ring::new();
-    ring.insert_token(Slot::new(77).unwrap(), NodeId::new("a").unwrap());
-    vec![
-        vec![
-            Decision::Identity { cluster_id: "c".repeat(32), hash_seed: u64::MAX },
-            Decision::Generation(Generation(1)),
-        ],
-        vec![
-            Decision::MemberPut(member("a")),
-            Decision::MemberPut(member("b")),
-            slots("0-16383", 0, 1, Some("a")),
-            Decision::Ring(ring),
-            Decision::Version(1),
-        ],
-        vec![slots("5,7-9", 1, 2, Some("b")), slots("7", 2, 3, None), Decision::Version(2)],
-        vec![
-            Decision::MemberGone(NodeId::new("b").unwrap()),
-            Decision::Departed(DepartedNode {
-                is_restarting: false,
-                node: node("b"),
-                dead: true,
-                is_persistent: true,
-            }),
-            Decision::EpochFloor(Epoch(40)),
-            Decision::MembersRank(annulet_cluster::coordinator::TopologyRank {
-                epoch: Epoch(3),
-                version: 7,
-            }),
-            Decision::Timelines(
-                serde_json::from_str(r#"[{"epoch":40,"version":2,"instance":7}]"#).unwrap(),
-            ),
-            Decision::Established(true),
-            Decision::StoreState(annulet_cluster::coordinator::StoreState::Stale),
-            Decision::Settings(settings()),
-            Decision::Generation(Generation(2)),
-        ],
-    ]
-}
+contract::store_tests!(Directory);
 
 #[test]
-fn a_store_that_is_opened_again_holds_what_was_applied() {
+fn the_directory_is_made_on_demand() {
     let directory = tempfile::tempdir().unwrap();
-    let mut memory = MemoryStore::default();
-    for group in groups() {
-        let mut store = RedbStore::open(&directory.path().join("made/on/demand")).unwrap();
-        assert_eq!(store.load().unwrap(), memory.load().unwrap());
-        store.apply(&group).unwrap();
-        memory.apply(&group).unwrap();
-        assert_eq!(store.load().unwrap(), memory.load().unwrap());
-    }
-}
-
-#[test]
-fn a_conflict_leaves_nothing_of_its_group() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut store = RedbStore::open(directory.path()).unwrap();
-    for group in groups() {
-        store.apply(&group).unwrap();
-    }
-    let before = store.load().unwrap();
-    let group = [slots("1", 1, 2, None), Decision::Version(99), slots("5", 1, 9, None)];
-    match store.apply(&group) {
-        Err(StoreError::EpochConflict(conflict)) => {
-            assert_eq!(
-                (conflict.slot.get(), conflict.expected, conflict.found),
-                (5, Epoch(1), Epoch(2))
-            );
-        }
-        other => panic!("no conflict: {other:?}"),
-    }
-    assert_eq!(store.load().unwrap(), before);
+    let mut store = RedbStore::open(&directory.path().join("made/on/demand")).unwrap();
+    assert_eq!(store.load().unwrap(), None);
 }
 
 #[test]
@@ -172,26 +73,4 @@ fn a_store_of_another_format_is_refused() {
     transaction.delete_table(SLOTS).unwrap();
     transaction.commit().unwrap();
     assert!(matches!(store.load(), Err(StoreError::UnknownFormat { found: 99, .. })));
-}
-
-#[test]
-fn only_the_latest_departed_are_remembered() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut store = RedbStore::open(directory.path()).unwrap();
-    store.apply(&groups()[0]).unwrap();
-    let many = annulet_cluster::coordinator::DEPARTED_NODES_MAX + 3;
-    let departed = |n| {
-        Decision::Departed(DepartedNode {
-            is_restarting: false,
-            node: node(&format!("n{n}")),
-            dead: false,
-            is_persistent: false,
-        })
-    };
-    let group: Vec<Decision> = (0..many).map(departed).collect();
-    store.apply(&group[..5]).unwrap();
-    store.apply(&group[5..]).unwrap();
-    let kept = store.load().unwrap().unwrap().departed;
-    assert_eq!(kept.len(), annulet_cluster::coordinator::DEPARTED_NODES_MAX);
-    assert_eq!(kept.front().map(|departed| departed.node.id.to_string()), Some("n3".to_owned()));
 }
