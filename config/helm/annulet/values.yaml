@@ -68,9 +68,10 @@ datanode:
   podLabels: {}
   podAnnotations: {}
 
+# The NameNodes keep their store in the Kubernetes API, unless you set `etcd.endpoints` or `persistence.enabled`.
 namenode:
-  # More than one needs etcd.
-  count: 1
+  # One NameNode leads, and the others are stand-bys. With the store on a volume, it must be 1.
+  count: 3
   etcd:
     # As in [etcd-0.etcd:2379, etcd-1.etcd:2379, etcd-2.etcd:2379]. The keys are below /annulet/NAMESPACE/RELEASE.
     endpoints: []
@@ -79,9 +80,9 @@ namenode:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
-  # Cannot be changed after the installation. May be disabled with etcd.
+  # Keeps the store on a volume, unless there is an etcd. Cannot be changed after the installation.
   persistence:
-    enabled: true
+    enabled: false
     size: 1Gi
     storageClass: ""
   # Keys of config/namenode.toml, except ports, paths and the password.

@@ -1,6 +1,8 @@
 """A private Kubernetes of one node, and releases of the chart in it."""
 import base64
+import collections
 import contextlib
+import http.client
 import json
 import os
 import pathlib
@@ -8,6 +10,8 @@ import shutil
 import ssl
 import subprocess
 import tempfile
+import threading
+import time
 
 from .. import ROOT, TARGET, containers, programs, require, wait_until
 from ..processes import run
@@ -26,6 +30,8 @@ DEBIAN_PACKAGES = "containerd runc containernetworking-plugins iptables conntrac
 # This Kubernetes enforces no limits, and the pods of several releases have to fit on a small machine.
 TEST_VALUES = {"image.repository": containers.REPOSITORY, "datanode.settings.maxmemory": "256mb",
                "datanode.resources": None, "namenode.resources": None}
+# A change of an object: when it was seen by the monotonic clock, the object's name, and the length of the object as JSON.
+Write = collections.namedtuple("Write", "time name bytes")
 
 
 def is_running():
@@ -68,6 +74,13 @@ def find_processes(*fields):
     return found
 
 
+def metrics(host, port):
+    """The page /metrics of a pod without TLS."""
+    connection = http.client.HTTPConnection(host, port, timeout=20)
+    connection.request("GET", "/metrics")
+    return connection.getresponse().read().decode()
+
+
 class Release:
     """A release of the chart, in a namespace of its own that enforces the pod security level `restricted`.
 
@@ -100,6 +113,24 @@ class Release:
 
     def get(self, *words):
         return json.loads(self.kubectl("get", *words, "--output", "json"))
+
+    @contextlib.contextmanager
+    def watch(self, resource):
+        """Yields a list that gets a `Write` for each change of an object of this kind."""
+        def read():
+            for line in process.stdout:
+                writes.append(Write(time.monotonic(), json.loads(line)["metadata"]["name"], len(line)))
+
+        writes = []
+        argv = ["kubectl", "--namespace", self.namespace, "get", resource, "--watch-only", "--output", r'jsonpath={@}{"\n"}']
+        with subprocess.Popen(argv, stdout=subprocess.PIPE) as process:
+            reader = threading.Thread(target=read)
+            reader.start()
+            try:
+                yield writes
+            finally:
+                process.kill()
+                reader.join()
 
     def helm(self, command, values, *flags):
         """Runs a command of Helm on the chart, with `values` in addition to those of the release."""

@@ -19,6 +19,16 @@
 {{ if not .Values.tls.enabled }}disabled{{ else if .Values.tls.allowPlaintext }}optional{{ else }}required{{ end }}
 {{- end }}
 
+{{/* Where the NameNodes keep their store. */}}
+{{- define "annulet.store" -}}
+{{ if .Values.namenode.etcd.endpoints }}etcd{{ else if .Values.namenode.persistence.enabled }}volume{{ else }}kubernetes{{ end }}
+{{- end }}
+
+{{/* The name of the store's Lease in the Kubernetes API, and the prefix of its Secrets. */}}
+{{- define "annulet.storeName" -}}
+{{ include "annulet.name" . }}-store
+{{- end }}
+
 {{/* Helm reads numbers as floats, and would print 1e+06. */}}
 {{- define "annulet.settingValue" -}}
 {{ kindIs "float64" . | ternary (int64 .) . | quote }}
@@ -158,6 +168,8 @@ volumeMounts:
 {{- $name := include "annulet.name" . -}}
 - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
 - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+- {name: HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+- {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
 # Both are asked at once: the ClusterIP may lead to a dead pod, and DNS may have cached old addresses of the headless Service.
 - {name: ANNULET_NAMENODE, value: "{{ $name }}-namenode:7000,{{ $name }}-namenode-headless:7000"}
 - {name: ANNULET_SECRET_FILE, value: /etc/annulet/auth/cluster-secret}

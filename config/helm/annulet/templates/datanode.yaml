@@ -56,8 +56,6 @@ spec:
             - {name: sentinel, containerPort: 26379}
             {{- end }}
           env:
-            - {name: HOST, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
-            - {name: ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}}
             {{- include "annulet.env" $context | nindent 12 }}
             - {name: ANNULET_STATEFULSET_POD, value: $(POD_NAME)}
             - name: ANNULET_DATANODE__REQUIREPASS

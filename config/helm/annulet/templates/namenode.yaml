@@ -1,6 +1,10 @@
 {{- $values := .Values.namenode }}
 {{- $settings := dict "listen" "0.0.0.0:7000" "announce" "$(POD_IP):7000" "metrics_listen" "0.0.0.0:7500" "data_dir" "/var/lib/annulet/data"
-    "replicas" .Values.replication.replicas "replication" .Values.replication.mode }}
+    "host" "$(HOST)" "zone" "$(ZONE)" "replicas" .Values.replication.replicas "replication" .Values.replication.mode }}
+{{- $usesApi := eq (include "annulet.store" .) "kubernetes" }}
+{{- if $usesApi }}
+{{- $_ := set $settings "kubernetes_store" (include "annulet.storeName" .) }}
+{{- end }}
 {{- with $values.etcd.endpoints }}
 {{- $_ := set $settings "etcd" (join "," .) }}
 {{- $_ := set $settings "etcd_prefix" (printf "/annulet/%s/%s" $.Release.Namespace $.Release.Name) }}
@@ -20,7 +24,11 @@ spec:
   template:
     metadata: {{- include "annulet.podMetadata" $context | nindent 6 }}
     spec:
+      {{- if $usesApi }}
+      serviceAccountName: {{ include "annulet.name" . }}-namenode
+      {{- else }}
       automountServiceAccountToken: false
+      {{- end }}
       {{- include "annulet.podSpec" $context | nindent 6 }}
         {{- with $values.etcd.existingSecret }}
         - {name: etcd, secret: {secretName: {{ . }}, defaultMode: 0440}}

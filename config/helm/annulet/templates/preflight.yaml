@@ -1,4 +1,4 @@
-{{- /* An upgrade replaces the NameNode and a DataNode at once. If the new NameNode did not start, that DataNode could neither drain nor fail over. */}}
+{{- /* An upgrade replaces a NameNode and a DataNode at once. If the new NameNode did not start, that DataNode could neither drain nor fail over. */}}
 {{- $values := .Values.namenode }}
 apiVersion: batch/v1
 kind: Job

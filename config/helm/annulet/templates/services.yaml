@@ -2,7 +2,7 @@
 {{- $datanode := merge (dict "component" "datanode") . }}
 {{- $namenode := merge (dict "component" "namenode") . }}
 {{- $namenodeSelector := include "annulet.selectorLabels" $namenode | fromYaml }}
-{{- if not .Values.namenode.etcd.endpoints }}
+{{- if eq (include "annulet.store" .) "volume" }}
 {{- /* A second NameNode from a mistaken `kubectl scale` would lead too, so no DataNode may find it. */}}
 {{- $_ := set $namenodeSelector "statefulset.kubernetes.io/pod-name" (print $name "-namenode-0") }}
 {{- end }}

@@ -2,8 +2,18 @@
 {{- $name := include "annulet.name" . }}
 {{- $namenode := .Values.namenode }}
 {{- $hasStandbys := gt (int $namenode.count) 1 }}
-{{- if and (not $namenode.etcd.endpoints) (or $hasStandbys (not $namenode.persistence.enabled)) }}
-{{- fail "several NameNodes, or one without a volume, need namenode.etcd.endpoints" }}
+{{- $store := include "annulet.store" . }}
+{{- if and $hasStandbys (eq $store "volume") }}
+{{- fail "a store on a volume has one NameNode; set namenode.count=1, or namenode.persistence.enabled=false for the store in the Kubernetes API" }}
+{{- end }}
+
+{{- /* Kubernetes would refuse this change too, but only after Helm has changed other objects. */}}
+{{- $howToMove := "to change the store, follow \"Change the store\" in docs/kubernetes.md" }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (print $name "-namenode") }}
+  {{- $hasVolume := not (empty .spec.volumeClaimTemplates) }}
+  {{- if ne $hasVolume $namenode.persistence.enabled }}
+    {{- fail (printf "the NameNodes were installed with namenode.persistence.enabled=%t; keep that value and namenode.count=%d; %s" $hasVolume (int .spec.replicas) $howToMove) }}
+  {{- end }}
 {{- end }}
 
 {{- /* The running pods count, and not their StatefulSets: the previous upgrade may not have finished. */}}
@@ -17,9 +27,14 @@
     {{- end }}
 
     {{- $usesEtcd := contains `"ANNULET_NAMENODE__ETCD"` (toJson .spec) }}
-    {{- if and $usesEtcd (not $namenode.etcd.endpoints) }}
-      {{- fail "the NameNode has its store in etcd; keep namenode.etcd.endpoints, for instance with --reset-then-reuse-values" }}
-    {{- else if and $hasStandbys (hasSuffix "-namenode-0" .metadata.name) (not $usesEtcd) }}
+    {{- $usesApi := contains `"ANNULET_NAMENODE__KUBERNETES_STORE"` (toJson .spec) }}
+    {{- if and $usesEtcd (ne $store "etcd") }}
+      {{- fail (print "the NameNode has its store in etcd; keep namenode.etcd.endpoints, for instance with --reset-then-reuse-values; " $howToMove) }}
+    {{- else if and $usesApi (ne $store "kubernetes") }}
+      {{- fail (print "the NameNode has its store in the Kubernetes API; " $howToMove) }}
+    {{- else if and (hasSuffix "-namenode-0" .metadata.name) (not $usesEtcd) (not $usesApi) (eq $store "kubernetes") }}
+      {{- fail (print "the NameNode still runs with its store on a volume; " $howToMove) }}
+    {{- else if and $hasStandbys (hasSuffix "-namenode-0" .metadata.name) (not $usesEtcd) (not $usesApi) }}
       {{- fail "the NameNode has to move its store to etcd before stand-bys start; first finish an upgrade with namenode.count=1" }}
     {{- end }}
 
