@@ -330,20 +330,20 @@ tests:
             exp_annotations: {summary: "a does not finish its start.", runbook: "docs/runbook.md#annuletnotstarting"}
       - {eval_time: 78m, alertname: AnnuletNotStarting, exp_alerts: []}
 
-  - name: "AnnuletEtcdUnavailable: a short fault, then a lasting one"
+  - name: "AnnuletStoreUnavailable: a short fault, then a lasting one"
     interval: 1m
     input_series:
-      - {series: 'annulet_namenode_etcd_available{job="annulet",instance="a"}', values: 0x4 1x9 0x10 1x5}
-      - {series: 'annulet_namenode_etcd_available{job="annulet",instance="b"}', values: 1x99}
+      - {series: 'annulet_namenode_store_available{job="annulet",instance="a"}', values: 0x4 1x9 0x10 1x5}
+      - {series: 'annulet_namenode_store_available{job="annulet",instance="b"}', values: 1x99}
     alert_rule_test:
-      - {eval_time: 4m, alertname: AnnuletEtcdUnavailable, exp_alerts: []}
-      - {eval_time: 14m, alertname: AnnuletEtcdUnavailable, exp_alerts: []}
+      - {eval_time: 4m, alertname: AnnuletStoreUnavailable, exp_alerts: []}
+      - {eval_time: 14m, alertname: AnnuletStoreUnavailable, exp_alerts: []}
       - eval_time: 21m
-        alertname: AnnuletEtcdUnavailable
+        alertname: AnnuletStoreUnavailable
         exp_alerts:
           - exp_labels: {severity: warning, job: annulet, instance: a}
-            exp_annotations: {summary: "a cannot renew its lease in etcd.", runbook: "docs/runbook.md#annuletetcdunavailable"}
-      - {eval_time: 28m, alertname: AnnuletEtcdUnavailable, exp_alerts: []}
+            exp_annotations: {summary: "a cannot reach its store in etcd or the Kubernetes API.", runbook: "docs/runbook.md#annuletstoreunavailable"}
+      - {eval_time: 28m, alertname: AnnuletStoreUnavailable, exp_alerts: []}
 
   - name: "AnnuletDiskFailed: a short fault, then a lasting one"
     interval: 1m

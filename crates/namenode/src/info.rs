@@ -41,8 +41,10 @@ impl MetricsSnapshot {
 }
 
 const ELECTION: &[Metric<ElectionState>] = &[
-    Metric::<ElectionState>::gauge("etcd_available", |it| u64::from(it.has_lease()))
-        .exported("annulet_namenode_etcd_available", "Whether etcd renews this NameNode's lease"),
+    Metric::<ElectionState>::gauge("store_available", |it| u64::from(it.has_lease())).exported(
+        "annulet_namenode_store_available",
+        "Whether this NameNode reaches etcd or the Kubernetes API",
+    ),
     Metric::<ElectionState>::text("leader_address", |it| {
         it.namenodes.first().cloned().unwrap_or_default()
     }),

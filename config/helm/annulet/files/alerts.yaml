@@ -138,13 +138,13 @@ groups:
           summary: "{{ $labels.instance }} does not finish its start."
           runbook: docs/runbook.md#annuletnotstarting
 
-      - alert: AnnuletEtcdUnavailable
-        expr: annulet_namenode_etcd_available{job="annulet"} == 0
+      - alert: AnnuletStoreUnavailable
+        expr: annulet_namenode_store_available{job="annulet"} == 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot renew its lease in etcd."
-          runbook: docs/runbook.md#annuletetcdunavailable
+          summary: "{{ $labels.instance }} cannot reach its store in etcd or the Kubernetes API."
+          runbook: docs/runbook.md#annuletstoreunavailable
 
       - alert: AnnuletDiskFailed
         expr: annulet_disk_failed{job="annulet"} == 1

@@ -167,7 +167,7 @@ fn clients_are_served_while_etcd_has_no_quorum_and_a_leader_returns_with_it() {
     });
     let status = text(&cluster.annulet(&["status"]));
     assert!(status.contains("no leader is known") && status.contains("etcd at"), "{status}");
-    assert_eq!(cluster.namenodes.map(|it| info(it, "etcd_available")), [0, 0]);
+    assert_eq!(cluster.namenodes.map(|it| info(it, "store_available")), [0, 0]);
     load.wait_for_more(2000);
     cluster.start_member(first, &[]);
     cluster.add_node();
