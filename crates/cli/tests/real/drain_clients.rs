@@ -65,3 +65,15 @@ fn a_client_that_sends_on_and_reads_late_gets_the_reply_to_every_command_that_ha
     let count = Client::connect(ports[2]).call(&["GET", "{a}count"]).text();
     assert_eq!(count, replies.div_ceil(2).to_string());
 }
+
+#[test]
+fn a_worker_can_record_its_last_job_on_a_second_connection() {
+    let mut cluster = Cluster::start(2);
+    let leaver = cluster.ports()[0];
+    let [mut consumer, mut recorder] = [leaver; 2].map(Client::connect);
+    recorder.call(&["RPUSH", "queue", "job"]);
+    assert_eq!(consumer.call(&["BRPOP", "queue", "0"]).items()[1].text(), "job");
+    cluster.node(leaver).signal(Signal::TERM);
+    assert!(consumer.read().is_err(), "the connection is closed");
+    assert_eq!(recorder.call(&["SADD", "running", "job"]).integer(), 1);
+}

@@ -45,6 +45,8 @@ pub(crate) struct Client {
     closing: AtomicBool,
     /// See [`Client::lingers`]. Set before `closing`, which publishes it.
     lingers: AtomicBool,
+    /// Whether the connection has ever sent a blocking command.
+    has_blocked: AtomicBool,
     /// Whether the broker has invalidations for the client. Written under its lock.
     has_invalidations: AtomicBool,
     waker: Mutex<Option<Waker>>,
@@ -123,6 +125,12 @@ impl Client {
         self.wake();
     }
 
+    /// Ends the connection like [`Self::close`], with a [lingering close](Self::lingers).
+    fn close_lingering(&self) {
+        self.lingers.store(true, Ordering::Relaxed);
+        self.close();
+    }
+
     /// Returns whether the broker has invalidations for the client.
     #[inline]
     pub(crate) fn has_invalidations(&self) -> bool {
@@ -164,6 +172,8 @@ pub(crate) struct Clients {
     open: Mutex<OpenClients>,
     /// Number of clients in a blocking command.
     blocked: AtomicUsize,
+    /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
+    closes_consumers: AtomicBool,
     /// Buffers of clients that have authenticated or need no password.
     authenticated: BufferAccount,
     /// Buffers of the other clients.
@@ -234,6 +244,7 @@ impl Clients {
             ceiling,
             open: Mutex::default(),
             blocked: AtomicUsize::new(0),
+            closes_consumers: AtomicBool::new(false),
             authenticated: BufferAccount::new(buffers_max),
             unauthenticated: BufferAccount::new(buffers_max / UNAUTHENTICATED_SHARE),
             protected_bytes: AtomicU64::new(0),
@@ -482,6 +493,7 @@ impl Clients {
             session: Mutex::new(session.clone()),
             closing: AtomicBool::new(open.closing),
             lingers: AtomicBool::new(open.closing),
+            has_blocked: AtomicBool::new(false),
             has_invalidations: AtomicBool::new(false),
             waker: Mutex::new(None),
             buffers: Mutex::new(ClientBuffers {
@@ -515,15 +527,13 @@ impl Clients {
     pub(crate) fn close_all(&self) {
         let mut open = self.open.lock();
         open.closing = true;
-        for client in open.clients.values() {
-            client.lingers.store(true, Ordering::Relaxed);
-            client.close();
-        }
+        open.clients.values().for_each(|client| client.close_lingering());
     }
 
     /// Admits new connections again after [`close_all`](Self::close_all).
     pub(crate) fn reopen(&self) {
         self.open.lock().closing = false;
+        self.closes_consumers.store(false, Ordering::SeqCst);
     }
 
     /// Wakes the tasks of all connections, so that they see a changed setting.

@@ -65,7 +65,20 @@ impl Drop for BlockingCommand<'_> {
 impl Clients {
     /// Registers the blocking command of a client.
     pub(crate) fn begin_blocking<'a>(&'a self, client: &'a Client) -> BlockingCommand<'a> {
+        // This store and load pair with those in `close_consumers`, so at least one side closes the connection.
+        client.has_blocked.store(true, Ordering::SeqCst);
+        if self.closes_consumers.load(Ordering::SeqCst) {
+            client.close_lingering();
+        }
         self.begin_wait(client, false)
+    }
+
+    /// Closes the connections that have ever sent a blocking command, and those that send one later. Returns whether there were any.
+    pub(crate) fn close_consumers(&self) -> bool {
+        self.closes_consumers.store(true, Ordering::SeqCst);
+        let open = self.open.lock();
+        let consumers = open.clients.values().filter(|it| it.has_blocked.load(Ordering::SeqCst));
+        consumers.map(|client| client.close_lingering()).count() > 0
     }
 
     /// Registers a client that waits for the end of a pause. As in Redis, it counts as blocked.

@@ -18,6 +18,8 @@ use crate::state::lifecycle::{ClientPortState, DrainState};
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
 const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+/// How long other connections stay open after those with blocking commands were closed.
+const CONSUMER_GRACE: Duration = Duration::from_secs(1);
 /// How often the conditions of a shutdown are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A client that has sent a request within this time may be about to send the next one, in microseconds.
@@ -128,10 +130,14 @@ async fn until_empty(node: &Node) -> bool {
     }
 }
 
-/// Closes the client ports, and each connection after the replies to its commands in progress. Blocking commands are
-/// cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
+/// Closes the client ports, and each connection after the replies to its commands in progress. Connections with blocking commands
+/// are closed first, and these commands are cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
     node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
+    // A Celery worker records a job that it has popped on a second connection, and loses the job if that connection is closed.
+    if node.clients.close_consumers() {
+        tokio::time::sleep(CONSUMER_GRACE.min(timeout / 2)).await;
+    }
     node.clients.close_all();
     until_none(timeout, || node.clients.count()).await;
     let _ = tokio::time::timeout(timeout, node.pubsub.broker.flushed()).await;
