@@ -80,7 +80,7 @@ namenode:
   resources:
     requests: {cpu: 100m, memory: 256Mi}
     limits: {memory: 512Mi}
-  # Keeps the store on a volume, unless there is an etcd. Cannot be changed after the installation.
+  # Keeps the store on a volume; `etcd.endpoints` takes precedence. To change this later, see "Change the store" in docs/kubernetes.md.
   persistence:
     enabled: false
     size: 1Gi

@@ -163,6 +163,8 @@ pub struct Options {
     pub is_on_network: bool,
     /// How an operator deletes the store, as an instruction for messages.
     pub store_deletion_step: String,
+    /// Whether large settings may change only at a limited rate, because the store is shared with other applications.
+    pub limits_settings_rate: bool,
 }
 
 impl Default for Options {
@@ -174,6 +176,7 @@ impl Default for Options {
             replication: ReplicationPolicy::default(),
             is_on_network: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),
+            limits_settings_rate: false,
         }
     }
 }
@@ -236,6 +239,8 @@ pub struct Coordinator {
     positions_due_ms: u64,
     /// The nodes that have failed or stopped recently, with the slots that they had.
     absences: BTreeMap<NodeId, TimedAbsence>,
+    /// The time before which changes of the settings wait, in milliseconds.
+    settings_due_ms: u64,
     /// This NameNode and its stand-bys; empty until their locations are reported.
     namenodes: Vec<NameNodeLocation>,
     last_tick_ms: u64,
@@ -287,6 +292,7 @@ impl Coordinator {
             restored_check_ms: 0,
             positions_due_ms: 0,
             absences: stored.absences.into_iter().map(absence).collect(),
+            settings_due_ms: 0,
             namenodes: Vec::new(),
             last_tick_ms: now_ms,
             output: StepOutput::default(),
@@ -335,7 +341,7 @@ impl Coordinator {
             self.finish_drains();
             self.start_migrations(now_ms);
         }
-        self.apply_pending_settings();
+        self.apply_pending_settings(now_ms);
         self.discard_removed_replicas();
         self.finish(effects);
     }

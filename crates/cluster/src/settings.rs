@@ -111,6 +111,11 @@ impl Settings {
         self.0.is_empty()
     }
 
+    /// Returns the total length of all values, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.0.values().map(|setting| setting.value.len()).sum()
+    }
+
     /// Returns the value of a setting, if it is set.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(|setting| setting.value.as_str())

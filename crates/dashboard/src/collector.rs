@@ -45,7 +45,10 @@ impl Collector {
         loop {
             match self.overview(&mut connection).await {
                 Ok(mut overview) => {
-                    overview.status.namenodes = self.observer.namenodes();
+                    // The leader lists the NameNodes only if it has stand-bys.
+                    if overview.status.namenodes.is_empty() {
+                        overview.status.namenodes = self.observer.namenodes();
+                    }
                     self.state.lock().set_overview(overview, clock::unix_millis());
                 }
                 Err(error) => self.state.lock().error = Some(error.to_string()),

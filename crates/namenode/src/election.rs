@@ -59,7 +59,7 @@ pub(crate) struct ElectionState {
     pub(crate) namenodes: Vec<String>,
     /// Whether `namenodes` has the stand-bys. Else it has only the leader, until [`Self::add_standbys`] is called.
     lists_standbys: bool,
-    /// Whether the lease that leads has this NameNode's address: its own lease, or that of its previous process until that expires.
+    /// Whether the leader's address is this NameNode's. The leader may be this NameNode's previous process, until its lease expires.
     pub(crate) is_own_address_first: bool,
     /// This NameNode's term, if it was the leader at the last successful poll.
     pub(crate) elected: Option<Term>,
@@ -164,7 +164,7 @@ impl Election {
         (self.open_store)(term, self.state.borrow().store_options.clone())
     }
 
-    /// Ends a term, and enters the election again behind all others. Writes of the old term that are still on their way then either
+    /// Ends a term, and becomes a candidate again. Writes of the old term that are still on their way then either
     /// precede the next leader's load, or fail.
     pub(crate) fn resign(&self, term: Term) {
         self.resigned.send_replace(Some(term));
@@ -234,7 +234,7 @@ impl Candidate {
         *self.resigned.borrow() == Some(term)
     }
 
-    /// Publishes the outcome of a poll, as the fields of [`ElectionState`] with these names.
+    /// Publishes the outcome of a poll in the [`ElectionState`].
     fn publish(&self, namenodes: Vec<String>, elected: Option<Term>, lease_until_ms: u64) {
         let is_new_leader = self.state.borrow().namenodes.first() != namenodes.first();
         match namenodes.first().filter(|_| is_new_leader && elected.is_none()) {

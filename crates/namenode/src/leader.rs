@@ -46,7 +46,11 @@ impl Leader {
         let dispatcher = EffectDispatcher::new(inbox.clone(), stopped, tls);
         let event_loop = task::blocking(move || {
             let stored = next_generation(store.as_mut())?;
-            let options = Options { store_deletion_step: store.deletion_step(), ..options };
+            let options = Options {
+                store_deletion_step: store.deletion_step(),
+                limits_settings_rate: store.write_interval_ms() > 0,
+                ..options
+            };
             let mut coordinator =
                 Coordinator::new(stored, options, random::u64(), clock::boot_millis());
             if store.was_emptied() {

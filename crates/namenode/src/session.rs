@@ -570,7 +570,7 @@ impl ServerState {
             Ok(Some(answer)) => Ok(answer),
             Ok(None) => Err(Error::Other("ERR the NameNode is shutting down".to_owned())),
             Err(_) => Err(Error::Other(
-                "ERR the NameNode is degraded: its store is not writable; is the disk full, or etcd or the Kubernetes API down or full? see its log".to_owned(),
+                "ERR the NameNode is degraded: its store is not writable; see its log".to_owned(),
             )),
         }
     }

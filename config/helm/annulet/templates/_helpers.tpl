@@ -44,6 +44,17 @@ app.kubernetes.io/component: {{ . }}
 {{- end }}
 {{- end }}
 
+{{/*
+The selector of a StatefulSet cannot change. So Kubernetes itself refuses a switch to or from the store in its API, which would
+start a second leader. validation.yaml gives the better message, but tools such as Argo CD do not run its lookups.
+*/}}
+{{- define "annulet.podLabels" -}}
+{{ include "annulet.selectorLabels" . }}
+{{- if and (eq .component "namenode") (eq (include "annulet.store" .) "kubernetes") }}
+annulet/namenode-store: kubernetes
+{{- end }}
+{{- end }}
+
 {{- define "annulet.labels" -}}
 {{ include "annulet.selectorLabels" . }}
 app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
@@ -57,7 +68,7 @@ serviceName: {{ include "annulet.name" . }}-{{ .component }}-headless
 # After a restart of all pods, slots wait for all their copies, so no pod may hold up the start of another. Updates still go pod by pod.
 podManagementPolicy: Parallel
 selector:
-  matchLabels: {{- include "annulet.selectorLabels" . | nindent 4 }}
+  matchLabels: {{- include "annulet.podLabels" . | nindent 4 }}
 {{- with (get .Values .component).persistence }}
 {{- if .enabled }}
 volumeClaimTemplates:
@@ -76,7 +87,7 @@ volumeClaimTemplates:
 
 {{- define "annulet.podMetadata" -}}
 {{- $values := get .Values .component -}}
-labels: {{- merge (include "annulet.selectorLabels" . | fromYaml) $values.podLabels | toYaml | nindent 2 }}
+labels: {{- merge (include "annulet.podLabels" . | fromYaml) $values.podLabels | toYaml | nindent 2 }}
 annotations: {{- merge (dict "annulet/tls" (include "annulet.tlsMode" .)) $values.podAnnotations | toYaml | nindent 2 }}
 {{- end }}
 

@@ -2,7 +2,7 @@
 {{- $statefulSet := print (include "annulet.name" .) "-datanode" }}
 {{- $rules := dict "datanode" (list (dict "apiGroups" (list "apps") "resources" (list "statefulsets") "resourceNames" (list $statefulSet) "verbs" (list "get"))) }}
 
-{{- /* NameNodes use the objects of their store, and no others. They create them by server-side apply, for which the names count too. */}}
+{{- /* NameNodes use the objects of their store, and no others. They create them by server-side apply, so `resourceNames` also limits `create`. */}}
 {{- if eq (include "annulet.store" .) "kubernetes" }}
 {{- $store := include "annulet.storeName" . }}
 {{- $secrets := list $store (print $store "-fingerprint") }}

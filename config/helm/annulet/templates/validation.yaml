@@ -31,7 +31,7 @@
     {{- if and $usesEtcd (ne $store "etcd") }}
       {{- fail (print "the NameNode has its store in etcd; keep namenode.etcd.endpoints, for instance with --reset-then-reuse-values; " $howToMove) }}
     {{- else if and $usesApi (ne $store "kubernetes") }}
-      {{- fail (print "the NameNode has its store in the Kubernetes API; " $howToMove) }}
+      {{- fail (print "the NameNode has its store in the Kubernetes API; keep namenode.etcd.endpoints empty; " $howToMove) }}
     {{- else if and (hasSuffix "-namenode-0" .metadata.name) (not $usesEtcd) (not $usesApi) (eq $store "kubernetes") }}
       {{- fail (print "the NameNode still runs with its store on a volume; " $howToMove) }}
     {{- else if and $hasStandbys (hasSuffix "-namenode-0" .metadata.name) (not $usesEtcd) (not $usesApi) }}

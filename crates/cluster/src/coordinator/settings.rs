@@ -12,6 +12,11 @@ use crate::settings::{
 
 /// The largest number of changes that may wait until decisions are allowed.
 const PENDING_SETTINGS_MAX: usize = 256;
+/// The rate at which settings are written to a shared store. The etcd behind a Kubernetes API keeps all versions for five to ten
+/// minutes, and becomes read-only at 2 GiB by default.
+const SETTINGS_BYTES_PER_MS: u64 = 500;
+/// Settings up to this size may change at any rate.
+const SMALL_SETTINGS_BYTES_MAX: usize = 16 << 10;
 
 /// Returns the name of the setting with the value that an option of the NameNode had when CONFIG SET last changed it.
 fn configured_name(option: &str) -> String {
@@ -51,10 +56,11 @@ impl Coordinator {
 
     /// Decides about requested changes. After a start they wait until it is known whether the store is stale.
     /// During a rebuild they are refused.
-    pub(super) fn apply_pending_settings(&mut self) {
+    pub(super) fn apply_pending_settings(&mut self, now_ms: u64) {
         self.undo_superseded_settings();
         let pause_reason = self.pause_reason();
         if self.pending_settings.is_empty()
+            || now_ms < self.settings_due_ms
             || (self.are_decisions_paused() && pause_reason.is_none())
         {
             return;
@@ -80,6 +86,14 @@ impl Coordinator {
                 None => self.change(settings).err().map(|error| error.to_string()),
             };
             self.send(link, ToNode::Changed { number, refused });
+        }
+        // Every change stores all settings again. Only further changes wait here, and no failover does.
+        let bytes = self.settings.bytes();
+        if self.options.limits_settings_rate
+            && self.output.is_topology_change()
+            && bytes > SMALL_SETTINGS_BYTES_MAX
+        {
+            self.settings_due_ms = now_ms + bytes as u64 / SETTINGS_BYTES_PER_MS;
         }
     }
 

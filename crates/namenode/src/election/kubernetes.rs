@@ -6,7 +6,7 @@
 //! Stand-bys only read the Lease. The leader knows them from their [reports](crate::standbys).
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use annulet_net::{clock, random, sanitize};
 use serde_json::{Value, json};
@@ -66,18 +66,17 @@ impl ElectionBackend for KubernetesElection {
         if candidate.stored_fingerprint != candidate.fingerprint(&self.objects.name) {
             self.check_secret(candidate)?;
         }
-        // Every other NameNode learns of a renewal after this moment, so the lease ends there later than here.
+        // Stand-bys see a renewal only after this moment, so the lease expires for the leader first.
         let sent_ms = clock::boot_millis();
         let lease = self.objects.get_or_create(&self.objects.lease(), ObjectDetail::Full)?;
         let has_expired = self.has_expired(&lease.json["spec"]);
         let holder = lease_holder(&lease);
         let lease_ms = self.lease_s * 1000;
+        let mut is_renewal = false;
         if holder == Some(&self.identity()) {
             if self.renewed_ms.is_none_or(|it| sent_ms >= it + lease_ms / RENEWALS_PER_LEASE) {
-                if !self.check_head(candidate)? {
-                    return Ok(self.resign(candidate)?);
-                }
                 self.hold(&lease, sent_ms)?;
+                is_renewal = true;
             }
         } else if self.renewed_ms.is_some() {
             self.begin_term();
@@ -97,6 +96,10 @@ impl ElectionBackend for KubernetesElection {
             elected,
             self.renewed_ms.unwrap_or(sent_ms) + lease_ms,
         );
+        // This comes last, so that a slow API server delays the renewal by as few requests as possible.
+        if is_renewal && !self.check_head(candidate)? {
+            self.resign(candidate)?;
+        }
         Ok(())
     }
 
@@ -141,10 +144,11 @@ impl KubernetesElection {
 
     /// Takes or renews the Lease, unless it has changed since it was read at the boot time `read_ms`.
     fn hold(&mut self, lease: &KubernetesObject, read_ms: u64) -> Result<(), RemoteError> {
+        let now = UNIX_EPOCH + Duration::from_micros(clock::unix_micros());
         let patch = json!({ "spec": {
             "holderIdentity": self.identity(),
             "leaseDurationSeconds": self.lease_s,
-            "renewTime": timestamp(clock::unix_micros()),
+            "renewTime": humantime::format_rfc3339_micros(now).to_string(),
         }});
         if self.objects.api.patch(&self.objects.lease(), &lease.version, patch)?.is_some() {
             self.renewed_ms = Some(read_ms);
@@ -216,33 +220,6 @@ impl KubernetesElection {
 /// Returns the name under which a NameNode holds the Lease and writes to the store.
 fn holder_identity(address: &str, term: Term) -> String {
     format!("{address}_{:016x}", term.0)
-}
-
-/// Formats a Unix time in microseconds as the API requires, as in `2026-01-31T23:59:59.000001Z`.
-fn timestamp(unix_us: u64) -> String {
-    let seconds = unix_us / 1_000_000;
-    let micros = unix_us % 1_000_000;
-    let mut year = 1970_u64;
-    let mut month = 1;
-    let mut day = seconds / 86_400;
-    loop {
-        let is_leap =
-            year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-        let days_of_month = match month {
-            2 => 28 + u64::from(is_leap),
-            4 | 6 | 9 | 11 => 30,
-            _ => 31,
-        };
-        if day < days_of_month {
-            break;
-        }
-        day -= days_of_month;
-        (year, month) = if month == 12 { (year + 1, 1) } else { (year, month + 1) };
-    }
-    let hour = seconds / 3600 % 24;
-    let minute = seconds / 60 % 60;
-    let second = seconds % 60;
-    format!("{year}-{month:02}-{:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z", day + 1)
 }
 
 #[cfg(test)]

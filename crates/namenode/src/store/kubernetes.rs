@@ -89,13 +89,17 @@ impl StoreObjects {
         Ok(self.parse_head(&secret)?.map(|head| (head, secret.version)))
     }
 
-    /// Returns whether a random part of the checkpoint that `head` names is missing. Returns false before the first commit of the
+    /// Returns whether a random part of the checkpoint that `head` names is missing or replaced. Returns false before the first commit of the
     /// head's writer, which replaces such a checkpoint.
-    pub(crate) fn lacks_sampled_part(&self, head: &SecretHead) -> Result<bool, RemoteError> {
-        let Checkpoint { bank, parts, .. } = head.checkpoint;
+    pub(crate) fn lacks_sampled_part(&self, head: &SecretHead) -> Result<bool, StoreError> {
+        let Checkpoint { ref id, bank, parts } = head.checkpoint;
         match (random::u64() as usize).checked_rem(parts).filter(|_| head.commits > 0) {
             Some(number) => {
-                Ok(self.api.get(&self.part(bank, number), ObjectDetail::Metadata)?.is_none())
+                let part = self.api.get(&self.part(bank, number), ObjectDetail::Metadata)?;
+                let is_intact =
+                    part.is_some_and(|it| it.annotation(CHECKPOINT_ANNOTATION) == Some(id));
+                // Two checkpoints since the head was read would have replaced the part too.
+                Ok(!is_intact && self.read_head()?.is_none_or(|(now, _)| now == *head))
             }
             None => Ok(false),
         }
@@ -201,7 +205,7 @@ impl KubernetesLog {
                 commits: 0,
                 ..found
             };
-            // It fails if a last write of the former leader has come between.
+            // The patch fails if the former leader has written since the read.
             if let Some(version) =
                 objects.api.patch(&objects.head(), &secret.version, head_patch(&head))?
             {
@@ -255,7 +259,7 @@ impl KubernetesLog {
             ));
         }
         // The head is checked after the versions were read. A later leader writes a part before it names it, and so changes its
-        // version. Therefore none of the writes below can change a part that counts.
+        // version. Therefore none of the writes below can change a part of a committed checkpoint.
         if self.is_committed(next)? {
             return Ok(());
         }

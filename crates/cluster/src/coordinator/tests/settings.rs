@@ -98,3 +98,17 @@ fn an_option_that_was_edited_after_config_set_counts_at_the_next_start() {
         assert_obeyed(&world, "replication", "async");
     }
 }
+
+#[test]
+fn large_settings_change_at_a_limited_rate_in_a_shared_store() {
+    let mut world = TestCluster::with(Options { limits_settings_rate: true, ..Options::default() });
+    world.start("a");
+    world.settle();
+    assert_eq!(change(&mut world, "a", &[("maxclients", "5")]), Some(None));
+    assert_eq!(change(&mut world, "a", &[("x", &"x".repeat(500_000))]), Some(None));
+    change(&mut world, "a", &[("maxclients", "6")]);
+    world.run(800);
+    assert_obeyed(&world, "maxclients", "5");
+    world.run(400);
+    assert_obeyed(&world, "maxclients", "6");
+}

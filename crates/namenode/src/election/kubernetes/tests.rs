@@ -158,10 +158,3 @@ async fn an_idle_leader_notices_that_its_lease_or_its_store_was_deleted() {
             .await;
     }
 }
-
-#[test]
-fn timestamps_follow_the_calendar() {
-    assert_eq!(timestamp(1), "1970-01-01T00:00:00.000001Z");
-    assert_eq!(timestamp(1_709_251_199_999_999), "2024-02-29T23:59:59.999999Z");
-    assert_eq!(timestamp(4_107_542_400_000_000), "2100-03-01T00:00:00.000000Z");
-}
