@@ -1,5 +1,6 @@
 # The cluster of "Three machines" in docs/deployment.md, in containers on one machine. How to start it: docs/install.md
-# The three services with the same number stand for one machine. The cluster survives the loss of any such group.
+# The three services with the same number stand for one machine, and the name machine-N tells that to `annulet status`.
+# The cluster survives the loss of any such group.
 name: annulet
 
 x-service: &service
@@ -27,10 +28,13 @@ x-annulet: &annulet
 x-etcd: &etcd
   <<: *service
   image: localhost/annulet-etcd
-  networks: [etcd]
   environment:
     ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
     ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
+    # As in debian/annulet-etcd.service, for a faster failover.
+    ETCD_HEARTBEAT_INTERVAL: 50
+    ETCD_ELECTION_TIMEOUT: 500
+    ETCD_PRE_VOTE: "true"
     ETCD_INITIAL_CLUSTER: etcd-1=http://etcd-1:2380,etcd-2=http://etcd-2:2380,etcd-3=http://etcd-3:2380
 
 x-namenode: &namenode
@@ -65,11 +69,12 @@ services:
   etcd-1:
     <<: *etcd
     command: --name etcd-1 --initial-advertise-peer-urls http://etcd-1:2380 --advertise-client-urls http://etcd-1:2379
+    networks: {etcd: {aliases: [machine-1]}}
     volumes: ["etcd-1:/var/lib/etcd"]
 
   namenode-1:
     <<: *namenode
-    command: namenode --host machine-1 --announce namenode-1:7000 --etcd etcd-1:2379
+    command: namenode --host machine-1 --announce namenode-1:7000 --etcd machine-1:2379
     ports: ["127.0.0.1:7100:7100"]
 
   datanode-1:
@@ -81,11 +86,12 @@ services:
   etcd-2:
     <<: *etcd
     command: --name etcd-2 --initial-advertise-peer-urls http://etcd-2:2380 --advertise-client-urls http://etcd-2:2379
+    networks: {etcd: {aliases: [machine-2]}}
     volumes: ["etcd-2:/var/lib/etcd"]
 
   namenode-2:
     <<: *namenode
-    command: namenode --host machine-2 --announce namenode-2:7000 --etcd etcd-2:2379
+    command: namenode --host machine-2 --announce namenode-2:7000 --etcd machine-2:2379
     ports: ["127.0.0.1:7110:7100"]
 
   datanode-2:
@@ -97,11 +103,12 @@ services:
   etcd-3:
     <<: *etcd
     command: --name etcd-3 --initial-advertise-peer-urls http://etcd-3:2380 --advertise-client-urls http://etcd-3:2379
+    networks: {etcd: {aliases: [machine-3]}}
     volumes: ["etcd-3:/var/lib/etcd"]
 
   namenode-3:
     <<: *namenode
-    command: namenode --host machine-3 --announce namenode-3:7000 --etcd etcd-3:2379
+    command: namenode --host machine-3 --announce namenode-3:7000 --etcd machine-3:2379
     ports: ["127.0.0.1:7120:7100"]
 
   datanode-3:

@@ -24,6 +24,7 @@ FAILOVER_S = 10
 # The time for things that have no promised limit.
 PATIENCE_S = 120
 SHARDED_PORT = 7001
+SENTINEL_PORT = 26379
 DATABASES = 16
 # What clients may see until the failover.
 FAILOVER_ERRORS = (TIMEOUT, UNREACHABLE, "CLUSTERDOWN", "TRYAGAIN", "INDETERMINATE")
@@ -97,7 +98,8 @@ class Cluster:
 
     def _run_step_2(self, server, commands):
         shutil.copytree(self._credentials, server.root / "root/credentials")
-        server.shell(_with_variable(commands, "IP", server.address))
+        # These machines reach no mirror, and have the packages in their cache.
+        server.shell(_with_variable(commands, "IP", server.address).replace("apt-get update\n", ""))
 
     def replace(self, lost):
         """Replaces a machine that is off with a new one."""
@@ -117,7 +119,7 @@ class Cluster:
 
     def connect(self, offset, server=None):
         """Returns a connection to `server`, or to any machine that is on."""
-        connection = Connection(SHARDED_PORT + offset, FAILOVER_S, (server or random.choice(self.running())).address)
+        connection = Connection(SHARDED_PORT + offset, FAILOVER_S, (server or random.choice(self.running() or self.servers)).address)
         connection.query("AUTH", self._password)
         return connection
 
@@ -132,6 +134,7 @@ class Cluster:
             self.etcdctl(server, f"--command-timeout {PATIENCE_S}s endpoint health")
         server.status(f"--wait --members 3 --timeout {PATIENCE_S}")
         require(wait_until(lambda: len(set(server.status()["namenodes"])) == 3, PATIENCE_S), "a NameNode is missing")
+        server.wait_for(f"{LOAD_ENVIRONMENT}annulet status | grep -qx 'survives the loss of any one machine'")
 
     def leaders(self):
         """Returns the machines of the leading NameNode and of etcd's leader."""
@@ -236,6 +239,12 @@ def _check_failovers(cluster):
         for server in cluster.servers:
             server.shell("NODES=3\n" + restart)
         print(f"restarted one by one, as after an upgrade: {load.check(RESTART_ERRORS)}", flush=True)
+        for server in cluster.servers:
+            server.switch_off()
+        for server in cluster.servers:
+            server.switch_on()
+        cluster.wait_until_whole()
+        print(f"all three off and on again: {load.check(FAILOVER_ERRORS + RESTART_ERRORS)}", flush=True)
         cluster.add_datanode()
         print(f"a fourth machine has joined: {load.check()}", flush=True)
     require(slowest_s <= FAILOVER_S, f"a failover took {slowest_s:.1f} s, and docs/deployment.md promises {FAILOVER_S} s")
@@ -246,7 +255,11 @@ def _switch_off(cluster, lost):
     began = time.monotonic()
     lost.switch_off()
     with concurrent.futures.ThreadPoolExecutor() as pool:
-        return max(pool.map(lambda server: cluster.seconds_until_served(server, began), cluster.running()))
+        seconds = max(pool.map(lambda server: cluster.seconds_until_served(server, began), cluster.running()))
+    for server in cluster.running():
+        with contextlib.closing(Connection(SENTINEL_PORT, FAILOVER_S, server.address)) as sentinel:
+            require(lost.address not in str(sentinel.query("SENTINEL", "MASTERS")), f"{server.address} still names {lost.address}")
+    return seconds
 
 
 def _with_variable(commands, name, value):
