@@ -20,6 +20,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 1x29 stale _x2 2x3 1x9 0x9}
+      - {series: 'annulet_cluster_single_point_of_failure_info{job="annulet",instance="a",scope="machine",name="m1"}', values: 1x29 stale _x2 1x3 1x9 _x10}
       - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x29 stale _x2 100x3 0x19}
       - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 1x29 stale _x2 1x23}
       - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 2x29 stale _x2 1x3 2x19}
@@ -28,24 +29,25 @@ tests:
       - eval_time: 21m
         alertname: AnnuletSinglePointOfFailure
         exp_alerts:
-          - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "The cluster would not survive the loss of one of its machines or zones.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+          - exp_labels: {severity: warning, job: annulet, scope: machine, name: m1}
+            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
       - eval_time: 32m
         alertname: AnnuletSinglePointOfFailure
         exp_alerts:
-          - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "The cluster would not survive the loss of one of its machines or zones.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+          - exp_labels: {severity: warning, job: annulet, scope: machine, name: m1}
+            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
       - eval_time: 36m
         alertname: AnnuletSinglePointOfFailure
         exp_alerts:
-          - exp_labels: {severity: warning, job: annulet}
-            exp_annotations: {summary: "The cluster would not survive the loss of one of its machines or zones.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
+          - exp_labels: {severity: warning, job: annulet, scope: machine, name: m1}
+            exp_annotations: {summary: "The cluster would not survive the loss of the machine m1.", runbook: "docs/runbook.md#annuletsinglepointoffailure"}
       - {eval_time: 48m, alertname: AnnuletSinglePointOfFailure, exp_alerts: []}
 
   - name: "AnnuletSinglePointOfFailure: a long rolling restart, in which the replicas are seldom complete"
     interval: 1m
     input_series:
       - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 0x4 2x12 0 2x12 0 2x39 0x9}
+      - {series: 'annulet_cluster_single_point_of_failure_info{job="annulet",instance="a",scope="machine",name="m1"}', values: _x5 1x12 _ 1x12 _ 1x39 _x10}
       - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x4 100x12 0 100x12 0 100x39 0x9}
       - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 1x82}
       - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 3x82}
@@ -59,6 +61,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 3x40}
+      - {series: 'annulet_cluster_single_point_of_failure_info{job="annulet",instance="a",scope="machine",name="m1"}', values: 1x40}
       - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x40}
       - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 0x40}
       - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 3x40}
@@ -69,6 +72,7 @@ tests:
     interval: 1m
     input_series:
       - {series: 'annulet_cluster_single_points_of_failure{job="annulet",instance="a"}', values: 1x40}
+      - {series: 'annulet_cluster_single_point_of_failure_info{job="annulet",instance="a",scope="machine",name="m1"}', values: 1x40}
       - {series: 'annulet_cluster_under_replicated_slots{job="annulet",instance="a"}', values: 0x40}
       - {series: 'annulet_cluster_replicas{job="annulet",instance="a"}', values: 1x40}
       - {series: 'annulet_cluster_machines{job="annulet",instance="a"}', values: 1x40}

@@ -80,6 +80,9 @@ pub struct Registration {
     /// The addresses at which the node looks for the leading NameNode, with commas.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub namenodes: String,
+    /// The node's own IP address on this link, unless it is a loopback address. It shows which NameNodes share the node's machine.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub local_ip: String,
     /// Seed of the key hash in that cluster, so that a NameNode that has lost its store can continue.
     #[serde(default)]
     pub hash_seed: Option<u64>,

@@ -173,5 +173,5 @@ pub(crate) fn failure_error(network: &Network, failure: NotAcknowledged, is_writ
     }
     .to_owned();
     let error = if is_write { Error::Indeterminate { reason } } else { Error::TryAgain { reason } };
-    network.explain_wait(error)
+    if failure == DiskFailed { error } else { network.explain_wait(error) }
 }

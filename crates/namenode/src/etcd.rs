@@ -105,6 +105,11 @@ pub trait Etcd: fmt::Debug + Send + Sync {
     /// Ends a lease. One that has ended already is no error.
     fn revoke_lease(&self, lease: LeaseId) -> Result<(), RemoteError>;
 
+    /// Asks each member in the settings whether it runs, and returns the positions of those that do not answer.
+    fn silent_members(&self) -> Vec<usize> {
+        Vec::new()
+    }
+
     /// Discards the history of all keys before a revision. One that is discarded already is no error.
     fn compact(&self, revision: i64) -> Result<(), RemoteError>;
 }

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
+use annulet_cluster::coordinator::FaultTolerance;
 use annulet_net::http::Response;
 use annulet_net::{clock, process};
-use annulet_resp::metrics::{Exposition, InfoWriter, Metric};
+use annulet_resp::metrics::{Exposition, InfoWriter, Kind, Metric};
 
 use crate::election::ElectionState;
-use crate::publisher::{FaultToleranceTotals, TopologyPublisher, TopologySummary};
+use crate::publisher::{TopologyPublisher, TopologySummary};
 use crate::server::ServerState;
 
 /// One row of the table, for every NameNode.
@@ -136,16 +137,14 @@ const CLUSTER: &[ClusterRow] = &[
 ];
 
 /// The leader has these metrics only while it can tell their values, so that a 0 always means that the cluster is safe.
-const FAULT_TOLERANCE: &[Metric<FaultToleranceTotals>] = &[
-    Metric::<FaultToleranceTotals>::gauge("machines", |it| it.machines as u64)
-        .exported("annulet_cluster_machines", "Machines that have copies of slots"),
-    Metric::<FaultToleranceTotals>::gauge("single_points_of_failure", |it| {
-        it.single_points_of_failure as u64
-    })
-    .exported(
-        "annulet_cluster_single_points_of_failure",
-        "Machines and zones whose loss the cluster would not survive",
-    ),
+const FAULT_TOLERANCE: &[Metric<FaultTolerance>] = &[
+    Metric::<FaultTolerance>::gauge("machines", |it| it.machines as u64)
+        .exported("annulet_cluster_machines", "Machines that have copies of slots, or a NameNode"),
+    Metric::<FaultTolerance>::gauge("single_points_of_failure", |it| it.names().len() as u64)
+        .exported(
+            "annulet_cluster_single_points_of_failure",
+            "Machines and zones whose loss the cluster would not survive",
+        ),
 ];
 
 /// Returns the text of INFO with the requested sections, or with all.
@@ -196,6 +195,15 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
                     FAULT_TOLERANCE
                         .iter()
                         .for_each(|it| it.write_sample(totals, 0, &mut exposition));
+                    let metric = "annulet_cluster_single_point_of_failure_info";
+                    exposition.family(
+                        metric,
+                        Kind::Gauge,
+                        "1 for each machine or zone whose loss the cluster would not survive",
+                    );
+                    for (scope, name) in totals.names() {
+                        exposition.sample(metric, &[("scope", scope.noun()), ("name", &name)], 1.0);
+                    }
                 }
             }
             Some(Response::ok(exposition.into_text()))
@@ -205,9 +213,9 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
                 "the store in etcd or the Kubernetes API is not available; see the log\n",
             ))
         }
-        "/readyz" if shared.leader().is_some_and(|it| it.publisher.is_degraded()) => Some(
-            Response::unavailable("the store is not writable; check its disk, and see the log\n"),
-        ),
+        "/readyz" if shared.leader().is_some_and(|it| it.publisher.is_degraded()) => {
+            Some(Response::unavailable("the store is not writable; see the log\n"))
+        }
         "/healthz" | "/readyz" => Some(Response::ok("ok\n")),
         _ => None,
     }

@@ -37,23 +37,10 @@ pub(crate) struct ClusterStats {
     pub(crate) health: HealthTotals,
     pub(crate) replication: ReplicationStatus,
     /// `None` while the coordinator cannot tell.
-    pub(crate) fault_tolerance: Option<FaultToleranceTotals>,
+    pub(crate) fault_tolerance: Option<Arc<FaultTolerance>>,
     pub(crate) slots_assigned: usize,
     /// Whether the cluster is settled as far as the NameNode knows, without asking the nodes.
     pub(crate) looks_settled: bool,
-}
-
-/// The numbers of a [`FaultTolerance`], for INFO.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct FaultToleranceTotals {
-    pub(crate) machines: usize,
-    pub(crate) single_points_of_failure: usize,
-}
-
-impl From<FaultTolerance> for FaultToleranceTotals {
-    fn from(it: FaultTolerance) -> Self {
-        Self { machines: it.machines, single_points_of_failure: it.count() }
-    }
 }
 
 /// A summary of the topology, for INFO.

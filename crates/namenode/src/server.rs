@@ -162,7 +162,10 @@ impl NameNode {
     /// # Errors
     /// When the address is taken, the embedded store in `data_dir` cannot be read, or a setting is invalid.
     pub fn start_on_etcd(config: &Config, etcd: Arc<dyn Etcd>) -> Result<Self, StartError> {
-        Self::start_in_election(config, |_| EtcdElection::new(config, etcd))
+        let namenode =
+            Self::start_in_election(config, |_| EtcdElection::new(config, Arc::clone(&etcd)))?;
+        tokio::spawn(standbys::check_etcd_members(namenode.observer.0.clone(), etcd));
+        Ok(namenode)
     }
 
     /// Starts a NameNode with its store in the objects of the Kubernetes API whose names begin with `name`, on the current runtime. It

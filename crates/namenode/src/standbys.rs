@@ -3,22 +3,23 @@
 //! Each stand-by that could take over sends `STANDBY json` to the leader twice a second, after it has proved the cluster secret. The
 //! leader keeps the reports in memory only. So this works in the same way with every store, and costs no write.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use annulet_cluster::coordinator::{Event, NameNodeLocation};
 use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake};
 use annulet_net::{FrameReader, FrameWriter};
-use annulet_net::{Stream, clock, leader, sanitize, tcp};
+use annulet_net::{LogRateLimiter, Stream, clock, leader, sanitize, task, tcp};
 use annulet_resp::{Limits, OwnedArgs};
 use annulet_ring::FailureDomain;
 use tokio::io::{ReadHalf, WriteHalf};
 
 use crate::Config;
+use crate::etcd::Etcd;
 use crate::event_loop::LoopInput;
 use crate::server::ServerState;
 
@@ -28,6 +29,10 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A stand-by counts for this long after its last report, in milliseconds.
 const REPORT_LIFETIME_MS: u64 = 2500;
+/// The number of failed reports in a row after which a stand-by logs a warning. A few fail at every change of the leader.
+const FAILURES_BEFORE_WARNING: u32 = 20;
+/// How often a NameNode checks which members of etcd answer.
+const ETCD_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The leader keeps the reports of at most this many stand-bys.
 const STANDBYS_MAX: usize = 64;
 /// A NameNode remembers at most this many IP addresses of its machine.
@@ -62,7 +67,7 @@ impl NameNodeLocations {
         };
         let etcd = config.etcd.iter().flat_map(|it| leader::split(it)).map(as_seen_by_others);
         let etcd = etcd.collect();
-        let own = NameNodeLocation { address, domain, local_ips: BTreeSet::new(), etcd };
+        let own = NameNodeLocation { address, domain, etcd, ..NameNodeLocation::default() };
         Self(Mutex::new(KnownLocations { own, standbys: BTreeMap::new() }))
     }
 
@@ -73,11 +78,7 @@ impl NameNodeLocations {
     /// Notes the local address of a connection. A NameNode that listens on all addresses announces its host name, and only such an
     /// address shows that a DataNode is on the same machine.
     pub(crate) fn note_local_address(&self, address: io::Result<SocketAddr>) {
-        let ip = match address.map(|it| it.ip().to_canonical()) {
-            Ok(IpAddr::V4(ip)) if !ip.is_loopback() => ip.to_string(),
-            Ok(IpAddr::V6(ip)) if !ip.is_loopback() => format!("[{ip}]"),
-            Ok(_) | Err(_) => return,
-        };
+        let Some(ip) = tcp::routable_host(address) else { return };
         let local_ips = &mut self.lock().own.local_ips;
         if local_ips.len() < LOCAL_IPS_MAX {
             local_ips.insert(ip);
@@ -103,7 +104,9 @@ impl NameNodeLocations {
 
 /// Reports this NameNode's location to the leader while it is a stand-by, and all locations to the coordinator while it leads.
 pub(crate) async fn report_locations(shared: &ServerState) -> Infallible {
+    static LOG: LogRateLimiter = LogRateLimiter::new();
     let mut connection = None;
+    let mut failures: u32 = 0;
     loop {
         // A stand-by without a lease could not take over.
         let election = shared.election().filter(|it| it.has_lease() && !it.is_own_address_first);
@@ -114,13 +117,33 @@ pub(crate) async fn report_locations(shared: &ServerState) -> Infallible {
             drop(leader.inbox.try_send(LoopInput::Event(event)));
         } else if let Some(address) = election.and_then(|it| it.namenodes.into_iter().next()) {
             let report = report(shared, &address, connection.take());
-            match tokio::time::timeout(REPORT_TIMEOUT, report).await {
-                Ok(Ok(open)) => connection = Some(open),
-                Ok(Err(error)) => tracing::debug!(%error, "cannot report to the leader {address}"),
-                Err(_) => tracing::debug!("the leader {address} does not answer a report"),
+            let outcome = tokio::time::timeout(REPORT_TIMEOUT, report).await;
+            failures = if matches!(outcome, Ok(Ok(_))) { 0 } else { failures.saturating_add(1) };
+            match outcome.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                Ok(open) => connection = Some(open),
+                Err(error) if failures >= FAILURES_BEFORE_WARNING => LOG.log(|others| {
+                    tracing::warn!(%error, others, "cannot report to the leader {address}, so \"annulet status\" does not count this stand-by");
+                }),
+                Err(_) => {}
             }
         }
         tokio::time::sleep(REPORT_INTERVAL).await;
+    }
+}
+
+/// Keeps the members of etcd that do not answer in this NameNode's location, until the NameNode has ended.
+pub(crate) async fn check_etcd_members(shared: Weak<ServerState>, etcd: Arc<dyn Etcd>) {
+    loop {
+        let client = Arc::clone(&etcd);
+        let silent = task::spawn_on_disk(move || client.silent_members()).await.unwrap_or_default();
+        let Some(shared) = shared.upgrade() else { return };
+        {
+            let own = &mut shared.locations.lock().own;
+            own.silent_etcd =
+                silent.iter().filter_map(|index| own.etcd.get(*index).cloned()).collect();
+        }
+        drop(shared);
+        tokio::time::sleep(ETCD_CHECK_INTERVAL).await;
     }
 }
 

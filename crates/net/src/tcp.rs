@@ -30,6 +30,14 @@ pub fn names_loopback(address: &str) -> bool {
         || bare.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.to_canonical().is_loopback())
 }
 
+/// Returns the host of a socket's address as it stands in `host:port`, or `None` for an error or a loopback address.
+pub fn routable_host(address: io::Result<std::net::SocketAddr>) -> Option<String> {
+    match Some(address.ok()?.ip().to_canonical()).filter(|ip| !ip.is_loopback())? {
+        std::net::IpAddr::V4(ip) => Some(ip.to_string()),
+        std::net::IpAddr::V6(ip) => Some(format!("[{ip}]")),
+    }
+}
+
 /// Listens on `address` ("host:port"). Must be called inside a tokio runtime.
 ///
 /// # Errors

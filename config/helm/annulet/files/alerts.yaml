@@ -58,14 +58,15 @@ groups:
       # windows also bridge the restart of a NameNode. Slots that lack replicas for so long are left to AnnuletUnderReplicated.
       - alert: AnnuletSinglePointOfFailure
         expr: |
-          min by (job, namespace) (min_over_time(annulet_cluster_single_points_of_failure{job="annulet"}[15m])) > 0
-          and min by (job, namespace) (min_over_time(annulet_cluster_under_replicated_slots{job="annulet"}[15m])) == 0
-          and max by (job, namespace) (max_over_time(annulet_cluster_replicas{job="annulet"}[15m])) > 0
-          and max by (job, namespace) (max_over_time(annulet_cluster_machines{job="annulet"}[15m])) > 1
+          max by (job, namespace, scope, name) (max_over_time(annulet_cluster_single_point_of_failure_info{job="annulet"}[5m]))
+          and on (job, namespace) min by (job, namespace) (min_over_time(annulet_cluster_single_points_of_failure{job="annulet"}[15m])) > 0
+          and on (job, namespace) min by (job, namespace) (min_over_time(annulet_cluster_under_replicated_slots{job="annulet"}[15m])) == 0
+          and on (job, namespace) max by (job, namespace) (max_over_time(annulet_cluster_replicas{job="annulet"}[15m])) > 0
+          and on (job, namespace) max by (job, namespace) (max_over_time(annulet_cluster_machines{job="annulet"}[15m])) > 1
         for: 20m
         labels: {severity: warning}
         annotations:
-          summary: "The cluster would not survive the loss of one of its machines or zones."
+          summary: "The cluster would not survive the loss of the {{ $labels.scope }} {{ $labels.name }}."
           runbook: docs/runbook.md#annuletsinglepointoffailure
 
       - alert: AnnuletNodeUnhealthy

@@ -5,6 +5,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use annulet_namenode::etcd::{Etcd, Gateway};
+
 use crate::support::cluster::{
     Cluster, FORWARD_TIMEOUT, ONE_REPLICA, info_text, key_of_each, text,
 };
@@ -14,7 +16,7 @@ use crate::support::{Client, Value, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const SURVIVES: &str = "survives the loss of any one machine";
-const NO_NAMENODE: &str = "No NameNode can be reached, and nothing fails over until one is back";
+const NO_NAMENODE: &str = "No NameNode can be reached from this node, and a failover needs one";
 
 /// A cluster with one replica on several machines. Its etcd is on none of them.
 struct Machines {
@@ -122,7 +124,7 @@ fn status_notices_that_a_standby_has_stopped() {
 #[test]
 fn a_standby_that_the_datanodes_do_not_know_is_no_help() {
     let cluster = Machines::start(&[2, 4], 1, &[2, 3]);
-    cluster.wait_for_status("loss of machine 127.0.0.2: some DataNodes know the address of no");
+    cluster.wait_for_status("loss of machine 127.0.0.2: some DataNodes list only the");
     let mut failures = cluster.lose(2);
     cluster.wait_for_status("leader 127.0.0.4");
     assert_no_namenode(&failures());
@@ -179,4 +181,14 @@ fn without_a_namenode_the_error_of_every_waiting_command_says_so() {
         threads.into_iter().filter_map(|it| it.join().expect("a reply").pop()).collect()
     });
     assert_no_namenode(&last_replies);
+}
+
+#[test]
+fn a_namenode_finds_the_members_of_etcd_that_do_not_answer() {
+    let etcd = EtcdCluster::start_etcd(3, &[]);
+    let config = annulet_namenode::Config { etcd: Some(list(&etcd.members)), ..Default::default() };
+    let gateway = Gateway::new(&config).expect("usable settings");
+    wait::until("all members answer", PATIENCE, || gateway.silent_members().is_empty());
+    etcd.processes[&etcd.members[1]].pause();
+    wait::until("one member is silent", PATIENCE, || gateway.silent_members() == [1]);
 }

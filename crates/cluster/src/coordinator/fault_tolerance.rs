@@ -27,12 +27,14 @@ pub struct NameNodeLocation {
     pub local_ips: BTreeSet<String>,
     /// The `host:port` of each member in the setting `etcd`; empty with another store.
     pub etcd: Vec<String>,
+    /// Those members of `etcd` that did not answer the NameNode's last check.
+    pub silent_etcd: Vec<String>,
 }
 
 /// Which losses the cluster would survive in its present state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct FaultTolerance {
-    /// The number of machines that have copies of slots.
+    /// The number of machines that have copies of slots, or a NameNode.
     pub machines: usize,
     /// The number of zones that have copies of slots. The loss of a zone is considered only if there are two or more.
     pub zones: usize,
@@ -84,10 +86,9 @@ pub enum FailureCause {
 }
 
 impl FaultTolerance {
-    /// Returns the number of machines and zones that are single points of failure.
-    pub fn count(&self) -> usize {
-        let names = self.single_points_of_failure.iter().map(|it| (it.scope, &it.name));
-        names.collect::<BTreeSet<_>>().len()
+    /// Returns the machines and zones that are single points of failure, each once.
+    pub fn names(&self) -> BTreeSet<(FailureScope, String)> {
+        self.single_points_of_failure.iter().map(|it| (it.scope, it.name.clone())).collect()
     }
 
     /// Returns one warning for each scope and cause. What the operator has evidently chosen gets no warning: a cluster on one machine,
@@ -116,7 +117,8 @@ impl FaultTolerance {
 }
 
 impl FailureScope {
-    fn noun(self) -> &'static str {
+    /// Returns "machine" or "zone".
+    pub fn noun(self) -> &'static str {
         match self {
             Self::Machine => "machine",
             Self::Zone => "zone",
@@ -148,18 +150,16 @@ impl FailureCause {
             ),
             Self::LastNamenode => (
                 "no NameNode of another zone would be left to fail over its slots",
-                format!(
-                    "start a stand-by NameNode {elsewhere}, and give every NameNode its setting zone"
-                ),
+                format!("start a stand-by NameNode {elsewhere}, and set zone on every NameNode"),
             ),
             Self::UnlistedStandby => (
-                "some DataNodes know the address of no NameNode elsewhere",
+                "some DataNodes list only the NameNodes that run there",
                 "list all NameNodes in the setting namenode of every DataNode".to_owned(),
             ),
             Self::EtcdQuorum => (
                 "etcd would lose its quorum, so no NameNode could fail over its slots",
                 format!(
-                    "spread the members of etcd over three {noun}s, and list them all in the setting etcd"
+                    "spread the members of etcd over three {noun}s, and start those members and NameNodes that are down"
                 ),
             ),
             Self::MostDatanodes => (
@@ -174,10 +174,20 @@ impl FailureCause {
     }
 }
 
-/// The processes of a cluster, each with the machine on which it runs.
+/// The processes of a cluster, each with the machine on which it runs. It is tallied once, so that the work for each machine does not
+/// grow with the cluster.
+#[derive(Default)]
 struct ClusterLayout<'a> {
-    /// The members that serve now.
-    live: Vec<&'a Member>,
+    /// The members that serve now, on each machine.
+    live: BTreeMap<&'a FailureDomain, Vec<&'a Member>>,
+    /// The number of members that serve now.
+    live_count: usize,
+    /// The number of those members that should have a share of the slots.
+    sharing_count: usize,
+    /// The highest `min-replicas-to-write` of those members.
+    min_replicas_to_write: usize,
+    /// The machines of those members, for each value of their setting `namenode`.
+    namenode_lists: BTreeMap<&'a str, Vec<&'a FailureDomain>>,
     /// The number of members that own slots and do not serve.
     silent_owners: usize,
     /// For each group of slots with the same holders: the machines of their live in-sync copies.
@@ -185,8 +195,10 @@ struct ClusterLayout<'a> {
     namenodes: Vec<&'a FailureDomain>,
     /// The machine behind each host name and IP address; `None` if processes on different machines announce the same one.
     machines: BTreeMap<&'a str, Option<&'a FailureDomain>>,
-    /// The machine of each member of etcd; `None` if no process of the cluster is known to run there.
+    /// The machine of each member of etcd that runs; `None` if no process of the cluster is known to run there.
     etcd: Vec<Option<&'a FailureDomain>>,
+    /// The number of members of etcd that no NameNode reaches.
+    silent_etcd: usize,
 }
 
 impl Coordinator {
@@ -208,11 +220,15 @@ impl Coordinator {
         };
         let mut machine_causes = BTreeMap::new();
         for &machine in &machines {
-            let causes = self.failure_causes(&layout, |it| it == machine, |it| it == machine);
+            let loses_copy = layout.copies.contains(&BTreeSet::from([machine]));
+            let causes =
+                self.failure_causes(&layout, &layout.live[machine], loses_copy, |it| it == machine);
             machine_causes.insert(machine, causes.clone());
-            match machines.iter().filter(|it| it.host == machine.host).count() {
-                1 => add(FailureScope::Machine, &machine.host, causes),
-                _ => add(
+            // Machines in different zones may have the same host name.
+            let is_unique = layout.machines.get(&*machine.host) == Some(&Some(machine));
+            match is_unique || machine.zone.is_empty() {
+                true => add(FailureScope::Machine, &machine.host, causes),
+                false => add(
                     FailureScope::Machine,
                     &format!("{}/{}", machine.zone, machine.host),
                     causes,
@@ -220,47 +236,53 @@ impl Coordinator {
             }
         }
         for &zone in zones.iter().filter(|_| zones.len() > 1) {
-            // A NameNode without a zone may run in any of them.
-            let may_be_lost = |it: &FailureDomain| it.zone == zone || it.zone.is_empty();
-            let mut causes = self.failure_causes(&layout, |it| it.zone == zone, may_be_lost);
+            // A process without a zone may run in any of them.
+            let is_lost = |it: &FailureDomain| it.zone == zone || it.zone.is_empty();
+            let lost = layout.live.iter().filter(|(machine, _)| is_lost(machine));
+            let lost: Vec<&Member> = lost.flat_map(|(_, members)| members).copied().collect();
+            let loses_copy = layout.copies.iter().any(|copies| copies.iter().all(|it| is_lost(it)));
+            let mut causes = self.failure_causes(&layout, &lost, loses_copy, is_lost);
             // What is said about the only machine of a zone is not repeated.
             if let [only] = Vec::from_iter(machines.iter().filter(|it| it.zone == zone))[..] {
                 causes.retain(|cause| !machine_causes[only].contains(cause));
             }
             add(FailureScope::Zone, zone, causes);
         }
+        let with_namenodes: BTreeSet<_> = machines.iter().chain(&layout.namenodes).collect();
         Some(FaultTolerance {
-            machines: machines.len(),
+            machines: with_namenodes.len(),
             zones: zones.len(),
             single_points_of_failure,
         })
     }
 
-    /// Returns what would prevent the recovery from the loss of some machines that have copies of slots. NameNodes count as lost
-    /// on all machines for which `may_be_lost` holds.
+    /// Returns what would prevent the recovery from the loss of some machines. `lost` are the members that serve there, and
+    /// `loses_copy` says whether some slot has no copy elsewhere.
     fn failure_causes(
         &self,
         layout: &ClusterLayout<'_>,
+        lost: &[&Member],
+        loses_copy: bool,
         is_lost: impl Fn(&FailureDomain) -> bool,
-        may_be_lost: impl Fn(&FailureDomain) -> bool,
     ) -> Vec<FailureCause> {
-        let (lost, survivors): (Vec<&Member>, Vec<&Member>) =
-            layout.live.iter().partition(|it| is_lost(&it.info.domain));
-        let loses_copy = layout.copies.iter().any(|copies| copies.iter().all(|it| is_lost(it)));
-        let loses_namenodes = layout.namenodes.iter().all(|it| may_be_lost(it));
+        let loses_namenodes = layout.namenodes.iter().all(|it| is_lost(it));
         let is_lost_address = |address| layout.machine_at(address).is_some_and(&is_lost);
-        let is_stranded = survivors.iter().any(|it| it.namenodes.split(',').all(&is_lost_address));
+        let is_stranded = layout.namenode_lists.iter().any(|(list, machines)| {
+            list.split(',').all(&is_lost_address) && !machines.iter().all(|it| is_lost(it))
+        });
         let lost_etcd = layout.etcd.iter().flatten().filter(|it| is_lost(it)).count();
+        let loses_quorum =
+            lost_etcd > 0 && layout.etcd.len() - lost_etcd <= lost_etcd + layout.silent_etcd;
         // The rule of `reaches_half_since`.
         let lost_owners = lost.iter().filter(|it| self.slots.owned(&it.node().id) > 0).count();
-        let loses_majority = survivors.len() < lost_owners + layout.silent_owners;
-        let required = survivors.iter().map(|it| it.load.min_replicas_to_write).max().unwrap_or(0);
-        let sharing = survivors.iter().filter(|it| it.has_share()).count();
+        let loses_majority = layout.live_count - lost.len() < lost_owners + layout.silent_owners;
+        let required = layout.min_replicas_to_write;
+        let sharing = layout.sharing_count - lost.iter().filter(|it| it.has_share()).count();
         let causes = [
             (FailureCause::LastCopy, loses_copy),
             (FailureCause::LastNamenode, loses_namenodes),
             (FailureCause::UnlistedStandby, is_stranded && !loses_namenodes),
-            (FailureCause::EtcdQuorum, lost_etcd > 0 && 2 * lost_etcd >= layout.etcd.len()),
+            (FailureCause::EtcdQuorum, loses_quorum),
             (FailureCause::MostDatanodes, loses_majority),
             (FailureCause::MinReplicasToWrite, required > 0 && sharing <= required),
         ];
@@ -275,16 +297,27 @@ impl Coordinator {
         let (live, silent): (Vec<&Member>, Vec<&Member>) =
             self.members.values().partition(|it| it.can_migrate() && !it.health.has_outage());
         let mut layout = ClusterLayout {
+            live_count: live.len(),
+            sharing_count: live.iter().filter(|it| it.has_share()).count(),
+            min_replicas_to_write: live
+                .iter()
+                .map(|it| it.load.min_replicas_to_write)
+                .max()
+                .unwrap_or(0),
             silent_owners: silent.iter().filter(|it| self.slots.owned(&it.node().id) > 0).count(),
             copies: self.machines_of_copies(&live)?,
-            live,
-            namenodes: Vec::new(),
-            machines: BTreeMap::new(),
-            etcd: Vec::new(),
+            ..ClusterLayout::default()
         };
-        for info in self.members.values().map(|it| &it.info) {
+        for member in live {
+            layout.live.entry(&member.info.domain).or_default().push(member);
+            layout.namenode_lists.entry(&member.namenodes).or_default().push(&member.info.domain);
+        }
+        for Member { info, local_ip, .. } in self.members.values() {
             let announced = [&info.addresses.client, &info.addresses.peer].map(|it| host_of(it));
-            layout.add_names(announced.into_iter().chain([&*info.domain.host]), &info.domain);
+            layout.add_names(
+                announced.into_iter().chain([&*info.domain.host, local_ip]),
+                &info.domain,
+            );
         }
         // A NameNode is on the machine of a DataNode with the same name or address, even if their settings differ otherwise.
         let machine_of_name = |name: &str| layout.machines.get(name).copied().flatten();
@@ -296,8 +329,15 @@ impl Coordinator {
         for (namenode, machine) in self.namenodes.iter().zip(layout.namenodes.clone()) {
             layout.add_names(namenode.names(), machine);
         }
-        let etcd: BTreeSet<&String> = self.namenodes.iter().flat_map(|it| &it.etcd).collect();
-        layout.etcd = etcd.into_iter().map(|it| layout.machine_at(it)).collect();
+        let listed: BTreeSet<&String> = self.namenodes.iter().flat_map(|it| &it.etcd).collect();
+        let answers = |member: &&String| {
+            self.namenodes
+                .iter()
+                .any(|it| it.etcd.contains(member) && !it.silent_etcd.contains(member))
+        };
+        layout.etcd =
+            listed.iter().copied().filter(answers).map(|it| layout.machine_at(it)).collect();
+        layout.silent_etcd = listed.len() - layout.etcd.len();
         Some(layout)
     }
 

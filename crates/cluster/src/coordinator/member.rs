@@ -20,6 +20,8 @@ pub(super) struct Member {
     pub(super) release: String,
     /// The node's setting `namenode`; empty until it has registered with this NameNode.
     pub(super) namenodes: String,
+    /// The node's IP address on its control link; empty if that is unknown, or a loopback address.
+    pub(super) local_ip: String,
     /// When the node last registered or sent a heartbeat; `None` if never since this NameNode started.
     pub(super) heard_ms: Option<u64>,
     /// When the node last answered a probe of a health check.
@@ -69,6 +71,7 @@ impl Member {
             link: None,
             release: String::new(),
             namenodes: String::new(),
+            local_ip: String::new(),
             heard_ms: None,
             answered_ms: None,
             // Treated as busy until its first heartbeat, so that a restart of the NameNode does not disturb its

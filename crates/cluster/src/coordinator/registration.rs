@@ -226,6 +226,7 @@ impl Coordinator {
         member.heard_ms = Some(now_ms);
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);
+        member.local_ip.clone_from(&registration.local_ip);
         member.acknowledged = 0;
         member.health_check = None;
         member.absence_noted = false;

@@ -222,7 +222,10 @@ impl Coordinator {
         let replicas = self.replication().replicas;
         warnings.extend(fault_tolerance.iter().flat_map(|it| it.warnings(replicas)));
         Status {
-            namenodes: Vec::new(),
+            namenodes: match self.namenodes.len() {
+                ..=1 => Vec::new(),
+                _ => self.namenodes.iter().map(|it| it.address.clone()).collect(),
+            },
             settled: reasons.is_empty(),
             reasons,
             warnings,

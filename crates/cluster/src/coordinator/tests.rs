@@ -222,6 +222,7 @@ impl TestCluster {
             pid: 1,
             release: "test".to_owned(),
             namenodes: String::new(),
+            local_ip: String::new(),
             hash_seed: known.then_some(self.stored.hash_seed),
             epoch_max: process.view.epoch_max(),
             generation_max: process.view.generation(),

@@ -191,6 +191,7 @@ impl ModelCluster {
             pid: 1,
             release: String::new(),
             namenodes: String::new(),
+            local_ip: String::new(),
             hash_seed: None,
             epoch_max: Epoch::default(),
             generation_max: Generation::default(),

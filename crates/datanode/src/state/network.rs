@@ -89,7 +89,7 @@ impl Network {
             && !self.has_namenode()
         {
             reason
-                .push_str(". No NameNode can be reached, and nothing fails over until one is back");
+                .push_str(". No NameNode can be reached from this node, and a failover needs one");
         }
         error
     }

@@ -195,6 +195,7 @@ impl ControlLink<'_> {
             return Err(DisconnectReason::Refused(reason));
         }
         let address = stream.tcp().peer_addr().ok();
+        let local_ip = tcp::routable_host(stream.tcp().local_addr()).unwrap_or_default();
         // The address behind a single name may change. In a list, another address may be that of an unrelated NameNode.
         let has_single_name = leader::split(&self.node.settings.initial.namenode).count() == 1;
         let is_reconnect =
@@ -214,7 +215,7 @@ impl ControlLink<'_> {
                 ended => ended,
             })?;
         }
-        send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect)))
+        send(&mut writer, &ToNameNode::Register(self.registration(disk, is_reconnect, local_ip)))
             .await
             .map_err(|error| broken(&error))?;
         let welcome = tokio::time::timeout(REGISTER_TIMEOUT, receive(&mut reader)).await;
@@ -306,7 +307,12 @@ impl ControlLink<'_> {
         Ok(report.await?.flatten())
     }
 
-    fn registration(&self, disk: Option<DiskReport>, is_reconnect: bool) -> Registration {
+    fn registration(
+        &self,
+        disk: Option<DiskReport>,
+        is_reconnect: bool,
+        local_ip: String,
+    ) -> Registration {
         let node = self.node;
         let view = self.node.durability.latest_known_view(&self.node.topology);
         let terms = disk.iter().flat_map(|disk| disk.copies.values().map(|copy| copy.term));
@@ -320,6 +326,7 @@ impl ControlLink<'_> {
             pid: process::id(),
             release: RELEASE.to_owned(),
             namenodes: self.node.settings.initial.namenode.clone(),
+            local_ip,
             hash_seed: node.topology.hash_seed(),
             epoch_max: terms.fold(view.epoch_max(), Ord::max),
             generation_max: view.generation(),

@@ -182,6 +182,15 @@ impl Gateway {
 }
 
 impl Etcd for Gateway {
+    fn silent_members(&self) -> Vec<usize> {
+        let is_silent = |index: &usize| {
+            let response = self.agent.get(format!("{}/version", self.endpoints[*index])).call();
+            // Reading the body lets the connection be used again.
+            response.and_then(|mut it| it.body_mut().read_to_vec()).is_err()
+        };
+        (0..self.endpoints.len()).filter(is_silent).collect()
+    }
+
     fn transaction(&self, transaction: &Transaction) -> Result<Response, RemoteError> {
         let request = json!({
             "compare": transaction.compare.iter().map(compare_json).collect::<Value>(),

@@ -288,6 +288,7 @@ impl Link {
             pid: std::process::id(),
             release: "fake".to_owned(),
             namenodes: String::new(),
+            local_ip: String::new(),
             hash_seed: None,
             epoch_max: view.epoch_max(),
             generation_max: view.generation(),

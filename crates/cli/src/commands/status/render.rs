@@ -117,7 +117,9 @@ fn describe_tolerance(tolerance: &FaultTolerance, replicas: usize) -> Option<&'s
         (..=1, _) => Some(
             "all copies are on one machine: they survive the end of a process, not of the machine",
         ),
-        (_, 0) => Some("no replicas: the keys of a machine are lost with it, or wait for its disk"),
+        (_, 0) => Some(
+            "no replicas: if a machine fails, its keys are lost, or unavailable until it returns",
+        ),
         _ if !tolerance.single_points_of_failure.is_empty() => None,
         _ if tolerance.zones > 1 => Some("survives the loss of any one machine or zone"),
         _ => Some("survives the loss of any one machine"),

@@ -172,3 +172,38 @@ fn one_machine_and_a_cache_without_replicas_get_no_warning() {
         assert_eq!(status.fault_tolerance.unwrap().single_points_of_failure[0].cause, LastCopy);
     }
 }
+
+#[test]
+fn a_member_of_etcd_that_is_down_is_no_survivor() {
+    let mut world = TestCluster::on_machines(&THREE_MACHINES, 1, &[]);
+    let etcd = Vec::from(["m1:1", "m2:1", "m3:1"].map(str::to_owned));
+    let location = |machine, silent: &[String]| NameNodeLocation {
+        etcd: etcd.clone(),
+        silent_etcd: silent.to_vec(),
+        ..namenode(machine)
+    };
+    world.locate([location("m1", &etcd[2..]), location("m2", &[])]);
+    world.assert_single_points(&[]);
+    world.locate([location("m1", &etcd[2..]), location("m2", &etcd[2..])]);
+    world.assert_single_points(&[("m1", EtcdQuorum), ("m2", EtcdQuorum)]);
+}
+
+#[test]
+fn a_datanode_that_announces_a_name_is_recognised_by_the_address_of_its_link() {
+    let mut world = TestCluster::on_machines(&THREE_MACHINES, 1, &["10.0.0.3"]);
+    world.assert_single_points(&[]);
+    world.disconnect("c");
+    let local_ip = "10.0.0.3".to_owned();
+    world.connect_as(
+        "c",
+        Registration { domain: domain("m3"), local_ip, ..world.registration("c") },
+    );
+    world.settle();
+    world.assert_single_points(&[("m3", LastNamenode)]);
+}
+
+#[test]
+fn copies_on_one_machine_get_a_warning_if_the_cluster_has_another_one() {
+    let warnings = TestCluster::on_machines(&["m1", "m1"], 1, &["apart"]).status().warnings;
+    assert!(warnings[0].contains("machine m1: some slots have no in-sync copy"), "{warnings:?}");
+}

@@ -103,6 +103,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             pid: 1,
             release: "0.1.0 \"quoted\" \u{1f980}".into(),
             namenodes: "n1:7000,n2:7000".into(),
+            local_ip: String::new(),
             hash_seed: Some(u64::MAX),
             epoch_max: Epoch(9),
             generation_max: Generation(2),
