@@ -1,14 +1,11 @@
-// BullMQ: a producer (`produce`) or a worker (`work`). Notes its jobs in the same files as ledger.py.
+// BullMQ: a producer (`produce`) or a worker (`work`).
 import fs from "node:fs";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, Worker } from "bullmq";
-import { changing, host, unsharded } from "./harness.mjs";
+import { host, unsharded } from "./harness.mjs";
+import { file, jobs, note } from "./ledger.mjs";
 
 const connection = process.env.QUEUE_URL ? { url: process.env.QUEUE_URL } : { host, port: unsharded };
-const LINE_BYTES = 9;
-const file = (name) => `${process.env.APP_FOLDER}/${name}`;
-const note = (name, number) => fs.appendFileSync(file(name), `${String(number).padStart(8, "0")}\n`);
-const count = (name) => fs.statSync(file(name)).size / LINE_BYTES;
 
 async function work(job) {
   note("workers", process.pid);
@@ -22,8 +19,7 @@ async function work(job) {
 async function produce() {
   const queue = new Queue("jobs", { connection }).on("error", console.error);
   const payload = "x".repeat(Number(process.env.JOB_BYTES));
-  for (let number = Number(process.env.FIRST_JOB); changing(); number += 1) {
-    while (changing() && count("accepted") - count("done") >= Number(process.env.BACKLOG_MAX)) await sleep(10);
+  for await (const number of jobs()) {
     try {
       await queue.add("job", { number, payload }, { attempts: 2, backoff: 50, removeOnComplete: true });
     } catch (error) {
