@@ -51,6 +51,15 @@ class Process(subprocess.Popen):
         """Processor time of all threads so far, user and kernel."""
         return sum(int(file.read_text().split()[0]) for file in pathlib.Path(f"/proc/{self.pid}/task").glob("*/schedstat")) / 1e9
 
+    def remote_ports(self):
+        """The ports to which the process has TCP connections over IPv4."""
+        sockets = set()
+        for descriptor in pathlib.Path(f"/proc/{self.pid}/fd").iterdir():
+            with contextlib.suppress(FileNotFoundError):
+                sockets.add(os.readlink(descriptor))
+        rows = map(str.split, pathlib.Path("/proc/net/tcp").read_text().splitlines()[1:])
+        return {int(row[2].rpartition(":")[2], 16) for row in rows if f"socket:[{row[9]}]" in sockets}
+
     def resident_bytes(self, peak=False):
         """Resident memory, now or at its peak; 0 after the exit."""
         with contextlib.suppress(OSError):

@@ -111,6 +111,18 @@ def haproxy():
     return ["env", f"LD_LIBRARY_PATH={libraries}", folder / "usr" / "sbin" / "haproxy"]
 
 
+def ruby_with_sidekiq():
+    """The command that starts a Ruby which finds Sidekiq: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
+    if shutil.which("sidekiq"):
+        return ["ruby"]
+    usr = downloaded("ruby-sidekiq", _from_debian) / "usr"
+    paths = {"PATH": [usr / "bin", os.environ["PATH"]], "LD_LIBRARY_PATH": usr.glob("lib/*-linux-gnu"),
+             "RUBYLIB": [usr / "lib/ruby/vendor_ruby", *usr.glob("lib/ruby/[0-9]*"), *usr.glob("lib/*-linux-gnu/ruby/[0-9]*")],
+             "GEM_PATH": [usr / "share/rubygems-integration/all", *usr.glob("lib/ruby/gems/*")]}
+    # The last colon makes Ruby search its usual folders too, for the packages that were installed already.
+    return ["env", *(f"{name}={os.pathsep.join(map(str, folders))}{':' * (name == 'GEM_PATH')}" for name, folders in paths.items()), "ruby"]
+
+
 def etcd():
     """The path of etcd: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
     return shutil.which("etcd") or downloaded("etcd-server", _from_debian) / "usr" / "bin" / "etcd"

@@ -38,11 +38,11 @@ class Cluster:
         """The sharded port of the oldest node."""
         return next(iter(self.nodes))
 
-    def start_node(self, port=None, env=None):
+    def start_node(self, port=None, env=None, flags=()):
         """Starts a DataNode and returns its sharded port, which may not be open yet."""
         port = port or free_node_ports()[0]
         container = self._processes.cgroup(self._container_bytes).wrapper if self._container_bytes else ()
-        argv = [*container, *self._datanode, "--listen", f"127.0.0.1:{port}"]
+        argv = [*container, *self._datanode, "--listen", f"127.0.0.1:{port}", *flags]
         self.nodes[port] = self._processes.start(argv, cores=self._cores, env={**self._env, **(env or {})})
         self.processes.append(self.nodes[port])
         return port

@@ -13,6 +13,7 @@ URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{UNSHARDED}/0")
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 _JOB_BYTES = int(os.environ["JOB_BYTES"])
 JOB_SECONDS = float(os.environ.get("JOB_SECONDS", "0"))
+_PAUSE_SECONDS = float(os.environ.get("PAUSE_SECONDS", "0"))
 # A producer waits while so many more jobs are accepted than done.
 _BACKLOG_MAX = int(os.environ["BACKLOG_MAX"])
 _LINE_BYTES = 9
@@ -28,6 +29,7 @@ def jobs():
             time.sleep(max(0.01, JOB_SECONDS / 5))
         else:
             yield next(numbers), base64.b64encode(os.urandom(_JOB_BYTES * 3 // 4)).decode()
+            time.sleep(_PAUSE_SECONDS)
 
 
 @contextlib.contextmanager
@@ -43,7 +45,17 @@ def submitting(number, *connection_errors):
         if not isinstance(error, redis.WatchError if is_failover else (redis.ConnectionError, *connection_errors)):
             raise
     else:
-        _note("accepted", number)
+        accept(number)
+
+
+def accept(number):
+    """Notes that the server has accepted a job."""
+    _note("accepted", number)
+
+
+def done():
+    """The numbers of the jobs that are done."""
+    return set(map(int, (_FOLDER / "done").read_text().split()))
 
 
 def work(number, _payload):

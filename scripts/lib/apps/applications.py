@@ -1,6 +1,7 @@
 """The applications in scripts/apps.d, and how one is run."""
 import os
 
+from .. import programs
 from . import packages
 from .packages import SOURCES
 
@@ -32,9 +33,11 @@ def start(processes, path, folder, env, *arguments):
     """Starts a program of scripts/apps.d. Files in `folder` are the signals between it and the runner; `env` has its ports."""
     if path.suffix == ".py":
         argv = [packages.ARQ_PYTHON if path.stem.startswith("arq") else packages.PYTHON, path]
+    elif path.suffix == ".rb":
+        argv = [*programs.ruby_with_sidekiq(), path]
     else:
         argv = ["node", packages.NODE / path.name]
-    python_path = f"{SOURCES}{os.pathsep}{SOURCES / 'speed'}"
+    python_path = os.pathsep.join(map(str, (SOURCES, SOURCES / "speed", SOURCES / "queues")))
     return processes.start([*argv, *arguments], cwd=folder, env={"PYTHONPATH": python_path, "APP_FOLDER": folder, **env})
 
 
