@@ -16,6 +16,7 @@ app.conf.broker_transport_options = {
     # A task that was recorded just before a kill is queued again after these seconds. By default that takes an hour.
     "visibility_timeout": 10, "unacked_mutex_expire": 5, "unacked_restore_interval": 1, "unacked_restore_throttle": 1}
 app.conf.result_backend_transport_options = {"master_name": MASTER_NAME, "retry_policy": RETRY_POLICY}
+app.conf.result_backend_always_retry = True
 app.conf.task_publish_retry_policy = RETRY_POLICY
 
 

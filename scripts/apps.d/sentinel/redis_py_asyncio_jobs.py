@@ -7,7 +7,7 @@ from harness import check
 from redis.asyncio.retry import Retry
 from redis.asyncio.sentinel import Sentinel
 from redis.backoff import ConstantBackoff
-from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENTINEL_PASSWORD, SENTINELS, TLS
+from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENTINEL_PASSWORD, SENTINELS, TIMEOUT_S, TLS
 
 RETRY = Retry(ConstantBackoff(0.25), 60)
 
@@ -31,7 +31,7 @@ async def work(master):
 
 async def main():
     sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
-    master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, **TLS)
+    master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
     if sys.argv[1] == "work":
         await asyncio.gather(*(work(master) for _ in range(POPS)))
     else:

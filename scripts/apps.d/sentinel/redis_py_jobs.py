@@ -8,10 +8,10 @@ from harness import check
 from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 from redis.sentinel import Sentinel
-from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENTINEL_PASSWORD, SENTINELS, TLS
+from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENTINEL_PASSWORD, SENTINELS, TIMEOUT_S, TLS
 
 sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
-master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, **TLS)
+master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
 RETRY = Retry(ConstantBackoff(0.25), 60)
 
 

@@ -59,25 +59,28 @@ class SentinelCluster(Cluster):
 
     def __init__(self, processes, annulet, is_secure):
         self._access = Access(processes, is_secure)
-        self._tls_flags, env, self._drains = [], {}, 0
+        self._security_flags, env, self._drains = [], {}, 0
         if is_secure:
-            self._tls_flags = [f"--{name}={file}" for name, file in self._access.tls_settings().items()]
+            secret = self._access.folder / "secret"
+            secret.touch(0o600)
+            secret.write_text(secrets.token_hex())
+            self._security_flags = [f"--{name}={file}" for name, file in {**self._access.tls_settings(), "secret-file": secret}.items()]
             env = {"ANNULET_DATANODE__REQUIREPASS": self._access.password,
                    "ANNULET_DATANODE__SENTINEL_PASSWORD": self._access.sentinel_password}
-        super().__init__(processes, annulet, nodes=0, env=env, namenode_flags=["--replicas", REPLICAS, *self._tls_flags])
+        super().__init__(processes, annulet, nodes=0, env=env, namenode_flags=["--replicas", REPLICAS, *self._security_flags])
         self._sentinels = {port: free_port() for port in free_node_ports(NODES)}
         for port in self._sentinels:
             self.start_node(port)
         self.settle()
 
     def start_node(self, port):
-        flags = ["--sentinel-listen", f"127.0.0.1:{self._sentinels[port]}", *self._tls_flags]
+        flags = ["--sentinel-listen", f"127.0.0.1:{self._sentinels[port]}", *self._security_flags]
         if self._access.is_secure:
             flags += ["--announce", self._access.host, "--id", f"127.0.0.1:{port}"]
         return super().start_node(port, flags=flags)
 
     def admin(self, *words):
-        return super().admin(*words, *self._tls_flags)
+        return super().admin(*words, *self._security_flags)
 
     def connect(self):
         """The environment of an application. Raises `Failed` unless the Sentinels name the announced host and need their password."""
