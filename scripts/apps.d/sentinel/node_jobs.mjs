@@ -1,7 +1,5 @@
 // A client of Node.js with Sentinel: a producer (`produce`) or a worker (`work`) of the same jobs as in redis_py_jobs.py.
 import fs from "node:fs";
-import Redis from "ioredis";
-import { createSentinel } from "redis";
 import { check } from "./harness.mjs";
 import { jobs, note } from "./ledger.mjs";
 
@@ -14,13 +12,15 @@ const tls = CA_FILE && { ca: fs.readFileSync(CA_FILE) };
 // Both libraries report each failed attempt to connect. A command that fails ends the program.
 const log = (error) => console.log(String(error));
 
-function ioredis(failoverDetector) {
+async function ioredis(failoverDetector) {
+  const { Redis } = await import("ioredis");
   const secure = tls && { tls, sentinelTLS: tls, enableTLSForSentinelMode: true };
   const client = new Redis({ sentinels, name, db, password, sentinelPassword, failoverDetector, ...secure }).on("error", log);
   return { client, push: (job) => client.lpush(queue, job), pop: async () => (await client.brpop(queue, 1))?.[1] };
 }
 
 async function nodeRedis() {
+  const { createSentinel } = await import("redis");
   const client = createSentinel({
     name,
     sentinelRootNodes: sentinels,
