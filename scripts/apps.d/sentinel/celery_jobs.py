@@ -8,7 +8,7 @@ from sentinel_settings import DATABASE, MASTER_NAME, SENTINELS
 
 RESULTS_EVERY = 20
 URL = ";".join(f"sentinel://{host}:{port}/{DATABASE}" for host, port in SENTINELS)
-RETRY_POLICY = {"max_retries": 40, "interval_start": 0, "interval_step": 0.25, "interval_max": 0.25}
+RETRY_POLICY = {"max_retries": 240, "interval_start": 0, "interval_step": 0.25, "interval_max": 0.25}
 
 app = Celery("jobs", broker=URL, backend=URL)
 app.conf.broker_transport_options = {

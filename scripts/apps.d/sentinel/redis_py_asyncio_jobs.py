@@ -9,7 +9,7 @@ from redis.asyncio.sentinel import Sentinel
 from redis.backoff import ConstantBackoff
 from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENTINEL_PASSWORD, SENTINELS, TIMEOUT_S, TLS
 
-RETRY = Retry(ConstantBackoff(0.25), 60)
+RETRY = Retry(ConstantBackoff(0.25), 240)
 
 
 async def log(error):

@@ -12,7 +12,7 @@ from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENT
 
 sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
 master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
-RETRY = Retry(ConstantBackoff(0.25), 60)
+RETRY = Retry(ConstantBackoff(0.25), 240)
 
 
 def call(command, *arguments):

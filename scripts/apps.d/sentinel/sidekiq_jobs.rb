@@ -10,7 +10,7 @@ REDIS = {
   sentinels: ENV.fetch("SENTINEL_PORTS").split(",").map { |port| { host: ENV.fetch("SENTINEL_HOST"), port: Integer(port) } },
   # A worker that gives up on a slow pop loses that job. By default it gives up after 5 s.
   network_timeout: 30,
-  reconnect_attempts: 40, reconnect_delay: 0.05, reconnect_delay_max: 0.25
+  reconnect_attempts: 240, reconnect_delay: 0.05, reconnect_delay_max: 0.25
 }.freeze
 Sidekiq.configure_client { |config| config.redis = REDIS }
 Sidekiq.configure_server { |config| config.redis = REDIS }

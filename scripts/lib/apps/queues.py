@@ -128,13 +128,17 @@ class QueueRun:
             for index, worker in enumerate(self._workers):
                 if worker.poll() is None:
                     continue
-                if (self._queue.scenario, self._queue.name) not in EXITS_ON_VALKEY:
+                if not self._may_restart(worker):
                     raise Failed(f"a worker exited with {worker.returncode}")
                 self._workers[index] = self._start("work")
                 self._restarts += 1
             if time.monotonic() > deadline:
                 raise Failed(f"not within {self._timeout_s:.0f} s: {what}")
             time.sleep(poll_s)
+
+    def _may_restart(self, _worker):
+        """Whether a worker has exited as it does on Valkey too."""
+        return (self._queue.scenario, self._queue.name) in EXITS_ON_VALKEY
 
     def _start(self, role, job_bytes=100, backlog_max=30):
         env = {**self._ports, "JOB_BYTES": job_bytes, "BACKLOG_MAX": backlog_max, "FIRST_JOB": len(self.started) * 1_000_000,

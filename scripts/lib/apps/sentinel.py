@@ -1,7 +1,7 @@
 """Job queues that know only Sentinel addresses, while every node is drained in turn, and then killed in turn.
 
-No producer and no worker may exit. A drain loses no job. A kill may lose one job for each pop that a worker can have in flight
-through the killed node, and none that was submitted later. The applications share a cluster, because its changes take most of the time.
+A drain loses no job, and no process exits. A kill may lose one job for each pop that a worker can have in flight through the killed
+node, and none that was submitted later. The applications share a cluster, because its changes take most of the time.
 """
 import collections
 import time
@@ -25,6 +25,10 @@ PAUSE_S = 0.004
 REPEATS_JOBS = ("celery",)
 # Celery pops a task and records it with a second command. A Valkey that stops does not run that command.
 LOSES_WHEN_VALKEY_STOPS = ("celery",)
+# A worker of Celery 5.7 sometimes exits with this bug of its own while no master can be reached, on Valkey too. It is then restarted.
+CELERY_CRASH = """Unrecoverable error: AttributeError("'NoneType' object has no attribute 'hostname'")"""
+# The processes of an application are numbered: first the workers, then the producer.
+PRODUCER = WORKERS
 
 
 class SentinelQueue:
@@ -148,16 +152,18 @@ class SentinelRun(QueueRun):
 
     def __str__(self):
         return (f"{len(self._noted('accepted'))} jobs, {len(self._undone())} not done ({self._all_losses_max} may be lost), "
-                f"{self._repeats()} done twice; {len(self._struck['drain'])} drains and {len(self._struck['kill'])} kills of its master")
+                f"{self._repeats()} done twice; {len(self._struck['drain'])} drains and {len(self._struck['kill'])} kills of its master"
+                + (f"; {self._restarts} workers restarted (they exit on Valkey too)" if self._restarts else ""))
 
     def users(self, node):
-        """The processes of the application that are connected to a node as their master."""
+        """The numbers of the processes that are connected to a node as their master."""
         port = self._cluster.master_port(node, self._queue.database)
-        return {process for process in self.started if not process.has_exited() and port in process.remote_ports()}
+        return {number for number, process in enumerate([*self._workers, self._producer])
+                if not process.has_exited() and port in process.remote_ports()}
 
     def spared(self, fault):
-        """The processes whose master no fault of this kind has struck yet."""
-        return set(self.started).difference(*self._struck[fault])
+        """The numbers of the processes whose master no fault of this kind has struck yet."""
+        return set(range(PRODUCER + 1)).difference(*self._struck[fault])
 
     def expect(self, fault, node):
         """Notes what a fault that is about to strike a node may cost."""
@@ -165,10 +171,10 @@ class SentinelRun(QueueRun):
             return
         self._struck[fault].append(users)
         if fault == "kill" or (isinstance(self._cluster, SentinelValkey) and self._queue.client in LOSES_WHEN_VALKEY_STOPS):
-            self._losses_max, self._last_job = self._queue.pops * len(users - {self._producer}), float("inf")
+            self._losses_max, self._last_job = self._queue.pops * len(users - {PRODUCER}), float("inf")
             self._all_losses_max += self._losses_max
             # The producer sends a job again if it has not got the reply.
-            self._repeats_max += self._producer in users
+            self._repeats_max += PRODUCER in users
 
     def note_last_job(self):
         """Notes the last job that the node which was just killed can have seen. The producer has at most one in flight."""
@@ -211,6 +217,10 @@ class SentinelRun(QueueRun):
         self._losses_max = 0
         if self._queue.client not in REPEATS_JOBS and self._repeats() > self._repeats_max:
             raise Failed(f"{self._repeats()} jobs were done twice after {event}, and the kills so far explain {self._repeats_max}")
+
+    def _may_restart(self, worker):
+        # In a drain of annulet a master can always be reached.
+        return self._all_losses_max > 0 and CELERY_CRASH in worker.output()
 
     def _repeats(self):
         done = (self._folder / "done").read_text().split()
