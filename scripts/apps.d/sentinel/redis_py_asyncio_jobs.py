@@ -12,6 +12,12 @@ from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENT
 RETRY = Retry(ConstantBackoff(0.25), 240)
 
 
+def connect():
+    """A client for one task. When tasks share a `Sentinel` of redis-py 8.2, a race makes it forget all addresses but one."""
+    sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
+    return sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
+
+
 async def log(error):
     print(error)
 
@@ -30,11 +36,10 @@ async def work(master):
 
 
 async def main():
-    sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
-    master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
     if sys.argv[1] == "work":
-        await asyncio.gather(*(work(master) for _ in range(POPS)))
+        await asyncio.gather(*(work(connect()) for _ in range(POPS)))
     else:
+        master = connect()
         for number, _ in ledger.jobs():
             await call(master.set, f"{QUEUE}:{number}", number)
             await call(master.lpush, QUEUE, number)

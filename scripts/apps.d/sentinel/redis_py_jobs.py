@@ -10,9 +10,13 @@ from redis.retry import Retry
 from redis.sentinel import Sentinel
 from sentinel_settings import DATABASE, MASTER_NAME, PASSWORD, POPS, QUEUE, SENTINEL_PASSWORD, SENTINELS, TIMEOUT_S, TLS
 
-sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
-master = sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
 RETRY = Retry(ConstantBackoff(0.25), 240)
+
+
+def connect():
+    """A client for one thread. When threads share a `Sentinel` of redis-py 8.2, a race makes it forget all addresses but one."""
+    sentinel = Sentinel(SENTINELS, sentinel_kwargs={"password": SENTINEL_PASSWORD, **TLS})
+    return sentinel.master_for(MASTER_NAME, db=DATABASE, password=PASSWORD, socket_timeout=TIMEOUT_S, **TLS)
 
 
 def call(command, *arguments):
@@ -21,6 +25,7 @@ def call(command, *arguments):
 
 
 def work():
+    master = connect()
     while True:
         if popped := call(master.brpop, QUEUE, 1):
             number = int(popped[1])
@@ -38,6 +43,7 @@ if sys.argv[1] == "work":
     for _ in range(POPS):
         threading.Thread(target=work).start()
 else:
+    master = connect()
     for number, _ in ledger.jobs():
         call(master.set, f"{QUEUE}:{number}", number)
         call(master.lpush, QUEUE, number)
