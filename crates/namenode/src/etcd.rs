@@ -105,7 +105,7 @@ pub trait Etcd: fmt::Debug + Send + Sync {
     /// Ends a lease. One that has ended already is no error.
     fn revoke_lease(&self, lease: LeaseId) -> Result<(), RemoteError>;
 
-    /// Asks each member in the settings whether it runs, and returns the positions of those that do not answer.
+    /// Asks each member in the settings for its status, and returns the positions of those that do not answer, or have no leader.
     fn silent_members(&self) -> Vec<usize> {
         Vec::new()
     }

@@ -191,4 +191,8 @@ fn a_namenode_finds_the_members_of_etcd_that_do_not_answer() {
     wait::until("all members answer", PATIENCE, || gateway.silent_members().is_empty());
     etcd.processes[&etcd.members[1]].pause();
     wait::until("one member is silent", PATIENCE, || gateway.silent_members() == [1]);
+    etcd.processes[&etcd.members[2]].pause();
+    wait::until("the last member has no leader", PATIENCE, || {
+        gateway.silent_members() == [0, 1, 2]
+    });
 }

@@ -29,6 +29,7 @@ const PERMISSION_DENIED: i64 = 7;
 const RESOURCE_EXHAUSTED: i64 = 8;
 const FAILED_PRECONDITION: i64 = 9;
 const OUT_OF_RANGE: i64 = 11;
+const UNAVAILABLE: i64 = 14;
 const UNAUTHENTICATED: i64 = 16;
 
 /// A client of the members of one etcd. It uses one member until a request fails, and then the next.
@@ -184,9 +185,12 @@ impl Gateway {
 impl Etcd for Gateway {
     fn silent_members(&self) -> Vec<usize> {
         let is_silent = |index: &usize| {
-            let response = self.agent.get(format!("{}/version", self.endpoints[*index])).call();
-            // Reading the body lets the connection be used again.
-            response.and_then(|mut it| it.body_mut().read_to_vec()).is_err()
+            // A member that is cut off from its peers has no leader, and says so. A refusal for lack of a token is an answer too.
+            match self.post(&self.endpoints[*index], "maintenance/status", &json!({}), None) {
+                Ok(status) => status["leader"].is_null(),
+                Err(Failure::Status { code, .. }) => code == UNAVAILABLE,
+                Err(Failure::Transport(_) | Failure::Foreign { .. }) => true,
+            }
         };
         (0..self.endpoints.len()).filter(is_silent).collect()
     }
