@@ -15,7 +15,7 @@ const log = (error) => console.log(String(error));
 async function ioredis(failoverDetector) {
   const { Redis } = await import("ioredis");
   const secure = tls && { tls, sentinelTLS: tls, enableTLSForSentinelMode: true };
-  const client = new Redis({ sentinels, name, db, password, sentinelPassword, failoverDetector, ...secure }).on("error", log);
+  const client = new Redis({ sentinels, name, db, password, sentinelPassword, failoverDetector, sentinelReconnectStrategy: () => 1000, ...secure }).on("error", log);
   return { client, push: (job) => client.lpush(queue, job), pop: async () => (await client.brpop(queue, 1))?.[1] };
 }
 

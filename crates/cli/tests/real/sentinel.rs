@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use crate::support::cluster::{
     Cluster, DATA_DIRS, ONE_REPLICA, SENTINEL, SENTINEL_PORTS, address, text,
 };
+use crate::support::proxy::Proxy;
 use crate::support::tls::TLS;
 use crate::support::{Client, Value, wait};
 
@@ -141,8 +142,8 @@ fn a_dead_node_is_not_named_while_its_slots_wait_for_it() {
 }
 
 #[test]
-fn without_a_namenode_silent_nodes_are_left_out_and_a_lone_node_does_not_answer() {
-    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS]);
+fn without_a_namenode_silent_nodes_are_left_out_and_half_of_a_cluster_does_not_answer() {
+    let mut cluster = Cluster::start_with(4, &[SENTINEL_PORTS]);
     let all = cluster.ports();
     agreed_masters(&all, &all);
     cluster.namenode().kill();
@@ -152,7 +153,7 @@ fn without_a_namenode_silent_nodes_are_left_out_and_a_lone_node_does_not_answer(
     assert!(quorum.text().starts_with("NOQUORUM "), "{quorum:?}");
 
     cluster.take_node(all[1]).kill();
-    wait::until("the last node closes connections", TIMEOUT, || {
+    wait::until("the other two nodes close connections", TIMEOUT, || {
         master(all[2], Ipv4Addr::LOCALHOST, "mymaster").is_none()
     });
 }
@@ -232,4 +233,27 @@ fn connections_without_the_password_do_not_displace_those_with_it() {
     let mut strangers: Vec<Client> = (0..300).map(connect).collect();
     assert!(strangers[0].try_call(&["PING"]).is_err(), "the oldest one is closed");
     assert_eq!(client.call(&["PING"]).text(), "PONG");
+}
+
+#[test]
+fn a_node_that_has_lost_only_the_namenode_stops_answering_when_the_others_go_on() {
+    let mut cluster = Cluster::start_with(2, &[SENTINEL_PORTS]);
+    let others = cluster.ports();
+    let proxy = Proxy::start(cluster.namenode_port());
+    let port = cluster.next_port();
+    let sentinel = address(port + SENTINEL);
+    cluster.start_node_by(
+        port,
+        &proxy.address(),
+        &[("ANNULET_DATANODE__SENTINEL_LISTEN", &sentinel)],
+    );
+    cluster.settle();
+    agreed_masters(&[port], &cluster.ports());
+
+    proxy.close();
+    // Any change of the topology will do.
+    assert_eq!(Client::connect(others[0]).call(&["CONFIG", "SET", "timeout", "600"]), Value::ok());
+    wait::until("the node closes connections", TIMEOUT, || {
+        master(port, Ipv4Addr::LOCALHOST, "mymaster").is_none()
+    });
 }

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_cluster::message::MemberInfo;
+use annulet_cluster::message::{MemberInfo, MemberState};
 use annulet_cluster::settings::SENTINEL_CLIENTS;
 use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, clock};
@@ -16,10 +16,15 @@ use tokio::time::{sleep, timeout};
 use super::assignments::{Assignments, IncarnationTag};
 use super::masters::{Masters, Service, is_staying};
 use crate::node::Node;
+use crate::peer::requests::{AppliedVersion, Peers};
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 
 /// How often the state is read if the topology does not change. The reachability of other nodes is not part of the topology.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a probe of a silent node takes to fail, with a margin, in milliseconds.
+const PROBE_MS: u64 = 2_500;
+/// How often a node without a NameNode compares its topology with that of the others, in milliseconds.
+const VERSION_CHECK_MS: u64 = 250;
 /// How long a NameNode that has returned or taken over may need to find a failed node, in milliseconds.
 const FAILURE_DETECTION_MS: u64 = 10_000;
 /// How often new assignments are stored while the members do not change. It limits the writes that clients can cause at the NameNode.
@@ -60,18 +65,18 @@ impl Sentinel {
             masters: watch::Sender::default(),
             unstored: Mutex::default(),
         });
-        sentinel.refresh(false);
+        sentinel.refresh(false, false);
         let running = Arc::clone(&sentinel);
-        let tasks = async move {
+        let tasks = async move |worker| {
             let mut stop = running.node.lifecycle.stop.subscribe();
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => {}
-                () = running.follow_cluster() => {}
+                () = running.follow_cluster(Peers::new(&running.node, &worker)) => {}
                 () = running.store_assignments() => {}
             }
         };
-        node.workers.spawn(move |_| tasks).await;
+        node.workers.spawn(tasks).await;
         sentinel
     }
 
@@ -102,40 +107,74 @@ impl Sentinel {
     ///
     /// Normally only the NameNode says which nodes have failed, so that all nodes agree. While there is no NameNode, this node probes
     /// the others itself.
-    async fn follow_cluster(&self) {
-        let Node { slots, topology, network, .. } = &*self.node;
+    async fn follow_cluster(&self, peers: Peers<'_>) {
+        let Node { slots, network, .. } = &*self.node;
         let mut changes = slots.changes();
-        let mut local_reachability_until_ms = 0;
+        // The time span in which this node's own probes count.
+        let mut probed_ms = 0..0;
+        // When this node first found another one with a later topology.
+        let mut behind_since_ms = None;
         loop {
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
             let now_ms = clock::boot_millis();
-            if !network.has_namenode() {
-                local_reachability_until_ms = now_ms + FAILURE_DETECTION_MS;
+            if network.has_namenode() {
+                behind_since_ms = None;
+            } else {
+                if now_ms >= probed_ms.end {
+                    // Until every probe has had its time, this node cannot tell whether it is the one that is cut off.
+                    probed_ms.start = now_ms + PROBE_MS;
+                }
+                probed_ms.end = now_ms + FAILURE_DETECTION_MS;
                 // The next answer to a heartbeat replaces this list.
-                let me = topology.me();
-                let view = topology.view();
-                let others = view.members().iter().filter(|it| it.node != me);
-                network.unreachable.set_suspects(others.map(|it| it.node.id.clone()).collect());
+                network
+                    .unreachable
+                    .set_suspects(peers.others().into_iter().map(|it| it.node.id).collect());
+                if behind_since_ms.is_none() && self.is_behind(peers).await {
+                    behind_since_ms = Some(now_ms);
+                }
             }
-            self.refresh(now_ms < local_reachability_until_ms);
+            // After a takeover, each node finds the new leader at a slightly different time.
+            let is_stale = behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + PROBE_MS);
+            self.refresh(probed_ms.contains(&now_ms), is_stale);
         }
     }
 
-    /// Reads the state of the cluster. With `uses_local_reachability`, the members that this node cannot reach are left out.
-    fn refresh(&self, uses_local_reachability: bool) {
+    /// Returns whether another node has a later topology. It always takes [`VERSION_CHECK_MS`].
+    async fn is_behind(&self, peers: Peers<'_>) -> bool {
+        let others = peers.others();
+        let others = Vec::from_iter(&others);
+        let request = AppliedVersion { includes_pause: false };
+        let (versions, ()) = tokio::join!(
+            peers.ask_members(&others, request, clock::boot_millis() + VERSION_CHECK_MS),
+            sleep(Duration::from_millis(VERSION_CHECK_MS)),
+        );
+        versions.into_iter().flatten().any(|version| version > self.node.topology.view().version())
+    }
+
+    /// Reads the state of the cluster. With `uses_local_reachability`, the members that this node cannot reach are left out. With
+    /// `is_stale`, all are left out, because other nodes have a topology that this one cannot get.
+    fn refresh(&self, uses_local_reachability: bool, is_stale: bool) {
         let Node { topology, network, lifecycle, .. } = &*self.node;
         let view = topology.view();
         let (unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) =
             view.members_in_service().cloned().partition(|it| {
                 uses_local_reachability && network.unreachable.reason(&it.node).is_some()
             });
-        // The rest of the cluster may have gone on without this node. Its clients should then ask another Sentinel port.
-        let is_isolated = !network.has_namenode() && !unreachable.is_empty() && members.len() <= 1;
+        // A NameNode that reaches half of the members goes on without the others, which may include this node.
+        // Its clients should then ask another Sentinel port.
+        let lacks_majority = !unreachable.is_empty() && members.len() <= unreachable.len();
+        let is_isolated = is_stale || (!network.has_namenode() && lacks_majority);
         let is_refused = lifecycle.suspension.is_refused();
         let unavailable = network.unavailable.lock().clone();
         members.retain(|it| !is_isolated && !is_refused && !unavailable.contains(&it.node.id));
         let unreachable: Vec<_> =
             unreachable.iter().map(|it| IncarnationTag::of(&it.node)).collect();
+        let is_finishing = |it: &&MemberInfo| {
+            (it.state == MemberState::Draining || it.is_restarting)
+                && Slot::all().all(|slot| view.owner(slot) != Some(&it.node))
+        };
+        let finishing: Vec<_> =
+            members.iter().filter(is_finishing).map(|it| it.node.clone()).collect();
         let owner = |number| view.owner(Slot::of_database(number)?).cloned();
         let database_owners: Vec<_> = (0..DATABASES).map(owner).collect();
         let stored_version = view.settings().version_of(SENTINEL_CLIENTS);
@@ -143,6 +182,7 @@ impl Sentinel {
         let before = Arc::clone(&self.masters.borrow());
         let has_changed = before.members != members
             || before.unreachable != unreachable
+            || before.finishing != finishing
             || before.database_owners != database_owners;
         if !has_changed && before.stored_version == stored_version {
             return;
@@ -150,7 +190,9 @@ impl Sentinel {
         if members.is_empty() && !before.members.is_empty() {
             let reason = match (is_refused, is_isolated) {
                 (true, _) => "the NameNode refuses this node",
-                (false, true) => "this node reaches no NameNode and no other DataNode",
+                (false, true) => {
+                    "this node reaches no NameNode, and the other DataNodes may have gone on without it"
+                }
                 (false, false) => "no DataNode can serve clients",
             };
             tracing::warn!("the Sentinel port closes its connections for now: {reason}");
@@ -160,8 +202,14 @@ impl Sentinel {
             false => Assignments::decode(view.settings().get(SENTINEL_CLIENTS).unwrap_or_default()),
         };
         self.masters.send_if_modified(|masters| {
-            *masters =
-                Arc::new(Masters { members, unreachable, database_owners, stored, stored_version });
+            *masters = Arc::new(Masters {
+                members,
+                unreachable,
+                finishing,
+                database_owners,
+                stored,
+                stored_version,
+            });
             has_changed
         });
     }

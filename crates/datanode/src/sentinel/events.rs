@@ -6,7 +6,7 @@
 use annulet_cluster::message::MemberInfo;
 
 use super::assignments::IncarnationTag;
-use super::masters::{Masters, NamedMaster, Service, host_and_port, is_staying};
+use super::masters::{Masters, NamedMaster, Service, host_and_port};
 
 /// A message on one of Sentinel's channels.
 #[derive(Debug, PartialEq, Eq)]
@@ -18,43 +18,53 @@ pub(super) struct Event {
 /// The nodes that a subscriber may be connected to.
 #[derive(Default)]
 pub(super) struct Subscriber {
-    /// Each node that has been the master of a service, until the subscriber is told to leave it.
-    used: Vec<(Service, MemberInfo)>,
+    used: Vec<UsedNode>,
+}
+
+/// A node that has been the master of a service, and still serves.
+struct UsedNode {
+    service: Service,
+    member: MemberInfo,
+    /// Whether the subscriber was told to leave the node. Some clients ignore that, and stay.
+    is_switched: bool,
+    /// Whether the node was [about to leave](Masters::finishing) when it was last seen.
+    is_finishing: bool,
 }
 
 impl Subscriber {
     /// Takes note of the subscriber's present masters, and returns the events since the last call.
     pub(super) fn update(&mut self, masters: &Masters, named: &[NamedMaster<'_>]) -> Vec<Event> {
-        for (_, used) in &mut self.used {
-            if let Some(present) = masters.members.iter().find(|it| it.node == used.node) {
-                used.clone_from(present);
-            }
-        }
         let mut events = Vec::new();
+        let serves = |used: &UsedNode| masters.members.iter().any(|it| it.node == used.member.node);
         for NamedMaster { service, name, member } in named {
+            self.used.retain(|it| it.service != *service || it.member.node != member.node);
             let (new_host, new_port) = host_and_port(service.address(member));
-            let has_to_leave = |(used_for, old): &mut (Service, MemberInfo)| {
-                used_for == service
-                    && old.node != member.node
-                    && !masters.keeps_clients(IncarnationTag::of(&old.node))
-            };
-            for (_, old) in self.used.extract_if(.., has_to_leave) {
-                let (host, port) = host_and_port(service.address(&old));
-                // The node has failed, since it was not leaving when it was last seen.
+            for old in self.used.iter_mut().filter(|it| it.service == *service) {
+                let (host, port) = host_and_port(service.address(&old.member));
                 // node-redis listens only for this event. It needs none in a drain, which ends with the close of its connection.
-                if is_staying(&old) {
+                if !serves(old) && !old.is_finishing {
                     events.push(Event {
                         channel: "+sdown",
                         message: format!("master {name} {host} {port}"),
                     });
                 }
-                let message = format!("{name} {host} {port} {new_host} {new_port}");
-                events.push(Event { channel: "+switch-master", message });
+                let has_to_leave = !masters.keeps_clients(IncarnationTag::of(&old.member.node));
+                if has_to_leave && !std::mem::replace(&mut old.is_switched, true) {
+                    let message = format!("{name} {host} {port} {new_host} {new_port}");
+                    events.push(Event { channel: "+switch-master", message });
+                }
             }
-            if !self.used.iter().any(|(used_for, it)| used_for == service && it.node == member.node)
-            {
-                self.used.push((*service, (*member).clone()));
-            }
+            let member = (*member).clone();
+            self.used.push(UsedNode {
+                service: *service,
+                member,
+                is_switched: false,
+                is_finishing: false,
+            });
+        }
+        self.used.retain(serves);
+        for used in &mut self.used {
+            used.is_finishing = masters.finishing.contains(&used.member.node);
         }
         events
     }
@@ -88,9 +98,23 @@ mod tests {
         assert_eq!(events(&masters, 3), ["+switch-master q 10.0.0.2 7401 10.0.0.3 7401"]);
         assert!(events(&masters, 3).is_empty());
 
+        masters.members.remove(1);
+        assert_eq!(
+            events(&masters, 3),
+            ["+sdown master q 10.0.0.2 7401"],
+            "it failed in its drain"
+        );
+
         assert_eq!(
             events(&cluster(1), 1),
             ["+sdown master q 10.0.0.3 7401", "+switch-master q 10.0.0.3 7401 10.0.0.1 7401"]
         );
+
+        let mut masters = cluster(2);
+        masters.members[0].state = MemberState::Draining;
+        masters.finishing.push(member(1).node);
+        assert_eq!(events(&masters, 2), ["+switch-master q 10.0.0.1 7401 10.0.0.2 7401"]);
+        masters.members.remove(0);
+        assert!(events(&masters, 2).is_empty(), "it has finished its drain");
     }
 }

@@ -68,6 +68,8 @@ pub(super) struct Masters {
     pub(super) members: Vec<MemberInfo>,
     /// The nodes that are missing from `members` because this node cannot reach them, although no NameNode has found them dead.
     pub(super) unreachable: Vec<IncarnationTag>,
+    /// The members that drain or restart and own no slot any more. They are about to close their clients and to leave.
+    pub(super) finishing: Vec<NodeRef>,
     /// The owner of each unsharded database, by its number.
     pub(super) database_owners: Vec<Option<NodeRef>>,
     /// The assignments that the NameNode has stored.

@@ -53,6 +53,7 @@ struct FaultTrigger {
 struct ProxyState {
     trap: Mutex<Option<FaultTrigger>>,
     fired: AtomicU32,
+    is_closed: AtomicBool,
     /// The bytes of both directions; `None`: they are not captured.
     capture: Mutex<Option<Vec<u8>>>,
 }
@@ -88,6 +89,11 @@ impl Proxy {
         });
         wait_for_port(port);
         Self { port, state }
+    }
+
+    /// Forwards nothing from now on, and ends each connection at its next bytes.
+    pub(crate) fn close(&self) {
+        self.state.is_closed.store(true, Ordering::Release);
     }
 
     /// Captures all bytes from now on.
@@ -187,7 +193,7 @@ fn pump(
         // The end of the forwarded bytes, in which a frame may have begun.
         let mut tail = Vec::new();
         while let Ok(count) = from.read(&mut bytes) {
-            if count == 0 {
+            if count == 0 || state.is_closed.load(Ordering::Acquire) {
                 break;
             }
             if let Some(capture) = &mut *state.capture.lock().expect("not poisoned") {
