@@ -6,7 +6,7 @@ use super::{AdminError, AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
 use crate::replication::ReplicationPolicy;
 use crate::settings::{
-    ACL, ACL_WATCHERS, CONFIGURED, DEFAULT, FUNCTIONS, SENTINEL_CLIENTS, Settings,
+    ACL, ACL_WATCHERS, CLIENT_PAUSE, CONFIGURED, DEFAULT, FUNCTIONS, SENTINEL_CLIENTS, Settings,
     VERSION_CONFLICT, VERSIONED, is_sensitive,
 };
 
@@ -59,8 +59,11 @@ impl Coordinator {
     pub(super) fn apply_pending_settings(&mut self, now_ms: u64) {
         self.undo_superseded_settings();
         let pause_reason = self.pause_reason();
+        // A pause ends at a fixed time, so it cannot wait. The changes before it keep their order.
+        let is_urgent =
+            self.pending_settings.iter().any(|it| it.settings.contains_key(CLIENT_PAUSE));
         if self.pending_settings.is_empty()
-            || now_ms < self.settings_due_ms
+            || (now_ms < self.settings_due_ms && !is_urgent)
             || (self.are_decisions_paused() && pause_reason.is_none())
         {
             return;

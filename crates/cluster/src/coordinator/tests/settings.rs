@@ -111,4 +111,6 @@ fn large_settings_change_at_a_limited_rate_in_a_shared_store() {
     assert_obeyed(&world, "maxclients", "5");
     world.run(400);
     assert_obeyed(&world, "maxclients", "6");
+    change(&mut world, "a", &[(crate::settings::CLIENT_PAUSE, "at once")]);
+    assert_obeyed(&world, crate::settings::CLIENT_PAUSE, "at once");
 }
