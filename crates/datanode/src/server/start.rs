@@ -305,7 +305,7 @@ impl DataNode {
         drain::final_message(&self.node)
     }
 
-    /// Closes the connections of clients after the replies that are under way, within a second.
+    /// Closes the connections of clients after the replies that are under way, within 1.25 s.
     pub async fn close_clients(&self) {
         shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
     }

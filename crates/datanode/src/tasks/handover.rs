@@ -14,7 +14,7 @@ use super::drain::shutdown;
 use crate::node::Node;
 
 /// How long the switchovers may take.
-const SWITCHOVER_TIMEOUT: Duration = Duration::from_millis(3_500);
+const SWITCHOVER_TIMEOUT: Duration = Duration::from_millis(3_250);
 /// How long the whole handover may take.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(4_800);
 /// How often the progress is checked.
