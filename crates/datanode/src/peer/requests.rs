@@ -21,7 +21,7 @@ pub(crate) use self::disk::DiskRequest;
 pub(crate) use self::keyspace::{CountDatabases, Gather, GatherPart, Scan};
 pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
 pub(crate) use self::request::PeerRequest;
-pub(crate) use self::status::{AppliedVersion, CountReplicas};
+pub(crate) use self::status::{AppliedVersion, CountReplicas, LinkedVersion};
 
 #[cfg(test)]
 mod tests;

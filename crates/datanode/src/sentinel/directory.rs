@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::assignments::{Assignments, IncarnationTag};
 use super::masters::{Masters, Service, is_staying};
 use crate::node::Node;
-use crate::peer::requests::{AppliedVersion, Peers};
+use crate::peer::requests::{LinkedVersion, Peers};
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 
 /// How often the state is read if the topology does not change. The reachability of other nodes is not part of the topology.
@@ -65,7 +65,7 @@ impl Sentinel {
             masters: watch::Sender::default(),
             unstored: Mutex::default(),
         });
-        sentinel.refresh(false, false);
+        sentinel.refresh(|_| false, false);
         let running = Arc::clone(&sentinel);
         let tasks = async move |worker| {
             let mut stop = running.node.lifecycle.stop.subscribe();
@@ -114,6 +114,8 @@ impl Sentinel {
         let mut probed_ms = 0..0;
         // When this node first found another one with a later topology.
         let mut behind_since_ms = None;
+        // What the last NameNode said. Its successor has to find these failures again.
+        let mut known_unavailable = Vec::new();
         loop {
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
             let now_ms = clock::boot_millis();
@@ -129,41 +131,52 @@ impl Sentinel {
                 network
                     .unreachable
                     .set_suspects(peers.others().into_iter().map(|it| it.node.id).collect());
-                if behind_since_ms.is_none() && self.is_behind(peers).await {
-                    behind_since_ms = Some(now_ms);
-                }
+                known_unavailable.clone_from(&network.unavailable.lock());
+                behind_since_ms =
+                    self.is_behind(peers).await.then(|| behind_since_ms.unwrap_or(now_ms));
             }
             // After a takeover, each node finds the new leader at a slightly different time.
             let is_stale = behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + PROBE_MS);
-            self.refresh(probed_ms.contains(&now_ms), is_stale);
+            let trusts_probe = |member: &MemberInfo| {
+                now_ms < probed_ms.end
+                    && (now_ms >= probed_ms.start || known_unavailable.contains(&member.node.id))
+            };
+            self.refresh(trusts_probe, is_stale);
         }
     }
 
-    /// Returns whether another node has a later topology. It always takes [`VERSION_CHECK_MS`].
+    /// Returns whether another node has a NameNode and a later topology. It always takes [`VERSION_CHECK_MS`].
     async fn is_behind(&self, peers: Peers<'_>) -> bool {
         let others = peers.others();
         let others = Vec::from_iter(&others);
-        let request = AppliedVersion { includes_pause: false };
         let (versions, ()) = tokio::join!(
-            peers.ask_members(&others, request, clock::boot_millis() + VERSION_CHECK_MS),
+            peers.ask_members(&others, LinkedVersion, clock::boot_millis() + VERSION_CHECK_MS),
             sleep(Duration::from_millis(VERSION_CHECK_MS)),
         );
-        versions.into_iter().flatten().any(|version| version > self.node.topology.view().version())
+        versions
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|version| version > self.node.topology.view().version())
     }
 
-    /// Reads the state of the cluster. With `uses_local_reachability`, the members that this node cannot reach are left out. With
+    /// Reads the state of the cluster. A member that this node cannot reach is left out if `trusts_probe` holds for it. With
     /// `is_stale`, all are left out, because other nodes have a topology that this one cannot get.
-    fn refresh(&self, uses_local_reachability: bool, is_stale: bool) {
+    fn refresh(&self, trusts_probe: impl Fn(&MemberInfo) -> bool, is_stale: bool) {
         let Node { topology, network, lifecycle, .. } = &*self.node;
         let view = topology.view();
-        let (unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) =
-            view.members_in_service().cloned().partition(|it| {
-                uses_local_reachability && network.unreachable.reason(&it.node).is_some()
-            });
+        let (mut unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) = view
+            .members_in_service()
+            .cloned()
+            .partition(|it| trusts_probe(it) && network.unreachable.reason(&it.node).is_some());
         // A NameNode that reaches half of the members goes on without the others, which may include this node.
         // Its clients should then ask another Sentinel port.
         let lacks_majority = !unreachable.is_empty() && members.len() <= unreachable.len();
         let is_isolated = is_stale || (!network.has_namenode() && lacks_majority);
+        if lacks_majority && !is_isolated {
+            // This node is back from a partition, and its probes have not noticed that yet.
+            members.append(&mut unreachable);
+        }
         let is_refused = lifecycle.suspension.is_refused();
         let unavailable = network.unavailable.lock().clone();
         members.retain(|it| !is_isolated && !is_refused && !unavailable.contains(&it.node.id));

@@ -12,7 +12,8 @@ use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
 use crate::peer::requests::{
-    AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather, PeerRequest, Scan, codec,
+    AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather, LinkedVersion, PeerRequest,
+    Scan, codec,
 };
 
 /// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
@@ -27,6 +28,7 @@ pub(super) fn serve(
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
     let serve = match call.name {
+        LinkedVersion::NAME => serve_as::<LinkedVersion>,
         AppliedVersion::NAME => serve_as::<AppliedVersion>,
         CountDatabases::NAME => serve_as::<CountDatabases>,
         CountReplicas::NAME => serve_as::<CountReplicas>,
