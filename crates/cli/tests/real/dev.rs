@@ -197,9 +197,9 @@ fn dev_opens_a_sentinel_port_on_each_node() {
     wait::until("dev names the Sentinel port", Duration::from_secs(20), || {
         process.output().contains(&format!("Sentinel port   redis-cli -p {sentinel}"))
     });
-    let others =
-        Client::connect(first + 1 + SENTINEL).call(&["SENTINEL", "SENTINELS", "mymaster"]).items();
-    assert!(
+    let mut second = Client::connect(first + 1 + SENTINEL);
+    wait::until("the second node lists the first", Duration::from_secs(20), || {
+        let others = second.call(&["SENTINEL", "SENTINELS", "mymaster"]).items();
         matches!(&others[..], [Value::Array(fields)] if fields.contains(&Value::bulk(&sentinel)))
-    );
+    });
 }

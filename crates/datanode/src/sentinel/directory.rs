@@ -178,7 +178,11 @@ impl Sentinel {
             members.append(&mut unreachable);
         }
         let is_refused = lifecycle.suspension.is_refused();
-        let unavailable = network.unavailable.lock().clone();
+        let mut unavailable = network.unavailable.lock().clone();
+        if members.iter().all(|it| unavailable.contains(&it.node.id)) {
+            // When a cluster starts, the NameNode learns only with the next heartbeat that this node has opened its ports.
+            unavailable.retain(|id| *id != topology.me().id);
+        }
         members.retain(|it| !is_isolated && !is_refused && !unavailable.contains(&it.node.id));
         let unreachable: Vec<_> =
             unreachable.iter().map(|it| IncarnationTag::of(&it.node)).collect();
