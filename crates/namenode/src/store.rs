@@ -96,7 +96,7 @@ pub enum StoreError {
     Remote(#[from] RemoteError),
     /// The content of a store that NameNodes share is not valid.
     #[error(
-        "{location} cannot be used: {reason}; {remedy}: they find their cluster by the DataNodes that run"
+        "{location} cannot be used: {reason}; {remedy}; the NameNodes then rebuild the store from the running DataNodes"
     )]
     SharedCorrupt {
         /// The keys or objects, as in "the keys below /annulet/ in etcd".
