@@ -77,8 +77,12 @@ impl Clients {
     pub(crate) fn close_consumers(&self) -> bool {
         self.closes_consumers.store(true, Ordering::SeqCst);
         let open = self.open.lock();
-        let consumers = open.clients.values().filter(|it| it.has_blocked.load(Ordering::SeqCst));
-        consumers.map(|client| client.close_lingering()).count() > 0
+        let mut has_closed = false;
+        for client in open.clients.values().filter(|it| it.has_blocked.load(Ordering::SeqCst)) {
+            client.close_lingering();
+            has_closed = true;
+        }
+        has_closed
     }
 
     /// Registers a client that waits for the end of a pause. As in Redis, it counts as blocked.

@@ -131,7 +131,9 @@ async fn until_empty(node: &Node) -> bool {
 }
 
 /// Closes the client ports, and each connection after the replies to its commands in progress. Connections with blocking commands
-/// are closed first, and these commands are cancelled without a reply. Then delivers the queued messages. Each of the two takes `timeout` at most.
+/// are closed first, and these commands are cancelled without a reply. Then delivers the queued messages.
+///
+/// The last replies and the messages may each take `timeout`. Blocking commands add up to half of `timeout`.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
     node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
     // A Celery worker records a job that it has popped on a second connection, and loses the job if that connection is closed.
