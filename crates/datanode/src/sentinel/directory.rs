@@ -65,7 +65,7 @@ impl Sentinel {
             masters: watch::Sender::default(),
             unstored: Mutex::default(),
         });
-        sentinel.refresh(|_| false, false);
+        sentinel.refresh(false, false);
         let running = Arc::clone(&sentinel);
         let tasks = async move |worker| {
             let mut stop = running.node.lifecycle.stop.subscribe();
@@ -114,8 +114,6 @@ impl Sentinel {
         let mut probed_ms = 0..0;
         // When this node first found another one with a later topology.
         let mut behind_since_ms = None;
-        // What the last NameNode said. Its successor has to find these failures again.
-        let mut known_unavailable = Vec::new();
         loop {
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
             let now_ms = clock::boot_millis();
@@ -131,17 +129,13 @@ impl Sentinel {
                 network
                     .unreachable
                     .set_suspects(peers.others().into_iter().map(|it| it.node.id).collect());
-                known_unavailable.clone_from(&network.unavailable.lock());
-                behind_since_ms =
-                    self.is_behind(peers).await.then(|| behind_since_ms.unwrap_or(now_ms));
+                if behind_since_ms.is_none() && self.is_behind(peers).await {
+                    behind_since_ms = Some(now_ms);
+                }
             }
             // After a takeover, each node finds the new leader at a slightly different time.
             let is_stale = behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + PROBE_MS);
-            let trusts_probe = |member: &MemberInfo| {
-                now_ms < probed_ms.end
-                    && (now_ms >= probed_ms.start || known_unavailable.contains(&member.node.id))
-            };
-            self.refresh(trusts_probe, is_stale);
+            self.refresh(probed_ms.contains(&now_ms), is_stale);
         }
     }
 
@@ -160,23 +154,19 @@ impl Sentinel {
             .any(|version| version > self.node.topology.view().version())
     }
 
-    /// Reads the state of the cluster. A member that this node cannot reach is left out if `trusts_probe` holds for it. With
+    /// Reads the state of the cluster. With `trusts_probes`, the members that this node cannot reach are left out. With
     /// `is_stale`, all are left out, because other nodes have a topology that this one cannot get.
-    fn refresh(&self, trusts_probe: impl Fn(&MemberInfo) -> bool, is_stale: bool) {
+    fn refresh(&self, trusts_probes: bool, is_stale: bool) {
         let Node { topology, network, lifecycle, .. } = &*self.node;
         let view = topology.view();
-        let (mut unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) = view
+        let (unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) = view
             .members_in_service()
             .cloned()
-            .partition(|it| trusts_probe(it) && network.unreachable.reason(&it.node).is_some());
+            .partition(|it| trusts_probes && network.unreachable.reason(&it.node).is_some());
         // A NameNode that reaches half of the members goes on without the others, which may include this node.
         // Its clients should then ask another Sentinel port.
         let lacks_majority = !unreachable.is_empty() && members.len() <= unreachable.len();
         let is_isolated = is_stale || (!network.has_namenode() && lacks_majority);
-        if lacks_majority && !is_isolated {
-            // This node is back from a partition, and its probes have not noticed that yet.
-            members.append(&mut unreachable);
-        }
         let is_refused = lifecycle.suspension.is_refused();
         let mut unavailable = network.unavailable.lock().clone();
         if members.iter().all(|it| unavailable.contains(&it.node.id)) {
