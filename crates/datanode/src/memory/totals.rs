@@ -1,4 +1,4 @@
-//! The sums over all slots of a node, for heartbeats and INFO.
+//! The sums over all slots of a node, for heartbeats.
 
 use std::collections::BTreeMap;
 
@@ -16,15 +16,13 @@ pub(crate) struct OwnedSlotTotals {
     pub(crate) bytes: u64,
     /// `bytes`, and the memory that the spilled values would take.
     pub(crate) content_bytes: u64,
-    /// Number of keys that have expired since the start, removed by commands or in the background.
-    pub(crate) expired: u64,
     pub(crate) unevictable: UnevictableMemory,
     /// By owner: the bytes of the slots of which this node is a replica.
     pub(crate) replica_bytes: BTreeMap<NodeRef, u64>,
 }
 
 impl Memory {
-    /// Returns sums over the slots that this node serves, and the number of expired keys of all slots.
+    /// Returns sums over the slots that this node serves, and over those of which it is a replica.
     pub(crate) fn served(&self) -> OwnedSlotTotals {
         let mut served = OwnedSlotTotals::default();
         let view = self.topology.view();
@@ -32,9 +30,11 @@ impl Memory {
         let capacity = ImportCapacity::of(self);
         let mut sizes = Vec::new();
         let mut slots = 0;
-        for slot in Slot::all() {
+        let has_replicas = view.replication().replicas > 0;
+        let is_replica = |slot| has_replicas && view.replicas(slot).contains(&me);
+        // In a large cluster most slots have nothing to count, and locking them would cost more than all the rest.
+        for slot in Slot::all().filter(|&slot| !self.topology.is_remote(slot) || is_replica(slot)) {
             let figures = self.slots.stats(slot);
-            served.expired += figures.expired;
             if figures.serves {
                 served.keys += figures.keys;
                 served.bytes += figures.bytes;
@@ -42,9 +42,7 @@ impl Memory {
                 slots += 1;
                 let size = capacity.slot_size(slot, &figures);
                 sizes.extend((size.total_bytes() > 0).then_some(size));
-            } else if let Some(owner) =
-                view.owner(slot).filter(|_| view.replicas(slot).contains(&me))
-            {
+            } else if let Some(owner) = view.owner(slot).filter(|_| is_replica(slot)) {
                 *served.replica_bytes.entry(owner.clone()).or_default() += figures.bytes;
             }
         }
