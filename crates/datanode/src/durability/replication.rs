@@ -224,8 +224,7 @@ impl Replication {
         let is_out = |stream: &ReplicationStream| {
             stream.memory.is_full(kind) && !stream.memory.can_evict(kind)
         };
-        self.streams.load().iter().any(|stream| is_out(stream))
-            && slots.iter().any(|&slot| self.count_streams(slot, is_out) > 0)
+        slots.iter().any(|&slot| self.count_streams(slot, is_out) > 0)
     }
 
     /// Sets the number of replicas that slots should have, and whether replies wait for them.
@@ -437,10 +436,6 @@ impl Replication {
     /// Returns why a command on this slot must wait for a replica before it runs, or `None` if it need not wait. The task that sends
     /// to that replica wakes the waiting commands when they can run.
     pub(crate) fn stall_reason(&self, slot: Slot, is_write: bool) -> Option<Stall> {
-        // The usual case needs no look at the slot.
-        if !self.streams.load().iter().any(|it| it.is_full() || it.is_unresponsive()) {
-            return None;
-        }
         let stall_reason = |stream: &ReplicationStream| {
             let is_full = is_write && stream.is_full();
             match stream.is_unresponsive() {
