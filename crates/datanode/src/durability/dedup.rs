@@ -12,6 +12,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_ring::Slot;
+use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -95,7 +96,7 @@ struct DedupRecords {
 /// The stored replies to the requests that one node has forwarded, grouped by client id.
 #[derive(Debug, Default)]
 struct OriginRecords {
-    connections: HashMap<u64, ConnectionRecords>,
+    connections: HashMap<u64, ConnectionRecords, FixedState>,
     /// The stored replies to requests that were sent up to this time may have been dropped. The time is in milliseconds since the
     /// machine of the forwarding node booted.
     dropped_until_ms: u64,
