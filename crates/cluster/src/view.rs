@@ -241,6 +241,13 @@ impl View {
         self.owner_indices[slot].map(|index| &self.owners[usize::from(index)])
     }
 
+    /// Returns a small number that identifies the owner of a slot within this view, or `None` if the slot has no owner. The result is a
+    /// reference, so that a caller can prefetch it.
+    #[inline]
+    pub fn owner_index(&self, slot: Slot) -> &Option<u16> {
+        &self.owner_indices[slot]
+    }
+
     /// Returns the owner of a slot with its addresses, if it is a member.
     pub fn owner_member(&self, slot: Slot) -> Option<&MemberInfo> {
         let owner = self.owner(slot)?;

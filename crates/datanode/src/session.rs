@@ -52,6 +52,7 @@ pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
 use self::commands::{client_pause, tracking, user_refresh};
 use self::connection::Connection;
+use self::connection::features::Cork;
 use self::connection::large_request::{self, LargeRequest};
 use self::connection::state::ConnectionState;
 use self::dispatch::RequestDispatcher;
@@ -188,6 +189,8 @@ impl ConnectionLoop {
             self.connection.socket.return_to(&mut buffers.pool);
             self.buffers.replace(buffers);
             self.count();
+            // This comes first, so that buffers which return to the worker do not count as this client's memory.
+            self.connection.shared.return_spare_buffers();
             self.measure();
             if self.connection.record.is_evicted() {
                 return self.close_evicted().await;
@@ -222,7 +225,6 @@ impl ConnectionLoop {
                 // Only reads are left.
                 return;
             }
-            self.connection.shared.rest();
             let read = !self.connection.shared.has_hung_up()
                 && if ending { self.discard_input() } else { self.may_read(has_room) };
             self.update_admission(read && !ending && has_room);
@@ -506,18 +508,20 @@ impl ConnectionLoop {
                 user_refresh::refresh_user(&mut self.connection, subscriber, transaction);
             }
             self.dispatcher.subscriber.take_messages(&mut self.connection);
-            if tracking::has_invalidations(&self.connection) {
+            let has_invalidations = tracking::has_invalidations(&self.connection);
+            if has_invalidations {
                 tracking::take_invalidations(&mut self.connection);
             }
             let more = self.run_batch(buffers);
             let now_micros = self.connection.session.active_at_micros;
             let took_micros = now_micros.saturating_sub(*began_micros.get_or_insert(now_micros));
             start::start_queued(&self.connection.shared, self.connection.socket.unsent_bytes());
-            self.connection
-                .shared
-                .replies
-                .borrow_mut()
-                .drain_into(&mut self.connection.socket.output);
+            if self.connection.shared.output.cork.get() == Cork::Off
+                || !self.keeps_cork(more || has_invalidations)
+            {
+                let mut replies = self.connection.shared.replies.borrow_mut();
+                replies.drain_into(&mut self.connection.socket.output);
+            }
             if let Err(error) = self.connection.socket.write_ready() {
                 if had_backlog || !matches!(error.kind(), BrokenPipe | ConnectionReset) {
                     return Err(error);

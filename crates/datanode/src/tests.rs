@@ -26,6 +26,7 @@ use annulet_commands::Mode;
 use annulet_net::tcp;
 use annulet_ring::{Epoch, Generation, Incarnation, NodeId, NodeRef, Slot};
 use annulet_store::MemoryValueStore;
+use bytes::Buf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
@@ -34,6 +35,7 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::node::NodeResources;
 use crate::peer;
+use crate::peer::wire::forward::ForwardRequest;
 use crate::reconfiguration::assignment;
 use crate::server::start::accept;
 use crate::state::buffer_budget::BufferClass;
@@ -217,16 +219,13 @@ impl Wire {
 
     /// Reads the answer to a frame, without the reports behind its replies, which contain times.
     async fn answer_without_reports(&mut self) -> Vec<u8> {
-        let mut lines = Vec::new();
-        for _ in 0..6 {
-            lines.push(self.line().await.trim().trim_start_matches('$').parse::<usize>());
-        }
-        let [.., Ok(id), Ok(length)] = lines[..] else { panic!("no RES frame") };
+        let header = self.bytes(13).await;
+        let mut fields = header.strip_prefix(b"RES").expect("a RES frame");
+        let (count, id) = (fields.get_u16_le(), fields.get_u64_le());
         let mut table = Vec::new();
         let mut replies = Vec::new();
-        for cell in
-            self.bytes(length + 2).await.as_chunks().0.iter().map(|it| i32::from_le_bytes(*it))
-        {
+        let cells = self.bytes(4 * usize::from(count)).await;
+        for cell in cells.as_chunks().0.iter().map(|it| i32::from_le_bytes(*it)) {
             let bytes = self.bytes(cell.max(0) as usize % (1 << 30)).await;
             let reply = if cell < 1 << 30 {
                 &bytes
@@ -236,12 +235,12 @@ impl Wire {
             table.push(cell.min(reply.len() as i32));
             replies.extend_from_slice(reply);
         }
-        answer(id as u64, &table, &replies)
+        answer(id, &table, &replies)
     }
 
     /// Reads exactly these bytes.
     async fn receives(&mut self, mut bytes: &[u8]) {
-        while bytes.starts_with(b"*3\r\n$3\r\nRES") {
+        while bytes.starts_with(b"RES") {
             let read = self.answer_without_reports().await;
             bytes = bytes
                 .strip_prefix(&read[..])
@@ -265,28 +264,37 @@ fn request(words: &[&str]) -> Vec<u8> {
 }
 
 fn forward(id: u64, requests: &[&[u8]]) -> Vec<u8> {
-    forward_within("20000", id, requests)
+    forward_within(20_000, id, requests)
 }
 
 /// A frame whose sender waits for this many milliseconds.
-fn forward_within(budget_ms: &str, id: u64, requests: &[&[u8]]) -> Vec<u8> {
-    let id = id.to_string();
-    let count = requests.len().to_string();
-    let requests = requests.concat();
-    let [id, budget, count] = [&id, budget_ms, &count].map(str::as_bytes);
-    let words: [&[u8]; 8] = [b"FWD", id, b"0", b"2", budget, b"1", count, &requests];
+fn forward_within(budget_ms: u64, id: u64, requests: &[&[u8]]) -> Vec<u8> {
+    forward_routed_by(1, budget_ms, id, requests)
+}
+
+/// A frame whose sender has this version of the topology.
+fn forward_routed_by(topology: u64, budget_ms: u64, id: u64, requests: &[&[u8]]) -> Vec<u8> {
     let mut bytes = bytes::BytesMut::new();
-    annulet_resp::write_request(&mut bytes, words);
+    let frame = ForwardRequest {
+        id,
+        db: annulet_store::Db::default(),
+        version: annulet_resp::Version::Resp2,
+        budget_ms,
+        topology,
+        count: requests.len() as u32,
+        requests: &requests.concat(),
+        ids: &[],
+        tracker_id: 0,
+    };
+    frame.encode(&mut bytes);
     bytes.to_vec()
 }
 
 /// An answer to a frame: the table, and the replies behind it.
 fn answer(id: u64, table: &[i32], replies: &[u8]) -> Vec<u8> {
+    let count = (table.len() as u16).to_le_bytes();
     let table: Vec<u8> = table.iter().flat_map(|cell| cell.to_le_bytes()).collect();
-    let mut bytes = bytes::BytesMut::new();
-    annulet_resp::write_request(&mut bytes, [b"RES".as_slice(), id.to_string().as_bytes(), &table]);
-    bytes.extend_from_slice(replies);
-    bytes.to_vec()
+    [b"RES", &count[..], &id.to_le_bytes(), &table, replies].concat()
 }
 
 #[tokio::test]
@@ -373,7 +381,7 @@ async fn commands_wait_beyond_their_deadline_for_backpressure_and_for_a_namenode
         member.waits(3).await;
         // The sender of a forwarded command is told to wait on, each time after half of the timeout.
         let mut link = Wire::link(&member).await;
-        link.send(&forward_within("100", 1, &[&request(&["PERSIST", "a"])])).await;
+        link.send(&forward_within(100, 1, &[&request(&["PERSIST", "a"])])).await;
         link.receives(&answer(1, &[0], b"").repeat(6)).await;
         pause.map_or_else(|| member.thaw(), drop);
         client.receives(b":1\r\n:1\r\n:1\r\n").await;

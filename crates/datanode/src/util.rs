@@ -8,6 +8,7 @@ pub(crate) mod job_thread;
 pub(crate) mod lazy_free;
 pub(crate) mod notify;
 pub(crate) mod parse;
+pub(crate) mod pool;
 pub(crate) mod rate_limiter;
 pub(crate) mod rate_meter;
 pub(crate) mod socket;

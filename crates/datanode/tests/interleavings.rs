@@ -38,7 +38,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use loom::thread;
 
-use self::gate::{GateRegistration, ReplyGate};
+use self::gate::{GateRegistration, GateWatch, ReplyGate};
 use self::pending_messages::PendingMessages;
 use self::positions::{DiskFault, LogPositions, StreamOffsets};
 use self::sync::Mutex;
@@ -135,6 +135,30 @@ fn a_reply_is_woken_when_the_log_and_the_replica_have_its_write_and_not_before()
         spawn(&owner, |owner| owner.gate.acknowledge(&owner.stream, 1));
         assert_eq!(owner.wait(&ticket), Ok(()));
         assert!(owner.log.has_acknowledged(1) && owner.stream.has_acknowledged(1));
+    });
+}
+
+#[test]
+fn a_task_that_watches_the_gate_misses_no_event() {
+    loom::model(|| {
+        let owner = Owner::new();
+        let ticket = owner.write();
+        spawn(&owner, |owner| owner.write_log(1));
+        spawn(&owner, |owner| owner.gate.acknowledge(&owner.stream, 1));
+        let task = Arc::new(Task::default());
+        let waker = Waker::from(Arc::clone(&task));
+        let mut watch = GateWatch::default();
+        let mut is_pending = true;
+        loop {
+            owner.gate.watch(&mut watch, &Context::from_waker(&waker), |progress, has_changed| {
+                is_pending = !has_changed || progress.check(&ticket).is_pending();
+                is_pending
+            });
+            if !is_pending {
+                break;
+            }
+            task.sleep();
+        }
     });
 }
 

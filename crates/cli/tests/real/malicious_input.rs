@@ -82,12 +82,22 @@ fn a_storm_of_protocol_errors_keeps_no_other_client_waiting() {
     assert_well(&mut cluster, port, before);
 }
 
+const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
+
+/// Returns a `FWD` frame that claims to have `count` commands. `number` is its id, its topology version and its tracker.
+fn forward(db: u8, count: u16, number: u64, requests: &[u8]) -> Vec<u8> {
+    let lengths = [&count.to_le_bytes()[..], &[0; 2], &(requests.len() as u32).to_le_bytes()];
+    let numbers = number.to_le_bytes().repeat(3);
+    [&b"FWD\x02"[..], &[db], &lengths.concat(), &u32::MAX.to_le_bytes(), &numbers, requests]
+        .concat()
+}
+
 #[test]
 fn unauthenticated_connections_to_the_peer_port_are_closed_whatever_they_send() {
     let mut cluster = Cluster::start(1);
     let port = cluster.ports()[0];
     let before = cluster.node(port).resident_kib() >> 10;
-    let forward = request(&["FWD", "1", "0", "2", "1000", "1", "1", "*1\r\n$4\r\nPING\r\n"]);
+    let forward = forward(0, 1, 1, PING);
     let large = request(&["PEER", &"x".repeat(20_000)]);
     let inputs: [&[u8]; 9] = [
         b"GET / HTTP/1.1\r\n\r\n",
@@ -124,17 +134,18 @@ fn frames_that_lie_end_the_link_between_nodes_and_nothing_else() {
     let version = annulet_cluster::message::PROTOCOL_VERSION.to_string();
     let inc = "0".repeat(32);
     let greeting = request(&["PEER", &version, &cluster_id, "stranger", &inc, "link"]);
-    let huge = u64::MAX.to_string();
     let call = |name: &str, body: &[u8]| {
         let head = format!("*4\r\n$4\r\nCALL\r\n$1\r\n1\r\n${}\r\n{name}\r\n", name.len());
         [head.as_bytes(), format!("${}\r\n", body.len()).as_bytes(), body, b"\r\n"].concat()
     };
     let frames: Vec<Vec<u8>> = vec![
-        request(&["FWD", "1", "0", "2", "1000", "1", "4294967295", "x"]),
-        request(&["FWD", "1", "0", "2", &huge, &huge, "1", "*1\r\n$9999\r\nx"]),
-        request(&["FWD", "1", "99", "2", "1", "1", "1", "*1\r\n$4\r\nPING\r\n"]),
-        request(&["FWD", "1", "0", "2", "1", "1", "3", "*1\r\n$4\r\nPING\r\n"]),
-        request(&["FWD", "-1", "0", "2", "1", "1", "1", "*1\r\n$4\r\nPING\r\n"]),
+        forward(0, u16::MAX, 1, b"x"),
+        forward(0, 256, 1, b""),
+        forward(0, 1, u64::MAX, b"*1\r\n$9999\r\nx"),
+        forward(99, 1, 1, PING),
+        forward(0, 3, 1, PING),
+        forward(0, 0, 1, PING),
+        [&forward(0, 1, 1, PING)[..9], &[0xff; 32]].concat(),
         call("Gather", b"\0\x01\x070-99999\x06PING\r\n"),
         call("Gather", b"\0\x01\x035-1\x08DBSIZE\r\n"),
         call("Gather", b"\0\x01\x070-16383\x06PING\r\n"),
@@ -146,7 +157,7 @@ fn frames_that_lie_end_the_link_between_nodes_and_nothing_else() {
         call("GetScripts", b"\xff\xff\xff\xff\xff\xff\xff\x7f"),
         call("StoreScript", b"\x01\xff\xff\xff\xff\x0f"),
         call("Unknown", b""),
-        request(&["RES", "1", "\u{1}\u{1}\u{1}\u{1}"]),
+        b"RES\x01\0\x01\0\0\0\0\0\0\0\x01\x01\x01\x01".to_vec(),
         b"*1\r\n$3\r\nFWD\r\n".to_vec(),
         b"*4\r\n$4\r\nCALL\r\n$1\r\n1\r\n$4\r\nScan\r\n$1073741825\r\n".to_vec(),
     ];

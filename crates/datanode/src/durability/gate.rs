@@ -26,6 +26,17 @@ struct LockedGate {
     gate: Gate<Waker>,
     /// The number of tasks that were woken so far.
     wake_count: u64,
+    /// The number of events so far.
+    event_count: u64,
+    /// The tasks that are woken by the next event, whatever it is.
+    watchers: Vec<Waker>,
+}
+
+/// Remembers that a task has asked to be woken by the gate's next event. See [`ReplyGate::watch`].
+#[derive(Debug, Default)]
+pub(crate) struct GateWatch {
+    /// The gate's number of events when the task registered. While that number is unchanged, the gate still has the task's waker.
+    event_count: Option<u64>,
 }
 
 /// Remembers which acknowledgements of the replicas and the log a task is waiting for. This keeps the task from registering its waker
@@ -52,6 +63,8 @@ impl LockedGate {
             self.wake_count += 1;
             waker.wake();
         });
+        self.event_count += 1;
+        self.watchers.drain(..).for_each(Waker::wake);
     }
 }
 
@@ -132,6 +145,25 @@ impl ReplyGate {
                 GateRegistration { ticket: ticket.clone(), wake_count: state.wake_count };
         }
         verdict
+    }
+
+    /// Lets a task check many tickets at once, each of which may pass on its own. `check` is called under the gate's mutex, and returns
+    /// whether some ticket is still pending. If so, the next event wakes the task.
+    ///
+    /// The second argument of `check` is false if there has been no event since the task's previous call. The tickets that were pending
+    /// then need no new check.
+    pub(crate) fn watch(
+        &self,
+        watch: &mut GateWatch,
+        context: &Context<'_>,
+        check: impl FnOnce(&GateProgress, bool) -> bool,
+    ) {
+        let mut state = self.lock();
+        let has_changed = watch.event_count != Some(state.event_count);
+        if check(state.gate.progress(), has_changed) && has_changed {
+            state.watchers.push(context.waker().clone());
+            watch.event_count = Some(state.event_count);
+        }
     }
 
     /// Returns a snapshot of how far the replicas and the log have acknowledged. Replies that are already waiting can be checked

@@ -1,9 +1,11 @@
 //! Runs a command on the calling worker.
 
+use annulet_commands::Spec;
 use annulet_resp::{Args, Attachments, OwnedArgs, Reply, Version, reply_too_large};
 use annulet_ring::Slot;
-use annulet_store::KeyHash;
+use annulet_store::{Db, KeyHash};
 use bytes::BytesMut;
+use smallvec::SmallVec;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
@@ -18,6 +20,8 @@ use crate::state::stall::Stall;
 const LARGE_ARGUMENT_BYTES_MIN: usize = 64 * 1024;
 /// A request with at most this many arguments is not slow because of them.
 const FEW_ARGUMENTS_MAX: usize = 8;
+/// At most this many keys of one command are prefetched.
+const PREFETCHED_KEYS_MAX: usize = 128;
 
 /// Admits a command to `slots`, runs it and writes its reply, which may be an error. The result says whether the reply may
 /// be sent now.
@@ -159,6 +163,32 @@ fn large_argument(args: Args<'_>) -> Option<usize> {
         return None;
     }
     (2..args.len()).find(|index| args.at(*index).len() >= LARGE_ARGUMENT_BYTES_MIN)
+}
+
+/// Returns the slot and the hash of a key, and prefetches the slot. The result is for [`prefetch`].
+#[inline]
+pub(crate) fn locate(node: &Node, db: Db, key: &[u8]) -> (Slot, KeyHash) {
+    let keyspace = node.slots.keyspace();
+    let slot = db.slot_of(key);
+    keyspace.prefetch_slot(slot);
+    (slot, keyspace.hash(slot, db, key))
+}
+
+/// [Locates](locate) the keys of a command such as MGET, or its first keys if it has very many.
+pub(crate) fn locate_keys(
+    node: &Node,
+    spec: &Spec,
+    db: Db,
+    args: Args<'_>,
+) -> impl Iterator<Item = (Slot, KeyHash)> {
+    let positions = spec.keys.positions(args).take(PREFETCHED_KEYS_MAX);
+    positions.map(move |at| locate(node, db, args.at(at)))
+}
+
+/// Prefetches the keys of a command such as MGET, so that their cache misses overlap.
+pub(crate) fn prefetch_keys(node: &Node, spec: &Spec, db: Db, args: Args<'_>) {
+    let keys: SmallVec<[_; PREFETCHED_KEYS_MAX]> = locate_keys(node, spec, db, args).collect();
+    prefetch(node, keys.iter().copied());
 }
 
 /// Prefetches the buckets of keys whose slots are prefetched already, then their entries.

@@ -1,37 +1,51 @@
 //! Runs the commands of a `FWD` frame, which another node has forwarded to this node as the owner of their slots.
 //!
-//! The commands run in order. A command that cannot run now holds up only the later commands on the same slots. The commands that
+//! A frame has commands of one client. The frames that have arrived together are parsed together, so that the cache misses of all their
+//! keys overlap. Then each frame runs on its own, and no frame waits for another.
+//!
+//! The commands of a frame run in order. A command that cannot run now holds up only the later commands on the same slots. The commands that
 //! have run are answered at once, and those that wait are answered in later frames. A slow command is *offloaded*, which means that
 //! it runs on another thread.
 
 pub(super) mod deferred_replies;
+mod held_answers;
+mod parsed;
 
-use std::cell::Cell;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{CommandTable, Group, Spec, resolve_checked};
 use annulet_net::clock;
-use annulet_resp::{Args, Batch, Progress, RequestParser, Version};
+use annulet_resp::Version;
 use annulet_ring::Slot;
-use annulet_store::{Db, KeyHash, UnixMillis};
+use annulet_store::{Db, UnixMillis};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use self::deferred_replies::fills_link;
+use self::deferred_replies::{DeferredReplies, fills_link, finish_later};
+use self::parsed::{FrameCommands, ParsedCommands, resolve};
 use super::link::fragments::FrameWriter;
 use super::link::wire::dedup::decode_id;
-use super::link::wire::{
-    FRAME_COMMANDS_MAX, ForwardRequest, ForwardStatus, LIMITS, ResultWriter, parse_request,
-};
+use super::link::wire::forward::{Decoded, ForwardRequest, ForwardStatus, ResultWriter};
+use super::link::wire::parse_request;
 use super::requests::scripts::fetch_and_offload;
 use crate::durability::dedup::DedupRequest;
-use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, Slots, slots_of};
+use crate::exec::call::{Call, NotRun, OwnedCall, RequestHead, slots_of};
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::state::stall::Stall;
-use crate::state::stats::Completion;
+use crate::state::stats::{self, Completion};
+
+/// At most this many requests from one connection of another node may be unfinished, for example because their slots are migrating.
+/// Beyond that, a forwarded command that cannot run at once is rejected as overloaded.
+pub(crate) const WAITING_FRAMES_MAX: usize = 16 * 1024;
+/// Further frames are parsed together with the first one until they have this many keys, or are this many frames. More keys would push each other out of the
+/// processor's cache before their commands run.
+const PREFETCHED_KEYS_MAX: usize = 64;
+/// A held answer of more bytes gets a task of its own, because the link's list of held answers copies its remaining answers
+/// whenever it releases one.
+const LISTED_BYTES_MAX: usize = 32 * 1024;
 
 /// When the replies to one batch of forwarded commands reach this many bytes, the remaining commands do not run. The forwarding node
 /// has to send those commands again.
@@ -111,17 +125,6 @@ pub(crate) struct HeldAnswer {
     hold: Hold,
 }
 
-impl HeldAnswer {
-    /// Removes the answer in `out[start..]` and returns it, if it has to wait for `hold`. Returns `None` if it may be sent now.
-    fn take(out: &mut BytesMut, start: usize, hold: Hold) -> Option<Self> {
-        (!hold.is_empty()).then(|| {
-            let bytes = BytesMut::from(&out[start..]);
-            out.truncate(start);
-            Self { bytes, hold }
-        })
-    }
-}
-
 impl PendingRequests {
     /// Adds a command that waits on this node. `index` is its position in the batch that the other node has sent.
     fn push(&mut self, index: u32, request: &[u8], reason: DeferReason) {
@@ -159,41 +162,71 @@ impl PendingRequests {
     }
 }
 
-/// One parsed command from a batch that another node has forwarded.
-struct ForwardedRequest {
-    spec: &'static Spec,
-    /// The slot and the hash of the command's first key.
-    first_key: Option<(Slot, KeyHash)>,
-    /// The byte range of this command within the encoded commands of the forwarded batch.
-    bytes: Range<usize>,
-    /// Whether a later command of the same forwarded batch may write to the slot of this command. If so, the reply is recorded even
-    /// for a read, because a retry would see the later write.
-    precedes_write: bool,
-}
+/// Runs the `FWD` frames at the start of `input`, and queues their answers. The first frame must be complete. Returns the number of
+/// bytes of the frames that have run.
+///
+/// This stops early if the frames take long, or when `is_full` says that the link has too many unsent answers. `now_ms` is the current
+/// time in milliseconds since boot.
+pub(crate) fn run_frames(
+    node: &Arc<Node>,
+    input: &[u8],
+    now_ms: u64,
+    deferred: &Rc<DeferredReplies>,
+    is_full: impl Fn() -> bool,
+) -> usize {
+    let mut parsed = ParsedCommands::take();
+    let mut frames = SmallVec::<[_; PREFETCHED_KEYS_MAX]>::new();
+    let mut end = 0;
+    while frames.len().max(parsed.key_count()) < PREFETCHED_KEYS_MAX
+        && let Decoded::Frame { frame, length } = ForwardRequest::decode(&input[end..])
+    {
+        end += length;
+        let commands = parsed.read(node, frame.db, frame.requests, !frame.ids.is_empty());
+        frames.push((frame, commands, end));
+    }
+    parsed.prefetch(node);
 
-impl ForwardedRequest {
-    /// Returns the slots of the command's keys. For a command with a single key, it reuses the slot that parsing has computed.
-    #[inline(always)]
-    fn slots(&self, db: Db, args: Args<'_>) -> Slots {
-        match self.first_key {
-            Some((slot, _)) if self.spec.keys.is_single() && self.spec.group != Group::Generic => {
-                Slots::from_buf_and_len([slot; 2], 1)
+    let began_micros = clock::unix_micros();
+    let mut now_micros = began_micros;
+    let (mut used_bytes, mut received) = (0, 0);
+    for (forward, commands, end) in &frames {
+        let frame = FrameHeader::new(forward, deferred.origin());
+        let commands = parsed.frame(commands.clone(), forward.requests, forward.ids);
+        let may_wait = node.stats.has_room_for_peers(&node.memory.budget)
+            && deferred.unfinished() < WAITING_FRAMES_MAX;
+        let later = deferred.ready.borrow_mut().add(frame.id, |out| {
+            let start = out.len();
+            let indices = 0..frame.count;
+            let (pending, hold) =
+                frame.answer(node, &commands, indices, may_wait, &mut now_micros, out);
+            let length = out.len() - start;
+            if !pending.is_empty() || hold.last_message > 0 {
+                return Some((deferred.take_held(out, start, hold), pending));
             }
-            _ => slots_of(self.spec, db, args),
+            match hold.is_empty() {
+                true => None,
+                false if length > LISTED_BYTES_MAX => {
+                    Some((deferred.take_held(out, start, hold), pending))
+                }
+                false => {
+                    deferred.held.borrow_mut().push(frame, hold.ticket, &out[start..], now_ms);
+                    deferred.held_bytes.set(deferred.held_bytes.get() + length);
+                    out.truncate(start);
+                    None
+                }
+            }
+        });
+        if let Some((held, pending)) = later {
+            finish_later(node, frame, held, pending, forward.budget_ms, deferred);
+        }
+        (used_bytes, received) = (*end, received + u64::from(frame.count));
+        if now_micros.abs_diff(began_micros) >= FRAME_MICROS_MAX || is_full() {
+            break;
         }
     }
-}
-
-/// The parsed commands of one batch that another node has forwarded.
-#[derive(Default)]
-struct ParsedFrame {
-    batch: Batch,
-    requests: Vec<ForwardedRequest>,
-}
-
-thread_local! {
-    /// The buffers for parsing a batch of forwarded commands. Each thread reuses them, so that parsing does not allocate.
-    static PARSED: Cell<ParsedFrame> = Cell::default();
+    stats::add(&node.stats.peer_commands_received, received);
+    parsed.put_back();
+    used_bytes
 }
 
 /// The properties that all commands of one forwarded batch (a `FWD` message) share, such as the database and the RESP version.
@@ -212,47 +245,32 @@ pub(crate) struct FrameHeader {
 }
 
 impl FrameHeader {
-    pub(crate) fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
+    fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
         let ForwardRequest { id, db, version, topology, count, tracker_id, .. } = *forward;
         Self { id, count, db, version, topology, origin, tracker_id }
     }
 
-    /// Runs a newly arrived batch of forwarded commands. Returns the commands that cannot run yet, for example because their slot is
-    /// migrating. If `may_wait` is false, such commands are rejected as overloaded instead.
-    ///
-    /// The answer is appended to `out` only if it may be sent now. Otherwise it is returned as a [`HeldAnswer`].
-    pub(crate) fn run(
-        &self,
-        node: &Node,
-        forward: &ForwardRequest<'_>,
-        may_wait: bool,
-        out: &mut BytesMut,
-    ) -> (PendingRequests, Option<HeldAnswer>) {
-        self.answer(node, forward.requests, forward.ids, 0..self.count, may_wait, out)
-    }
-
-    /// Retries the forwarded commands that could not run earlier, and returns those that still cannot run. There is an answer only if
-    /// some command has run or was rejected. As in [`Self::run`], it is either appended to `out` or returned.
+    /// Retries the forwarded commands that could not run earlier. Returns those that still cannot run, and what the answer has to wait
+    /// for. An answer is appended to `out` only if some command has run or was rejected.
     pub(crate) fn run_pending(
         &self,
         node: &Node,
         pending: PendingRequests,
         out: &mut BytesMut,
-    ) -> (PendingRequests, Option<HeldAnswer>) {
+    ) -> (PendingRequests, Hold) {
         let start = out.len();
-        let before = pending.indices.len();
-        let (pending, held) = self.answer(
-            node,
-            &pending.requests,
-            &pending.ids,
-            pending.indices.iter().map(|(index, _)| *index),
-            true,
-            out,
-        );
-        if pending.indices.len() == before {
+        let mut parsed = ParsedCommands::take();
+        let commands = parsed.read(node, self.db, &pending.requests, !pending.ids.is_empty());
+        parsed.prefetch(node);
+        let commands = parsed.frame(commands, &pending.requests, &pending.ids);
+        let indices = pending.indices.iter().map(|(index, _)| *index);
+        let (left, hold) =
+            self.answer(node, &commands, indices, true, &mut clock::unix_micros(), out);
+        parsed.put_back();
+        if left.indices.len() == pending.indices.len() {
             out.truncate(start);
         }
-        (pending, held)
+        (left, hold)
     }
 
     /// Runs the first slow command in `pending` on a background thread. Returns the command's position in the forwarded batch, and its
@@ -313,35 +331,31 @@ impl FrameHeader {
         }
     }
 
-    /// Runs those forwarded commands in `requests` that can run now, and returns those that must be tried again later on this node.
-    /// The answer is appended to `out` if it may be sent now, and is returned otherwise.
+    /// Runs those of the forwarded commands that can run now, and appends the answer to `out`. Returns the commands that must be tried
+    /// again later on this node, and what the answer has to wait for. If `may_wait` is false, commands that cannot run now are rejected as
+    /// overloaded instead.
     ///
-    /// `indices` has the position of each command in the batch as it was forwarded.
+    /// `indices` has the position of each command in the batch as it was forwarded. `now_micros` is the latest reading of the wall clock.
+    /// It is updated after each command that may be slow.
     fn answer(
         &self,
         node: &Node,
-        requests: &[u8],
-        ids: &[u8],
+        commands: &FrameCommands<'_>,
         mut indices: impl Iterator<Item = u32>,
         may_wait: bool,
+        now_micros: &mut u64,
         out: &mut BytesMut,
-    ) -> (PendingRequests, Option<HeldAnswer>) {
-        let answer_start = out.len();
+    ) -> (PendingRequests, Hold) {
         let results = ResultWriter::begin(out, self.id, self.count);
         let first = out.len();
-        let began_micros = clock::unix_micros();
+        let began_micros = *now_micros;
+        let ids = commands.ids;
         let mut is_over = false;
         let mut untimed_bytes = 0;
         let mut pending = PendingRequests::default();
         let mut answer_hold = Hold::default();
-        let mut parsed = PARSED.take();
-        parsed.read(node, self.db, requests);
-        if !ids.is_empty() {
-            parsed.mark_requests_before_writes(self.db);
-        }
-        for ((at, request), index) in parsed.requests.iter().enumerate().zip(&mut indices) {
+        for ((request, args), index) in commands.iter().zip(&mut indices) {
             let spec = request.spec;
-            let args = parsed.batch.args(at, requests);
             let start = out.len();
             let dedup = decode_id(ids, self.origin, index, self.count)
                 .map(|it| DedupRequest { precedes_write: request.precedes_write, ..it });
@@ -376,8 +390,8 @@ impl FrameHeader {
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
                             untimed_bytes = 0;
-                            is_over =
-                                clock::unix_micros().abs_diff(began_micros) >= FRAME_MICROS_MAX;
+                            *now_micros = clock::unix_micros();
+                            is_over = now_micros.abs_diff(began_micros) >= FRAME_MICROS_MAX;
                         }
                         continue;
                     }
@@ -385,8 +399,12 @@ impl FrameHeader {
                     Err(NotRun::NotOwner) if node.topology.view().version() >= self.topology => {
                         DeferReason::NotOwner
                     }
+                    Err(NotRun::NeedsOffload) => {
+                        // The attempt may have taken long, for example that of a script.
+                        *now_micros = clock::unix_micros();
+                        if may_wait { DeferReason::NeedsOffload } else { DeferReason::Overloaded }
+                    }
                     Err(_) if !may_wait => DeferReason::Overloaded,
-                    Err(NotRun::NeedsOffload) => DeferReason::NeedsOffload,
                     Err(NotRun::NotOwner) => DeferReason::Unavailable(None),
                     Err(NotRun::Stalled(stall)) => DeferReason::Unavailable(Some(stall)),
                 },
@@ -394,7 +412,7 @@ impl FrameHeader {
             pending.deferred.add(&slots, reason);
             match reason {
                 DeferReason::Unavailable(_) | DeferReason::NeedsOffload => {
-                    pending.push(index, &requests[request.bytes.clone()], reason);
+                    pending.push(index, &commands.requests[request.bytes.clone()], reason);
                 }
                 DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
                 DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
@@ -410,65 +428,9 @@ impl FrameHeader {
         if !pending.is_empty() {
             pending.ids = ids.to_vec();
         }
-        parsed.batch.clear();
-        PARSED.set(parsed);
-        (pending, HeldAnswer::take(out, answer_start, answer_hold))
+        (pending, answer_hold)
     }
 }
 
-impl ParsedFrame {
-    /// Marks each command that is followed by a write to the same slot.
-    ///
-    /// The reply of a marked read is recorded for retries, because running the read again would show the later write. Slots with the
-    /// same low bits are treated as one slot. At worst, a reply is then recorded needlessly.
-    fn mark_requests_before_writes(&mut self, db: Db) {
-        let mut written = [false; 1024];
-        for request in self.requests.iter_mut().rev() {
-            let slot = request.first_key.map(|(slot, _)| slot).or(db.slot());
-            let is_written = &mut written[slot.map_or(0, Slot::index) % 1024];
-            request.precedes_write = *is_written;
-            *is_written |= request.spec.is_write();
-        }
-    }
-
-    /// Parses the commands up to the first malformed one, and prefetches their keys into the CPU cache.
-    fn read(&mut self, node: &Node, db: Db, input: &[u8]) {
-        let keyspace = node.slots.keyspace();
-        let mut parser = RequestParser::new(LIMITS);
-        let mut start = 0;
-        self.requests.clear();
-        while self.requests.len() < FRAME_COMMANDS_MAX
-            && let Ok(Progress::Request { length, .. }) = parser.parse(&input[start..])
-        {
-            self.batch.push(&mut parser, start);
-            let args = self.batch.args(self.requests.len(), input);
-            let Some(spec) = resolve(args, db) else { break };
-            let first_key = spec.keys.first(args).map(|at| {
-                let slot = db.slot_of(args.at(at));
-                keyspace.prefetch_slot(slot);
-                (slot, keyspace.hash(slot, db, args.at(at)))
-            });
-            self.requests.push(ForwardedRequest {
-                spec,
-                first_key,
-                bytes: start..start + length,
-                precedes_write: false,
-            });
-            start += length;
-        }
-        run::prefetch(node, self.requests.iter().filter_map(|request| request.first_key));
-    }
-}
-
-/// Looks up the command that these arguments name. Returns `None` if it is unknown, or if nodes never forward it.
-#[inline]
-fn resolve(args: Args<'_>, db: Db) -> Option<&'static Spec> {
-    let internal = || {
-        annulet_commands::find_internal(args.name())
-            .filter(|spec| spec.arity.accepts(args.len()))
-            .or_else(|| resolve_checked(&CommandTable, args).ok())
-    };
-    let spec = annulet_commands::resolve(args).ok().or_else(internal)?;
-    (spec.runs_on_locked_slots(db) && (db.is_unsharded() || spec.keys.first(args).is_some()))
-        .then_some(spec)
-}
+#[cfg(test)]
+mod tests;

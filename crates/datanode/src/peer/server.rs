@@ -3,6 +3,7 @@
 
 mod calls;
 
+use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,28 +16,27 @@ use annulet_ring::NodeRef;
 use bytes::Buf;
 use tracing::Instrument;
 
-use super::forwarded::FrameHeader;
-use super::forwarded::deferred_replies::{DeferredReplies, fills_link, run_pending, spawn};
+use super::forwarded::deferred_replies::{
+    DeferredReplies, TIMEOUT_MS_MIN, fills_link, release_held, spawn,
+};
+use super::forwarded::{WAITING_FRAMES_MAX, run_frames};
 use super::link::error::LinkError;
 use super::link::expiry::ReceiverClock;
 use super::link::fragments::FrameAssembler;
 use super::link::wire::blocking::{BlockRequest, encode_outcome};
 use super::link::wire::dedup::decode_id;
-use super::link::wire::{CallFrame, ForwardRequest, LIMITS, parse_request};
+use super::link::wire::forward::{Decoded, ForwardRequest, is_binary};
+use super::link::wire::{CallFrame, LIMITS, parse_request};
 use super::requests::probe::answer_probe;
 use crate::blocked_clients::BlockedRequest;
 use crate::exec::blocking::{self, CHECK_INTERVAL, TURN_MS};
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::pubsub::broker::MessageBatch;
-use crate::state::stats;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
-use crate::util::time_slice;
+use crate::util::{notify, time_slice};
 
-/// At most this many requests from one connection of another node may be unfinished, for example because their slots are migrating.
-/// Beyond that, a forwarded command that cannot run at once is rejected as overloaded.
-const WAITING_FRAMES_MAX: usize = 16 * 1024;
 /// The time slice, in microseconds, for running the requests from one connection of another node. After it, the answers are sent and
 /// other connections get to run.
 const TURN_MICROS_MAX: u64 = 2000;
@@ -83,8 +83,9 @@ async fn answer_link(
     });
     let mut missing = None;
     let mut fragments = FrameAssembler::default();
+    let mut keepalive = pin!(tokio::time::sleep(Duration::ZERO));
     loop {
-        let full = is_full(node, &socket, deferred);
+        let full = is_full(node, socket.output.len(), deferred);
         if !full {
             missing = take_requests(
                 node,
@@ -97,10 +98,20 @@ async fn answer_link(
         time_slice::turn().await;
         let has_more = deferred.ready.borrow_mut().write(&mut socket)?;
         deferred.follow(socket.output.len());
-        let more =
-            has_more || if full { !is_full(node, &socket, deferred) } else { missing.is_none() };
+        let has_room_again = full && !is_full(node, socket.output.len(), deferred);
+        let more = has_more || has_room_again || !full && missing.is_none();
+        let has_held = deferred.held.borrow().len() > 0;
         tokio::select! {
             biased;
+            // The held answers come before the socket, which may always be ready.
+            () = poll_fn(|context| deferred.held.borrow_mut().poll(&node.durability, context)) => {
+                release_held(node, deferred);
+            }
+            () = &mut keepalive, if has_held => {
+                release_held(node, deferred);
+                let oldest_ms = deferred.held.borrow().oldest_ms().unwrap_or_else(clock::boot_millis);
+                keepalive.set(tokio::time::sleep(notify::until(oldest_ms + TIMEOUT_MS_MIN)));
+            }
             turn = socket.turn(!full, missing.unwrap_or(0)) => {
                 if turn? == IoOutcome::Closed {
                     return Ok(());
@@ -109,7 +120,8 @@ async fn answer_link(
             () = deferred.wake.raised(), if !more => {}
             () = &mut stopped => return Ok(()),
             () = tokio::task::yield_now(), if more => {}
-            () = tokio::time::sleep(UNREAD_TIMEOUT), if !socket.output.is_empty() => {
+            // In a block, so that the timer is not created while the condition is false.
+            () = async { tokio::time::sleep(UNREAD_TIMEOUT).await }, if !socket.output.is_empty() => {
                 return Err(LinkError::NotReading(UNREAD_TIMEOUT));
             }
         }
@@ -118,11 +130,10 @@ async fn answer_link(
 }
 
 /// Returns whether this node must stop reading from another node's connection, because too many answers are unsent or too many
-/// requests are unfinished.
-fn is_full(node: &Node, socket: &Socket, deferred: &DeferredReplies) -> bool {
-    let unsent_bytes =
-        socket.output.len() + deferred.ready.borrow().len() + deferred.held_bytes.get();
-    fills_link(node, unsent_bytes) || deferred.frames.get() >= FRAMES_MAX
+/// requests are unfinished. `output_bytes` is the length of the socket's output buffer.
+fn is_full(node: &Node, output_bytes: usize, deferred: &DeferredReplies) -> bool {
+    let unsent_bytes = output_bytes + deferred.ready.borrow().len() + deferred.held_bytes.get();
+    fills_link(node, unsent_bytes) || deferred.unfinished() >= FRAMES_MAX
 }
 
 /// Handles the complete messages from another node that are in the input buffer of the socket.
@@ -136,41 +147,73 @@ fn take_requests(
     link_clock: &mut ReceiverClock,
     deferred: &Rc<DeferredReplies>,
 ) -> Result<Option<usize>, LinkError> {
-    let began_micros = clock::unix_micros();
-    while !is_full(node, socket, deferred)
-        && clock::unix_micros().abs_diff(began_micros) < TURN_MICROS_MAX
-    {
-        let input = &mut socket.input;
-        match parser.parse(input)? {
-            Progress::Incomplete { missing_bytes_min } => return Ok(Some(missing_bytes_min)),
-            Progress::Request { length, .. } => {
-                let args = parser.args(input);
-                let now_ms = clock::boot_millis();
-                link_clock.note_frame(now_ms);
-                // Checked after `note_frame`, because this frame may be the one that ends a silence.
-                let has_expired = link_clock.has_expired();
-                let taken = match args.name() {
-                    b"TIME" => args.get(1).and_then(number).map(|sent_ms| {
-                        link_clock.take_time(sent_ms, now_ms, &mut deferred.ready.borrow_mut());
-                    }),
-                    b"DROP" => {
-                        if let Some(id) = number(args.get(1).unwrap_or_default()) {
-                            deferred.drop_request(id);
-                        }
-                        fragments.take(args).map(drop)
-                    }
-                    b"PART" => fragments.take(args).and_then(|whole| match whole {
-                        Some(whole) => take_whole(node, &whole, has_expired, deferred),
-                        None => Some(()),
-                    }),
-                    _ => take_request(node, args, has_expired, deferred),
-                };
-                taken.ok_or(LinkError::UnexpectedFrame)?;
-                input.advance(length);
-            }
+    let input = &mut socket.input;
+    let is_full = || is_full(node, socket.output.len(), deferred);
+    let mut began_micros = None;
+    while !input.is_empty() {
+        let now_micros = clock::unix_micros();
+        if is_full()
+            || now_micros.abs_diff(*began_micros.get_or_insert(now_micros)) >= TURN_MICROS_MAX
+        {
+            return Ok(None);
         }
+        let now_ms = clock::boot_millis();
+        if is_binary(input) {
+            if let Decoded::Incomplete { missing_bytes } = ForwardRequest::decode(input) {
+                return Ok(Some(missing_bytes));
+            }
+            link_clock.note_frame(now_ms);
+            let length =
+                take_forwarded(node, input, link_clock.has_expired(), now_ms, deferred, is_full);
+            input.advance(length.ok_or(LinkError::UnexpectedFrame)?);
+            continue;
+        }
+        let length = match parser.parse(input)? {
+            Progress::Incomplete { missing_bytes_min } => return Ok(Some(missing_bytes_min)),
+            Progress::Request { length, .. } => length,
+        };
+        let args = parser.args(input);
+        link_clock.note_frame(now_ms);
+        // Checked after `note_frame`, because this frame may be the one that ends a silence.
+        let has_expired = link_clock.has_expired();
+        let taken = match args.name() {
+            b"TIME" => args.get(1).and_then(number).map(|sent_ms| {
+                link_clock.take_time(sent_ms, now_ms, &mut deferred.ready.borrow_mut());
+            }),
+            b"DROP" => {
+                if let Some(id) = number(args.get(1).unwrap_or_default()) {
+                    deferred.drop_request(id);
+                }
+                fragments.take(args).map(drop)
+            }
+            b"PART" => fragments.take(args).and_then(|whole| match whole {
+                Some(whole) => take_whole(node, &whole, has_expired, now_ms, deferred),
+                None => Some(()),
+            }),
+            _ => take_request(node, args, has_expired, deferred),
+        };
+        taken.ok_or(LinkError::UnexpectedFrame)?;
+        input.advance(length);
     }
-    Ok(None)
+    Ok(Some(0))
+}
+
+/// Runs the `FWD` frames at the start of `input`. If the network [has delayed them](super::link::expiry) for too long (`has_expired`),
+/// declines the first frame instead. Returns the number of bytes that were used, or `None` if the first frame is malformed or incomplete.
+fn take_forwarded(
+    node: &Arc<Node>,
+    input: &[u8],
+    has_expired: bool,
+    now_ms: u64,
+    deferred: &Rc<DeferredReplies>,
+    is_full: impl Fn() -> bool,
+) -> Option<usize> {
+    let Decoded::Frame { frame, length } = ForwardRequest::decode(input) else { return None };
+    if has_expired {
+        deferred.decline_expired(frame.id, frame.count);
+        return Some(length);
+    }
+    Some(run_frames(node, input, now_ms, deferred, is_full))
 }
 
 /// Handles a long request from another node, after it was reassembled from its fragments. Returns `None` if the request is malformed.
@@ -178,8 +221,14 @@ fn take_whole(
     node: &Arc<Node>,
     whole: &[u8],
     has_expired: bool,
+    now_ms: u64,
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
+    if is_binary(whole) {
+        // The buffer may have only one frame, so the link counts as full after it.
+        let length = take_forwarded(node, whole, has_expired, now_ms, deferred, || true)?;
+        return (length == whole.len()).then_some(());
+    }
     let mut parser = RequestParser::new(LIMITS);
     match parser.parse(whole) {
         Ok(Progress::Request { length, .. }) if length == whole.len() => {
@@ -189,7 +238,7 @@ fn take_whole(
     }
 }
 
-/// Runs a request from another node. If the network [has delayed the request](super::link::expiry) for too long (`has_expired`),
+/// Runs a RESP request from another node. If the network [has delayed the request](super::link::expiry) for too long (`has_expired`),
 /// declines it instead, unless it is harmless when late. Returns `None` if the request is malformed.
 fn take_request(
     node: &Arc<Node>,
@@ -197,66 +246,15 @@ fn take_request(
     has_expired: bool,
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
-    if args.name() == b"CALL" {
-        return calls::serve(node, CallFrame::decode(args)?, has_expired, deferred);
-    }
-    match has_expired.then(|| perishable_requests(args)).flatten() {
-        Some(count) => number(args.get(1)?).map(|id| deferred.decline_expired(id, count)),
-        None => run_request(node, args, deferred),
-    }
-}
-
-fn run_request(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Option<()> {
     match args.name() {
-        b"FWD" => {
-            let forward = ForwardRequest::decode(args)?;
-            stats::add(&node.stats.peer_commands_received, u64::from(forward.count));
-            let frame = FrameHeader::new(&forward, deferred.origin());
-            let budget_ms = forward.budget_ms;
-            let may_wait = node.stats.has_room_for_peers(&node.memory.budget)
-                && deferred.frames.get() < WAITING_FRAMES_MAX;
-            let (pending, held) =
-                deferred.add_answer(frame, |out| frame.run(node, &forward, may_wait, out));
-            if held.is_some() || !pending.is_empty() {
-                // Counted before the next frame is read.
-                stats::adjust(&node.stats.peer_waiting_bytes, 0, pending.bytes());
-                let node = Arc::clone(node);
-                let mut deadline = clock::boot_millis() + budget_ms;
-                spawn(deferred, async move |deferred| {
-                    if let Some(held) = held {
-                        if !deferred.add_held(&node, frame, held).await {
-                            return stats::adjust(
-                                &node.stats.peer_waiting_bytes,
-                                pending.bytes(),
-                                0,
-                            );
-                        }
-                        // The answer extends the sender's deadline as much.
-                        deadline = clock::boot_millis() + budget_ms;
-                    }
-                    if !pending.is_empty() {
-                        // Boxed, since most frames that are held have no such requests.
-                        Box::pin(run_pending(&node, frame, pending, deadline, deferred)).await;
-                    }
-                });
-            }
-        }
+        b"CALL" => calls::serve(node, CallFrame::decode(args)?, has_expired, deferred)?,
+        b"BLOCK" | b"MESSAGES" if has_expired => deferred.decline_expired(number(args.get(1)?)?, 1),
         b"BLOCK" => block(node, args, deferred)?,
         b"MESSAGES" => messages(node, args, deferred)?,
         b"PROBE" => deferred.ready.borrow_mut().add(0, |out| answer_probe(node, out)),
         _ => return None,
     }
     Some(())
-}
-
-/// Returns how many requests to decline if the network has delayed this message from another node for too long. A message with
-/// forwarded commands counts each command. Returns `None` if this kind of message is harmless when it is late.
-fn perishable_requests(frame: Args<'_>) -> Option<u32> {
-    match frame.name() {
-        b"FWD" => Some(ForwardRequest::decode(frame)?.count),
-        b"BLOCK" | b"MESSAGES" => Some(1),
-        _ => None,
-    }
 }
 
 /// Starts a blocking command such as BLPOP that another node has forwarded. The command waits on this node until one of its keys has
@@ -304,13 +302,11 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             let mut wait = pin!(blocking::wait(&node, slot, blocked, budget_ms));
             loop {
                 tokio::select! {
-                                    biased;
-                                    waited = &mut wait => return waited,
-                                    () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => {
-                                        // An empty part of the answer, after which the sender waits on.
-                deferred.add_part(id, b"");
-                                    }
-                                }
+                    biased;
+                    waited = &mut wait => return waited,
+                    // An empty part of the answer, after which the sender waits on.
+                    () = tokio::time::sleep(keepalive.min(CHECK_INTERVAL)) => deferred.add_part(id, b""),
+                }
             }
         };
         let Some(waited) = deferred.while_open(id, wait).await else { return };

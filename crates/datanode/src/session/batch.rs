@@ -19,6 +19,8 @@ use annulet_store::KeyHash;
 use bytes::{Buf, BytesMut};
 
 use super::ConnectionLoop;
+use super::connection::Connection;
+use super::connection::features::{CORKED_BYTES_MAX, Cork};
 use super::connection::request::{BatchFlow, Request};
 use crate::exec::run;
 use crate::node::Node;
@@ -174,6 +176,27 @@ impl ConnectionLoop {
         more
     }
 
+    /// Decides after a batch whether the connection is [corked](Cork), so that its ready replies wait for the responses of other nodes.
+    /// `must_send` is true if the caller has a reason to send the replies now.
+    #[inline(never)]
+    pub(super) fn keeps_cork(&mut self, must_send: bool) -> bool {
+        let Connection { shared, socket, .. } = &mut self.connection;
+        let mut replies = shared.replies.borrow_mut();
+        // Messages go through the same buffers as replies, and must not wait.
+        let is_corked = !must_send
+            && self.is_fast_path
+            && !self.dispatcher.subscriber.is_active()
+            && socket.unsent_bytes() == socket.output.len()
+            && socket.output.len() + replies.ready_bytes() < CORKED_BYTES_MAX
+            && shared.has_any_queued()
+            && shared.order().only_awaits_responses();
+        if is_corked && !socket.output.is_empty() {
+            replies.take_back(&mut socket.output);
+        }
+        shared.output.cork.set(if is_corked { Cork::On } else { Cork::Off });
+        is_corked
+    }
+
     /// Returns whether the next request cannot start now. Either it has to wait for earlier requests to finish, or the connection has
     /// too many unsent replies or unfinished commands.
     #[inline(always)]
@@ -205,13 +228,15 @@ impl ConnectionLoop {
             let spec = annulet_commands::resolve(args).ok();
             let key = spec.and_then(|spec| spec.keys.first(args)).map(|at| args.at(at));
             let slot = key.map(|key| db.slot_of(key));
-            let hash = key
-                .zip(slot)
-                .filter(|(_, slot)| !self.connection.shared.node.topology.is_remote(*slot))
-                .map(|(key, slot)| {
-                    keyspace.prefetch_slot(slot);
-                    keyspace.hash(slot, db, key)
-                });
+            let hash = key.zip(slot).and_then(|(key, slot)| {
+                let shared = &self.connection.shared;
+                if shared.node.topology.is_remote(slot) {
+                    shared.routing.worker.routes.borrow().prefetch(slot);
+                    return None;
+                }
+                keyspace.prefetch_slot(slot);
+                Some(keyspace.hash(slot, db, key))
+            });
             buffers.requests.push(ParsedRequest { spec, slot, hash, length });
             if buffers.batch.is_closed() || spec.is_some_and(Spec::ends_batch) {
                 return BatchEnd::Batch;

@@ -11,7 +11,7 @@ pub(super) mod large_request;
 pub(super) mod order;
 pub(super) mod replies;
 pub(super) mod request;
-mod routes;
+pub(super) mod routes;
 pub(super) mod state;
 pub(super) mod unconfirmed_writes;
 

@@ -18,6 +18,7 @@ use super::connection::Connection;
 use super::connection::request::{BatchFlow, Request};
 use super::routing::{chunked, start};
 use crate::exec::call::slots_of;
+use crate::exec::run;
 use crate::node::Node;
 
 /// Decides how each request of one connection runs, and starts it. It owns the connection's state for MULTI, pub/sub, CLIENT TRACKING
@@ -183,7 +184,14 @@ impl RequestDispatcher {
                 if spec.group == Group::Scripting {
                     scripts::cache(node, request);
                 }
-                start::run_or_queue(connection, node, &request, &slots);
+                let is_remote = slots.iter().any(|slot| node.topology.is_remote(*slot));
+                if is_remote {
+                    let routes = connection.shared.routing.worker.routes.borrow();
+                    slots.iter().for_each(|slot| routes.prefetch(*slot));
+                } else if matches!(spec.run, Run::Split { .. }) && args.len() > 2 {
+                    run::prefetch_keys(node, spec, db, args);
+                }
+                start::run_or_queue(connection, node, &Request { is_remote, ..request }, &slots);
             }
             // All others begin when the earlier requests have ended.
             _ if !is_idle => return BatchFlow::Hold,

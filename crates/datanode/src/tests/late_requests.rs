@@ -20,7 +20,7 @@ const NOT_OWNER: i32 = -1;
 const TRY_AGAIN: i32 = -4;
 
 fn incr(topology: &str) -> Vec<u8> {
-    request(&["FWD", "1", "0", "2", "20000", topology, "1", INCR])
+    forward_routed_by(topology.parse().expect("a number"), 20_000, 1, &[INCR.as_bytes()])
 }
 
 fn blpop(topology: &str) -> Vec<u8> {

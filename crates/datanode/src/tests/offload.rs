@@ -100,7 +100,7 @@ async fn a_node_waits_on_for_a_long_command_and_what_it_has_cancelled_does_not_r
     let turns = take_all_threads(&member).await;
     let union = request(&UNION);
     let remove = request(&["DEL", "{b}one"]);
-    link.send(&forward_within("300", 1, &[&union, &remove])).await;
+    link.send(&forward_within(300, 1, &[&union, &remove])).await;
     // The first answer, and one for each half of the time limit.
     for _ in 0..4 {
         link.receives(&answer(1, &[0, 0], b"")).await;
@@ -599,7 +599,7 @@ async fn slow_reads_that_waited_for_a_thread_do_not_begin_while_their_link_is_fu
     let read = request(&[vec!["MGET"], vec!["b"; MEMBERS]].concat());
     let threads = take_all_threads(&member).await;
     for id in 1..=8 {
-        link.send(&forward_within("1000", id, &[&read])).await;
+        link.send(&forward_within(1000, id, &[&read])).await;
     }
     member.waits(8).await;
     drop(threads);

@@ -42,7 +42,7 @@ async fn only_commands_on_a_busy_slot_wait_and_none_times_out() {
     let mut script = start_endless(&member).await;
     let mut writer = Wire::to(&member.client).await;
     writer.send(&request(&["APPEND", "b", "x"])).await;
-    link.send(&forward_within("100", 1, &[&request(&["TTL", "{b}c"])])).await;
+    link.send(&forward_within(100, 1, &[&request(&["TTL", "{b}c"])])).await;
     // The sender is told to wait on, again and again.
     link.receives(&answer(1, &[0], b"").repeat(4)).await;
     other.send(&request(&["GET", "other"])).await;

@@ -33,7 +33,11 @@ impl Trap {
     /// Sets a trap that first lets some frames with `word` pass.
     pub(super) fn set_after(passes: usize, sender: Node, receiver: Node, word: &str) -> Self {
         let address = |node: Node| runner::with(|it| it.sim.lookup(node.name()));
-        let pattern = format!("${}\r\n{word}\r\n", word.len()).into_bytes();
+        let pattern = match word {
+            // These frames have binary headers, in which the name has no length before it.
+            "FWD" | "RES" => word.as_bytes().to_vec(),
+            _ => format!("${}\r\n{word}\r\n", word.len()).into_bytes(),
+        };
         trap::set(trap::Trap {
             sender: address(sender),
             receiver: address(receiver),

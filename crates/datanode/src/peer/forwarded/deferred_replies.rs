@@ -9,6 +9,7 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use annulet_cluster::gate::NotAcknowledged;
@@ -18,10 +19,13 @@ use annulet_ring::NodeRef;
 use bytes::BytesMut;
 use tokio::sync::{Notify, watch};
 
+use super::held_answers::HeldAnswers;
 use super::{FrameHeader, HeldAnswer, PendingRequests};
+use crate::gated::Hold;
 use crate::node::Node;
 use crate::peer::link::fragments::FrameWriter;
-use crate::peer::link::wire::{AnswerFrame, ForwardStatus, ResultWriter};
+use crate::peer::link::wire::AnswerFrame;
+use crate::peer::link::wire::forward::{ForwardStatus, ResultWriter};
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::state::stats::{self, CallReport};
 use crate::util::notify;
@@ -44,7 +48,7 @@ pub(crate) fn fills_link(node: &Node, bytes: usize) -> bool {
 
 /// The shortest interval between keepalives, in milliseconds. After any answer, the forwarding node waits at least this long for the
 /// next answer.
-const TIMEOUT_MS_MIN: u64 = 100;
+pub(crate) const TIMEOUT_MS_MIN: u64 = 100;
 
 /// The unsent answers and unfinished requests of one connection from another node. The task that reads the connection shares this
 /// state with the tasks that finish requests later.
@@ -54,10 +58,12 @@ pub(crate) struct DeferredReplies {
     pub(crate) ready: RefCell<FrameWriter>,
     /// The number of requests on this connection that a separate task is still working on. A batch of forwarded commands counts as
     /// one.
-    pub(crate) frames: Cell<usize>,
+    frames: Cell<usize>,
     /// This signal wakes the task that owns the socket when there is something to send.
     pub(crate) wake: Signal,
-    /// The size in bytes of the answers that wait for replicas, for the disk, or for the delivery of pub/sub messages.
+    /// The answers that wait for replicas or for the disk, and have no task of their own.
+    pub(crate) held: RefCell<HeldAnswers>,
+    /// The size in bytes of all answers that wait for replicas, for the disk, or for the delivery of pub/sub messages.
     pub(crate) held_bytes: Cell<usize>,
     /// The number of bytes in the output buffer of the socket.
     unsent_bytes: Cell<usize>,
@@ -97,6 +103,11 @@ impl DeferredReplies {
     fn has_room(&self) -> bool {
         let bytes = self.unsent_bytes.get() + self.ready.borrow().len();
         (bytes as u64) < self.budget.limit(BufferClass::PeerAnswers)
+    }
+
+    /// Returns the number of unfinished requests on this connection. A batch of forwarded commands counts as one.
+    pub(crate) fn unfinished(&self) -> usize {
+        self.frames.get() + self.held.borrow().len()
     }
 
     /// Records that the connection has ended, and wakes or cancels the tasks that still work for it.
@@ -153,7 +164,7 @@ impl DeferredReplies {
                 Err(_) => _ = self.send_keepalive(frame, 0),
             }
         };
-        // `add_answer` has counted these bytes. From here on they count as part of `ready`, or are dropped.
+        // These bytes were counted when the answer was held. From here on they count as part of `ready`, or are dropped.
         self.held_bytes.set(self.held_bytes.get() - bytes.len());
         self.ready.borrow_mut().add(frame.id, |out| match outcome {
             Ok(()) => out.extend_from_slice(&bytes),
@@ -172,20 +183,19 @@ impl DeferredReplies {
         outcome.is_ok()
     }
 
-    /// Calls `run`, which runs a batch of forwarded commands and writes their answer. Returns the commands that could not run yet.
-    ///
-    /// Usually the answer is queued for sending. If it must first wait, for example for replicas to acknowledge its writes, it is
-    /// returned too. The caller then passes it to [`Self::add_held`].
-    pub(crate) fn add_answer(
+    /// Removes the answer in `out[start..]` and returns it, if it has to wait for `hold`. The caller then passes it to
+    /// [`Self::add_held`]. Returns `None` if the answer may be sent now.
+    pub(crate) fn take_held(
         &self,
-        frame: FrameHeader,
-        run: impl FnOnce(&mut BytesMut) -> (PendingRequests, Option<HeldAnswer>),
-    ) -> (PendingRequests, Option<HeldAnswer>) {
-        self.ready.borrow_mut().add(frame.id, |out| {
-            let (pending, held) = run(out);
-            self.held_bytes
-                .set(self.held_bytes.get() + held.as_ref().map_or(0, |it| it.bytes.len()));
-            (pending, held)
+        out: &mut BytesMut,
+        start: usize,
+        hold: Hold,
+    ) -> Option<HeldAnswer> {
+        (!hold.is_empty()).then(|| {
+            let bytes = BytesMut::from(&out[start..]);
+            out.truncate(start);
+            self.held_bytes.set(self.held_bytes.get() + bytes.len());
+            HeldAnswer { bytes, hold }
         })
     }
 
@@ -292,12 +302,66 @@ where
     });
 }
 
+/// Queues the answers in the link's [list](HeldAnswers) whose tickets have passed. An answer whose ticket has failed gets a task of its
+/// own, and so does an answer that is due for a keepalive.
+pub(crate) fn release_held(node: &Arc<Node>, deferred: &Rc<DeferredReplies>) {
+    let now_ms = clock::boot_millis();
+    deferred.held.borrow_mut().remove(|answer, bytes| {
+        let frame = answer.frame;
+        match answer.verdict {
+            Poll::Ready(Ok(())) => {
+                deferred.held_bytes.set(deferred.held_bytes.get() - bytes.len());
+                deferred.ready.borrow_mut().add(frame.id, |out| out.extend_from_slice(bytes));
+                return true;
+            }
+            Poll::Pending if now_ms < answer.held_ms + TIMEOUT_MS_MIN => return false,
+            Poll::Pending => _ = deferred.send_keepalive(frame, 0),
+            Poll::Ready(Err(_)) => {}
+        }
+        let hold = Hold { ticket: answer.ticket.clone(), last_message: 0 };
+        let answer = HeldAnswer { bytes: bytes.into(), hold };
+        let node = Arc::clone(node);
+        spawn(deferred, async move |deferred| _ = deferred.add_held(&node, frame, answer).await);
+        true
+    });
+}
+
+/// Finishes a forwarded batch in a task of its own. The task first sends the `held` answer, if there is one, and then runs the commands in
+/// `pending`. They may wait for `budget_ms`.
+#[cold]
+pub(crate) fn finish_later(
+    node: &Arc<Node>,
+    frame: FrameHeader,
+    held: Option<HeldAnswer>,
+    pending: PendingRequests,
+    budget_ms: u64,
+    deferred: &Rc<DeferredReplies>,
+) {
+    // Counted before the next frame runs.
+    stats::adjust(&node.stats.peer_waiting_bytes, 0, pending.bytes());
+    let node = Arc::clone(node);
+    let mut deadline = clock::boot_millis() + budget_ms;
+    spawn(deferred, async move |deferred| {
+        if let Some(held) = held {
+            if !deferred.add_held(&node, frame, held).await {
+                return stats::adjust(&node.stats.peer_waiting_bytes, pending.bytes(), 0);
+            }
+            // The answer extends the sender's deadline as much.
+            deadline = clock::boot_millis() + budget_ms;
+        }
+        if !pending.is_empty() {
+            // Boxed, since many frames that are held have no such requests.
+            Box::pin(run_pending(&node, frame, pending, deadline, deferred)).await;
+        }
+    });
+}
+
 /// Runs the forwarded commands that could not run at once, as their slots become available. Queues an answer whenever some of the
 /// commands have finished.
 ///
 /// Commands that still wait at `deadline` are answered as not run. The deadline is in milliseconds since boot, and keepalives may
 /// extend it.
-pub(crate) async fn run_pending(
+async fn run_pending(
     node: &Arc<Node>,
     frame: FrameHeader,
     mut pending: PendingRequests,
@@ -335,7 +399,11 @@ pub(crate) async fn run_pending(
         );
         let before = deferred.ready.borrow().len();
         let held;
-        (pending, held) = deferred.add_answer(frame, |out| frame.run_pending(node, pending, out));
+        (pending, held) = deferred.ready.borrow_mut().add(frame.id, |out| {
+            let start = out.len();
+            let (pending, hold) = frame.run_pending(node, pending, out);
+            (pending, deferred.take_held(out, start, hold))
+        });
         if let Some(held) = held {
             if !deferred.add_held(node, frame, held).await {
                 break;

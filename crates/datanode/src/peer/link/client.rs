@@ -2,7 +2,8 @@
 //! deadlines.
 //!
 //! A link belongs to one worker thread, so its state needs no lock. The state is never borrowed across an `await` or while a
-//! handler takes an answer, because the handler may send another request on the same link.
+//! handler takes an answer, because the handler may send another request on the same link. Only
+//! [`ResponseHandler::note_overdue`] and [`ResponseHandler::has_left`] are called with the state borrowed.
 
 use std::cell::{Cell, RefCell};
 use std::pin::pin;
@@ -21,7 +22,8 @@ use super::expiry::SenderClock;
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
 use super::reachability;
-use super::wire::{AnswerFrame, ForwardResponse, LIMITS, LinkPurpose};
+use super::wire::forward::{Decoded, ForwardResponse, is_binary};
+use super::wire::{AnswerFrame, LIMITS, LinkPurpose};
 use crate::node::Node;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
 use crate::state::workers::Worker;
@@ -43,9 +45,8 @@ const ANSWER_GRACE_MS: u64 = 250;
 
 /// Another node's answer to a request, or the reason why no answer will come.
 pub(crate) enum LinkResponse<'a> {
-    /// The results of a batch of forwarded commands: a table with the outcome of each command, and the replies of the commands that
-    /// ran.
-    Results(ForwardResponse<'a>, &'a [u8]),
+    /// The results of a batch of forwarded commands, and the time of their arrival in milliseconds since boot.
+    Results { response: ForwardResponse<'a>, received_ms: u64 },
     /// The answer, or one part of the answer, to a `CALL` request, a blocking command or a batch of pub/sub messages.
     Answer(AnswerFrame<'a>),
     /// The request did not run, because it was never sent completely. The text gives the reason, for the error reply to the client.
@@ -67,6 +68,10 @@ pub(crate) trait ResponseHandler {
     /// Tells the handler the new deadline of a request, after a partial answer has extended it.
     fn waits_until(&self, _token: usize, _deadline: u64) {}
 
+    /// Tells the handler that one of its requests has been unanswered for [`SWEEP_INTERVAL`] or longer. The link repeats this call
+    /// until the answer comes. The handler must not use the link meanwhile.
+    fn note_overdue(&self) {}
+
     /// Returns whether the handler no longer needs the answer. If so, the other node is told to stop working on the request.
     fn has_left(&self) -> bool {
         false
@@ -86,6 +91,8 @@ struct InFlightRequest {
 
 /// A connection on which one worker thread sends requests to one other node.
 pub(crate) struct PeerLink {
+    /// A small number that no other working link of this worker thread has.
+    pub(crate) index: usize,
     from: NodeRef,
     to: NodeRef,
     /// The connection counts as broken if the other node has unanswered requests and sends nothing for this many milliseconds. This is
@@ -134,9 +141,9 @@ impl LinkState {
     }
 }
 
-/// The connections from one worker thread to the other nodes.
+/// The connections from one worker thread to the other nodes, by their indices.
 #[derive(Default)]
-pub(crate) struct PeerLinks(RefCell<Vec<Rc<PeerLink>>>);
+pub(crate) struct PeerLinks(RefCell<Vec<Option<Rc<PeerLink>>>>);
 
 impl PeerLinks {
     /// Returns this worker thread's connection to `member`, and opens a new one if none works. A new connection queues requests until
@@ -149,11 +156,17 @@ impl PeerLinks {
     ) -> Rc<PeerLink> {
         let me = node.topology.me();
         let mut links = self.0.borrow_mut();
-        let found = links.iter().find(|link| link.joins(&me, &member.node) && !link.is_broken());
+        let found =
+            links.iter().flatten().find(|link| link.joins(&me, &member.node) && !link.is_broken());
         if let Some(link) = found {
             return Rc::clone(link);
         }
+        let index = links.iter().position(Option::is_none).unwrap_or_else(|| {
+            links.push(None);
+            links.len() - 1
+        });
         let link = Rc::new(PeerLink {
+            index,
             from: me,
             to: member.node.clone(),
             timeout_ms: node.settings.initial.peer_timeout_ms,
@@ -165,13 +178,18 @@ impl PeerLinks {
             wake: Signal::default(),
             retiring: Cell::new(false),
         });
-        links.push(Rc::clone(&link));
+        links[index] = Some(Rc::clone(&link));
         let node = Arc::clone(node);
         let worker = Rc::clone(worker);
         let member = member.clone();
         let running = Rc::clone(&link);
         tokio::task::spawn_local(async move {
-            let reason = match reachability::open(&node, &member, LinkPurpose::Link).await {
+            let opened = tokio::select! {
+                biased;
+                opened = reachability::open(&node, &member, LinkPurpose::Link) => opened,
+                never = running.report_overdue_forever() => never,
+            };
+            let reason = match opened {
                 Err(error) => error.to_string(),
                 Ok(socket) => match running.run(&node, socket).await {
                     Ok(()) => {
@@ -184,7 +202,7 @@ impl PeerLinks {
                 },
             };
             // The link leaves the list first, so that a handler which retries its request gets a new link.
-            worker.local::<PeerLinks>().0.borrow_mut().retain(|link| !Rc::ptr_eq(link, &running));
+            worker.local::<PeerLinks>().0.borrow_mut()[index] = None;
             running.fail(&reason);
         });
         link
@@ -213,16 +231,25 @@ impl PeerLink {
         self.state.borrow().broken.is_some()
     }
 
+    /// Returns whether the connection has ended or is about to end. [`PeerLinks::to`] may then return another one.
+    #[inline]
+    pub(crate) fn is_ending(&self) -> bool {
+        self.retiring.get() || self.is_broken()
+    }
+
     /// Queues a request for sending to the other node. `encode` gets the id of the request and writes the message.
     ///
     /// `handler` gets every answer, or a timeout shortly after `deadline` (in milliseconds since boot). Each partial answer restarts
-    /// the timeout.
+    /// the timeout. `now_ms` is the current time, which a caller with many requests reads only once.
+    ///
+    /// The requests of all connections of the worker leave together, with one write, when those connections have had their turns.
     ///
     /// # Errors
     /// Fails if the connection is broken or has too many requests. The request is then not sent, and the handler is not called.
     pub(crate) fn ask(
         &self,
         (handler, token): (Rc<dyn ResponseHandler>, usize),
+        now_ms: u64,
         deadline: u64,
         encode: impl FnOnce(u64, &mut BytesMut),
     ) -> Result<(), SendError> {
@@ -235,7 +262,6 @@ impl PeerLink {
         {
             return Err(SendError::Full(self.to.id.clone()));
         }
-        let now_ms = clock::boot_millis();
         if state.pending.is_empty() {
             state.heard(now_ms);
         }
@@ -354,66 +380,63 @@ impl PeerLink {
         parser: &mut RequestParser,
         mut fragments: Option<&mut FrameAssembler>,
     ) -> Result<usize, LinkError> {
+        let received_ms = clock::boot_millis();
         loop {
+            if is_binary(input) {
+                match ForwardResponse::decode(input) {
+                    Decoded::Frame { frame: response, length } => {
+                        self.answer(response.id, LinkResponse::Results { response, received_ms });
+                        input.advance(length);
+                    }
+                    Decoded::Incomplete { missing_bytes } => return Ok(missing_bytes),
+                    Decoded::Malformed => return Err(LinkError::UnexpectedFrame),
+                }
+                continue;
+            }
             match parser.parse(input)? {
                 Progress::Incomplete { missing_bytes_min } => return Ok(missing_bytes_min),
                 Progress::Request { length, .. } => {
-                    let (frame, behind) = input.split_at(length);
-                    let args = parser.args(frame);
+                    let args = parser.args(input);
                     if let (b"PART" | b"DROP", Some(fragments)) = (args.name(), &mut fragments) {
                         let whole = fragments.take(args).ok_or(LinkError::UnexpectedFragment)?;
                         input.advance(length);
-                        self.state.borrow_mut().receiving_until_ms =
-                            clock::boot_millis() + self.timeout_ms;
+                        self.state.borrow_mut().receiving_until_ms = received_ms + self.timeout_ms;
                         if let Some(mut whole) = whole {
                             self.take_answers(&mut whole, &mut RequestParser::new(LIMITS), None)?;
                             (whole.is_empty()).then_some(()).ok_or(LinkError::IncompleteAnswer)?;
                         }
                         continue;
                     }
-                    match self.take_answer(args, behind).ok_or(LinkError::UnexpectedFrame)? {
-                        ParseProgress::Missing(bytes) => return Ok(bytes),
-                        ParseProgress::Whole { behind } => input.advance(length + behind),
-                    }
+                    self.take_answer(args).ok_or(LinkError::UnexpectedFrame)?;
+                    input.advance(length);
                 }
             }
         }
     }
 
-    /// Handles one message from the other node, usually by passing it to the handler of the request that it answers. `behind` is the
-    /// input after the message, where the replies of forwarded commands follow. Returns `None` if the message is invalid.
-    fn take_answer(&self, args: Args<'_>, behind: &[u8]) -> Option<ParseProgress> {
+    /// Handles one RESP message from the other node, usually by passing it to the handler of the request that it answers. Returns
+    /// `None` if the message is invalid.
+    fn take_answer(&self, args: Args<'_>) -> Option<()> {
         match args.name() {
-            b"RES" => {
-                let (id, table) = ForwardResponse::decode(args)?;
-                let bytes = table.replies_bytes();
-                let Some(replies) = behind.get(..bytes) else {
-                    return Some(ParseProgress::Missing(bytes - behind.len()));
-                };
-                self.answer(id, LinkResponse::Results(table, replies));
-                Some(ParseProgress::Whole { behind: bytes })
-            }
             b"UNACKED" => {
                 let reason =
                     &format!("a replica or the disk of {} has not acknowledged it", self.to.id);
                 let id = number(args.get(1)?)?;
                 let may_fail_over = args.get(2)? == b"1";
                 self.answer(id, LinkResponse::Unknown { reason, may_fail_over });
-                Some(ParseProgress::Whole { behind: 0 })
             }
             b"TIME" => {
                 let link_ms = number(args.get(1)?)?;
                 self.state.borrow_mut().clock = SenderClock::new(link_ms, clock::boot_millis());
-                Some(ParseProgress::Whole { behind: 0 })
             }
-            b"ALIVE" => Some(ParseProgress::Whole { behind: 0 }),
+            b"ALIVE" => {}
             b"ANSWER" => {
                 let part = AnswerFrame::decode(args)?;
                 self.answer(part.id, LinkResponse::Answer(part));
-                Some(ParseProgress::Whole { behind: 0 })
             }
-            _ => None,
+            _ => return None,
         }
+        Some(())
     }
 
     fn answer(&self, id: u64, answer: LinkResponse<'_>) {
@@ -433,9 +456,30 @@ impl PeerLink {
         }
     }
 
+    /// Tells the handlers of all requests that have been unanswered for [`SWEEP_INTERVAL`].
+    fn report_overdue(&self, now_ms: u64) {
+        let interval_ms = SWEEP_INTERVAL.as_millis() as u64;
+        for request in self.state.borrow().pending.iter() {
+            // The timeout counts from when the request was queued, or from its latest partial answer.
+            let heard_ms = request.deadline.saturating_sub(request.timeout_ms);
+            if heard_ms + interval_ms <= now_ms {
+                request.handler.note_overdue();
+            }
+        }
+    }
+
+    /// Reports overdue requests while the connection is being opened.
+    async fn report_overdue_forever<T>(&self) -> T {
+        loop {
+            tokio::time::sleep(SWEEP_INTERVAL).await;
+            self.report_overdue(clock::boot_millis());
+        }
+    }
+
     /// Ends the requests whose deadline has passed, and the requests whose handler no longer needs an answer.
     fn sweep(&self) {
         let now = clock::boot_millis();
+        self.report_overdue(now);
         let left = self.state.borrow().pending.ids(|in_flight| in_flight.handler.has_left());
         for id in left {
             let mut state = self.state.borrow_mut();
@@ -514,12 +558,4 @@ impl PeerLink {
         }
         debug_assert!(self.state.borrow().pending.is_empty(), "a request has got no final outcome");
     }
-}
-
-/// Says whether a message from another node has arrived completely, including the command replies that follow its header.
-enum ParseProgress {
-    /// This many bytes of the replies have not arrived yet.
-    Missing(usize),
-    /// The message is complete. `behind` is the number of bytes of command replies that follow its header.
-    Whole { behind: usize },
 }

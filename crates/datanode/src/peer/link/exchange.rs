@@ -3,11 +3,12 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use annulet_net::clock;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
 use super::client::{LinkResponse, PeerLink, ResponseHandler};
-use super::wire::ForwardResult;
+use super::wire::forward::ForwardResult;
 use crate::state::stall::Stall;
 use crate::state::stats::Completion;
 
@@ -30,9 +31,9 @@ pub(crate) enum PeerResponse {
     /// The request did not run. Either too many requests were waiting at the receiving node, or the network delayed this request for
     /// too long.
     Overloaded,
-    /// The request may or may not have run, for example because the connection broke (see [`LinkResponse::Unknown`]). `may_fail_over`
-    /// is true if a replica may replace the other node. `parts` has the partial answers that arrived before the failure.
-    Unknown { reason: String, may_fail_over: bool, parts: Vec<Vec<u8>> },
+    /// The request may or may not have run, for example because the connection broke (see [`LinkResponse::Unknown`]). `parts` has
+    /// the partial answers that arrived before the failure.
+    Unknown { reason: String, parts: Vec<Vec<u8>> },
 }
 
 /// Collects another node's partial answers to one request, and passes the final outcome to the task that made the request.
@@ -49,11 +50,9 @@ impl PendingResponse {
     pub(crate) async fn response(self) -> PeerResponse {
         match self.0.await {
             Ok(response) => response,
-            Err(_) => PeerResponse::Unknown {
-                reason: "the link ended".to_owned(),
-                may_fail_over: true,
-                parts: Vec::new(),
-            },
+            Err(_) => {
+                PeerResponse::Unknown { reason: "the link ended".to_owned(), parts: Vec::new() }
+            }
         }
     }
 }
@@ -69,7 +68,7 @@ pub(crate) fn exchange(
     let exchange =
         Rc::new(ResponseCollector { parts: RefCell::default(), done: RefCell::new(Some(sender)) });
     let handler = Rc::clone(&exchange) as Rc<dyn ResponseHandler>;
-    if let Err(error) = link.ask((handler, 0), deadline, encode) {
+    if let Err(error) = link.ask((handler, 0), clock::boot_millis(), deadline, encode) {
         exchange.answered(0, LinkResponse::Unsent(&error.to_string()));
     }
     PendingResponse(receiver)
@@ -85,7 +84,7 @@ impl ResponseHandler for ResponseCollector {
         debug_assert!(self.done.borrow().is_some(), "a request has got a second final outcome");
         let parts = || std::mem::take(&mut *self.parts.borrow_mut());
         let response = match answer {
-            LinkResponse::Results(table, replies) => match table.results(replies).next() {
+            LinkResponse::Results { response, .. } => match response.results().next() {
                 Some(ForwardResult::Reply { reply, report }) => {
                     PeerResponse::Reply(Completion::decode(reply, report))
                 }
@@ -106,8 +105,8 @@ impl ResponseHandler for ResponseCollector {
                 PeerResponse::Answer(parts())
             }
             LinkResponse::Unsent(reason) => PeerResponse::Unsent(reason.to_owned()),
-            LinkResponse::Unknown { reason, may_fail_over } => {
-                PeerResponse::Unknown { reason: reason.to_owned(), may_fail_over, parts: parts() }
+            LinkResponse::Unknown { reason, .. } => {
+                PeerResponse::Unknown { reason: reason.to_owned(), parts: parts() }
             }
         };
         if let Some(done) = self.done.borrow_mut().take() {

@@ -71,6 +71,11 @@ impl<T> InFlightRequests<T> {
         self.places[place].take().map(|(_, request)| request)
     }
 
+    /// Returns all requests, in no particular order.
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.places.iter().flatten().map(|(_, request)| request)
+    }
+
     /// Returns the ids of the requests for which `is_meant` returns true, oldest first.
     pub(super) fn ids(&self, is_meant: impl Fn(&T) -> bool) -> Vec<u64> {
         let meant = self.places.iter().flatten().filter(|(_, request)| is_meant(request));

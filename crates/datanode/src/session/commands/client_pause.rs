@@ -36,7 +36,7 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
     if connection.record.has_confirmed_pause(generation) {
         return true;
     }
-    let is_writing = connection.has_written && !shared.order.borrow().is_empty()
+    let is_writing = connection.has_written && shared.has_any_queued()
         || shared.barrier.is_writing.get() && !shared.blocking.is_blocked.get();
     if !is_writing {
         connection.record.confirm_pause(generation);

@@ -247,8 +247,10 @@ impl TransactionState {
             match outcome {
                 Ok(MergedReply::Aborted) => Reply::new(out, head.version).null_array(),
                 Ok(merged) => {
-                    let replies = merged.into_values().into_iter().skip(watched.len());
-                    finish(*queue, shared, replies, head.version, out).await;
+                    let replies: Vec<_> =
+                        merged.elements().skip(watched.len()).map(<[u8]>::to_vec).collect();
+                    drop(merged);
+                    finish(*queue, shared, replies.into_iter(), head.version, out).await;
                 }
                 Err(error) => {
                     // Without an error the owner has removed the watchers.

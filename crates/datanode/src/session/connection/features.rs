@@ -10,9 +10,12 @@ use annulet_store::{Db, WatchToken};
 use tokio::sync::{Notify, Semaphore};
 
 use super::Connection;
-use super::routes::RouteCache;
+use super::order::CommandOrder;
+use super::replies::ReplyBuffers;
+use super::routes::RouteTable;
 use crate::peer::PeerLink;
 use crate::util::notify::Signal;
+use crate::util::pool::Pool;
 
 /// A function that the connection's loop runs on behalf of a command's task, because only the loop has access to the [`Connection`].
 type Callback = Box<dyn FnOnce(&mut Connection)>;
@@ -78,10 +81,17 @@ pub(crate) struct WatchedKeys {
     pub(crate) bytes: usize,
 }
 
+/// What the connections of one worker thread share for the commands that cannot run at once.
+#[derive(Default)]
+pub(crate) struct WorkerRouting {
+    pub(crate) routes: RefCell<RouteTable>,
+    pub(super) spare_orders: Pool<Box<CommandOrder<Rc<PeerLink>>>>,
+    pub(super) spare_replies: Pool<ReplyBuffers>,
+}
+
 /// The state with which a connection starts, forwards and retries the commands that could not run at once.
 pub(crate) struct RoutingState {
-    /// Caches the connections to slot owners that the current batch of pipelined requests has looked up.
-    pub(crate) routes: RefCell<RouteCache>,
+    pub(crate) worker: Rc<WorkerRouting>,
     /// The deadline for all commands that are queued from the current batch of pipelined requests, in milliseconds since this machine
     /// booted. It is 0 until the first of them is queued.
     pub(crate) deadline: Cell<u64>,
@@ -100,10 +110,10 @@ pub(crate) struct RoutingState {
     offload_permit: OnceCell<Box<Semaphore>>,
 }
 
-impl Default for RoutingState {
-    fn default() -> Self {
+impl RoutingState {
+    pub(super) fn new(worker: Rc<WorkerRouting>) -> Self {
         Self {
-            routes: RefCell::default(),
+            worker,
             deadline: Cell::new(0),
             is_retrying: Cell::new(false),
             stalled: Signal::default(),
@@ -113,9 +123,7 @@ impl Default for RoutingState {
             offload_permit: OnceCell::new(),
         }
     }
-}
 
-impl RoutingState {
     /// Returns the semaphore that lets a connection run only one slow command at a time on a background thread, so that other clients
     /// get background threads too.
     pub(crate) fn offload_permit(&self) -> &Semaphore {
@@ -130,6 +138,26 @@ pub(crate) struct OutputState {
     pub(crate) unsent_bytes: Cell<usize>,
     /// Wakes a task that waits for the client to read replies.
     pub(crate) progress: Signal,
+    pub(crate) cork: Cell<Cork>,
+}
+
+/// A connection is *corked* only while its ready replies have fewer bytes than this.
+pub(crate) const CORKED_BYTES_MAX: usize = 16 * 1024;
+
+/// Says whether a connection keeps its ready replies back, so that a short pipeline is answered with one write although its commands run
+/// on several nodes. A corked connection is not woken for each response either.
+///
+/// Only the replies to one batch of requests wait for each other, as they do in Redis. The cork is removed when the last response to that
+/// batch has arrived. It is removed earlier if an owner defers or returns a command, if a response is overdue, or if a later batch has to wait too.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Cork {
+    #[default]
+    Off,
+    /// The current batch of requests has a reply that is not ready, and no earlier batch has one. The connection's loop decides about
+    /// the cork at the end of the batch.
+    Possible,
+    /// The connection is corked. At least one of its frames waits for a response, so a link will remove the cork.
+    On,
 }
 
 /// Records whether the client has closed its sending side, and whether the connection has ended.

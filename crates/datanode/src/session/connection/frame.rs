@@ -11,19 +11,17 @@ use bytes::BytesMut;
 use super::replies::ReplyIndex;
 use crate::durability::dedup::SendTime;
 use crate::exec::call::RequestHead;
-use crate::peer::wire::FRAME_COMMANDS_MAX;
+use crate::peer::wire::forward::FRAME_COMMANDS_MAX;
 
 /// The requests in a frame (a batch of forwarded commands) may have this many bytes together. A larger request gets a frame of its
 /// own.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// The initial buffer size of a frame (a batch of forwarded commands), in bytes. It is enough for a short pipeline.
-const FIRST_BYTES: usize = 2048;
-const FIRST_COMMANDS: usize = 16;
-
 /// Where to forward a command: the node that owns the command's slot, according to this node's copy of the cluster topology.
 pub(crate) struct Route<O> {
     pub(crate) owner: O,
+    /// A small number that identifies `owner` among the owners that are in use.
+    pub(crate) index: usize,
     /// The version of the topology in which the owner was looked up.
     pub(crate) topology: u64,
 }
@@ -63,20 +61,45 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) retryable_since: Cell<Option<SendTime>>,
 }
 
+/// The empty buffers of a frame that has ended, for use by a later frame.
+#[derive(Default)]
+pub(crate) struct FrameBuffers {
+    requests: BytesMut,
+    commands: Vec<SentCommand>,
+}
+
+impl FrameBuffers {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.requests.capacity() + self.commands.capacity() * size_of::<SentCommand>()
+    }
+}
+
 impl<O> ForwardFrame<O> {
-    pub(crate) fn new(route: Route<O>, head: RequestHead, deadline: u64) -> Self {
+    pub(crate) fn new(
+        route: Route<O>,
+        head: RequestHead,
+        deadline: u64,
+        FrameBuffers { requests, commands }: FrameBuffers,
+    ) -> Self {
         Self {
             owner: route.owner,
             db: head.db,
             version: head.version,
             deadline,
             topology: route.topology,
-            requests: BytesMut::with_capacity(FIRST_BYTES),
-            commands: Vec::with_capacity(FIRST_COMMANDS),
+            requests,
+            commands,
             unsettled: 0,
             sent: false,
             retryable_since: Cell::new(None),
         }
+    }
+
+    /// Ends this frame, and returns its emptied buffers.
+    pub(crate) fn into_buffers(mut self) -> FrameBuffers {
+        self.requests.clear();
+        self.commands.clear();
+        FrameBuffers { requests: self.requests, commands: self.commands }
     }
 
     /// Returns whether a command whose request has `length` bytes can be added to this batch. The batch must be unsent, have room, and

@@ -14,9 +14,11 @@
 //! The commands of one slot therefore run in the order in which they were sent, however often the slot changes its owner.
 //! Commands on different slots do not wait for each other.
 
+mod command;
 mod slot_queue;
 
 use std::cell::Cell;
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::rc::Rc;
@@ -25,68 +27,15 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
+pub(crate) use self::command::{AttemptOutcome, Executor, FrameOutcome, PendingCommand};
 use self::slot_queue::{SlotHasher, SlotQueue};
-use super::frame::{ForwardFrame, Route, SentCommand};
+use super::frame::{ForwardFrame, FrameBuffers, Route, SentCommand};
 use super::replies::ReplyIndex;
-use crate::exec::call::{RequestHead, Slots};
+use crate::exec::call::RequestHead;
 use crate::session::retry::WaitReason;
 
-/// At most this many frames (batches of forwarded commands) of one connection wait for a response at once. Further commands are
-/// collected in frames that are sent later.
-const FRAMES_IN_FLIGHT_MAX: usize = 16;
-/// An idle connection keeps the memory for at most this many per-slot command queues.
-const KEPT_QUEUES_MAX: usize = 28;
-
-/// A client's command that cannot run yet, for example because its slot is migrating. It waits in the connection's queue for each slot
-/// that its keys are in.
-pub(crate) struct PendingCommand {
-    /// The position of the command's reply among the connection's replies. The commands that wait for one slot are sorted by it.
-    pub(crate) reply_index: ReplyIndex,
-    pub(crate) head: RequestHead,
-    pub(crate) slots: Slots,
-    /// The command's request, encoded in RESP.
-    pub(crate) request: Vec<u8>,
-    /// The time at which the command fails if it has not run, in milliseconds since this machine booted.
-    pub(crate) deadline: Cell<u64>,
-}
-
-/// The outcome of trying to run, on this node, the first of a connection's commands that wait for one slot.
-pub(crate) enum AttemptOutcome<O> {
-    /// The command has been answered, and is removed from the queue of its slot.
-    Settled,
-    /// The command is slow. It has to be started with [`Executor::start`], which runs it on a background thread.
-    NeedsOffload,
-    /// The command cannot run now for this reason, and is tried again later.
-    Stalled(WaitReason),
-    /// Another node owns the slot, so the command has to be forwarded. The value names that node.
-    NotOwner(Route<O>),
-}
-
-/// Runs a connection's queued commands, each when the earlier commands on its slots have finished. The type `O` identifies the node
-/// that owns a slot.
-pub(crate) trait Executor<O> {
-    /// Tries to run a command on this node, and returns the outcome. If the command was tried before, `last` says why it did not run.
-    fn attempt(
-        &mut self,
-        slot: Slot,
-        command: &PendingCommand,
-        last: Option<&WaitReason>,
-    ) -> AttemptOutcome<O>;
-
-    /// Starts a task for a command on several slots, or for a slow command. The task calls [`CommandOrder::release`] when the
-    /// command has ended.
-    fn start(&mut self, command: Rc<PendingCommand>);
-}
-
-/// What has happened to one command of a batch that was forwarded to another node.
-pub(crate) enum FrameOutcome {
-    /// The command has got its final reply.
-    Answered,
-    /// The command did not run, and can be tried again at once.
-    Again,
-    /// The command did not run for this reason, and is tried again later.
-    Stalled(WaitReason),
-}
+/// A connection keeps at most this many bytes of the buffers of frames that have ended, for its next frames.
+const SPARE_BYTES_MAX: usize = 32 * 1024;
 
 /// Identifies a frame (a batch of forwarded commands) within one connection. The id is reused once each command of the frame has been
 /// answered or queued again.
@@ -98,18 +47,27 @@ enum SlotQueueState {
     Ready,
     /// Some of the slot's commands are being forwarded to its owner: `commands` of them, in the batch `id`. The commands in the queue
     /// wait until each forwarded command has been answered or queued again.
-    Frame { id: FrameId, commands: usize },
-    /// The first command of the queue runs in a task of its own, because it has several slots or is slow. The other commands wait.
+    Frame { id: FrameId, commands: u16 },
+    /// A command runs in a task of its own, because it has several slots or is slow. It has left the queue, and the other commands wait.
     Command,
-    /// The first command of the queue could not run for this reason, and waits for a retry.
-    Stalled(WaitReason),
+    /// The first command of the queue could not run, and waits for a retry.
+    Stalled,
 }
 
 /// Keeps the unfinished commands of one connection in order, separately for each slot. It has a queue of waiting commands per slot,
 /// and the batches of commands that are forwarded to other nodes.
 pub(crate) struct CommandOrder<O> {
     slot_queues: HashMap<Slot, SlotQueue, BuildHasherDefault<SlotHasher>>,
+    /// A command that runs as a task and is the connection's only unfinished command. Its slots are not in `slot_queues` until another
+    /// command arrives, which saves a lone MGET two accesses to that table for each key.
+    lone: Option<Rc<PendingCommand>>,
     frames: Vec<Option<ForwardFrame<O>>>,
+    /// The ids in `frames` that are not in use, each with the buffers of its last frame.
+    spare: Vec<(FrameId, FrameBuffers)>,
+    /// The memory of the buffers in `spare`, in bytes.
+    spare_bytes: usize,
+    /// The latest frame that was opened for each [owner](Route::index). An entry is only a hint, which is checked before its use.
+    latest_frames: Vec<FrameId>,
     /// The batches of commands to forward that have not been sent yet and can take more commands, oldest first.
     open: VecDeque<FrameId>,
     in_flight: usize,
@@ -127,7 +85,11 @@ impl<O> Default for CommandOrder<O> {
     fn default() -> Self {
         Self {
             slot_queues: HashMap::default(),
+            lone: None,
             frames: Vec::new(),
+            spare: Vec::new(),
+            spare_bytes: 0,
+            latest_frames: Vec::new(),
             open: VecDeque::new(),
             in_flight: 0,
             ready: VecDeque::new(),
@@ -157,7 +119,25 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Returns whether this connection has an unfinished command on any of `slots`.
     pub(crate) fn is_busy(&self, slots: &[Slot]) -> bool {
-        !self.slot_queues.is_empty() && slots.iter().any(|slot| self.slot_queues.contains_key(slot))
+        match &self.lone {
+            Some(lone) => slots.iter().any(|slot| lone.slots.binary_search(slot).is_ok()),
+            None if self.slot_queues.is_empty() => false,
+            None => slots.iter().any(|slot| self.slot_queues.contains_key(slot)),
+        }
+    }
+
+    /// Enters the slots of the [lone](Self::lone) command into the table, if there is such a command.
+    #[inline]
+    fn end_lone(&mut self) {
+        if let Some(lone) = self.lone.take() {
+            self.occupy(&lone);
+        }
+    }
+
+    /// Marks the free slots of a command as occupied by its task.
+    fn occupy(&mut self, command: &PendingCommand) {
+        let occupied = |slot: &Slot| (*slot, SlotQueue::new(SlotQueueState::Command));
+        self.slot_queues.extend(command.slots.iter().map(occupied));
     }
 
     /// Adds a single-slot command directly to an unsent batch of commands for the slot's owner. Returns false if the command has to
@@ -172,17 +152,18 @@ impl<O: PartialEq> CommandOrder<O> {
         route: impl FnOnce() -> Option<(Route<O>, u64)>,
         write: impl FnOnce(&mut BytesMut),
     ) -> bool {
+        self.end_lone();
         let id = match self.slot_queues.get_mut(&slot) {
             None => {
                 let Some((route, deadline)) = route() else { return false };
                 let id = self.open_frame(route, (head, length), deadline);
                 self.slot_queues
-                    .insert(slot, SlotQueue::held(SlotQueueState::Frame { id, commands: 1 }));
+                    .insert(slot, SlotQueue::new(SlotQueueState::Frame { id, commands: 1 }));
                 id
             }
-            Some(SlotQueue { state: SlotQueueState::Frame { id, commands }, queue, .. })
-                if queue.is_empty()
-                    && self.frames[*id].as_ref().is_some_and(|frame| frame.takes(head, length)) =>
+            Some(slot_queue) if slot_queue.first().is_some() => return false,
+            Some(SlotQueue { state: SlotQueueState::Frame { id, commands }, .. })
+                if self.frames[*id].as_ref().is_some_and(|frame| frame.takes(head, length)) =>
             {
                 *commands += 1;
                 *id
@@ -196,31 +177,49 @@ impl<O: PartialEq> CommandOrder<O> {
         true
     }
 
-    /// Appends a command to the queue of each of its slots. A command without slots joins no queue: it is only counted as unfinished,
-    /// and the caller has to start it.
-    pub(crate) fn wait(&mut self, command: PendingCommand) -> Rc<PendingCommand> {
+    /// Adds a command that cannot [join](Self::join) a frame. Usually it is appended to the queue of each of its slots.
+    ///
+    /// A command that needs a task of its own, because it has several slots or none, is returned instead if it need not wait for an
+    /// earlier command. It then occupies its slots, and the caller has to start it.
+    #[must_use]
+    pub(crate) fn wait(&mut self, command: PendingCommand) -> Option<Rc<PendingCommand>> {
+        self.end_lone();
         self.len += 1;
         self.bytes += command.request.len();
         let command = Rc::new(command);
+        if command.slots.len() != 1 && !self.is_busy(&command.slots) {
+            match self.len {
+                1 => self.lone = Some(Rc::clone(&command)),
+                _ => self.occupy(&command),
+            }
+            return Some(command);
+        }
         for slot in &command.slots {
             let slot_queue = self.slot_queues.entry(*slot).or_insert_with(|| {
                 self.ready.push_back(*slot);
-                SlotQueue::held(SlotQueueState::Ready)
+                SlotQueue::new(SlotQueueState::Ready)
             });
-            debug_assert!(
-                slot_queue.queue.back().is_none_or(|last| last.reply_index < command.reply_index),
-                "a command is queued behind a later command of its slot"
-            );
-            slot_queue.queue.push_back(Rc::clone(&command));
+            slot_queue.insert(Rc::clone(&command));
         }
-        command
+        None
     }
 
-    /// Frees the table of per-slot queues if it has grown large and all commands have been answered.
-    pub(crate) fn rest(&mut self) {
-        if self.len == 0 && self.slot_queues.capacity() > KEPT_QUEUES_MAX {
-            *self = Self::default();
-        }
+    /// Prepares this value for use by another connection, after all commands have been answered. Returns its memory in bytes.
+    pub(crate) fn recycle(&mut self) -> usize {
+        debug_assert!(self.is_empty() && self.slot_queues.is_empty() && self.in_flight == 0);
+        self.ready.clear();
+        self.stalled.clear();
+        self.newly_stalled = false;
+        size_of::<Self>()
+            + self.spare_bytes
+            + self.slot_queues.capacity() * size_of::<(Slot, SlotQueue)>()
+            + self.frames.capacity() * (size_of::<ForwardFrame<O>>() + size_of::<FrameBuffers>())
+            + self.latest_frames.capacity() * size_of::<FrameId>()
+    }
+
+    /// Returns whether some frame waits for its response, and the connection's loop has nothing to start or to send.
+    pub(crate) fn only_awaits_responses(&self) -> bool {
+        self.in_flight > 0 && self.open.is_empty() && self.ready.is_empty() && !self.newly_stalled
     }
 
     /// Returns whether the queue of at least one slot has a first command that can be tried now.
@@ -243,37 +242,33 @@ impl<O: PartialEq> CommandOrder<O> {
         if !matches!(slot_queue.state, SlotQueueState::Ready) {
             return false;
         }
-        let Some(command) = slot_queue.queue.front().cloned() else {
+        let Some(command) = slot_queue.first().cloned() else {
             self.slot_queues.remove(&slot);
             return false;
         };
         if command.slots.len() > 1 {
             if command.slots.iter().all(|&slot| self.is_first(slot, &command)) {
-                for slot in &command.slots {
-                    self.hold(*slot, SlotQueueState::Command);
-                }
-                executor.start(command);
+                self.start(command, executor);
             }
             return false;
         }
         let deadline = command.deadline.get();
-        match executor.attempt(slot, &command, slot_queue.last.as_ref()) {
+        match executor.attempt(slot, &command, slot_queue.wait_reason()) {
             AttemptOutcome::Settled => {
-                slot_queue.queue.pop_front();
-                slot_queue.last = None;
+                slot_queue.pop_if(|_| true);
                 self.forget(&command);
                 true
             }
             AttemptOutcome::NeedsOffload => {
-                slot_queue.state = SlotQueueState::Command;
-                executor.start(command);
+                self.start(command, executor);
                 false
             }
             AttemptOutcome::Stalled(wait_reason) => {
                 if command.deadline.get() > deadline {
                     slot_queue.extend(command.deadline.get());
                 }
-                slot_queue.state = SlotQueueState::Stalled(wait_reason);
+                slot_queue.state = SlotQueueState::Stalled;
+                slot_queue.set_wait_reason(wait_reason);
                 self.stall(slot);
                 false
             }
@@ -288,14 +283,23 @@ impl<O: PartialEq> CommandOrder<O> {
     fn is_first(&self, slot: Slot, command: &Rc<PendingCommand>) -> bool {
         self.slot_queues.get(&slot).is_some_and(|slot_queue| {
             matches!(slot_queue.state, SlotQueueState::Ready)
-                && slot_queue.queue.front().is_some_and(|first| Rc::ptr_eq(first, command))
+                && slot_queue.first().is_some_and(|first| Rc::ptr_eq(first, command))
         })
     }
 
-    fn hold(&mut self, slot: Slot, state: SlotQueueState) {
-        if let Some(slot_queue) = self.slot_queues.get_mut(&slot) {
-            slot_queue.state = state;
+    /// Starts the task of a command that is first in the queues of all its slots. The command leaves those queues, and occupies the slots.
+    fn start(&mut self, command: Rc<PendingCommand>, executor: &mut impl Executor<O>) {
+        for slot in &command.slots {
+            if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
+                let first = slot_queue.pop_if(|first| first.reply_index == command.reply_index);
+                debug_assert!(
+                    first.is_some(),
+                    "a command starts before an earlier one of its slot"
+                );
+                slot_queue.state = SlotQueueState::Command;
+            }
         }
+        executor.start(command);
     }
 
     fn forget(&mut self, command: &PendingCommand) {
@@ -311,20 +315,30 @@ impl<O: PartialEq> CommandOrder<O> {
         (head, length): (RequestHead, usize),
         deadline: u64,
     ) -> FrameId {
-        let frames = &self.frames;
-        let fits = |id: &&FrameId| {
-            frames[**id]
-                .as_ref()
-                .is_some_and(|frame| frame.owner == route.owner && frame.takes(head, length))
-        };
-        if let Some(id) = self.open.iter().rev().find(fits) {
-            return *id;
+        if self.latest_frames.len() <= route.index {
+            self.latest_frames.resize(route.index + 1, 0);
         }
-        let id = self.frames.iter().position(Option::is_none).unwrap_or_else(|| {
+        let latest = &mut self.latest_frames[route.index];
+        let open_to_owner = |id: FrameId| {
+            self.frames.get(id)?.as_ref().filter(|frame| frame.owner == route.owner && !frame.sent)
+        };
+        let takes = |id: &FrameId| open_to_owner(*id).is_some_and(|it| it.takes(head, length));
+        if takes(latest) {
+            return *latest;
+        }
+        // An older frame may fit, for example in a pipeline that alternates between databases.
+        if open_to_owner(*latest).is_some()
+            && let Some(id) = self.open.iter().copied().rfind(takes)
+        {
+            return id;
+        }
+        let (id, buffers) = self.spare.pop().unwrap_or_else(|| {
             self.frames.push(None);
-            self.frames.len() - 1
+            (self.frames.len() - 1, FrameBuffers::default())
         });
-        self.frames[id] = Some(ForwardFrame::new(route, head, deadline));
+        self.spare_bytes -= buffers.memory_bytes();
+        self.frames[id] = Some(ForwardFrame::new(route, head, deadline, buffers));
+        *latest = id;
         self.open.push_back(id);
         id
     }
@@ -338,22 +352,27 @@ impl<O: PartialEq> CommandOrder<O> {
             return;
         };
         let mut commands = 0;
-        while let Some(command) = slot_queue.queue.pop_front_if(|next| {
-            next.slots.len() == 1 && frame.takes(next.head, next.request.len())
-        }) {
+        while let Some(command) = slot_queue
+            .pop_if(|next| next.slots.len() == 1 && frame.takes(next.head, next.request.len()))
+        {
             frame.deadline = frame.deadline.min(command.deadline.get());
             let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
             frame.add(slot, (command.reply_index, command.head), write);
             commands += 1;
         }
-        slot_queue.last = None;
         slot_queue.state = SlotQueueState::Frame { id, commands };
     }
 
+    /// Returns whether some frame has not been sent yet.
+    pub(crate) fn has_unsent_frames(&self) -> bool {
+        !self.open.is_empty()
+    }
+
     /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.
-    /// Returns `None` if no frame is unsent, or if too many frames already wait for a response.
-    pub(crate) fn next_to_send(&mut self) -> Option<FrameId> {
-        if self.in_flight >= FRAMES_IN_FLIGHT_MAX {
+    /// Returns `None` if no frame is unsent, or if `in_flight_max` frames already wait for a response. Further commands are then
+    /// collected in frames that are sent later.
+    pub(crate) fn next_to_send(&mut self, in_flight_max: usize) -> Option<FrameId> {
+        if self.in_flight >= in_flight_max {
             return None;
         }
         let id = self.open.pop_front()?;
@@ -404,6 +423,7 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Extends the deadline of a command that runs as a task, and of all commands that wait behind it for the same slots.
     pub(crate) fn extend(&mut self, command: &PendingCommand, deadline: u64) {
+        command.deadline.set(command.deadline.get().max(deadline));
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
                 slot_queue.extend(deadline);
@@ -420,7 +440,8 @@ impl<O: PartialEq> CommandOrder<O> {
         sent.settled = true;
         frame.unsettled -= 1;
         let sent = *sent;
-        let Some(slot_queue) = self.slot_queues.get_mut(&sent.slot) else { return };
+        let Entry::Occupied(mut entry) = self.slot_queues.entry(sent.slot) else { return };
+        let slot_queue = entry.get_mut();
         debug_assert!(
             matches!(slot_queue.state, SlotQueueState::Frame { id: awaited, .. } if awaited == id),
             "a slot's queue has gone on while one of its commands was in a frame"
@@ -428,48 +449,55 @@ impl<O: PartialEq> CommandOrder<O> {
         let SlotQueueState::Frame { commands, .. } = &mut slot_queue.state else { return };
         *commands -= 1;
         let is_free = *commands == 0;
-        let wait_reason = match settled {
+        match settled {
             FrameOutcome::Answered => {
                 self.len -= 1;
                 self.bytes -= frame.request(index).len();
-                None
             }
             FrameOutcome::Again | FrameOutcome::Stalled(_) => {
-                let head = RequestHead { spec: sent.spec, db: frame.db, version: frame.version };
-                let reply_index = sent.reply_index;
-                let slots = SmallVec::from_slice(&[sent.slot]);
-                let request = frame.request(index).to_vec();
-                let at = slot_queue.queue.partition_point(|other| other.reply_index < reply_index);
-                let deadline = Cell::new(deadline);
-                let command = PendingCommand { reply_index, head, slots, request, deadline };
-                slot_queue.queue.insert(at, Rc::new(command));
-                match settled {
-                    FrameOutcome::Stalled(wait_reason) => Some(wait_reason),
-                    FrameOutcome::Again | FrameOutcome::Answered => None,
+                slot_queue.insert(Rc::new(PendingCommand {
+                    reply_index: sent.reply_index,
+                    head: RequestHead { spec: sent.spec, db: frame.db, version: frame.version },
+                    slots: SmallVec::from_slice(&[sent.slot]),
+                    request: frame.request(index).to_vec(),
+                    deadline: Cell::new(deadline),
+                }));
+                if let FrameOutcome::Stalled(wait_reason) = settled {
+                    slot_queue.set_wait_reason(wait_reason);
                 }
             }
-        };
-        if wait_reason.is_some() {
-            slot_queue.last = wait_reason;
         }
-        if is_free {
+        let has_ended = frame.unsettled == 0;
+        if is_free && slot_queue.first().is_none() {
+            entry.remove();
+        } else if is_free {
             slot_queue.extend(deadline);
             self.free(sent.slot);
         }
-        if self.frames[id].as_ref().is_some_and(|frame| frame.unsettled == 0) {
-            self.frames[id] = None;
-            self.in_flight -= 1;
+        if has_ended {
+            self.end_frame(id);
         }
+    }
+
+    /// Removes a frame whose commands are all settled, and keeps its buffers if they are small.
+    fn end_frame(&mut self, id: FrameId) {
+        let buffers = self.frames[id].take().map(ForwardFrame::into_buffers);
+        let buffers = buffers.filter(|it| self.spare_bytes + it.memory_bytes() <= SPARE_BYTES_MAX);
+        let buffers = buffers.unwrap_or_default();
+        self.spare_bytes += buffers.memory_bytes();
+        self.spare.push((id, buffers));
+        self.in_flight -= 1;
     }
 
     /// Lets the commands that are queued for `slot` continue, now that no command on that slot is being forwarded or runs as a task.
     /// If the slot's queue is empty, it is removed.
     fn free(&mut self, slot: Slot) {
-        let Some(slot_queue) = self.slot_queues.get_mut(&slot) else { return };
-        if slot_queue.queue.is_empty() {
-            self.slot_queues.remove(&slot);
-        } else if let Some(wait_reason) = slot_queue.last.clone() {
-            slot_queue.state = SlotQueueState::Stalled(wait_reason);
+        let Entry::Occupied(mut entry) = self.slot_queues.entry(slot) else { return };
+        let slot_queue = entry.get_mut();
+        if slot_queue.first().is_none() {
+            entry.remove();
+        } else if slot_queue.wait_reason().is_some() {
+            slot_queue.state = SlotQueueState::Stalled;
             self.stall(slot);
         } else {
             slot_queue.state = SlotQueueState::Ready;
@@ -483,26 +511,21 @@ impl<O: PartialEq> CommandOrder<O> {
     }
 
     /// Lets a command be tried again after its task has ended without running it.
-    pub(crate) fn put_back(&mut self, command: &PendingCommand) {
+    pub(crate) fn put_back(&mut self, command: &Rc<PendingCommand>) {
+        self.end_lone();
         for slot in &command.slots {
-            self.hold(*slot, SlotQueueState::Ready);
+            if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
+                slot_queue.insert(Rc::clone(command));
+            }
             self.free(*slot);
         }
     }
 
-    /// Removes a command from the queues of its slots after its task has ended, so that the commands behind it can continue.
+    /// Frees the slots of a command after its task has ended, so that the commands behind it can continue.
     pub(crate) fn release(&mut self, command: &PendingCommand) {
         self.forget(command);
-        for slot in &command.slots {
-            if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
-                let first = slot_queue.queue.pop_front();
-                debug_assert!(
-                    first.is_some_and(|first| first.reply_index == command.reply_index),
-                    "a command has run before an earlier command of its slot"
-                );
-            }
-            self.hold(*slot, SlotQueueState::Ready);
-            self.free(*slot);
+        if self.lone.take().is_none() {
+            command.slots.iter().for_each(|slot| self.free(*slot));
         }
     }
 
@@ -510,8 +533,8 @@ impl<O: PartialEq> CommandOrder<O> {
     pub(crate) fn wait_reasons(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
         self.stalled.iter().filter_map(|slot| {
             let slot_queue = self.slot_queues.get(slot)?;
-            let SlotQueueState::Stalled(wait_reason) = &slot_queue.state else { return None };
-            Some((wait_reason, slot_queue.queue.front()?.deadline.get()))
+            let SlotQueueState::Stalled = slot_queue.state else { return None };
+            Some((slot_queue.wait_reason()?, slot_queue.first()?.deadline.get()))
         })
     }
 
@@ -524,10 +547,9 @@ impl<O: PartialEq> CommandOrder<O> {
     pub(crate) fn resume_stalled(&mut self) {
         for slot in std::mem::take(&mut self.stalled) {
             if let Some(slot_queue) = self.slot_queues.get_mut(&slot)
-                && let SlotQueueState::Stalled(wait_reason) =
-                    std::mem::replace(&mut slot_queue.state, SlotQueueState::Ready)
+                && let SlotQueueState::Stalled = slot_queue.state
             {
-                slot_queue.last = Some(wait_reason);
+                slot_queue.state = SlotQueueState::Ready;
                 self.ready.push_back(slot);
             }
         }

@@ -4,18 +4,17 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-/// The buffer of replies that are ready to send is kept for reuse if it has at most this many bytes. A larger buffer is handed over to
+/// While later replies are missing, the buffer of replies that are ready to send is kept for reuse if it has at most this many bytes. A larger buffer is handed over to
 /// the socket, or freed.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
-/// An idle connection keeps a buffer of at most this many bytes for replies that become ready out of order.
-const RESTING_BYTES_MAX: usize = 1024;
-const KEPT_SEGMENTS_MAX: usize = 32;
+/// When no reply is waiting, a buffer of replies is kept for reuse only if it has at most this many bytes.
+const SPARE_BYTES_MAX: usize = 8 * 1024;
 /// The buffer for replies that wait for an earlier reply is compacted when the replies already moved out of it waste more than about
 /// this many bytes.
 const DEAD_BYTES_MAX: usize = 1024 * 1024;
 
 /// The position of one request's reply in a connection's queue of replies. A later request has a greater index.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReplyIndex(u64);
 
 impl ReplyIndex {
@@ -43,6 +42,22 @@ pub(crate) struct ReplyMark {
     front_bytes: usize,
     bytes: usize,
     places: u64,
+}
+
+/// The empty buffers of a [`ReplyQueue`]. A connection borrows them from its worker while some of its replies wait.
+#[derive(Default)]
+pub(crate) struct ReplyBuffers {
+    front: BytesMut,
+    segments: VecDeque<Segment>,
+    bytes: BytesMut,
+}
+
+impl ReplyBuffers {
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.front.capacity()
+            + self.bytes.capacity()
+            + self.segments.capacity() * size_of::<Segment>()
+    }
 }
 
 /// The replies of one connection that have not been moved to the socket yet.
@@ -163,7 +178,7 @@ impl ReplyQueue {
             let reply = if *segment == Segment::Unwanted { &[] } else { reply };
             if index == Some(0) {
                 self.front.extend_from_slice(reply);
-                self.advance(1);
+                self.advance();
                 return self.leave();
             }
             let start = self.bytes.len();
@@ -230,37 +245,60 @@ impl ReplyQueue {
             false => output.extend_from_slice(&self.front),
         }
         self.front.clear();
-        if self.segments.is_empty() || self.front.capacity() > KEPT_BYTES_MAX {
+        let kept_bytes_max =
+            if self.segments.is_empty() { SPARE_BYTES_MAX } else { KEPT_BYTES_MAX };
+        if self.front.capacity() > kept_bytes_max {
             self.front = BytesMut::new();
         }
     }
 
-    /// Frees the memory that many or long replies have taken, if no reply is waiting.
-    pub(crate) fn rest(&mut self) {
-        if !self.segments.is_empty() {
-            return;
-        }
-        self.segments.shrink_to(KEPT_SEGMENTS_MAX);
-        if self.bytes.capacity() > RESTING_BYTES_MAX {
+    /// Takes replies back from the socket's output buffer, so that they are sent together with later ones. They go before all replies
+    /// in this queue.
+    pub(crate) fn take_back(&mut self, output: &mut BytesMut) {
+        // The two buffers are joined in `output` and copied back, because each has to stay with its owner.
+        output.extend_from_slice(&self.front);
+        self.front.clear();
+        self.front.extend_from_slice(output);
+        output.clear();
+    }
+
+    /// Returns whether the queue has buffers in which replies can wait.
+    pub(crate) fn has_buffers(&self) -> bool {
+        self.segments.capacity() > 0
+    }
+
+    /// Gives buffers to an empty queue.
+    pub(crate) fn use_buffers(&mut self, buffers: ReplyBuffers) {
+        debug_assert!(self.is_empty(), "replies would be lost with their buffers");
+        ReplyBuffers { front: self.front, segments: self.segments, bytes: self.bytes } = buffers;
+    }
+
+    /// Takes the buffers from an empty queue. A buffer that has grown large is freed.
+    pub(crate) fn take_buffers(&mut self) -> ReplyBuffers {
+        debug_assert!(self.is_empty(), "replies would be lost with their buffers");
+        if self.bytes.capacity() > SPARE_BYTES_MAX {
             self.bytes = BytesMut::new();
+        }
+        ReplyBuffers {
+            front: std::mem::take(&mut self.front),
+            segments: std::mem::take(&mut self.segments),
+            bytes: std::mem::take(&mut self.bytes),
         }
     }
 
-    fn advance(&mut self, segments: usize) {
-        self.segments.drain(..segments);
-        self.left += segments as u64;
+    /// Removes the first segment, whose reply has been moved to `front`.
+    fn advance(&mut self) {
+        self.segments.pop_front();
+        self.left += 1;
     }
 
     /// Moves the ready replies that no longer wait for an earlier reply to `front`, the buffer of replies that can be sent now.
     fn leave(&mut self) {
-        let mut count = 0;
-        for segment in &self.segments {
-            let Segment::Ready { start, end } = *segment else { break };
+        while let Some(&Segment::Ready { start, end }) = self.segments.front() {
             self.front.extend_from_slice(&self.bytes[start..end]);
             self.ready_bytes -= end - start;
-            count += 1;
+            self.advance();
         }
-        self.advance(count);
         if self.segments.is_empty() {
             self.bytes.clear();
         } else if self.bytes.len() > 2 * self.ready_bytes + DEAD_BYTES_MAX {
@@ -357,7 +395,6 @@ mod tests {
         replies.fill(first, b"1");
         replies.drain_into(&mut output);
         assert_eq!(output.capacity(), 1000);
-        assert_eq!(replies.front.capacity(), 0, "and nothing is kept when nothing waits");
     }
 
     #[test]
@@ -405,8 +442,8 @@ mod tests {
         replies.fill(first, b"1");
         assert_eq!((replies.front_bytes(), replies.ready_bytes()), (10_001, 10_001));
         drained(&mut replies);
-        replies.rest();
-        assert_eq!(replies.bytes.capacity(), 0, "an idle connection keeps nothing of it");
+        assert!(replies.take_buffers().memory_bytes() < 1000, "large buffers are freed");
+        assert_eq!(replies.memory_bytes(), 0, "an idle connection keeps nothing");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The state that a connection's loop shares with the tasks and peer links that finish its commands.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::failover::InDoubtRequests;
 use super::features::{
-    BarrierState, BlockingState, ClosingState, OutputState, RoutingState, WatchedKeys,
+    BarrierState, BlockingState, ClosingState, Cork, OutputState, RoutingState, WatchedKeys,
 };
 use super::frame::Route;
 use super::held_replies::HeldReplies;
@@ -63,8 +63,8 @@ pub(crate) struct ConnectionState {
     /// The number of replies that are held back in `held` until replicas, the disk or other nodes have acknowledged their commands.
     pub(crate) held_count: Cell<usize>,
     /// The connection's unfinished commands, kept in order per slot. They have been forwarded to another node, run as a task, or wait
-    /// until their slot can be used.
-    pub(crate) order: RefCell<CommandOrder<Rc<PeerLink>>>,
+    /// until their slot can be used. The connection borrows this value from its worker only while it has such commands.
+    order: RefCell<Option<Box<CommandOrder<Rc<PeerLink>>>>>,
     /// The forwarded commands whose responses were lost, so that they may or may not have run.
     pub(crate) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
     pub(crate) routing: RoutingState,
@@ -95,6 +95,7 @@ impl ConnectionState {
     ) -> Self {
         Self {
             node,
+            routing: RoutingState::new(worker.local()),
             worker,
             client,
             client_id,
@@ -105,7 +106,6 @@ impl ConnectionState {
             held_count: Cell::new(0),
             order: RefCell::default(),
             in_doubt: RefCell::default(),
-            routing: RoutingState::default(),
             output: OutputState::default(),
             barrier: BarrierState::default(),
             blocking: BlockingState::default(),
@@ -116,6 +116,42 @@ impl ConnectionState {
             closing: ClosingState::default(),
             counted: Cell::default(),
         }
+    }
+
+    /// Borrows the connection's unfinished commands.
+    #[inline]
+    pub(crate) fn order(&self) -> RefMut<'_, CommandOrder<Rc<PeerLink>>> {
+        RefMut::map(self.order.borrow_mut(), |order| {
+            &mut **order.get_or_insert_with(|| self.routing.worker.spare_orders.take())
+        })
+    }
+
+    /// Returns the number of commands that have been forwarded, run as a task or wait for their slots, and the bytes of their requests.
+    #[inline]
+    fn queued(&self) -> (usize, usize) {
+        self.order.borrow().as_ref().map_or((0, 0), |order| (order.len(), order.bytes()))
+    }
+
+    /// Returns whether some command has been forwarded, runs as a task or waits for its slots.
+    #[inline]
+    pub(crate) fn has_any_queued(&self) -> bool {
+        self.queued().0 > 0
+    }
+
+    /// Reserves the position of a reply that is not ready, for a request of the current batch.
+    #[inline]
+    pub(crate) fn reserve_reply(&self) -> ReplyIndex {
+        let mut replies = self.replies.borrow_mut();
+        if replies.is_empty() {
+            self.output.cork.set(Cork::Possible);
+            if !replies.has_buffers() {
+                replies.use_buffers(self.routing.worker.spare_replies.take());
+            }
+        } else if self.output.cork.get() == Cork::On {
+            // The replies to the earlier batch must not wait for this one.
+            self.output.cork.set(Cork::Off);
+        }
+        replies.reserve()
     }
 
     /// Returns the connection to the node that owns `slot` according to the topology `view`. Returns `None` if the slot has no owner,
@@ -162,7 +198,7 @@ impl ConnectionState {
     /// it could overwrite a later write that the same client sends on a new connection.
     pub(crate) fn may_outlive_client(&self) -> bool {
         let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
-        !self.blocking.is_blocked.get() && (!is_unsafe || self.order.borrow().is_empty())
+        !self.blocking.is_blocked.get() && (!is_unsafe || !self.has_any_queued())
     }
 
     /// Records that the connection has ended, and wakes the tasks that wait for that.
@@ -212,7 +248,7 @@ impl ConnectionState {
 
     /// Returns the memory that the connection's unfinished commands and queued replies take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.order.borrow().bytes()
+        self.queued().1
             + self.replies.borrow().memory_bytes()
             + self.barrier.bytes.get()
             + self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
@@ -328,27 +364,25 @@ impl ConnectionState {
         commands_max: usize,
         bytes_fit: impl FnOnce(usize) -> bool,
     ) -> bool {
-        let bytes = self.order.borrow().bytes();
+        let bytes = self.queued().1;
         self.waiting() < commands_max
             && (bytes == 0
                 || bytes_fit(bytes) && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
 
     fn waiting(&self) -> usize {
-        self.order.borrow().len()
-            + usize::from(self.barrier.is_running.get())
-            + self.held_count.get()
+        self.queued().0 + usize::from(self.barrier.is_running.get()) + self.held_count.get()
     }
 
     /// Returns whether this connection has an unfinished command on any of `slots`.
     pub(crate) fn has_queued(&self, slots: &[Slot]) -> bool {
-        self.order.borrow().is_busy(slots)
+        self.order.borrow().as_ref().is_some_and(|order| order.is_busy(slots))
     }
 
-    /// Removes a command from the queues of its slots after its task has ended. Wakes the connection's loop to start the commands
+    /// Frees the slots of a command after its task has ended. Wakes the connection's loop to start the commands
     /// behind it.
     pub(crate) fn release(&self, command: &PendingCommand) {
-        self.order.borrow_mut().release(command);
+        self.order().release(command);
         self.count();
         self.wake.raise();
     }
@@ -356,7 +390,7 @@ impl ConnectionState {
     /// Adds this connection's unfinished commands to the node's statistics: their number and their bytes. These are the commands that
     /// wait for a slot or for another node.
     pub(crate) fn count(&self) {
-        self.count_as((self.waiting() - self.held_count.get(), self.order.borrow().bytes()));
+        self.count_as((self.waiting() - self.held_count.get(), self.queued().1));
     }
 
     fn count_as(&self, now: (usize, usize)) {
@@ -366,12 +400,26 @@ impl ConnectionState {
         stats::adjust(&stats.client_waiting_bytes, before.1, now.1);
     }
 
-    /// Frees the connection's spare memory if all of its requests have finished. It is called before the connection waits for more
-    /// input.
-    pub(crate) fn rest(&self) {
-        if self.is_idle() {
-            self.order.borrow_mut().rest();
-            self.replies.borrow_mut().rest();
+    /// Returns the buffers that the connection no longer needs to its worker.
+    #[inline]
+    pub(crate) fn return_spare_buffers(&self) {
+        if self.order.borrow().is_some() || self.replies.borrow().has_buffers() {
+            self.return_buffers();
+        }
+    }
+
+    #[inline(never)]
+    fn return_buffers(&self) {
+        let worker = &self.routing.worker;
+        if let Some(mut order) = self.order.borrow_mut().take_if(|order| order.is_empty()) {
+            let bytes = order.recycle();
+            worker.spare_orders.put(order, bytes);
+        }
+        let mut replies = self.replies.borrow_mut();
+        if replies.is_empty() && replies.has_buffers() {
+            let buffers = replies.take_buffers();
+            let bytes = buffers.memory_bytes();
+            worker.spare_replies.put(buffers, bytes);
         }
     }
 

@@ -1,6 +1,8 @@
 //! Runs the queued commands that have one slot. Such a command runs on this node if it owns the slot, and is forwarded to the
 //! owner otherwise. It is retried until it has a reply or its deadline has passed.
 
+use std::cell::LazyCell;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use annulet_cluster::slot::SlotState;
@@ -11,14 +13,17 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::{offload, split};
+use crate::durability::dedup::SendTime;
 use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{Call, NotRun, outcome_unknown};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
 use crate::node::Node;
-use crate::peer::wire::{ForwardRequest, ForwardResult, LIMITS};
+use crate::peer::wire::LIMITS;
+use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
 use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
 use crate::session::connection::failover::InDoubtRequest;
+use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{
     AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand,
 };
@@ -38,14 +43,23 @@ const REDIRECT_DELAY_MS: u64 = 100;
 /// No further commands of a client are forwarded to other nodes while the client has this many bytes of unread replies. Replies to
 /// commands that were already forwarded can exceed this limit.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// The range of the limit on the frames of one connection that wait for a response at once. The limit is the number of nodes, so that a
+/// short pipeline needs only one round trip, but it is kept within this range.
+const FRAMES_IN_FLIGHT: RangeInclusive<usize> = 16..=64;
 
 /// Runs the connection's queued commands that can run now, and sends the batches of commands that have to be forwarded to other nodes.
 pub(super) fn start(shared: &Rc<ConnectionState>) {
     advance(shared);
+    // The clock and the topology are read once for all frames.
+    let departure = LazyCell::new(|| Departure::now(shared));
+    let mut forwarded = 0;
     // Replies behind a missing reply do not count. The missing reply may depend on the very frame that is to be sent.
-    while shared.owed_bytes() < OWED_BYTES_MAX {
-        let Some(id) = shared.order.borrow_mut().next_to_send() else { break };
-        send(shared, id);
+    while shared.order().has_unsent_frames() && shared.owed_bytes() < OWED_BYTES_MAX {
+        let Some(id) = shared.order().next_to_send(departure.in_flight_max) else { break };
+        forwarded += send(shared, id, &departure);
+    }
+    if forwarded > 0 {
+        stats::add(&shared.node.stats.forwarded, forwarded as u64);
     }
     shared.routing.has_postponed_frames.set(shared.owed_bytes() >= OWED_BYTES_MAX);
     shared.count();
@@ -54,7 +68,7 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
 /// Tries to run the first queued command of each slot. If a command cannot run yet, this starts or wakes the task that
 /// [retries](retry) it.
 fn advance(shared: &Rc<ConnectionState>) {
-    let mut order = shared.order.borrow_mut();
+    let mut order = shared.order();
     let mut executor = LocalExecutor { shared, started: Vec::new() };
     if order.is_ready() {
         // The counter is read before the attempts, so that a change during an attempt causes a retry.
@@ -63,17 +77,20 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
     let newly_stalled = order.take_newly_stalled();
     drop(order);
-    for command in executor.started {
-        match command.slots.len() {
-            0 | 1 => offload::spawn(shared, command),
-            _ => split::spawn(shared, command),
-        }
-    }
+    executor.started.into_iter().for_each(|command| spawn(shared, command));
     if newly_stalled {
         match shared.routing.is_retrying.replace(true) {
             true => shared.routing.stalled.raise(),
             false => drop(tokio::task::spawn_local(retry(Rc::clone(shared)))),
         }
+    }
+}
+
+/// Starts the task of a command that is slow or has several slots.
+pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
+    match command.slots.len() {
+        0 | 1 => offload::spawn(shared, command),
+        _ => split::spawn(shared, command),
     }
 }
 
@@ -105,7 +122,7 @@ async fn retry(shared: Rc<ConnectionState>) {
         }
         tried_ms = clock::boot_millis();
         shared.routing.tried_at_change.set(now);
-        shared.order.borrow_mut().resume_stalled();
+        shared.order().resume_stalled();
         start(&shared);
         shared.wake.raise();
     }
@@ -116,7 +133,7 @@ async fn retry(shared: Rc<ConnectionState>) {
 /// Returns when the commands that could not run must be retried even if no slot changes, in milliseconds since this machine booted.
 /// Returns `None` if no command waits for a retry. `soon` is the time at which to retry an unreachable or overloaded node.
 fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
-    let order = shared.order.borrow();
+    let order = shared.order();
     let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
         // The attempt has to come early enough to renew the deadline.
         WaitReason::Stalled(_) | WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => {
@@ -278,50 +295,74 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     Ok(())
 }
 
-/// Forwards the batch of commands `id` to the node that owns their slots. If the connection to that node cannot take the batch, the
-/// commands are queued again for a retry.
-fn send(shared: &Rc<ConnectionState>, id: FrameId) {
-    let sent = {
-        let order = shared.order.borrow();
-        let Some(frame) = order.frame(id) else { return };
-        stats::add(&shared.node.stats.forwarded, frame.commands.len() as u64);
-        let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
-        frame.retryable_since.set(shared.retryable_send_time());
-        let commands = frame.commands.iter().map(|it| it.reply_index);
-        let ids = frame.retryable_since.get().map(|sent| shared.encode_ids(sent, commands.clone()));
-        shared.debug_assert_retries_have_ids(commands, ids.as_deref().unwrap_or_default());
-        frame.owner.ask((handler, id), frame.deadline, |id, out| {
-            ForwardRequest {
-                id,
-                db: frame.db,
-                version: frame.version,
-                budget_ms: frame.deadline.saturating_sub(clock::boot_millis()),
-                topology: frame.topology,
-                count: frame.commands.len() as u32,
-                requests: &frame.requests,
-                tracker_id: shared.tracker_id.get(),
-                ids: ids.as_deref().unwrap_or_default(),
-            }
-            .encode(out);
-        })
-    };
+/// What all frames have in common that a connection sends at one time.
+struct Departure {
+    now_ms: u64,
+    /// The send time for the ids of the commands, or `None` if they would not be retried after a failover.
+    retryable_since: Option<SendTime>,
+    in_flight_max: usize,
+}
+
+impl Departure {
+    fn now(shared: &ConnectionState) -> Self {
+        let nodes = shared.routing.worker.routes.borrow().member_count();
+        Self {
+            now_ms: clock::boot_millis(),
+            retryable_since: shared.retryable_send_time(),
+            in_flight_max: nodes.clamp(*FRAMES_IN_FLIGHT.start(), *FRAMES_IN_FLIGHT.end()),
+        }
+    }
+}
+
+/// Forwards the batch of commands `id` to the node that owns their slots, and returns the number of commands. If the connection to that
+/// node cannot take the batch, the commands are queued again for a retry.
+fn send(shared: &Rc<ConnectionState>, id: FrameId, departure: &Departure) -> usize {
+    let order = shared.order();
+    let Some(frame) = order.frame(id) else { return 0 };
+    let count = frame.commands.len();
+    // Reads are simply repeated, so a frame without a write needs no ids, unless it repeats a command that is in doubt.
+    frame.retryable_since.set(departure.retryable_since.filter(|_| {
+        frame.commands.iter().any(|it| it.spec.is_write()) || shared.in_doubt.borrow().is_some()
+    }));
+    let commands = frame.commands.iter().map(|it| it.reply_index);
+    let ids = frame.retryable_since.get().map(|sent| shared.encode_ids(sent, commands.clone()));
+    let ids = ids.as_deref().unwrap_or_default();
+    shared.debug_assert_retries_have_ids(commands, ids);
+    let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
+    let sent = frame.owner.ask((handler, id), departure.now_ms, frame.deadline, |id, out| {
+        ForwardRequest {
+            id,
+            db: frame.db,
+            version: frame.version,
+            budget_ms: frame.deadline.saturating_sub(departure.now_ms),
+            topology: frame.topology,
+            count: count as u32,
+            requests: &frame.requests,
+            tracker_id: shared.tracker_id.get(),
+            ids,
+        }
+        .encode(out);
+    });
+    drop(order);
     if let Err(error) = sent {
         shared.send_back(id, &error.to_string());
         advance(shared);
     }
+    count
 }
 
 impl ResponseHandler for ConnectionState {
     fn answered(&self, id: usize, answer: LinkResponse<'_>) -> bool {
         match answer {
-            LinkResponse::Results(table, replies) => {
-                if !replies.is_empty() {
+            LinkResponse::Results { response, received_ms } => {
+                if response.has_replies() {
                     // The owner makes progress: the rest of a pipeline that it slows down must not time out.
-                    let deadline =
-                        clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
-                    self.waits_until(id, deadline);
+                    self.waits_until(
+                        id,
+                        received_ms + self.node.settings.initial.forward_timeout_ms,
+                    );
                 }
-                self.settle(id, table.results(replies));
+                self.settle(id, response.results());
             }
             LinkResponse::Unsent(reason) => self.send_back(id, reason),
             LinkResponse::Unknown { reason, may_fail_over } => {
@@ -329,13 +370,30 @@ impl ResponseHandler for ConnectionState {
             }
             LinkResponse::Answer(_) => self.give_up(id, "unexpected response", true),
         }
-        self.wake.raise();
-        self.count();
-        self.order.borrow().frame(id).is_none()
+        let order = self.order();
+        let has_ended = order.frame(id).is_none();
+        let stays_corked = self.output.cork.get() == Cork::On
+            && has_ended
+            && order.only_awaits_responses()
+            && self.replies.borrow().ready_bytes() < CORKED_BYTES_MAX;
+        drop(order);
+        if !stays_corked {
+            self.output.cork.set(Cork::Off);
+            self.wake.raise();
+            self.count();
+        }
+        has_ended
     }
 
     fn waits_until(&self, id: usize, deadline: u64) {
-        self.order.borrow_mut().extend_frame(id, deadline);
+        self.order().extend_frame(id, deadline);
+    }
+
+    fn note_overdue(&self) {
+        if self.output.cork.replace(Cork::Off) == Cork::On {
+            self.wake.raise();
+            self.count();
+        }
     }
 }
 
@@ -349,7 +407,7 @@ impl ConnectionState {
     /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run
     /// for a retry.
     fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
-        let mut order = self.order.borrow_mut();
+        let mut order = self.order();
         let mut replies = self.replies.borrow_mut();
         for (index, result) in results.enumerate() {
             if let ForwardResult::Deferred = result {
@@ -408,7 +466,7 @@ impl ConnectionState {
     /// commands has run.
     fn send_back(&self, id: FrameId, reason: &str) {
         self.tried_at(change(&self.node));
-        let mut order = self.order.borrow_mut();
+        let mut order = self.order();
         for (index, _) in order.all_unsettled(id) {
             order.settle(
                 id,
@@ -422,7 +480,7 @@ impl ConnectionState {
     /// are tried again. The other commands are retried after a failover if that is possible, and fail otherwise.
     fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
         self.tried_at(change(&self.node));
-        let mut order = self.order.borrow_mut();
+        let mut order = self.order();
         let retryable = order
             .frame(id)
             .filter(|_| may_fail_over)

@@ -5,6 +5,11 @@ use std::ops::Range;
 use annulet_commands::{MergePolicy, Run};
 use annulet_resp::{Error, Reply};
 
+/// The size in bytes that is assumed for an array element when memory is reserved.
+const ELEMENT_BYTES: usize = 80;
+/// Memory is reserved in advance for at most this many array elements.
+const RESERVED_ELEMENTS_MAX: usize = 128;
+
 /// The result of a multi-key command, such as MGET or DEL, that was split among the nodes that own its keys. It combines the replies
 /// that have arrived so far.
 #[derive(Debug)]
@@ -15,10 +20,13 @@ pub(crate) enum MergedReply {
     Aborted,
     /// The reply is an array with one encoded element for each key.
     Values {
-        /// The index of the key that `values[0]` belongs to, counted among all keys of the command. It is above 0 if this result
+        /// The index of the key that `elements[0]` belongs to, counted among all keys of the command. It is above 0 if this result
         /// covers only a later range of the keys.
         first: usize,
-        values: Vec<Vec<u8>>,
+        /// The range of `bytes` that has the element of each key.
+        elements: Vec<Range<usize>>,
+        /// The elements, in the order in which they have arrived.
+        bytes: Vec<u8>,
     },
 }
 
@@ -27,9 +35,7 @@ impl MergedReply {
     pub(crate) fn new(run: &Run, keys: Range<usize>) -> Self {
         match run {
             Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
-            Run::Split { merge: MergePolicy::Values, .. } => {
-                Self::Values { first: keys.start, values: vec![Vec::new(); keys.len()] }
-            }
+            Run::Split { merge: MergePolicy::Values, .. } => Self::values(keys),
             Run::Split { merge: MergePolicy::Ok, .. }
             | Run::Keys(_)
             | Run::Blocking(_)
@@ -40,6 +46,11 @@ impl MergedReply {
             | Run::Transaction(_)
             | Run::PubSub(_) => Self::Ok,
         }
+    }
+
+    fn values(keys: Range<usize>) -> Self {
+        let bytes = Vec::with_capacity(keys.len().min(RESERVED_ELEMENTS_MAX) * ELEMENT_BYTES);
+        Self::Values { first: keys.start, elements: vec![0..0; keys.len()], bytes }
     }
 
     /// Merges one node's reply into the result. `keys` are the indices of the keys that this reply covers. Returns an error if the
@@ -58,13 +69,15 @@ impl MergedReply {
                 *sum += annulet_resp::parse_integer(number).ok_or_else(unexpected)?;
             }
             (Self::Ok, Some((b'+', _))) => {}
-            (Self::Values { first, values }, Some((b'*', _))) => {
-                let mut rest = rest;
+            (Self::Values { first, elements, bytes }, Some((b'*', _))) => {
+                let mut end = 0;
                 for &key in keys {
-                    let (element, tail) = split_element(rest).ok_or_else(unexpected)?;
-                    values[key - *first] = element.to_vec();
-                    rest = tail;
+                    let (element, _) = split_element(&rest[end..]).ok_or_else(unexpected)?;
+                    let start = bytes.len() + end;
+                    elements[key - *first] = start..start + element.len();
+                    end += element.len();
                 }
+                bytes.extend_from_slice(&rest[..end]);
             }
             (Self::Sum(_) | Self::Ok | Self::Aborted | Self::Values { .. }, _) => {
                 return Err(unexpected());
@@ -81,22 +94,32 @@ impl MergedReply {
         }
     }
 
-    /// Returns the reply's array elements, one per key and still encoded in RESP. The list is empty if the result is not an array.
-    pub(crate) fn into_values(self) -> Vec<Vec<u8>> {
-        match self {
-            Self::Values { values, .. } => values,
-            Self::Sum(_) | Self::Ok | Self::Aborted => Vec::new(),
-        }
+    /// Returns the reply's array elements, one per key and still encoded in RESP. There are none if the result is not an array.
+    pub(crate) fn elements(&self) -> impl ExactSizeIterator<Item = &[u8]> {
+        let (elements, bytes) = match self {
+            Self::Values { elements, bytes, .. } => (&elements[..], &bytes[..]),
+            Self::Sum(_) | Self::Ok | Self::Aborted => (&[][..], &[][..]),
+        };
+        elements.iter().map(|element| bytes.get(element.clone()).unwrap_or_default())
     }
 
     /// Returns the reply's array elements, one per key, without their RESP encoding. A null element becomes the empty string.
     fn strings(&self) -> Vec<Vec<u8>> {
-        let Self::Values { values, .. } = self else { return Vec::new() };
-        let string = |element: &Vec<u8>| {
+        let string = |element: &[u8]| {
             let (line, _) = split_line(element)?;
             element.get(line.len() + 2..element.len().checked_sub(2)?).map(<[u8]>::to_vec)
         };
-        values.iter().map(|element| string(element).unwrap_or_default()).collect()
+        self.elements().map(|element| string(element).unwrap_or_default()).collect()
+    }
+
+    /// Returns the approximate length of the complete reply, in bytes.
+    pub(crate) fn length(&self) -> usize {
+        /// The length of an integer reply or of the header of an array, in bytes.
+        const LINE_BYTES_MAX: usize = 24;
+        match self {
+            Self::Values { bytes, .. } => LINE_BYTES_MAX + bytes.len(),
+            Self::Sum(_) | Self::Ok | Self::Aborted => LINE_BYTES_MAX,
+        }
     }
 
     /// Returns the first `N` array elements of the reply, without their RESP encoding. A null or missing element becomes the empty
@@ -108,8 +131,8 @@ impl MergedReply {
 
     /// Writes the merged result as a complete reply.
     pub(crate) fn write(&self, reply: &mut Reply<'_>) {
-        if let Self::Values { values, .. } = self {
-            reply.array(values.len());
+        if let Self::Values { elements, .. } = self {
+            reply.array(elements.len());
         }
         self.write_rest(reply);
     }
@@ -121,7 +144,7 @@ impl MergedReply {
             Self::Sum(sum) => reply.integer(*sum),
             Self::Ok => reply.ok(),
             Self::Aborted => reply.null_array(),
-            Self::Values { values, .. } => values.iter().for_each(|value| reply.raw(value)),
+            Self::Values { .. } => self.elements().for_each(|element| reply.raw(element)),
         }
     }
 }
@@ -159,7 +182,7 @@ mod tests {
 
     #[test]
     fn values_of_the_parts_come_in_the_order_of_the_keys() {
-        let mut merged = MergedReply::Values { first: 0, values: vec![Vec::new(); 4] };
+        let mut merged = MergedReply::values(0..4);
         merged.add(&[1, 3], b"*2\r\n$2\r\n\r\n\r\n$-1\r\n").expect("two values");
         merged.add(&[0, 2], b"*2\r\n_\r\n$0\r\n\r\n").expect("two values");
         let mut out = BytesMut::new();
@@ -169,7 +192,7 @@ mod tests {
 
     #[test]
     fn values_are_strings_again_and_empty_where_there_is_none() {
-        let mut merged = MergedReply::Values { first: 0, values: vec![Vec::new(); 4] };
+        let mut merged = MergedReply::values(0..4);
         merged
             .add(&[0, 1, 2, 3], b"*4\r\n$3\r\na\r\n\r\n$-1\r\n_\r\n$0\r\n\r\n")
             .expect("four values");
@@ -187,7 +210,7 @@ mod tests {
         assert!(merged.add(&[0], b":12").is_err());
         assert!(merged.add(&[0], b":41\r\n").is_ok());
         assert!(matches!(merged, MergedReply::Sum(42)));
-        let mut values = MergedReply::Values { first: 7, values: vec![Vec::new(); 1] };
+        let mut values = MergedReply::values(7..8);
         assert!(values.add(&[7], b"*1\r\n$9\r\nshort\r\n").is_err());
     }
 }

@@ -24,11 +24,11 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
         }
         // The time for which it has waited and run counts neither for it nor for those behind it.
         let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-        shared.order.borrow_mut().extend(&command, deadline);
+        shared.order().extend(&command, deadline);
         if has_run {
             shared.release(&command);
         } else {
-            shared.order.borrow_mut().put_back(&command);
+            shared.order().put_back(&command);
             shared.wake.raise();
         }
     });

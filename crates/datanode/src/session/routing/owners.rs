@@ -1,54 +1,36 @@
-//! Groups keys or slots by the node that owns them.
+//! Groups the keys of a command by the node that owns them.
 
-use std::rc::Rc;
+use std::ops::Range;
 
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::Slot;
 
-use crate::peer::PeerLink;
-use crate::session::connection::frame::Route;
+use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
 
-/// Keys or slots, grouped by the node that owns them: this node (`local`), each other node (`remote`), or no known node
-/// (`unreachable`).
-pub(crate) struct OwnerGroups<C> {
-    pub(crate) local: C,
-    pub(crate) remote: Vec<(Route<Rc<PeerLink>>, C)>,
-    pub(crate) unreachable: C,
-}
-
-/// Groups items by the owners of their slots, according to the current topology.
-pub(crate) fn by_owner<C: Default + Extend<I>, I>(
+/// Sorts the indices of a command's keys by the owners of their slots, according to the current topology. The keys of one owner keep
+/// their order. Returns each owner with the range of `keys` that it owns.
+pub(crate) fn sort_by_owner(
     shared: &ConnectionState,
-    items: impl Iterator<Item = (Slot, I)>,
-) -> OwnerGroups<C> {
-    let view = shared.node.topology.view();
-    let me = shared.node.topology.me();
-    let mut owners =
-        OwnerGroups { local: C::default(), remote: Vec::new(), unreachable: C::default() };
-    // For each owner its index in `remote`; `None` is one that cannot be reached.
-    let mut known: Vec<(&NodeRef, Option<usize>)> = Vec::new();
-    for (slot, item) in items {
-        let Some(owner) = view.owner(slot) else {
-            owners.unreachable.extend([item]);
-            continue;
-        };
-        if *owner == me {
-            owners.local.extend([item]);
-            continue;
-        }
-        let found = known.iter().find(|(other, _)| std::ptr::eq(*other, owner));
-        let reply_index = found.map(|(_, reply_index)| *reply_index).unwrap_or_else(|| {
-            let reply_index = shared.route(&view, slot).map(|route| {
-                owners.remote.push((route, C::default()));
-                owners.remote.len() - 1
-            });
-            known.push((owner, reply_index));
-            reply_index
-        });
-        match reply_index {
-            Some(reply_index) => owners.remote[reply_index].1.extend([item]),
-            None => owners.unreachable.extend([item]),
-        }
+    keys: &mut [usize],
+    slot_of: impl Fn(usize) -> Slot,
+) -> Vec<(SlotOwner, Range<usize>)> {
+    debug_assert!(keys.is_sorted(), "a later key could run before an equal earlier one");
+    let mut routes = shared.routing.worker.routes.borrow_mut();
+    routes.refresh(&shared.node);
+    // Owner and key are packed into one number, which sorts fast. No request has more than 2^31 arguments.
+    let pack = |&key: &usize| {
+        let owner = routes.owner_index(slot_of(key)).map_or(0, |index| index as u64 + 1);
+        owner << 32 | key as u64
+    };
+    let mut packed: Vec<u64> = keys.iter().map(pack).collect();
+    packed.sort_unstable();
+    keys.iter_mut().zip(&packed).for_each(|(key, packed)| *key = *packed as u32 as usize);
+    let mut owners = Vec::with_capacity(keys.len().min(routes.member_count()));
+    let mut start = 0;
+    for group in packed.chunk_by(|a, b| a >> 32 == b >> 32) {
+        let owner = routes.owner(&shared.node, &shared.worker, slot_of(keys[start]));
+        owners.push((owner, start..start + group.len()));
+        start += group.len();
     }
     owners
 }

@@ -4,7 +4,7 @@
 //! Each owner runs its part atomically. A command whose slots are all on one node is therefore atomic, unless it is so large
 //! that it runs in [chunks](super::chunked).
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -15,24 +15,27 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::merge::MergedReply;
-use super::owners::{OwnerGroups, by_owner};
+use super::owners::sort_by_owner;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
-use crate::peer::wire::{ForwardRequest, LIMITS};
-use crate::peer::{PeerLink, PeerResponse, PendingResponse, exchange};
+use crate::peer::wire::LIMITS;
+use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
+use crate::peer::{LinkResponse, PeerLink, PendingResponse, ResponseHandler, exchange};
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::failover::InDoubtRequest;
 use crate::session::connection::frame::Route;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
+use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::{Retry, WaitReason};
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
+use crate::util::notify::Signal;
 
-/// A subset of a command's keys, given as indices: 0 is the command's first key, 1 its second key, and so on.
-type KeyIndices = Vec<usize>;
+/// The initial size of the buffer for the request or the reply of one part, in bytes.
+const PART_BYTES: usize = 1024;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished.
@@ -63,7 +66,10 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     let mut report: CallReport = report.into_inner();
     let mut out = BytesMut::new();
     match merged {
-        Ok(merged) => merged.write(&mut Reply::new(&mut out, command.head.version)),
+        Ok(merged) => {
+            out.reserve(merged.length());
+            merged.write(&mut Reply::new(&mut out, command.head.version));
+        }
         Err(error) => {
             report.is_rejected |= is_rejection(&error);
             return shared.answer(
@@ -78,7 +84,7 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
     if now + timeout_ms / 2 >= command.deadline.get() {
         // The time for which the command has waited does not count for those behind it.
-        shared.order.borrow_mut().extend(command, now + timeout_ms);
+        shared.order().extend(command, now + timeout_ms);
     }
 }
 
@@ -105,6 +111,10 @@ pub(crate) async fn run_in_one_slot(
     run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index)).await
 }
 
+/// Runs a multi-key command for a range of its keys, and tries again for those keys whose parts have not run.
+///
+/// If `retry_as` is `None`, a write whose response is lost fails. Otherwise the write may be retried after a failover, and `retry_as` (the
+/// position of its reply) identifies the retry.
 async fn run_parts_until(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -113,125 +123,244 @@ async fn run_parts_until(
     mut retry: Retry<'_>,
     retry_as: Option<ReplyIndex>,
 ) -> Result<MergedReply, Error> {
-    let mut merged = MergedReply::new(&split.head.spec.run, keys.clone());
-    let mut todo: KeyIndices = keys.clone().collect();
+    let parts = Rc::new(SplitParts::new(MergedReply::new(&split.head.spec.run, keys.clone())));
+    let _interest = Interest(&parts);
+    let mut todo: Vec<usize> = keys.clone().collect();
     loop {
         if let Some(reason) = retry_as.and_then(|_| shared.pending_failover_reason(split.slot(0))) {
             retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;
             continue;
         }
-        let SplitAttempt { left, waiting_key, wait_reason, replies } =
-            round(shared, split, &todo, retry.deadline, retry_as).await?;
-        todo = left;
+        let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
+        let ids = retryable
+            .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
+            .unwrap_or_default();
+        shared.debug_assert_retries_have_ids(retry_as, &ids);
+        let local =
+            send_parts(shared, split, &parts, std::mem::take(&mut todo), retry.deadline, &ids);
+        if let Some((part, args)) = local {
+            let dedup = retry_as.and_then(|index| shared.local_retry(index)).map(Box::new);
+            run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());
+            match run_local(shared, OwnedCall { dedup, ..OwnedCall::new(split.head, args) }).await {
+                Ok(done) => parts.add_reply(part, &done.reply, done.report),
+                Err(reason) => parts.add_failure(part, PartFailure::NotRun(reason.into())),
+            }
+        }
+        parts.finished.raised().await;
+
         // The error reply of an owner, such as `-OOM`.
         let mut refusal = None;
-        for (keys, done) in replies {
-            report.borrow_mut().merge(done.report);
-            if let Err(error) = merged.add(&keys, &done.reply) {
-                todo.extend(keys);
-                refusal.get_or_insert(error);
+        // The slot of a key that is left, and why its part has not run.
+        let mut obstacle = None;
+        {
+            let mut state = parts.state.borrow_mut();
+            report.borrow_mut().merge(std::mem::take(&mut state.report));
+            for (part, failure) in std::mem::take(&mut state.failures) {
+                let (owner, range) = &state.owners[part];
+                let slot = split.slot(state.keys[range.start]);
+                todo.extend(&state.keys[range.clone()]);
+                match failure {
+                    PartFailure::Refused(error) => _ = refusal.get_or_insert(error),
+                    PartFailure::NotRun(wait_reason) => obstacle = Some((slot, wait_reason)),
+                    PartFailure::Unknown { reason, may_fail_over } => {
+                        let spec = split.head.spec;
+                        match (retryable.filter(|_| may_fail_over), owner) {
+                            _ if !spec.is_write() => {}
+                            (Some((index, sent)), SlotOwner::Remote(route)) => {
+                                let (owner, reason) = (route.owner.peer().clone(), reason.clone());
+                                shared.note_in_doubt(
+                                    index,
+                                    InDoubtRequest { spec, slot, owner, sent, reason },
+                                );
+                            }
+                            _ => return Err(outcome_unknown(&shared.node.network, spec, &reason)),
+                        }
+                        obstacle = Some((slot, WaitReason::Unreachable(reason)));
+                    }
+                }
             }
         }
         todo.sort_unstable();
-        let Some(&first) = todo.first() else { return Ok(merged) };
-        let outcome = match refusal {
-            Some(error) => Err(error),
-            None => retry.wait(split.slot(waiting_key.unwrap_or(first)), &wait_reason).await,
+        let outcome = match (refusal, obstacle) {
+            (Some(error), _) => Err(error),
+            (None, Some((slot, wait_reason))) => retry.wait(slot, &wait_reason).await,
+            (None, None) => {
+                return Ok(std::mem::replace(
+                    &mut parts.state.borrow_mut().merged,
+                    MergedReply::Ok,
+                ));
+            }
         };
         outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
     }
 }
 
-/// The outcome of one attempt to run a multi-key command on the nodes that own its remaining keys.
-struct SplitAttempt {
-    /// The keys for which the command has not run yet.
-    left: KeyIndices,
-    /// The index of a key in `left` that could not be processed because of `wait_reason`. It is `None` if `left` is empty.
-    waiting_key: Option<usize>,
-    wait_reason: WaitReason,
-    replies: Vec<(KeyIndices, Completion)>,
+/// The parts of one multi-key command, with the replies that have arrived. The links to the owners hand their responses to it, and it
+/// merges each reply straight from the link's buffer.
+struct SplitParts {
+    state: RefCell<PartsState>,
+    /// Raised when each part of the current attempt has an outcome.
+    finished: Signal,
+    /// True once the command's task has ended, or was dropped because its client has gone.
+    has_left: Cell<bool>,
 }
 
-/// Tries a multi-key command once for all keys in `todo`, and waits for the responses of the nodes that own those keys.
+struct PartsState {
+    merged: MergedReply,
+    /// The statistics of the parts that have run in the current attempt.
+    report: CallReport,
+    /// The indices of the keys of the current attempt, sorted by owner. The index 0 stands for the command's first key.
+    keys: Vec<usize>,
+    /// The parts of the current attempt: each owner with its range of `keys`. A part is identified by its position here.
+    owners: Vec<(SlotOwner, Range<usize>)>,
+    /// The number of parts that have no outcome yet.
+    unfinished: usize,
+    failures: Vec<(usize, PartFailure)>,
+}
+
+/// Why one part of a multi-key command has no reply that can be merged.
+enum PartFailure {
+    /// The part has not run, and can be tried again.
+    NotRun(WaitReason),
+    /// The owner has answered with an error.
+    Refused(Error),
+    /// The response was lost, so the part may have run. See [`LinkResponse::Unknown`].
+    Unknown { reason: String, may_fail_over: bool },
+}
+
+/// When this value is dropped, the links learn that the responses to the parts are no longer needed.
+struct Interest<'a>(&'a SplitParts);
+
+impl Drop for Interest<'_> {
+    fn drop(&mut self) {
+        self.0.has_left.set(true);
+    }
+}
+
+/// Begins an attempt to run a multi-key command for the keys in `todo`, and sends each other owner its part. Returns the part that this
+/// node has to run, with its arguments.
 ///
-/// If `retry_as` is `None`, a write whose response is lost fails. Otherwise the write may be retried after a failover, and `retry_as`
-/// (the position of its reply) identifies the retry.
-async fn round(
+/// `ids` is the encoded request id, which keeps a retry after a failover from running twice. It is empty if there will be no such retry.
+fn send_parts(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
-    todo: &[usize],
+    parts: &Rc<SplitParts>,
+    mut todo: Vec<usize>,
     deadline: u64,
-    retry_as: Option<ReplyIndex>,
-) -> Result<SplitAttempt, Error> {
-    let spec = split.head.spec;
-    let keys = todo.iter().map(|&key| (split.slot(key), key));
-    let OwnerGroups { local, remote, unreachable: mut left } =
-        by_owner::<KeyIndices, usize>(shared, keys);
-    let mut wait_reason = WaitReason::NoOwner;
-    let mut sent = Vec::new();
-    let mut replies = Vec::new();
-    let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
-    let ids = retryable
-        .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
-        .unwrap_or_default();
-    shared.debug_assert_retries_have_ids(retry_as, &ids);
-    for (route, keys) in remote {
-        let owner = Rc::clone(&route.owner);
-        sent.push((
-            send(shared, route, split.head, deadline, split.part(&keys).as_args(), &ids),
-            owner,
-            keys,
-        ));
-    }
-    if !local.is_empty() {
-        let dedup = retry_as.and_then(|index| shared.local_retry(index)).map(Box::new);
-        match run_local(
-            shared,
-            OwnedCall { dedup, ..OwnedCall::new(split.head, split.part(&local)) },
-        )
-        .await
-        {
-            Ok(reply) => replies.push((local, reply)),
-            Err(reason) => {
-                left.extend(local);
-                wait_reason = reason.into();
+    ids: &[u8],
+) -> Option<(usize, OwnedArgs)> {
+    let owners = sort_by_owner(shared, &mut todo, |key| split.slot(key));
+    let mut state = parts.state.borrow_mut();
+    debug_assert_eq!(state.unfinished, 0, "a part of the previous attempt may still be answered");
+    let now_ms = clock::boot_millis();
+    let mut request = BytesMut::with_capacity(PART_BYTES);
+    let (mut local, mut forwarded) = (None, 0);
+    for (part, (owner, range)) in owners.iter().enumerate() {
+        let keys = &todo[range.clone()];
+        let wait_reason = match owner {
+            SlotOwner::Missing => WaitReason::NoOwner,
+            SlotOwner::Local => {
+                local = Some((part, split.part(keys)));
+                continue;
             }
-        }
-    }
-    for (answer, owner, keys) in sent {
-        match answer.response().await {
-            PeerResponse::Reply(reply) => replies.push((keys, reply)),
-            PeerResponse::NotOwner | PeerResponse::Answer(..) => {
-                left.extend(keys);
-                wait_reason = WaitReason::Unavailable;
-            }
-            PeerResponse::Unknown { reason, may_fail_over, .. } if spec.is_write() => {
-                let Some((index, sent)) = retryable.filter(|_| may_fail_over) else {
-                    return Err(outcome_unknown(&shared.node.network, spec, &reason));
+            SlotOwner::Remote(route) => {
+                request.clear();
+                write_request(&mut request, split.part_args(keys));
+                let handler = Rc::clone(parts) as Rc<dyn ResponseHandler>;
+                let sent = route.owner.ask((handler, part), now_ms, deadline, |id, out| {
+                    let budget_ms = deadline.saturating_sub(now_ms);
+                    let frame = single_command(shared, route, split.head, &request, ids);
+                    ForwardRequest { id, budget_ms, ..frame }.encode(out);
+                });
+                let Err(error) = sent else {
+                    forwarded += 1;
+                    continue;
                 };
-                let slot = split.slot(0);
-                let owner = owner.peer().clone();
-                wait_reason = WaitReason::Unreachable(reason.clone());
-                shared.note_in_doubt(index, InDoubtRequest { spec, slot, owner, sent, reason });
-                left.extend(keys);
+                WaitReason::Unreachable(error.to_string())
             }
-            PeerResponse::Stalled(stall) => {
-                left.extend(keys);
-                wait_reason = WaitReason::StalledAtOwner(stall);
-            }
-            PeerResponse::Overloaded => {
-                left.extend(keys);
-                wait_reason = WaitReason::Overloaded;
-            }
-            PeerResponse::Unsent(reason) | PeerResponse::Unknown { reason, .. } => {
-                left.extend(keys);
-                wait_reason = WaitReason::Unreachable(reason);
-            }
+        };
+        state.failures.push((part, PartFailure::NotRun(wait_reason)));
+    }
+    stats::add(&shared.node.stats.forwarded, forwarded as u64);
+    state.unfinished = forwarded + usize::from(local.is_some());
+    (state.keys, state.owners) = (todo, owners);
+    if state.unfinished == 0 {
+        parts.finished.raise();
+    }
+    local
+}
+
+impl SplitParts {
+    fn new(merged: MergedReply) -> Self {
+        let state = PartsState {
+            merged,
+            report: CallReport::default(),
+            keys: Vec::new(),
+            owners: Vec::new(),
+            unfinished: 0,
+            failures: Vec::new(),
+        };
+        Self { state: RefCell::new(state), finished: Signal::default(), has_left: Cell::new(false) }
+    }
+
+    /// Merges the reply of a part that has run.
+    fn add_reply(&self, part: usize, reply: &[u8], report: CallReport) {
+        let mut state = self.state.borrow_mut();
+        let PartsState { merged, keys, owners, failures, .. } = &mut *state;
+        if let Err(error) = merged.add(&keys[owners[part].1.clone()], reply) {
+            failures.push((part, PartFailure::Refused(error)));
+        }
+        state.report.merge(report);
+        self.finish_part(&mut state);
+    }
+
+    fn add_failure(&self, part: usize, failure: PartFailure) {
+        let mut state = self.state.borrow_mut();
+        state.failures.push((part, failure));
+        self.finish_part(&mut state);
+    }
+
+    fn finish_part(&self, state: &mut PartsState) {
+        state.unfinished -= 1;
+        if state.unfinished == 0 {
+            self.finished.raise();
         }
     }
-    // The keys and their reason were added together.
-    let waiting_key = left.last().copied();
-    Ok(SplitAttempt { left, waiting_key, wait_reason, replies })
+}
+
+impl ResponseHandler for SplitParts {
+    fn has_left(&self) -> bool {
+        self.has_left.get()
+    }
+
+    fn answered(&self, part: usize, answer: LinkResponse<'_>) -> bool {
+        let unknown = |reason: &str, may_fail_over| PartFailure::Unknown {
+            reason: reason.to_owned(),
+            may_fail_over,
+        };
+        let failure = match answer {
+            LinkResponse::Results { response, .. } => match response.results().next() {
+                Some(ForwardResult::Reply { reply, report }) => {
+                    self.add_reply(part, reply, CallReport::decode(report).unwrap_or_default());
+                    return true;
+                }
+                Some(ForwardResult::Deferred) => return false,
+                Some(ForwardResult::Stalled(stall)) => {
+                    PartFailure::NotRun(WaitReason::StalledAtOwner(stall))
+                }
+                Some(ForwardResult::Overloaded) => PartFailure::NotRun(WaitReason::Overloaded),
+                Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
+                | None => PartFailure::NotRun(WaitReason::Unavailable),
+            },
+            LinkResponse::Unsent(reason) => {
+                PartFailure::NotRun(WaitReason::Unreachable(reason.to_owned()))
+            }
+            LinkResponse::Unknown { reason, may_fail_over } => unknown(reason, may_fail_over),
+            LinkResponse::Answer(_) => unknown("unexpected response", true),
+        };
+        self.add_failure(part, failure);
+        true
+    }
 }
 
 /// Runs a command on this node, on a background thread if it is slow.
@@ -242,7 +371,7 @@ pub(crate) async fn run_local(
     let call = OwnedCall { tracker_id: shared.tracker_id.get(), ..call };
     let node = &shared.node;
     let head = call.head;
-    let mut reply = BytesMut::new();
+    let mut reply = BytesMut::with_capacity(PART_BYTES);
     let slots = slots_of(head.spec, head.db, call.args.as_args());
     match run::execute_buffered(node, &call.call(), &slots, &mut reply, head.version) {
         Ok(executed) => Ok(executed
@@ -254,33 +383,43 @@ pub(crate) async fn run_local(
     }
 }
 
-/// Forwards one command to the node that owns its slots. `ids` is the encoded request id, which keeps a retry after a failover from
-/// running twice. Pass an empty `ids` if the command will not be retried.
+/// Forwards one command to the node that owns its slots. The command is not retried after a failover.
 pub(crate) fn send(
     shared: &ConnectionState,
     route: Route<Rc<PeerLink>>,
     head: RequestHead,
     deadline: u64,
     args: Args<'_>,
-    ids: &[u8],
 ) -> PendingResponse {
     let mut request = BytesMut::new();
     write_request(&mut request, args.iter());
     stats::add(&shared.node.stats.forwarded, 1);
     exchange(&route.owner, deadline, |id, out| {
-        ForwardRequest {
-            id,
-            db: head.db,
-            version: head.version,
-            budget_ms: deadline.saturating_sub(clock::boot_millis()),
-            topology: route.topology,
-            count: 1,
-            ids,
-            requests: &request,
-            tracker_id: shared.tracker_id.get(),
-        }
-        .encode(out);
+        let budget_ms = deadline.saturating_sub(clock::boot_millis());
+        ForwardRequest { id, budget_ms, ..single_command(shared, &route, head, &request, &[]) }
+            .encode(out);
     })
+}
+
+/// Returns a frame with one command, whose id and time budget the caller still has to set.
+fn single_command<'a>(
+    shared: &ConnectionState,
+    route: &Route<Rc<PeerLink>>,
+    head: RequestHead,
+    request: &'a [u8],
+    ids: &'a [u8],
+) -> ForwardRequest<'a> {
+    ForwardRequest {
+        id: 0,
+        db: head.db,
+        version: head.version,
+        budget_ms: 0,
+        topology: route.topology,
+        count: 1,
+        ids,
+        requests: request,
+        tracker_id: shared.tracker_id.get(),
+    }
 }
 
 impl SplitRequest<'_> {
@@ -299,12 +438,16 @@ impl SplitRequest<'_> {
     /// Returns the arguments of a smaller request: the command's name and only the keys with the given indices. For a command such as
     /// MSET, each key is followed by its value.
     pub(crate) fn part(&self, keys: &[usize]) -> OwnedArgs {
-        let args = self.args;
+        self.part_args(keys).collect()
+    }
+
+    fn part_args(&self, keys: &[usize]) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
         let (first, step) = key_layout(self.head.spec.keys);
-        let kept = keys
-            .iter()
-            .flat_map(|key| (0..step).map(move |offset| args.at(first + key * step + offset)));
-        std::iter::once(args.name()).chain(kept).collect()
+        (0..1 + keys.len() * step).map(move |at| match at.checked_sub(1) {
+            None => self.args.name(),
+            Some(at) if step == 1 => self.args.at(first + keys[at]),
+            Some(at) => self.args.at(first + keys[at / step] * step + at % step),
+        })
     }
 
     /// Returns the number of keys in the request.

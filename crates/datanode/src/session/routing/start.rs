@@ -11,7 +11,7 @@ use annulet_store::UnixMillis;
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use super::{forward, offload};
+use super::forward;
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::Call;
 use crate::exec::run;
@@ -20,6 +20,7 @@ use crate::node::Node;
 use crate::session::connection::Connection;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::request::Request;
+use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
 use crate::state::slots::fence::NOT_FORWARDED;
 
@@ -106,7 +107,7 @@ fn run_behind_replies(
         true
     });
     if let Some((hold, reply)) = &held {
-        let reply_index = connection.shared.replies.borrow_mut().reserve();
+        let reply_index = connection.shared.reserve_reply();
         connection.shared.hold(reply_index, call.spec, hold, reply);
     }
     has_run
@@ -126,7 +127,7 @@ fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usi
         connection.socket.truncate_output(start);
         connection.socket.reply(connection.session.version).error(&reply_too_large());
     }
-    let reply_index = connection.shared.replies.borrow_mut().reserve();
+    let reply_index = connection.shared.reserve_reply();
     connection.shared.hold(reply_index, spec, hold, &connection.socket.output[start..]);
     connection.socket.truncate_output(start);
 }
@@ -134,55 +135,60 @@ fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usi
 /// Queues a command that cannot run at once, and reserves the position of its reply. [`start_queued`] later runs the command or
 /// forwards it to another node.
 fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
-    let reply_index = shared.replies.borrow_mut().reserve();
+    let reply_index = shared.reserve_reply();
     let head = request.head();
     let routing = &shared.routing;
-    let mut order = shared.order.borrow_mut();
+    let deadline = begin_batch(shared);
+    let mut order = shared.order();
     let had_pop = routing.has_queued_pop.get() && !order.is_empty();
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
     let length = request.length();
     if let [slot] = slots[..]
         && shared.mode != Mode::Cluster
     {
-        let route = || {
-            let route = routing.routes.borrow_mut().route(&shared.node, &shared.worker, slot)?;
-            Some((route, deadline(shared)))
-        };
+        let route =
+            || match routing.worker.routes.borrow_mut().owner(&shared.node, &shared.worker, slot) {
+                SlotOwner::Remote(route) => Some((route, deadline)),
+                SlotOwner::Local | SlotOwner::Missing => None,
+            };
         if order.join(slot, (reply_index, head, length), route, |out| request.write(out)) {
             return;
         }
     }
     let mut bytes = BytesMut::new();
     request.write(&mut bytes);
-    let command = order.wait(PendingCommand {
+    let ready = order.wait(PendingCommand {
         reply_index,
         head,
         slots: slots.into(),
         request: bytes.into(),
-        deadline: Cell::new(deadline(shared)),
+        deadline: Cell::new(deadline),
     });
-    if command.slots.is_empty() {
-        offload::spawn(shared, command);
+    if let Some(command) = ready {
+        forward::spawn(shared, command);
     }
 }
 
-/// Returns the deadline for a command that is queued now, in milliseconds since this machine booted. The clock is read only once per
-/// batch of pipelined requests.
-fn deadline(shared: &ConnectionState) -> u64 {
-    let deadline = &shared.routing.deadline;
-    if deadline.get() == 0 {
-        deadline.set(clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms);
+/// Returns the deadline for a command that is queued now, in milliseconds since this machine booted. The first call for a batch of
+/// pipelined requests reads the clock and the topology, and the whole batch uses them.
+#[inline]
+fn begin_batch(shared: &ConnectionState) -> u64 {
+    let routing = &shared.routing;
+    if routing.deadline.get() == 0 {
+        routing
+            .deadline
+            .set(clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms);
+        routing.worker.routes.borrow_mut().refresh(&shared.node);
     }
-    deadline.get()
+    routing.deadline.get()
 }
 
 /// Runs or forwards the queued commands that no longer wait for an earlier command on their slots. The connection's loop calls this
 /// after each batch of pipelined requests, and whenever the loop is woken. `unsent_bytes` is the length of the socket's output buffer.
 pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
     shared.output.unsent_bytes.set(unsent_bytes);
-    if !shared.order.borrow().is_empty() {
+    if shared.has_any_queued() {
         forward::start(shared);
-        shared.routing.routes.borrow_mut().clear();
     }
     shared.routing.deadline.set(0);
 }

@@ -53,3 +53,58 @@ fn a_read_does_not_see_the_write_behind_it_when_both_are_in_doubt() {
     client.read().fails("INDETERMINATE");
     far.call(["GET", &key]).is("2");
 }
+
+#[test]
+fn a_short_pipeline_over_several_nodes_is_answered_with_one_write() {
+    let [near, b, c, d] = cluster::with().replicas(1).start();
+    let requests = [near, b, c, near, d].map(|owner| format!("INCR {}", owner.key()));
+    let (mut client, mut observer) = (near.connect(), near.connect());
+    let mut writes = || {
+        let info = observer.call("INFO stats").text();
+        let line = info.lines().find_map(|line| line.strip_prefix("total_writes_processed:"));
+        line.and_then(|count| count.parse::<u64>().ok()).expect("a count")
+    };
+    // The links are opened, which takes long enough for the replies to be sent one by one.
+    client.pipeline(requests.clone());
+    let before = writes();
+    let [.., last] = client.pipeline(requests);
+    last.is(2);
+    assert_eq!(writes() - before, 2, "one write for the pipeline, and one for INFO");
+}
+
+#[test]
+fn a_reply_does_not_wait_long_for_a_later_command_whose_owner_is_silent() {
+    let ([near, far], mut client, key) = start();
+    let trap = Trap::set(near, far, "FWD");
+    client.send_all(["PING".to_owned(), format!("GET {key}")]);
+    let frame = trap.wait();
+    let sent = now();
+    client.read().contains("PONG");
+    assert!(now() - sent < Duration::from_millis(150), "{:?}", now() - sent);
+    frame.release();
+    client.read().is("1");
+}
+
+#[test]
+fn a_silent_replica_delays_no_other_client_of_the_link() {
+    let [near, owner, replica] = cluster::with().replicas(1).start();
+    let key_with_replica = |wanted: Node| {
+        let mut keys = (0..).map(|number| format!("key{number}"));
+        keys.find(|key| cluster::owner(key) == owner && cluster::replica(key) == wanted)
+            .expect("a key")
+    };
+    let (stuck_key, other_key) = (key_with_replica(replica), key_with_replica(near));
+    let (mut stuck, mut other) = (near.connect(), near.connect());
+    other.call(["INCR", &other_key]).is(1);
+
+    let trap = Trap::set(owner, replica, "RECORDS");
+    stuck.send(["INCR", &stuck_key]);
+    let frame = trap.wait();
+    let held = now();
+    other.call(["INCR", &other_key]).is(2);
+    assert!(now() - held < Duration::from_millis(50), "{:?}", now() - held);
+    // The answer waits beyond its first keepalive.
+    run_for(Duration::from_millis(300));
+    frame.release();
+    stuck.read().is(1);
+}

@@ -4,7 +4,7 @@ use annulet_resp::{Args, Version};
 use annulet_store::Db;
 use bytes::{BufMut, BytesMut};
 
-use super::{DIGITS_MAX, decimal, optional_args, parse_request};
+use super::{DIGITS_MAX, decimal, parse_request};
 use crate::blocked_clients::ArrivalOrder;
 use crate::exec::blocking::WaitOutcome;
 use crate::state::stats::{CallReport, Completion};
@@ -112,4 +112,10 @@ pub(crate) fn decode_outcome(bytes: &[u8]) -> Option<WaitOutcome> {
         (b'+', pending) => parse_request(pending).map(WaitOutcome::Again),
         _ => None,
     }
+}
+
+/// Returns how many of the two optional last arguments, `ids` and `tracker_id`, must be sent with a blocking command. Empty `ids`
+/// are omitted only if `tracker_id` is 0 and therefore omitted too.
+fn optional_args(ids: &[u8], tracker_id: u64) -> usize {
+    if tracker_id == 0 { usize::from(!ids.is_empty()) } else { 2 }
 }

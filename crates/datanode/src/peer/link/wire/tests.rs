@@ -1,8 +1,10 @@
 //! Tests that the frames of the peer link are decoded as they were encoded, and that malformed frames are refused.
 
 use annulet_net::secret::{HandshakeError, Secret};
-use annulet_resp::{OwnedArgs, Progress, RequestParser};
+use annulet_resp::{OwnedArgs, Progress, RequestParser, Version};
+use annulet_store::Db;
 
+use super::forward::*;
 use super::*;
 
 fn reparsed(bytes: &[u8]) -> OwnedArgs {
@@ -15,21 +17,6 @@ fn reparsed(bytes: &[u8]) -> OwnedArgs {
 
 #[test]
 fn every_frame_reads_as_it_was_written() {
-    let mut out = BytesMut::new();
-    let forward = ForwardRequest {
-        ids: b"",
-        tracker_id: 9,
-        id: u64::MAX,
-        db: Db::new(15).expect("a database"),
-        version: Version::Resp3,
-        budget_ms: 0,
-        topology: 7,
-        count: 1,
-        requests: b"*1\r\n$4\r\nPING\r\n",
-    };
-    forward.encode(&mut out);
-    assert_eq!(ForwardRequest::decode(reparsed(&out).as_args()), Some(forward));
-
     let mut out = BytesMut::new();
     let call = CallFrame { id: 3, name: "Scan", body: b"\xff\r\n" };
     call.encode(&mut out);
@@ -73,14 +60,18 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     results.set(&mut out, 4, ForwardStatus::Malformed);
     results.set(&mut out, 5, ForwardStatus::Overloaded);
     let bytes = &out["before".len()..];
-    let mut parser = RequestParser::new(LIMITS);
-    let Ok(Progress::Request { length, .. }) = parser.parse(bytes) else {
+    let Decoded::Frame { frame, length } = ForwardResponse::decode(bytes) else {
         panic!("no frame: {bytes:?}")
     };
-    let (id, table) = ForwardResponse::decode(parser.args(bytes)).expect("an answer");
-    assert_eq!((id, table.replies_bytes()), (12, bytes.len() - length));
+    assert_eq!((frame.id, length), (12, bytes.len()));
+    for cut in 0..length {
+        let decoded = ForwardResponse::decode(&bytes[..cut]);
+        assert!(
+            matches!(decoded, Decoded::Incomplete { missing_bytes } if (1..=length - cut).contains(&missing_bytes))
+        );
+    }
     assert_eq!(
-        table.results(&bytes[length..]).collect::<Vec<_>>(),
+        frame.results().collect::<Vec<_>>(),
         [
             ForwardResult::Reply { reply: b"+OK\r\n", report: b"" },
             ForwardResult::NotOwner,
@@ -92,17 +83,44 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     );
 }
 
+fn forward_request() -> (ForwardRequest<'static>, BytesMut) {
+    let frame = ForwardRequest {
+        ids: b"ids",
+        tracker_id: 9,
+        id: u64::MAX,
+        db: Db::new(15).expect("a database"),
+        version: Version::Resp3,
+        budget_ms: 5,
+        topology: 7,
+        count: 1,
+        requests: b"*1\r\n$4\r\nPING\r\n",
+    };
+    let mut out = BytesMut::new();
+    frame.encode(&mut out);
+    (frame, out)
+}
+
+#[test]
+fn forwarded_commands_are_decoded_only_when_their_frame_is_complete() {
+    let (frame, mut bytes) = forward_request();
+    let length = bytes.len();
+    for cut in 0..length {
+        let decoded = ForwardRequest::decode(&bytes[..cut]);
+        assert!(
+            matches!(decoded, Decoded::Incomplete { missing_bytes } if (1..=length - cut).contains(&missing_bytes))
+        );
+    }
+    bytes.extend_from_slice(b"the next frame");
+    assert_eq!(ForwardRequest::decode(&bytes), Decoded::Frame { frame, length });
+}
+
 #[test]
 fn a_frame_with_a_wrong_field_is_refused() {
-    let wrong: [&[&[u8]]; 5] = [
-        &[b"FWD", b"x", b"0", b"2", b"1", b"1", b"1", b""],
-        &[b"FWD", b"1", b"16", b"2", b"1", b"1", b"1", b""],
-        &[b"FWD", b"1", b"0", b"4", b"1", b"1", b"1", b""],
-        &[b"FWD", b"1", b"0", b"2", b"1", b"1", b"1"],
-        &[b"FWD", b"1", b"0", b"2", b"1", b"1", b"9", b"*1\r\n"],
-    ];
-    for args in wrong {
-        let args: OwnedArgs = args.iter().copied().collect();
-        assert_eq!(ForwardRequest::decode(args.as_args()), None);
+    // The name, the RESP version, the database, the number of commands and the length of the requests.
+    for offset in [2, 3, 4, 6, 12] {
+        let (_, mut bytes) = forward_request();
+        bytes[offset] = 0xff;
+        assert_eq!(ForwardRequest::decode(&bytes), Decoded::Malformed, "{offset}");
     }
+    assert_eq!(ForwardRequest::decode(b"GET /"), Decoded::Malformed);
 }

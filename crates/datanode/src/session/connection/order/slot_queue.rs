@@ -6,23 +6,61 @@ use std::rc::Rc;
 
 use super::{PendingCommand, SlotQueueState, WaitReason};
 
-/// The commands of one connection that wait for one slot, and the state of that slot's queue.
+/// The state of one slot on which a connection has unfinished commands, and the commands that wait for the slot.
 pub(super) struct SlotQueue {
     pub(super) state: SlotQueueState,
-    /// The waiting commands, in the order of their requests.
-    pub(super) queue: VecDeque<Rc<PendingCommand>>,
+    /// This is `None` in the common case, in which no command has had to wait.
+    waiting: Option<Box<WaitingCommands>>,
+}
+
+#[derive(Default)]
+struct WaitingCommands {
+    /// The commands, in the order of their requests.
+    queue: VecDeque<Rc<PendingCommand>>,
     /// Why the first command of the queue did not run when it was last tried. It is `None` if there is no such failed attempt.
-    pub(super) last: Option<WaitReason>,
+    wait_reason: Option<WaitReason>,
 }
 
 impl SlotQueue {
-    pub(super) fn held(state: SlotQueueState) -> Self {
-        Self { state, queue: VecDeque::new(), last: None }
+    pub(super) fn new(state: SlotQueueState) -> Self {
+        Self { state, waiting: None }
+    }
+
+    /// Returns the first command that waits.
+    pub(super) fn first(&self) -> Option<&Rc<PendingCommand>> {
+        self.waiting.as_ref()?.queue.front()
+    }
+
+    /// Adds a command at the position of its request.
+    pub(super) fn insert(&mut self, command: Rc<PendingCommand>) {
+        let queue = &mut self.waiting.get_or_insert_default().queue;
+        let at = queue.partition_point(|other| other.reply_index < command.reply_index);
+        queue.insert(at, command);
+    }
+
+    /// Removes and returns the first command if `is_meant` accepts it. The command after it has not been tried yet.
+    pub(super) fn pop_if(
+        &mut self,
+        is_meant: impl FnOnce(&PendingCommand) -> bool,
+    ) -> Option<Rc<PendingCommand>> {
+        let waiting = self.waiting.as_mut()?;
+        let first = waiting.queue.pop_front_if(|first| is_meant(first))?;
+        waiting.wait_reason = None;
+        Some(first)
+    }
+
+    /// Returns why the first command did not run when it was last tried, or `None` if there is no such failed attempt.
+    pub(super) fn wait_reason(&self) -> Option<&WaitReason> {
+        self.waiting.as_ref()?.wait_reason.as_ref()
+    }
+
+    pub(super) fn set_wait_reason(&mut self, wait_reason: WaitReason) {
+        self.waiting.get_or_insert_default().wait_reason = Some(wait_reason);
     }
 
     /// Extends the deadline of each waiting command to at least `deadline`.
     pub(super) fn extend(&self, deadline: u64) {
-        for command in &self.queue {
+        for command in self.waiting.iter().flat_map(|waiting| &waiting.queue) {
             command.deadline.set(command.deadline.get().max(deadline));
         }
     }

@@ -1,4 +1,4 @@
-//! Tests the order of one connection's commands while slots change their owners.
+//! Tests the order of each connection's commands while slots change their owners.
 
 mod model;
 
@@ -10,8 +10,11 @@ use proptest::prelude::*;
 
 use self::model::{Event, Model};
 use super::*;
+use crate::exec::call::Slots;
 use crate::session::connection::frame::Route;
 use crate::session::connection::replies::ReplyQueue;
+
+const FRAMES_IN_FLIGHT_MAX: usize = 16;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a slot")
@@ -41,7 +44,7 @@ impl Executor<u8> for Remote {
         _: &PendingCommand,
         _: Option<&WaitReason>,
     ) -> AttemptOutcome<u8> {
-        AttemptOutcome::NotOwner(Route { owner: 1, topology: 1 })
+        AttemptOutcome::NotOwner(Route { owner: 1, index: 1, topology: 1 })
     }
 
     fn start(&mut self, _: Rc<PendingCommand>) {}
@@ -61,7 +64,7 @@ impl Connection {
         let reply_index = self.replies.reserve();
         let head = head("set");
         if let [number] = *numbers {
-            let route = || Some((Route { owner: 1, topology: 1 }, 10));
+            let route = || Some((Route { owner: 1, index: 1, topology: 1 }, 10));
             let write = |out: &mut BytesMut| out.extend_from_slice(request.as_bytes());
             if self.order.join(slot(number), (reply_index, head, 1), route, write) {
                 return reply_index;
@@ -70,14 +73,15 @@ impl Connection {
         let request = request.as_bytes().to_vec();
         let slots = slots(numbers);
         let deadline = Cell::new(10);
-        self.order.wait(PendingCommand { reply_index, head, slots, request, deadline });
+        let command = PendingCommand { reply_index, head, slots, request, deadline };
+        assert!(self.order.wait(command).is_none(), "it waits for an earlier command");
         reply_index
     }
 
     /// Returns the requests of the next frame to be sent.
     fn next_to_send(&mut self) -> Option<(FrameId, String)> {
         self.order.advance(&mut Remote);
-        let id = self.order.next_to_send()?;
+        let id = self.order.next_to_send(FRAMES_IN_FLIGHT_MAX)?;
         let requests = &self.order.frame(id)?.requests;
         Some((id, String::from_utf8_lossy(requests).into_owned()))
     }
@@ -189,7 +193,7 @@ fn once_a_write_may_have_run_nothing_else_on_its_slot_is_sent_again() {
     let names = ["get", "set", "get", "get"];
     for (name, number) in names.into_iter().zip([1, 1, 1, 2]) {
         let reply_index = connection.replies.reserve();
-        let route = || Some((Route { owner: 1, topology: 1 }, 10));
+        let route = || Some((Route { owner: 1, index: 1, topology: 1 }, 10));
         assert!(connection.order.join(slot(number), (reply_index, head(name), 1), route, |_| {}));
     }
     let (id, _) = connection.next_to_send().expect("a frame");
@@ -203,7 +207,7 @@ fn a_frame_takes_no_request_that_would_make_it_too_long() {
     let mut connection = Connection::new();
     for (number, length) in [(1, 1000), (2, 1 << 30), (3, 1000)] {
         let reply_index = connection.replies.reserve();
-        let route = || Some((Route { owner: 1, topology: 1 }, 10));
+        let route = || Some((Route { owner: 1, index: 1, topology: 1 }, 10));
         let write = |out: &mut BytesMut| out.extend_from_slice(number.to_string().as_bytes());
         let joined =
             connection.order.join(slot(number), (reply_index, head("set"), length), route, write);
@@ -221,11 +225,11 @@ fn a_frame_takes_no_request_that_would_make_it_too_long() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
-    /// Slots flip and close, links break, answers come late: the commands of each slot run in the order in which they
-    /// were sent, a write at most once, and each command gets one reply.
+    /// Slots flip and close, links break, answers come late: the commands of each connection on each slot run in the order in
+    /// which they were sent, a write at most once, and each command gets one reply. Several connections share each link.
     #[test]
     fn commands_of_a_slot_keep_their_order_whatever_the_cluster_does(
-        events in prop::collection::vec(Event::any(), 1..200)
+        events in prop::collection::vec(Event::any(), 1..400)
     ) {
         let mut model = Model::new();
         for event in events {

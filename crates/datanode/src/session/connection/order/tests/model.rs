@@ -1,5 +1,6 @@
-//! A cluster of three nodes as seen by one connection on node 0. Decisions about slots reach the nodes one by one and
-//! at different times; frames and answers are delivered by events.
+//! A cluster of three nodes as seen by three connections of one worker on node 0. The connections share one link to each other node, and
+//! the pool of spare buffers. Decisions about slots reach the nodes one by one and at different times; frames and answers are delivered by
+//! events.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,18 +8,22 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::peer::{DeferReason, DeferredSlots};
+use crate::util::pool::Pool;
 
 const NODES: usize = 3;
 const SLOTS: u16 = 3;
+const CONNECTIONS: usize = 3;
+/// Few frames of a connection may be on their way, so that others fill meanwhile.
+const FRAMES_MAX: usize = 2;
 
 #[derive(Debug, Clone)]
 pub(super) enum Event {
-    /// The client sends a command.
-    Command { slot: u16, write: bool },
-    /// The client sends a command on two slots.
-    Both { slot: u16 },
-    /// The connection's loop ends a batch.
-    Batch,
+    /// A client sends a command.
+    Command { connection: usize, slot: u16, write: bool },
+    /// A client sends a command on two slots.
+    Both { connection: usize, slot: u16 },
+    /// The loop of a connection ends a batch.
+    Batch { connection: usize },
     /// A command on several slots ends.
     End,
     /// The owner of a slot closes it.
@@ -31,25 +36,27 @@ pub(super) enum Event {
     Take { node: usize },
     /// A node tries its waiting commands again.
     Retry { node: usize },
-    /// The next answer of a node arrives.
-    Answer { node: usize },
+    /// An answer of a node arrives. It has overtaken the answers to up to `passed` other frames, which are held or long.
+    Answer { node: usize, passed: usize },
     /// The link to a node breaks; frames that it has not received may run or not.
     Break { node: usize, runs: bool },
     /// The limit for waiting commands is reached at a node, or no longer.
     Crowd { node: usize, is: bool },
-    /// The connection tries stalled commands again.
-    Unblock,
+    /// A connection tries stalled commands again.
+    Unblock { connection: usize },
 }
 
 impl Event {
     pub(super) fn any() -> impl Strategy<Value = Self> {
         let slot = 0..SLOTS;
         let node = 1..NODES;
+        let connection = 0..CONNECTIONS;
         prop_oneof![
-            8 => (slot.clone(), any::<bool>())
-                .prop_map(|(slot, write)| Self::Command { slot, write }),
-            1 => slot.clone().prop_map(|slot| Self::Both { slot }),
-            4 => Just(Self::Batch),
+            8 => (connection.clone(), slot.clone(), any::<bool>())
+                .prop_map(|(connection, slot, write)| Self::Command { connection, slot, write }),
+            1 => (connection.clone(), slot.clone())
+                .prop_map(|(connection, slot)| Self::Both { connection, slot }),
+            6 => connection.clone().prop_map(|connection| Self::Batch { connection }),
             1 => Just(Self::End),
             1 => slot.clone().prop_map(|slot| Self::Close { slot }),
             1 => (slot, prop::option::of(0..NODES))
@@ -57,10 +64,10 @@ impl Event {
             2 => (0..NODES).prop_map(|node| Self::Hear { node }),
             4 => node.clone().prop_map(|node| Self::Take { node }),
             1 => node.clone().prop_map(|node| Self::Retry { node }),
-            4 => node.clone().prop_map(|node| Self::Answer { node }),
+            4 => (node.clone(), 0..3_usize).prop_map(|(node, passed)| Self::Answer { node, passed }),
             1 => (node, any::<bool>()).prop_map(|(node, runs)| Self::Break { node, runs }),
             1 => (1..NODES, any::<bool>()).prop_map(|(node, is)| Self::Crowd { node, is }),
-            2 => Just(Self::Unblock),
+            3 => connection.prop_map(|connection| Self::Unblock { connection }),
         ]
     }
 }
@@ -68,6 +75,7 @@ impl Event {
 /// A command in the model; its request is its number.
 #[derive(Clone, Copy)]
 struct Known {
+    connection: usize,
     slot: u16,
     write: bool,
 }
@@ -75,19 +83,23 @@ struct Known {
 /// The outcome of each command of a frame at the owner.
 type Verdicts = Vec<(usize, Option<usize>)>;
 
+/// Identifies a frame on a link: the connection that has sent it, and its id there.
+type Sender = (usize, FrameId);
+
 /// A frame at a node, or the part of it that waits.
 struct Travelling {
-    id: FrameId,
+    id: Sender,
     topology: usize,
     /// Index in the frame, and number of the command.
     commands: Vec<(usize, usize)>,
 }
 
+/// The link to one node.
 #[derive(Default)]
-struct PubSubPeer {
+struct Link {
     frames: VecDeque<Travelling>,
     waiting: Vec<Travelling>,
-    answers: VecDeque<(FrameId, Verdicts)>,
+    answers: VecDeque<(Sender, Verdicts)>,
 }
 
 /// The state that determines where a command runs.
@@ -195,6 +207,7 @@ impl Executor<usize> for World {
             Access::Wait => AttemptOutcome::Stalled(WaitReason::Unavailable),
             Access::NotOwner => AttemptOutcome::NotOwner(Route {
                 owner: self.owner(0, known.slot),
+                index: self.owner(0, known.slot),
                 topology: self.heard[0] as u64,
             }),
         }
@@ -209,12 +222,19 @@ fn number(request: &[u8]) -> usize {
     usize::from_le_bytes(request.try_into().expect("a number"))
 }
 
+#[derive(Default)]
+struct ModelConnection {
+    order: Option<Box<CommandOrder<usize>>>,
+    replies: ReplyQueue,
+    /// The number of the command that each reply belongs to.
+    places: BTreeMap<ReplyIndex, usize>,
+}
+
 pub(super) struct Model {
     world: World,
-    order: CommandOrder<usize>,
-    replies: ReplyQueue,
-    peers: [PubSubPeer; NODES],
-    places: BTreeMap<ReplyIndex, usize>,
+    connections: [ModelConnection; CONNECTIONS],
+    spare_orders: Pool<Box<CommandOrder<usize>>>,
+    peers: [Link; NODES],
 }
 
 impl Model {
@@ -232,18 +252,23 @@ impl Model {
         };
         Self {
             world,
-            order: CommandOrder::default(),
-            replies: ReplyQueue::default(),
+            connections: Default::default(),
+            spare_orders: Pool::default(),
             peers: Default::default(),
-            places: BTreeMap::new(),
         }
+    }
+
+    fn order(&mut self, connection: usize) -> &mut CommandOrder<usize> {
+        self.connections[connection].order.get_or_insert_with(|| self.spare_orders.take())
     }
 
     pub(super) fn step(&mut self, event: Event) {
         match event {
-            Event::Command { slot, write } => self.command(slot, write),
-            Event::Both { slot } => self.both(slot),
-            Event::Batch => self.batch(),
+            Event::Command { connection, slot, write } => {
+                self.command(Known { connection, slot, write })
+            }
+            Event::Both { connection, slot } => self.both(connection, slot),
+            Event::Batch { connection } => self.batch(connection),
             Event::End => self.end(),
             Event::Close { slot } => self.world.closed[usize::from(slot)] = true,
             Event::Open { slot, owner } => self.open(usize::from(slot), owner),
@@ -262,64 +287,55 @@ impl Model {
                     self.take(node, frame, (true, true));
                 }
             }
-            Event::Answer { node } => self.answer(node),
+            Event::Answer { node, passed } => self.answer(node, passed),
             Event::Break { node, runs } => self.lose(node, runs),
             Event::Crowd { node, is } => self.world.crowded[node] = is,
-            Event::Unblock => {
-                self.order.resume_stalled();
-                self.batch();
+            Event::Unblock { connection } => {
+                self.order(connection).resume_stalled();
+                self.batch(connection);
             }
         }
     }
 
-    fn command(&mut self, number: u16, write: bool) {
-        let known = Known { slot: number, write };
+    fn command(&mut self, known: Known) {
+        let connection = known.connection;
         self.world.commands.push(known);
         let number = self.world.commands.len() - 1;
-        if !self.order.is_busy(&slots(&[known.slot]))
+        if !self.order(connection).is_busy(&slots(&[known.slot]))
             && let Access::Run = self.world.access(0, known)
         {
             let execution = self.world.run(number);
             return self.world.reply(number, Some(execution));
         }
-        let reply_index = self.replies.reserve();
-        let head = head(if write { "set" } else { "get" });
-        self.places.insert(reply_index, number);
+        let reply_index = self.connections[connection].replies.reserve();
+        let head = head(if known.write { "set" } else { "get" });
+        self.connections[connection].places.insert(reply_index, number);
         let owner = self.world.owner(0, known.slot);
         let topology = self.world.heard[0] as u64;
-        let route = || (owner != 0).then_some((Route { owner, topology }, 0));
+        let route = || (owner != 0).then_some((Route { owner, index: owner, topology }, 0));
         let write = |out: &mut BytesMut| out.extend_from_slice(&number.to_le_bytes());
-        if !self.order.join(slot(known.slot), (reply_index, head, 1), route, write) {
-            let request = number.to_le_bytes().to_vec();
-            let slots = slots(&[known.slot]);
-            self.order.wait(PendingCommand {
-                reply_index,
-                head,
-                slots,
-                request,
-                deadline: Cell::default(),
-            });
+        if !self.order(connection).join(slot(known.slot), (reply_index, head, 1), route, write) {
+            self.wait(number, reply_index, head, slots(&[known.slot]));
         }
     }
 
+    fn wait(&mut self, number: usize, reply_index: ReplyIndex, head: RequestHead, slots: Slots) {
+        let request = number.to_le_bytes().to_vec();
+        let command =
+            PendingCommand { reply_index, head, slots, request, deadline: Cell::default() };
+        let started = self.order(self.world.commands[number].connection).wait(command);
+        self.world.started.extend(started);
+    }
+
     /// Runs a command on two slots. It is not split here: it runs everywhere at once when it ends.
-    fn both(&mut self, first: u16) {
+    fn both(&mut self, connection: usize, first: u16) {
         let mut numbers = [first, (first + 1) % SLOTS];
         numbers.sort_unstable();
         for slot in numbers {
-            self.world.commands.push(Known { slot, write: true });
+            self.world.commands.push(Known { connection, slot, write: true });
         }
-        let number = self.world.commands.len() - 2;
-        let reply_index = self.replies.reserve();
-        let head = head("set");
-        let request = number.to_le_bytes().to_vec();
-        self.order.wait(PendingCommand {
-            reply_index,
-            head,
-            slots: slots(&numbers),
-            request,
-            deadline: Cell::default(),
-        });
+        let reply_index = self.connections[connection].replies.reserve();
+        self.wait(self.world.commands.len() - 2, reply_index, head("set"), slots(&numbers));
     }
 
     fn end(&mut self) {
@@ -329,19 +345,26 @@ impl Model {
                 let execution = self.world.run(number);
                 self.world.reply(number, Some(execution));
             }
-            self.order.release(&command);
+            self.order(self.world.commands[first].connection).release(&command);
         }
     }
 
-    fn batch(&mut self) {
-        self.order.advance(&mut self.world);
-        while let Some(id) = self.order.next_to_send() {
-            let frame = self.order.frame(id).expect("it leaves");
+    fn batch(&mut self, connection: usize) {
+        let Some(mut order) = self.connections[connection].order.take() else { return };
+        order.advance(&mut self.world);
+        while let Some(id) = order.next_to_send(FRAMES_MAX) {
+            let frame = order.frame(id).expect("it leaves");
             let topology = frame.topology as usize;
-            let owner = frame.owner;
             let numbers = (0..frame.commands.len()).map(|index| number(frame.request(index)));
             let commands = numbers.enumerate().collect();
-            self.peers[owner].frames.push_back(Travelling { id, topology, commands });
+            let id = (connection, id);
+            self.peers[frame.owner].frames.push_back(Travelling { id, topology, commands });
+        }
+        if order.is_empty() {
+            let bytes = order.recycle();
+            self.spare_orders.put(order, bytes);
+        } else {
+            self.connections[connection].order = Some(order);
         }
     }
 
@@ -368,24 +391,31 @@ impl Model {
         }
     }
 
-    fn answer(&mut self, node: usize) {
-        let Some((id, verdicts)) = self.peers[node].answers.pop_front() else { return };
+    fn answer(&mut self, node: usize, passed: usize) {
+        let answers = &mut self.peers[node].answers;
+        let Some((id, _)) = answers.get(passed).or(answers.front()) else { return };
+        // The answers to one frame keep their order.
+        let position = answers.iter().position(|(other, _)| other == id).expect("found");
+        let ((connection, id), verdicts) = answers.remove(position).expect("found");
         for (index, verdict) in verdicts {
-            let Some(sent) = self.order.unsettled(id, index) else { panic!("settled once") };
+            let sent = self.order(connection).unsettled(id, index).expect("settled once");
             let settled = match verdict {
                 Some(execution) => {
-                    self.world.reply(self.places[&sent.reply_index], Some(execution));
+                    self.world.reply(
+                        self.connections[connection].places[&sent.reply_index],
+                        Some(execution),
+                    );
                     FrameOutcome::Answered
                 }
                 None => FrameOutcome::Stalled(WaitReason::Unavailable),
             };
-            self.order.settle(id, index, settled);
+            self.order(connection).settle(id, index, settled);
         }
     }
 
     fn lose(&mut self, node: usize, runs: bool) {
         let peer = std::mem::take(&mut self.peers[node]);
-        let mut lost: Vec<FrameId> = peer.answers.iter().map(|(id, _)| *id).collect();
+        let mut lost: Vec<Sender> = peer.answers.iter().map(|(id, _)| *id).collect();
         lost.extend(peer.waiting.iter().map(|frame| frame.id));
         for frame in peer.frames {
             lost.push(frame.id);
@@ -393,9 +423,9 @@ impl Model {
                 self.take(node, frame, (true, false));
             }
         }
-        for id in lost {
-            for (index, sent, again) in self.order.all_unknown(id) {
-                let number = self.places[&sent.reply_index];
+        for (connection, id) in lost {
+            for (index, sent, again) in self.order(connection).all_unknown(id) {
+                let number = self.connections[connection].places[&sent.reply_index];
                 let settled = match again {
                     true => FrameOutcome::Stalled(WaitReason::Unreachable(String::new())),
                     false => {
@@ -404,7 +434,7 @@ impl Model {
                         FrameOutcome::Answered
                     }
                 };
-                self.order.settle(id, index, settled);
+                self.order(connection).settle(id, index, settled);
             }
         }
     }
@@ -414,16 +444,16 @@ impl Model {
         self.world.closed = [false; SLOTS as usize];
         self.world.crowded = [false; NODES];
         let mut rounds = 0;
-        while !self.order.is_empty() {
+        while self.connections.iter().any(|it| it.order.is_some()) {
             rounds += 1;
             assert!(rounds < 10_000, "every command comes to an end");
             self.world.heard = [self.world.decisions.len() - 1; NODES];
-            self.step(Event::Unblock);
+            (0..CONNECTIONS).for_each(|connection| self.step(Event::Unblock { connection }));
             self.step(Event::End);
             for node in 1..NODES {
                 self.step(Event::Retry { node });
                 self.step(Event::Take { node });
-                self.step(Event::Answer { node });
+                self.step(Event::Answer { node, passed: 0 });
             }
         }
         assert_eq!(self.world.replied.len(), self.world.commands.len(), "each has its reply");
@@ -433,7 +463,11 @@ impl Model {
                 .enumerate()
                 .filter(|(execution, number)| self.world.replied[*number] == Some(*execution));
             let numbers: Vec<usize> = answering.map(|(_, number)| *number).collect();
-            assert!(numbers.is_sorted(), "slot {slot}: {numbers:?}");
+            for connection in 0..CONNECTIONS {
+                let own =
+                    numbers.iter().filter(|it| self.world.commands[**it].connection == connection);
+                assert!(own.is_sorted(), "connection {connection}, slot {slot}: {numbers:?}");
+            }
         }
         for (number, known) in self.world.commands.iter().enumerate() {
             let ran = self.world.ran.get(&known.slot);
