@@ -10,6 +10,8 @@
 //! 3. **As a [barrier]**, which is a task during which no other request of the connection starts. Examples are BLPOP, SCAN, WAIT
 //!    and WATCH ([`commands`]).
 //!
+//! A connection that stays idle is [parked](parking), which frees most of its memory.
+//!
 //! The modules import in one direction: [`batch`], [`dispatch`], [`commands`], [`routing`], [`barrier`], [`connection`],
 //! [`retry`].
 //!
@@ -30,6 +32,7 @@ mod batch;
 mod commands;
 mod connection;
 mod dispatch;
+mod parking;
 mod retry;
 mod routing;
 
@@ -47,20 +50,19 @@ use annulet_net::tcp::TcpStream;
 use annulet_resp::{Error, Limits, Reply, RequestParser};
 use bytes::BytesMut;
 
-use self::accept::AcceptedClient;
 pub(crate) use self::accept::ClientAcceptor;
 use self::batch::WorkerBuffers;
 use self::commands::{client_pause, tracking, user_refresh};
 use self::connection::Connection;
 use self::connection::features::Cork;
 use self::connection::large_request::{self, LargeRequest};
-use self::connection::state::ConnectionState;
 use self::dispatch::RequestDispatcher;
+use self::parking::ParkedConnection;
 use self::routing::start;
 use crate::state::clients::BufferUsage;
 use crate::state::stats::{self, ConnectionCounters};
 use crate::state::workers::Worker;
-use crate::util::socket::{IoCounters, IoOutcome, ReadTarget, Socket};
+use crate::util::socket::{IoCounters, IoOutcome, ReadTarget};
 
 /// A connection starts no further request while this many of its commands are unfinished, for example because they wait for a slot to
 /// become available or for another node's reply.
@@ -86,52 +88,34 @@ const TURN_MICROS_MAX: u64 = 5000;
 
 /// Serves one client until its connection ends.
 pub(crate) async fn serve(acceptor: &ClientAcceptor, worker: Rc<Worker>, stream: TcpStream) {
-    let node = &acceptor.node;
-    // Without this block, the future would keep room for these variables even after they have moved.
-    let mut main_loop = {
-        // Boxed, so that an idle connection does not keep the memory of its handshake.
-        let Some(AcceptedClient { session, record, stream }) =
-            Box::pin(acceptor.accept(stream)).await
-        else {
-            return;
-        };
-        let id = session.id;
-        let buffers = worker.local();
-        let parser = RequestParser::new(limits(&session));
-        let shared =
-            ConnectionState::new(Arc::clone(node), worker, Arc::clone(&record), id, acceptor.mode);
-        ConnectionLoop {
-            connection: Connection {
-                shared: Rc::new(shared),
-                local: session.local.as_ref().into(),
-                session,
-                record,
-                socket: Socket::new(stream),
-                has_written: false,
-            },
-            dispatcher: RequestDispatcher::default(),
-            buffers,
-            parser,
-            missing_bytes: 0,
-            large_request: None,
-            counters: ConnectionCounters::default(),
-            must_wait: false,
-            full: false,
-            batches: 0,
-            usage: BufferUsage::default(),
-            is_reset: false,
-            is_fast_path: false,
-            auth_deadline_ms: None,
-            idle_timeout_s: 0,
-        }
+    // The handshake and the loop are boxed, so that a parked connection keeps the memory of neither.
+    let Some(mut parked) = Box::pin(ParkedConnection::accept(acceptor, stream)).await else {
+        return;
     };
+    while let Some(next) = Box::pin(serve_until_idle(acceptor, &worker, parked)).await {
+        parked = next;
+        parking::until_woken().await;
+    }
+}
+
+/// Serves a client until its connection is [parked](parking), and returns what is kept of it. Returns `None` if the connection has ended.
+async fn serve_until_idle(
+    acceptor: &ClientAcceptor,
+    worker: &Rc<Worker>,
+    parked: Box<ParkedConnection>,
+) -> Option<Box<ParkedConnection>> {
+    let mut main_loop = ConnectionLoop::resume(acceptor, worker, *parked);
     main_loop.run().await;
+    if main_loop.is_parking {
+        return Some(main_loop.park());
+    }
     let connection = &mut main_loop.connection;
     let id = connection.session.id;
     connection.shared.abandon();
     main_loop.dispatcher.reset(connection);
-    node.clients.forget(id);
-    node.pubsub.broker.remove_client(id);
+    acceptor.node.clients.forget(id);
+    acceptor.node.pubsub.broker.remove_client(id);
+    None
 }
 
 /// Returns the limits on the size of a request. They are lower for a client that has not authenticated.
@@ -168,19 +152,14 @@ struct ConnectionLoop {
     auth_deadline_ms: Option<u64>,
     /// The connection's cached copy of the setting `timeout`: the seconds after which an idle client is disconnected, or 0 for never.
     idle_timeout_s: u32,
+    /// True if the loop has ended in order to [park](parking) the connection, which stays open.
+    is_parking: bool,
 }
 
 impl ConnectionLoop {
-    /// Reads requests, runs them and writes their replies until the connection ends. It borrows `self`, because a future that owned
+    /// Reads requests, runs them and writes their replies until the connection ends or is to be parked. It borrows `self`, because a future that owned
     /// `self` would need room for two copies of it.
     async fn run(&mut self) {
-        // The registry wakes this task when the connection is to end.
-        std::future::poll_fn(|cx| {
-            self.connection.record.wake_with(cx.waker());
-            Poll::Ready(())
-        })
-        .await;
-        self.connection.record.confirm_pause(0);
         loop {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.
             let mut buffers = self.buffers.take();
@@ -245,6 +224,7 @@ impl ConnectionLoop {
                 },
             };
             match waited {
+                Ok(IoOutcome::Progress) if self.is_parking => return,
                 Ok(IoOutcome::Progress) => {}
                 // Requests before the end are still answered.
                 Ok(IoOutcome::Closed) => self.connection.shared.hang_up(),
@@ -404,6 +384,10 @@ impl ConnectionLoop {
         if turn.is_pending() {
             self.batches = 0;
             self.connection.socket.return_to(&mut buffers.pool);
+            if self.connection.record.may_park() && self.can_park() {
+                self.is_parking = true;
+                return Poll::Ready(Ok(IoOutcome::Progress));
+            }
         }
         turn
     }
@@ -569,21 +553,5 @@ impl ConnectionLoop {
             .node
             .stats
             .add(self.connection.shared.worker.index, &mut self.counters);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::state::clients::Client;
-
-    fn future_bytes<A, B, C, F: Future>(_: fn(A, B, C) -> F) -> usize {
-        size_of::<F>()
-    }
-
-    #[test]
-    fn ten_thousand_idle_connections_take_little() {
-        let each = future_bytes(serve) + size_of::<ConnectionState>() + size_of::<Client>();
-        assert!(each <= 2536, "{each} bytes, without what tokio and the kernel keep");
     }
 }

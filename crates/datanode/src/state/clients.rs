@@ -1,6 +1,7 @@
 //! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
 
 mod output_limit_exemptions;
+mod parking;
 pub(crate) mod pause;
 pub(crate) mod request_admission;
 mod unblock;
@@ -49,6 +50,8 @@ pub(crate) struct Client {
     has_blocked: AtomicBool,
     /// Whether the broker has invalidations for the client. Written under its lock.
     has_invalidations: AtomicBool,
+    /// See [`Client::may_park`].
+    may_park: AtomicBool,
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
@@ -495,6 +498,7 @@ impl Clients {
             lingers: AtomicBool::new(open.closing),
             has_blocked: AtomicBool::new(false),
             has_invalidations: AtomicBool::new(false),
+            may_park: AtomicBool::new(false),
             waker: Mutex::new(None),
             buffers: Mutex::new(ClientBuffers {
                 is_unauthenticated: !session.authenticated,

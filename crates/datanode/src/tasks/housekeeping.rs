@@ -107,6 +107,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 measure(&node);
             }
             node.clients.keep_to_limit();
+            node.clients.park_idle(clock::unix_micros());
             node.durability.resync_backlogs.remove_expired(now);
             node.slots.keyspace().stop_idle_dumps(UnixMillis(clock::unix_millis()));
             defrag_if_due(&node);

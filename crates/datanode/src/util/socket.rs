@@ -109,6 +109,12 @@ impl Socket {
         }
     }
 
+    /// Returns the connection without its buffers, which must be empty.
+    pub(crate) fn into_stream(self) -> Stream {
+        debug_assert!(self.input.is_empty() && self.unsent_bytes() == 0, "bytes would be lost");
+        self.stream
+    }
+
     /// Takes the connection out of the runtime of this thread, with its buffers.
     ///
     /// # Errors

@@ -84,6 +84,11 @@ pub(crate) struct ReplyQueue {
 }
 
 impl ReplyQueue {
+    /// Creates an empty queue whose first reply gets this index.
+    pub(crate) fn beginning_at(reply_index: ReplyIndex) -> Self {
+        Self { left: reply_index.0, ..Self::default() }
+    }
+
     /// Returns whether the queue is empty, so that the next reply may be written straight to the socket's output buffer.
     pub(crate) fn is_empty(&self) -> bool {
         self.segments.is_empty() && self.front.is_empty()

@@ -108,3 +108,45 @@ fn a_silent_replica_delays_no_other_client_of_the_link() {
     frame.release();
     stuck.read().is(1);
 }
+
+#[test]
+fn a_write_after_an_idle_time_is_not_mistaken_for_an_earlier_write_of_its_connection() {
+    let [entry, _, owner] = cluster::with().replicas(2).start();
+    let key = &owner.key();
+    let mut client = entry.connect();
+    client.call(["INCR", key]).is(1);
+    // The connection is parked meanwhile.
+    run_for(Duration::from_secs(3));
+
+    let trap = Trap::set(entry, owner, "FWD");
+    client.send(["INCR", key]);
+    let frame = trap.wait();
+    owner.kill();
+    frame.cut();
+    client.read().is(2);
+}
+
+#[test]
+fn a_connection_keeps_its_state_through_an_idle_time() {
+    let ([near, _], mut client, key) = start();
+    let mut watcher = near.connect();
+    let mut queued = near.connect();
+    client.call("SELECT 3").ok();
+    client.call("CLIENT SETNAME idler").ok();
+    watcher.call(["WATCH", &key]).ok();
+    queued.multi([["INCR", &key]]);
+    run_for(Duration::from_secs(3));
+
+    client.call(["GET", &key]).is(NIL);
+    client.call("CLIENT GETNAME").is("idler");
+    queued.call("EXEC").item(0).is(2);
+    watcher.multi([["INCR", &key]]);
+    watcher.call("EXEC").is(NIL);
+    run_for(Duration::from_secs(3));
+
+    // A parked connection notices what is done to it from outside.
+    watcher.call("CLIENT PAUSE 10").ok();
+    run_for(Duration::from_secs(3));
+    assert!(watcher.call("CLIENT KILL TYPE normal").integer() >= 2);
+    client.closes();
+}

@@ -1,0 +1,36 @@
+//! Finds the connections that have been idle for a while, and asks them to park. A parked connection has freed most of its memory.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use super::{Client, Clients};
+
+/// A connection is asked to park when its last request is this many microseconds old.
+const IDLE_MICROS: u64 = 1_000_000;
+
+impl Client {
+    /// Returns whether the connection should park as soon as it has nothing to do. A wrong answer costs only time or memory.
+    #[inline]
+    pub(crate) fn may_park(&self) -> bool {
+        self.may_park.load(Relaxed)
+    }
+
+    /// Records that the connection is no longer parked.
+    pub(crate) fn note_resumed(&self) {
+        self.may_park.store(false, Relaxed);
+    }
+}
+
+impl Clients {
+    /// Asks each idle connection to park. A connection is asked only once until it has parked, so one that cannot park is not woken again
+    /// and again. `now_micros` is the time since the Unix epoch.
+    pub(crate) fn park_idle(&self, now_micros: u64) {
+        for client in self.open.lock().clients.values() {
+            if !client.may_park()
+                && now_micros.abs_diff(client.session().active_at_micros) >= IDLE_MICROS
+            {
+                client.may_park.store(true, Relaxed);
+                client.wake();
+            }
+        }
+    }
+}
