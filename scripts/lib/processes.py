@@ -9,6 +9,7 @@ import signal
 import socket
 import subprocess
 import tempfile
+import time
 
 from . import Failed, wait_until
 from .cgroups import MemoryCgroup
@@ -48,8 +49,9 @@ class Process(subprocess.Popen):
         self.wait_for(f"listen on port {port}", lambda: _is_open(host, port))
 
     def cpu_seconds(self):
-        """Processor time of all threads so far, user and kernel."""
-        return sum(int(file.read_text().split()[0]) for file in pathlib.Path(f"/proc/{self.pid}/task").glob("*/schedstat")) / 1e9
+        """Processor time so far, user and kernel. Threads that have ended count too."""
+        # Linux's id for the CPU clock of a process, as clock_getcpuclockid(3) returns it.
+        return time.clock_gettime(~self.pid << 3 | 2)
 
     def remote_ports(self):
         """The ports to which the process has TCP connections over IPv4."""
