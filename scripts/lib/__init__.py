@@ -2,7 +2,7 @@
 
 resp        the Redis protocol
 processes   starting programs, measuring them, and stopping them whatever happens
-programs    where annulet, Valkey, Redis and HAProxy come from
+programs    where annulet, Valkey, Redis and other programs come from
 servers     a cluster of annulet, and single servers
 cgroups     memory limits like those of a container
 fill        keys that make a node full

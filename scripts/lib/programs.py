@@ -102,15 +102,6 @@ def reference_server(name):
     return program
 
 
-def haproxy():
-    """The command that starts HAProxy: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
-    if path := shutil.which("haproxy") or shutil.which("/usr/sbin/haproxy"):
-        return [path]
-    folder = downloaded("haproxy", _from_debian)
-    libraries = os.pathsep.join(map(str, folder.glob("**/lib/*-linux-gnu")))
-    return ["env", f"LD_LIBRARY_PATH={libraries}", folder / "usr" / "sbin" / "haproxy"]
-
-
 def ruby_with_sidekiq():
     """The command that starts a Ruby which finds Sidekiq: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
     if shutil.which("sidekiq"):
@@ -140,11 +131,12 @@ def from_conda_forge(program, package):
 
 def from_debian(program, package):
     """The command that starts a program: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
-    if path := shutil.which(program):
+    if path := shutil.which(program) or shutil.which(f"/usr/sbin/{program}"):
         return [path]
     folder = downloaded(package, _from_debian)
     libraries = [*folder.glob("**/lib/*-linux-gnu"), *folder.glob("usr/lib/*-linux-gnu/systemd")]
-    return ["env", f"LD_LIBRARY_PATH={os.pathsep.join(map(str, libraries))}", folder / "usr" / "bin" / program]
+    path = next(folder.glob(f"usr/*bin/{program}"))
+    return ["env", f"LD_LIBRARY_PATH={os.pathsep.join(map(str, libraries))}", path]
 
 
 def from_crates_io(program, version):
@@ -170,7 +162,7 @@ def downloaded(package, download):
         try:
             download(package, partial)
         except Failed as error:
-            raise Unavailable(f"{package} could not be downloaded; install it: {error}") from None
+            raise Unavailable(f"{package} is missing and could not be downloaded; install that package: {error}") from None
         partial.rename(folder)
     return folder
 

@@ -75,6 +75,6 @@ def _start_haproxy(processes, server):
                   lambda it: server(int(it[1]) - 1, int(it[2]) - DOCUMENTED_PORT, int(it[3]) - DOCUMENTED_PORT), text)
     path = processes.folder() / "haproxy.cfg"
     path.write_text(text)
-    processes.start([*programs.haproxy(), "-db", "-f", path], port)
+    processes.start([*programs.from_debian("haproxy", "haproxy"), "-db", "-f", path], port)
     # Cluster clients do not use a load balancer.
     return {"SHARDED_PORT": port, "CLUSTER_PORT": 0, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}
