@@ -1,6 +1,9 @@
 """Servers on free ports of the loopback interface: a cluster of annulet, etcd, Valkey and Redis."""
+import itertools
+
 from . import ROOT, programs
 from .processes import START_TIMEOUT_S, free_port, run
+from .resp import SLOTS, Connection
 
 # The other ports of a DataNode, as offsets from its sharded port.
 CLUSTER_OFFSET, PEER_OFFSET, DRAIN_OFFSET, UNSHARDED_OFFSET, METRICS_OFFSET = 100, 200, 300, 400, 500
@@ -12,20 +15,25 @@ def free_node_ports(count=1):
     return list(range(base, base + count))
 
 
+def start_together(nodes):
+    """Flags for a NameNode that waits for so many DataNodes, so that they share the slots from the start and nothing migrates."""
+    return ["--bootstrap-nodes", nodes, "--bootstrap-ms", 60_000]
+
+
 class Cluster:
     """A NameNode and DataNodes with `threads` workers each, as separate processes.
 
     `nodes` has the DataNodes that were not drained, by sharded port, oldest first; `processes` has all that were started.
-    DataNodes get the variables of `env`, and run under the command `wrapper`.
+    DataNodes get the variables of `env`.
     With `container_bytes`, each has a cgroup with that memory limit.
     """
 
-    def __init__(self, processes, annulet, nodes, cores=None, env=None, wrapper=(), threads=1, namenode_flags=(), container_bytes=None):
+    def __init__(self, processes, annulet, nodes, cores=None, env=None, threads=1, namenode_flags=(), container_bytes=None):
         self._processes, self._annulet, self._cores, self._env = processes, annulet, cores, env or {}
         self._container_bytes = container_bytes
         port = free_port()
         self.address = f"127.0.0.1:{port}"
-        self._datanode = [*wrapper, annulet, "datanode", "--namenode", self.address, "--threads", threads]
+        self._datanode = [annulet, "datanode", "--namenode", self.address, "--threads", threads]
         self.namenode = processes.start([annulet, "namenode", "--listen", self.address, *namenode_flags], port, cores=cores)
         self.processes, self.nodes = [self.namenode], {}
         for port in free_node_ports(nodes):
@@ -38,11 +46,11 @@ class Cluster:
         """The sharded port of the oldest node."""
         return next(iter(self.nodes))
 
-    def start_node(self, port=None, env=None, flags=()):
-        """Starts a DataNode and returns its sharded port, which may not be open yet."""
+    def start_node(self, port=None, env=None, flags=(), wrapper=()):
+        """Starts a DataNode, under the command `wrapper` if there is one. Returns its sharded port, which may not be open yet."""
         port = port or free_node_ports()[0]
         container = self._processes.cgroup(self._container_bytes).wrapper if self._container_bytes else ()
-        argv = [*container, *self._datanode, "--listen", f"127.0.0.1:{port}", *flags]
+        argv = [*container, *wrapper, *self._datanode, "--listen", f"127.0.0.1:{port}", *flags]
         self.nodes[port] = self._processes.start(argv, cores=self._cores, env={**self._env, **(env or {})})
         self.processes.append(self.nodes[port])
         return port
@@ -97,3 +105,30 @@ def start_redis(processes, program, *arguments, cores=None):
     # Redis orders strings in SORT and in Lua by its locale.
     return processes.start([program, "--port", port, "--bind", "127.0.0.1", "--save", "", *arguments], port,
                            cores=cores, env={"LC_ALL": "C"})
+
+
+def start_redis_cluster(processes, program, primaries, replicas, *arguments, cores=None):
+    """Starts a cluster of Valkey or Redis with `replicas` replicas for each primary; returns the processes, the primaries first."""
+    started = [start_redis(processes, program, "--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0, *arguments, cores=cores)
+               for _ in range(primaries * (1 + replicas))]
+    nodes = [Connection(process.port) for process in started]
+    for index, node in enumerate(nodes):
+        node.query("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
+        if index < primaries:
+            node.query("CLUSTER", "ADDSLOTSRANGE", SLOTS * index // primaries, SLOTS * (index + 1) // primaries - 1)
+    for node, other in itertools.combinations(nodes, 2):
+        node.query("CLUSTER", "MEET", "127.0.0.1", other.port)
+    for process, replica, primary in zip(started[primaries:], nodes[primaries:], itertools.cycle(nodes[:primaries])):
+        process.wait_for("meet its primary", lambda: replica.call("CLUSTER", "REPLICATE", primary.query("CLUSTER", "MYID")) == b"+OK\r\n")
+    for process, node in zip(started, nodes, strict=True):
+        process.wait_for("join the cluster", lambda: b"cluster_state:ok" in node.query("CLUSTER", "INFO")
+                         and node.query("CLUSTER", "NODES").count(b"slave ") == primaries * replicas
+                         and node.info("replication").get("master_link_status") != "down")
+        node.close()
+    return started
+
+
+def slot_owners(port):
+    """For each slot, the port of its owner, as CLUSTER SLOTS on a cluster port reports it."""
+    ranges = sorted(Connection(port).query("CLUSTER", "SLOTS"))
+    return [owner[1] for first, last, owner, *_ in ranges for _ in range(first, last + 1)]
