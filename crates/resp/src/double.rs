@@ -6,14 +6,20 @@ const EXACT_INTEGER_MAX: f64 = (1_u64 << 62) as f64;
 /// Returns the shortest text that reads back as the same number: whole numbers without a point, an exponent only where
 /// the digits alone would be long, `inf`, `-inf` and `nan`, and no negative zero.
 pub fn format(number: f64) -> String {
-    if number.is_nan() {
-        "nan".to_owned()
+    with_text(number, str::to_owned)
+}
+
+/// Calls `action` with the text that [`format_double`](crate::format_double) returns. A whole number needs no allocation.
+pub fn with_text<R>(number: f64, action: impl FnOnce(&str) -> R) -> R {
+    let whole = number as i64;
+    if whole as f64 == number && number.abs() <= EXACT_INTEGER_MAX {
+        action(itoa::Buffer::new().format(whole))
+    } else if number.is_nan() {
+        action("nan")
     } else if number.is_infinite() {
-        if number > 0.0 { "inf" } else { "-inf" }.to_owned()
-    } else if number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX {
-        (number as i64).to_string()
+        action(if number > 0.0 { "inf" } else { "-inf" })
     } else {
-        lay_out(&format!("{number:e}"))
+        action(&lay_out(&format!("{number:e}")))
     }
 }
 

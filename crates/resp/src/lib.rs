@@ -26,7 +26,7 @@ mod write;
 
 pub use args::{Args, OwnedArgs};
 pub use attachments::{Attachment, Attachments};
-pub use double::format as format_double;
+pub use double::{format as format_double, with_text as with_double_text};
 pub use error::{Error, typed};
 pub use foreign_protocol::{ForeignProtocol, is_http};
 pub use large_arg::LargeArg;

@@ -250,7 +250,7 @@ impl<'a> Reply<'a> {
 
     /// Writes a double. RESP2: a bulk.
     pub fn double(&mut self, number: f64) {
-        self.double_text(&double::format(number));
+        double::with_text(number, |text| self.double_text(text));
     }
 
     /// Writes a double that is formatted already. RESP2: a bulk.
@@ -267,7 +267,7 @@ impl<'a> Reply<'a> {
 
     /// Writes a double as a bulk, whatever the version.
     pub fn double_bulk(&mut self, number: f64) {
-        self.bulk(double::format(number).as_bytes());
+        double::with_text(number, |text| self.bulk(text.as_bytes()));
     }
 
     /// Writes a truth value. RESP2: 1 or 0.

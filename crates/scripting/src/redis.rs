@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_resp::{Args, Reply, Version, format_double};
+use annulet_resp::{Args, Reply, Version, with_double_text};
 use mlua::{Lua, MultiValue, Table, Value};
 
 use crate::arguments::{Arguments, until_nul};
@@ -170,11 +170,9 @@ fn read_request(
         };
         match &arg? {
             Value::String(text) => push(&text.as_bytes())?,
-            Value::Integer(number) => push(format_double(*number as f64).as_bytes())?,
-            // The pattern matches -0 too, which commands would not take for an integer.
-            Value::Number(0.0) => push(b"0")?,
+            Value::Integer(number) => with_double_text(*number as f64, |it| push(it.as_bytes()))?,
             Value::Number(number) if number.is_nan() && number.is_sign_negative() => push(b"-nan")?,
-            Value::Number(number) => push(format_double(*number).as_bytes())?,
+            Value::Number(number) => with_double_text(*number, |it| push(it.as_bytes()))?,
             _ => return Ok(Err(RequestError::WrongType)),
         }
     }
