@@ -1,6 +1,6 @@
 //! Which compiled scripts an engine has. The least recently used ones make room for a new one.
 
-use std::collections::HashMap;
+use foldhash::HashMap;
 
 use crate::Sha1;
 
@@ -30,7 +30,7 @@ struct CacheEntry {
 impl CompiledScriptCache {
     /// Creates a cache for scripts that take `bytes_max` together.
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { scripts: HashMap::new(), free: Vec::new(), bytes: 0, bytes_max, clock: 0 }
+        Self { scripts: HashMap::default(), free: Vec::new(), bytes: 0, bytes_max, clock: 0 }
     }
 
     /// Returns the index of a script and notes that it is used.

@@ -3,12 +3,13 @@
 //! Scripts of SCRIPT LOAD stay until SCRIPT FLUSH. Scripts that only came as the text of EVAL are evicted, the least
 //! recently used one first. Both kinds have their own size limit and displace no keys.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use annulet_resp::Error;
 use annulet_scripting::{Script, Sha1};
+use foldhash::HashMap;
 
 use crate::api::functions::FunctionLibraries;
 
@@ -55,17 +56,14 @@ struct CacheState {
 impl ScriptCache {
     /// Returns the script with this SHA1, and marks it as used.
     pub fn find(&self, sha1: Sha1) -> Option<CachedScript> {
-        let state = self.read();
-        if let Some(last_use) = state.last_use.get(&sha1) {
-            last_use.store(state.sequence, Relaxed);
-        }
-        state.scripts.get(&sha1).cloned()
+        self.read().find(sha1)
     }
 
     /// Returns the script with this text, and marks it as used.
     pub fn find_text(&self, text: &[u8]) -> Option<CachedScript> {
-        let likely = self.read().by_length.get(&text.len()).copied();
-        let likely = likely.and_then(|sha1| self.find(sha1));
+        let state = self.read();
+        let likely = state.by_length.get(&text.len()).and_then(|sha1| state.find(*sha1));
+        drop(state);
         likely.filter(|it| it.script.text() == text).or_else(|| self.find(Sha1::of(text)))
     }
 
@@ -171,6 +169,17 @@ fn too_many_loaded(bytes_max: usize) -> Error {
 }
 
 impl CacheState {
+    /// Returns the script with this SHA1, and marks it as used.
+    fn find(&self, sha1: Sha1) -> Option<CachedScript> {
+        let cached = self.scripts.get(&sha1)?;
+        if !cached.is_loaded
+            && let Some(last_use) = self.last_use.get(&sha1)
+        {
+            last_use.store(self.sequence, Relaxed);
+        }
+        Some(cached.clone())
+    }
+
     fn evict_to_limit(&mut self) {
         while self.last_use.len() > EVICTABLE_MAX || self.evictable_bytes > EVICTABLE_BYTES_MAX {
             let oldest = self.last_use.iter().min_by_key(|(_, last_use)| last_use.load(Relaxed));
