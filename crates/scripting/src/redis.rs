@@ -18,8 +18,6 @@ const REPLICATE_ALL: u32 = 3;
 /// Most arguments that a command gets on Lua's stack. With more, the stack might have no room for the reply after the command has run.
 /// Longer commands come through [`list_functions`].
 const ARGUMENTS_MAX: usize = 7990;
-/// A command is charged like copying this many bytes, so that the host is polled every few commands.
-const COMMAND_COST_BYTES: usize = 4096;
 /// A message of `redis.log` is cut off at this many bytes.
 const LOG_BYTES_MAX: usize = 1024;
 /// Most bytes that Lua needs for one byte of a reply: a status of three bytes becomes a table with a field.
@@ -122,7 +120,9 @@ fn call(
                     return Err(interrupt::stop_at_limit(lua, memory::EXHAUSTED));
                 }
             }
-            interrupt::charge(lua, COMMAND_COST_BYTES)?;
+            if let Some(number) = to_lua::parse_integer_reply(&out) {
+                return Ok(number);
+            }
             state.memory.ensure_capacity(lua, out.len())?;
             let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
             state.memory.allocating(lua, bytes, || to_lua::parse_reply(lua, &out))?

@@ -1,5 +1,6 @@
 //! Makes a Lua value of a command's reply, as Redis does for `redis.call`.
 
+use annulet_resp::parse_integer;
 use mlua::{Lua, Table, Value};
 
 use crate::interrupt;
@@ -12,6 +13,12 @@ pub(crate) enum CommandReply {
     Value(Value),
     /// The line of an error reply, without `-`.
     Error(Vec<u8>),
+}
+
+/// Reads a reply that is an integer, which needs no memory in Lua. Returns `None` for any other reply.
+pub(crate) fn parse_integer_reply(reply: &[u8]) -> Option<Value> {
+    let digits = reply.strip_prefix(b":")?.strip_suffix(b"\r\n")?;
+    Some(Value::Number(parse_integer(digits)? as f64))
 }
 
 /// Reads a whole reply.
@@ -39,14 +46,14 @@ impl<'r> ReplyParser<'r> {
         match marker {
             b'+' => self.tagged("ok", self.string(line)?),
             b'-' => self.tagged("err", self.string(line)?),
-            b':' => Ok(Value::Number(parse::<i64>(line)? as f64)),
+            b':' => Ok(Value::Number(integer(line)? as f64)),
             b'$' => match self.bulk(line)? {
                 Some(bytes) => self.string(bytes),
                 None => Ok(Value::Boolean(false)),
             },
             b'_' => Ok(Value::Nil),
             b'#' => Ok(Value::Boolean(line == b"t")),
-            b',' => self.tagged("double", Value::Number(parse::<f64>(line)?)),
+            b',' => self.tagged("double", Value::Number(double(line)?)),
             b'(' => self.tagged("big_number", self.string(line)?),
             b'=' => self.verbatim(line),
             b'*' | b'>' | b'~' | b'%' if self.depth >= DEPTH_MAX => Err(malformed()),
@@ -61,7 +68,7 @@ impl<'r> ReplyParser<'r> {
     }
 
     fn aggregate(&mut self, marker: u8, line: &[u8]) -> mlua::Result<Value> {
-        let Ok(len) = usize::try_from(parse::<i64>(line)?) else {
+        let Ok(len) = usize::try_from(integer(line)?) else {
             return Ok(Value::Boolean(false));
         };
         match marker {
@@ -115,7 +122,7 @@ impl<'r> ReplyParser<'r> {
 
     /// Reads the bytes whose length is in `line`; `None` for a negative one.
     fn bulk(&mut self, line: &[u8]) -> mlua::Result<Option<&'r [u8]>> {
-        let Ok(len) = usize::try_from(parse::<i64>(line)?) else { return Ok(None) };
+        let Ok(len) = usize::try_from(integer(line)?) else { return Ok(None) };
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or_else(malformed)?;
         self.rest = rest.strip_prefix(b"\r\n").ok_or_else(malformed)?;
         Ok(Some(bytes))
@@ -130,7 +137,11 @@ impl<'r> ReplyParser<'r> {
     }
 }
 
-fn parse<T: std::str::FromStr>(line: &[u8]) -> mlua::Result<T> {
+fn integer(line: &[u8]) -> mlua::Result<i64> {
+    parse_integer(line).ok_or_else(malformed)
+}
+
+fn double(line: &[u8]) -> mlua::Result<f64> {
     let text = str::from_utf8(line).ok().and_then(|text| text.parse().ok());
     text.ok_or_else(malformed)
 }
