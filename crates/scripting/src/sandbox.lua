@@ -518,20 +518,28 @@ for name, call_with_list in next, native.list_functions do
     end
 end
 
+-- Whether the globals are set for a script with short commands, which is the common case.
+local is_set_for_script = false
+
 local function run(index, takes_long_commands, keys, args, function_name, refuses_changes)
-    local calls = takes_long_commands and long_calls or short_calls
-    api.call, api.pcall, api.acl_check_cmd = calls.call, calls.pcall, calls.acl_check_cmd
-    -- The code of a library may have been stopped.
-    if callbacks then
-        set_loading()
+    if takes_long_commands or function_name or not (index and is_set_for_script) then
+        is_set_for_script = false
+        local calls = takes_long_commands and long_calls or short_calls
+        api.call, api.pcall, api.acl_check_cmd = calls.call, calls.pcall, calls.acl_check_cmd
+        -- The code of a library may have been stopped.
+        if callbacks then
+            set_loading()
+        end
+        if function_name then
+            return run_library(scripts[index], keys, args, function_name, refuses_changes)
+        end
+        if not index then
+            library_state.undo()
+        end
+        globals.setmetatable = setmetatable
+        is_set_for_script = not takes_long_commands
     end
-    if function_name then
-        return run_library(scripts[index], keys, args, function_name, refuses_changes)
-    end
-    if not index then
-        library_state.undo()
-    end
-    globals.KEYS, globals.ARGV, globals.setmetatable = keys, args, setmetatable
+    globals.KEYS, globals.ARGV = keys, args
     local ok, value = raw_xpcall(scripts[index], record_error)
     globals.KEYS, globals.ARGV = false, false
     return ok, value
