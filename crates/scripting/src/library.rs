@@ -28,6 +28,19 @@ pub(crate) fn all(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     Ok(libraries)
 }
 
+/// Most bytes that Lua needs for one byte of JSON or MessagePack: one byte can become a table, and a key or value of another table.
+const DECODED_GROWTH_MAX: usize = 128;
+
+/// Runs `decode`, which makes Lua values of the text that is the first of `args`. That is much faster if they are sure to fit.
+fn decoding<R>(
+    args: &Arguments<'_>,
+    state: &EngineState,
+    decode: impl FnOnce() -> mlua::Result<R>,
+) -> mlua::Result<R> {
+    let len = args.get(0).as_string().map_or(usize::MAX, |text| text.as_bytes().len());
+    state.memory.allocating(args.lua(), len.saturating_mul(DECODED_GROWTH_MAX), decode)
+}
+
 /// Makes a string of the arguments of a function.
 type BuilderFunction = fn(&Arguments<'_>, &mut StringBuilder<'_>) -> mlua::Result<()>;
 

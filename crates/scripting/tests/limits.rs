@@ -70,6 +70,9 @@ fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
         "local s, t = string.rep('x', 1e5), {} for i = 1, 5000 do t[i] = s end return cmsgpack.pack(unpack(t))",
         "local s, t = string.rep('x', 1e5), {} for i = 1, 5000 do t[i] = s end return struct.pack(string.rep('s', 5000), unpack(t))",
         "return string.rep('x', 1e5):gsub('.*', string.rep('%0', 1e5))",
+        // 16,384 empty tables, each from one byte of MessagePack or three of JSON.
+        "return #cmsgpack.unpack('\\220\\64\\0' .. string.rep('\\144', 16384))",
+        "return #cjson.decode('[' .. string.rep('[],', 16383) .. '[]]')",
     ] {
         let reply =
             evaluate_on(&mut engine, &mut StopAfter(u32::MAX), script.as_bytes(), Version::Resp2);

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use mlua::{IntoLuaMulti, LightUserData, Lua, MultiValue, Table};
 
+use super::decoding;
 use crate::arguments::Arguments;
 use crate::engine::EngineState;
 
@@ -33,7 +34,10 @@ pub(super) fn library(
     add(lua, &library, settings, "encode", move |args, settings| {
         encode::encode(args, settings.get(), &shared)
     })?;
-    add(lua, &library, settings, "decode", |args, settings| decode::decode(args, settings.get()))?;
+    let shared = Rc::clone(state);
+    add(lua, &library, settings, "decode", move |args, settings| {
+        decoding(args, &shared, || decode::decode(args, settings.get()))
+    })?;
     add(lua, &library, settings, "encode_sparse_array", settings::sparse_array)?;
     add(lua, &library, settings, "encode_max_depth", settings::encode_depth)?;
     add(lua, &library, settings, "decode_max_depth", settings::decode_depth)?;
