@@ -61,12 +61,12 @@ impl StreamView<'_> {
             if limit > 0 && removed > limit {
                 break;
             }
+            // Checked first, because it takes a walk through the page to find its last entry.
+            if matches!(remains, StreamTrim::Length(length) if self.len() - removed < length) {
+                break;
+            }
             let Some(last) = page.entries().last().map(|entry| entry.id) else { break };
-            let goes = match remains {
-                StreamTrim::Length(length) => self.len() - removed >= length,
-                StreamTrim::From(id) => last < id,
-            };
-            if !goes {
+            if matches!(remains, StreamTrim::From(id) if last >= id) {
                 break;
             }
             last_to_trim = Some(last);
