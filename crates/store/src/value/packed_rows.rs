@@ -9,6 +9,8 @@ use super::row_edit::{RowEdit, SplicePlan};
 use super::rows::{INLINE_BYTES_MAX, Row, Rows};
 
 const HEAD_BYTES: usize = 2;
+/// Room for further rows of the same command, in bytes. An entry copies the rows without it, unless its key is very long.
+const SPARE_BYTES: usize = 192;
 /// Flag: a row has a deadline, or had one.
 const HAS_DEADLINES: u8 = 1;
 /// Flag: all rows are integers without values, in ascending order.
@@ -107,7 +109,10 @@ pub(super) fn edit<const VALUES: bool>(
         return Ok(Some(added));
     }
     let head = if packed.is_empty() { HEAD_BYTES } else { 0 };
-    packed.reserve_exact(head + splice.bytes.len().saturating_sub(splice.at.len()));
+    let growth = head + splice.bytes.len().saturating_sub(splice.at.len());
+    if packed.len() + growth > packed.capacity() {
+        packed.reserve_exact(growth + SPARE_BYTES);
+    }
     packed.resize(packed.len() + head, 0);
     if !VALUES && added > 0 {
         match is_integer(key) && (count == 1 || is_integers(packed)) {
