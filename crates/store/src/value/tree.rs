@@ -220,6 +220,14 @@ impl<P: Page> Node<P> {
         }
     }
 
+    /// Returns the number of members of a page, or of children of an inner node. Only a node whose width has shrunk is merged.
+    fn width(&self) -> usize {
+        match self {
+            Node::Page(page) => page.len(),
+            Node::Inner(inner) => inner.children_len(),
+        }
+    }
+
     fn bytes(&self) -> usize {
         match self {
             Node::Page(page) => arc_bytes(size_of::<P>()) + page.heap_bytes(),

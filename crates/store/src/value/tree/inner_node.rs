@@ -81,6 +81,10 @@ impl<P: Page> InnerNode<P> {
         self.len
     }
 
+    pub(super) fn children_len(&self) -> usize {
+        self.nodes.len()
+    }
+
     pub(super) fn bytes_below(&self) -> usize {
         self.bytes
     }
@@ -112,12 +116,12 @@ impl<P: Page> InnerNode<P> {
         change: impl FnOnce(&mut P, usize) -> (R, Option<P>),
     ) -> (R, Option<Sibling<P>>) {
         let (child, start) = search.child(self, start);
-        let len = self.lens[child];
+        let width = self.nodes[child].width();
         let (result, next) = self.change(child, |node| node.edit(search, start, change));
         if let Some((separator, node)) = next {
             return (result, self.insert(child + 1, separator, node));
         }
-        if self.lens[child] < len {
+        if self.lens[child] == 0 || self.nodes[child].width() < width {
             self.rebalance(child);
         }
         (result, None)
