@@ -22,6 +22,7 @@
 
 use annulet_resp::Version;
 use annulet_store::value::{SortedSet, SortedSetEdit, Type};
+use smallvec::SmallVec;
 
 use crate::api::pop_args::{PopArgs, timeout};
 use crate::api::prelude::*;
@@ -108,6 +109,9 @@ pub(crate) const BZMPOP: Spec = Spec {
 /// Most bytes that a score, and the pair around it, add to a reply.
 const SCORE_BYTES_MAX: usize = 40;
 
+/// Members with their scores. One short member needs no allocation.
+type PoppedMembers = SmallVec<[(SmallVec<[u8; 48]>, f64); 1]>;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum PopSide {
     Min,
@@ -132,15 +136,15 @@ fn take(
     side: PopSide,
     count: usize,
     reply: &mut Reply<'_>,
-) -> Result<Vec<(Vec<u8>, f64)>, Error> {
+) -> Result<PoppedMembers, Error> {
     if count > 1 {
         cx.budget_members::<SortedSet>(key, Cost::Lookups, |set| count.min(set.len()))?;
     }
     let mut set = cx.edit::<SortedSet>(key)?;
     let len = set.view().len();
     let count = count.min(len);
-    let owned = |(member, score): (&[u8], f64)| (member.to_vec(), score);
-    let taken: Vec<_> = match side {
+    let owned = |(member, score): (&[u8], f64)| (SmallVec::from_slice(member), score);
+    let taken: PoppedMembers = match side {
         PopSide::Min => set.view().range(0..count).map(owned).collect(),
         PopSide::Max => set.view().range(len - count..len).rev().map(owned).collect(),
     };
