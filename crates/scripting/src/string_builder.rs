@@ -39,7 +39,8 @@ impl<'b> StringBuilder<'b> {
     pub(crate) fn finish(mut self) -> mlua::Result<LuaString> {
         self.check()?;
         interrupt::expect_value(self.lua, self.bytes.len())?;
-        self.lua.create_string(&self.bytes)
+        let create = || self.lua.create_string(&self.bytes);
+        self.state.memory.allocating(self.lua, self.bytes.len(), create)
     }
 }
 
