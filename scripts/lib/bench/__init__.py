@@ -1,1 +1,1 @@
-"""The measurements of scripts/bench: one module in `parts` for each table."""
+"""The measurements of scripts/bench: one module in `parts` for each benchmark."""

@@ -1,20 +1,40 @@
 """Requests: to fill a server, as many as it takes (redis-benchmark), or at a pace of their own (paced_load)."""
-import csv
+import dataclasses
+import functools
 import json
+import time
 
-from .. import Failed, programs
+from .. import Failed, programs, require
 from ..processes import run
 from ..resp import Connection, encode
 
 # Requests in one write while filling.
 FILL_BATCH = 1000
-# The keys that redis-benchmark and paced_load ask for.
-BENCHMARK_KEYS = b"key:%012d"
+# The keys that redis-benchmark and paced_load ask for, and their usual number.
+BENCHMARK_KEYS, KEYS = b"key:%012d", 1_000_000
+# redis-benchmark replaces __rand_int__ with a random number of 12 digits.
+KEY, VALUE = "key:__rand_int__", "v" * 64
+GET, SET = ("GET", KEY), ("SET", KEY, VALUE)
+MGET_50, MSET_10 = ("MGET", *[KEY] * 50), ("MSET", *[KEY, VALUE] * 10)
+# A rate limiter: a script of two commands.
+SCRIPT = ("EVAL", "local n = redis.call('INCR', KEYS[1]) redis.call('PEXPIRE', KEYS[1], 60000) return n", "1", "n:__rand_int__")
+
+
+@dataclasses.dataclass(frozen=True)
+class Workload:
+    """A test for redis-benchmark. `requests` is the total of a run at full size; `connections` go to each port of a server."""
+
+    name: str
+    command: tuple
+    pipeline: int
+    requests: int
+    connections: int = 50
 
 
 def expect(connection, requests, replies):
     """Sends encoded requests that must be answered by exactly these bytes."""
-    connection.socket.sendall(requests)
+    if requests:
+        connection.socket.sendall(requests)
     while replies:
         data = connection.file.read1(len(replies))
         if not data or not replies.startswith(data):
@@ -33,35 +53,43 @@ def fill(port, keys, value_bytes, key=BENCHMARK_KEYS, ttl_s=None):
         expect(client, b"".join([request % number for number in numbers]), b"+OK\r\n" * len(numbers))
 
 
-class Sample:
-    """One run of a load generator against one server."""
-
-    def __init__(self, requests, requests_per_s, cpu_seconds):
-        self.cpu_us = cpu_seconds / requests * 1e6
-        self.requests_per_s = requests_per_s
-        # Share of one core that the server used while the load lasted.
-        self.busy = cpu_seconds / (requests / requests_per_s)
+def timed(server, requests, send):
+    """Calls `send`, which sends so many requests to the server, and returns the figures of that run."""
+    cpu_before, began = server.cpu_seconds(), time.monotonic()
+    send()
+    seconds, cpu = time.monotonic() - began, server.cpu_seconds() - cpu_before
+    return {"cpu_us": cpu / requests * 1e6, "requests_per_s": requests / seconds, "busy": cpu / seconds}
 
 
-def saturate(bench, server, command, pipeline, requests, keys, value_bytes=64, connections=50, cores=None, threads=1):
-    """Runs redis-benchmark, whose requests follow each other as fast as the replies come."""
-    argv = [bench.program("redis-benchmark"), "-p", server.port, "-t", command, "-n", requests, "-P", pipeline,
-            "-c", connections, "-r", keys, "-d", value_bytes, "--csv"]
-    if threads > 1:
-        argv += ["--threads", threads]
-    before = server.cpu_seconds()
-    output = run(argv, cores or bench.cores.load)
-    cpu = server.cpu_seconds() - before
-    return Sample(requests, requests_per_s(output), cpu)
+def start_redis_benchmark(bench, server, port, workload, requests, threads=1):
+    """Starts redis-benchmark on one port of a server; returns its process."""
+    command = [word.replace("key:", server.key_prefix(port)) for word in workload.command]
+    argv = [*bench.program("redis-benchmark"), "-q", "-p", port, "-n", requests, "-P", workload.pipeline, "-c", workload.connections,
+            "-r", server.keys_per_port, *(["--threads", threads] if threads > 1 else []), *command]
+    return bench.processes.start(argv, cores=server.load_cores or bench.cores.load)
 
 
-def requests_per_s(output):
-    """The throughput that redis-benchmark --csv reports."""
-    rows = [row for row in csv.reader(output.splitlines()) if len(row) > 1]
-    try:
-        return float(rows[-1][1])
-    except (IndexError, ValueError):
-        raise Failed(f"redis-benchmark reported no throughput: {output[:200]!r}") from None
+def saturate(bench, server, workload, threads=1):
+    """Runs redis-benchmark on all ports of a server at once, and returns the figures of `timed`.
+
+    Requests follow each other as fast as the replies come. Raises `Failed` for an error reply.
+    """
+    # redis-benchmark sends whole pipelines only.
+    per_port = max(workload.connections, bench.scaled(workload.requests) // len(server.ports) // workload.pipeline) * workload.pipeline
+
+    def send():
+        loads = [start_redis_benchmark(bench, server, port, workload, per_port, threads) for port in server.ports]
+        for load in loads:
+            require(load.wait() == 0, f"{workload.name} failed on {server.series}: {load.tail()}")
+        bench.processes.stop(*loads)
+
+    return timed(server, per_port * len(server.ports), send)
+
+
+def compare(bench, servers, workloads, measure=saturate, **fields):
+    """Runs each workload on all servers in turn with `measure(bench, server, workload)`, and records the medians with `fields`."""
+    for workload in workloads:
+        bench.repeat(workload.name, {server.series: functools.partial(measure, bench, server, workload) for server in servers}, **fields)
 
 
 def pace(bench, server, command, pipeline, rate, seconds, keys, value_bytes=64, connections=50):

@@ -1,5 +1,4 @@
 """What the benchmark runs on, and how its cores are shared out."""
-import datetime
 import os
 import pathlib
 import platform
@@ -28,7 +27,6 @@ def describe():
         "memory_gib": round(memory_kib / 2**20, 1),
         "kernel": platform.release(),
         "load_average": round(os.getloadavg()[0], 2),
-        "date": datetime.datetime.now().astimezone().isoformat(timespec="seconds"),
     }
 
 

@@ -1,42 +1,43 @@
 """The command line of scripts/bench, and what a run consists of."""
 import argparse
-import collections
+import datetime
+import fnmatch
 import pathlib
-import statistics
-import subprocess
+import re
+import shlex
 import sys
 import time
 
 from .. import ROOT, Failed, Unavailable, programs
 from ..processes import Processes
-from . import machine, report
-from .machine import Cores
-from .parts import PARTS
-from .servers import Servers
+from . import machine, plot, report
+from .bench import Bench, chosen_series
+from .parts import GROUPS, PARTS, scaling
+from .results import Results, add_ratios
 
-DESCRIPTION = """annulet beside Valkey on this machine: CPU per request, throughput, latency, memory.
+DESCRIPTION = """Measures annulet beside Valkey on this machine. Every figure of README.md comes from here.
 
-The servers run in turn on one core and the load generator on the others, so two cores are needed. annulet is built,
-Valkey comes from conda-forge into target/peers; nothing is installed and nothing listens beyond loopback. redis-benchmark
-comes with Debian's redis-tools, the proxy of the part forwarding with Debian's nutcracker.
-Tables go to stdout, progress to stderr. docs/benchmarks/README.md says what the figures mean."""
+The servers run on one core and the load generator on the others, so two cores are needed. Nothing is installed, and nothing listens
+beyond loopback. Tables go to stdout as Markdown, progress to stderr. docs/benchmarks/README.md says what is needed and what the
+figures mean."""
 
 EXAMPLES = """examples:
-  scripts/bench --quick                          five minutes, rough
-  scripts/bench --only cpu,latency               some parts
-  scripts/bench --servers annulet,redis8,valkey  with Redis 8 as well
-  scripts/bench --write-docs                     everything, into docs/benchmarks
+  scripts/bench --list                                      the benchmarks and their series
+  scripts/bench cpu memory                                  two of them
+  scripts/bench all --quick                                 see that all of them work
+  scripts/bench readme --write-docs                         the figures and the plot of README.md
+  scripts/bench scaling --series 'annulet*' --write-docs    measure annulet again, and keep the other lines of the plot
+  scripts/bench scaling --series annulet --nodes 16 --tests P=16 --baseline ./old-annulet
 
-exit codes: 0 = measured, 1 = something failed or was left out, 2 = wrong usage"""
+exit codes: 0 = measured, 1 = a benchmark failed or lacked a program, 2 = wrong usage"""
 
+DOCS = ROOT / "docs" / "benchmarks"
 # More than this at the start means that other programs take part in the measurement.
 LOAD_AVERAGE_MAX = 0.5
-# How --quick cuts down: one run, an eighth of the requests, seconds and keys.
-QUICK_SHARE = 8
 
 
 class Log:
-    """Lines of progress with the time since the start and the part under way. Call it with a text."""
+    """Lines of progress with the time since the start and the benchmark under way. Call it with a text."""
 
     def __init__(self):
         self.part = ""
@@ -48,144 +49,106 @@ class Log:
         print(f"[{seconds // 60:2}:{seconds % 60:02}] {part}{text}", file=sys.stderr, flush=True)
 
 
-class Bench:
-    """What the parts work with."""
-
-    def __init__(self, options, processes, log):
-        self.processes = processes
-        self.annulet, self.versions = options.annulet, {}
-        self.servers = Servers(processes, self.program)
-        self.cores = Cores()
-        self.kinds = options.servers
-        self.quick = options.quick
-        self.reps = options.reps or (1 if options.quick else 3)
-        self.benchmark_keys = self.scaled(1_000_000)
-        self.memory_keys = options.keys or self.scaled(4_000_000)
-        self.records = []
-        self.notes = collections.defaultdict(list)
-        self.log = log
-
-    def program(self, name):
-        """The path of a program, whose version is noted for the report."""
-        if name == "annulet":
-            path = programs.annulet(self.annulet)
-        elif name in Servers.KINDS:
-            path = programs.server(name.removesuffix("8"))
-        else:
-            path = programs.installed(name, "redis-tools" if name == "redis-benchmark" else name)
-        if name not in self.versions:
-            output = subprocess.run([path, "--version"], capture_output=True, text=True, check=False)
-            self.versions[name] = (output.stdout + output.stderr).strip().splitlines()[0]
-            if name == "annulet" and not self.annulet:
-                is_changed = subprocess.run(["git", "diff", "--quiet", "HEAD"], cwd=ROOT, check=False).returncode != 0
-                self.versions[name] += f" (commit {programs.commit()}{'+' * is_changed})"
-        return path
-
-    def scaled(self, number):
-        return number // QUICK_SHARE if self.quick else number
-
-    def seconds(self, number):
-        return max(1, number // QUICK_SHARE) if self.quick else number
-
-    def record(self, part, test, server, **fields):
-        self.records.append({"part": part, "test": test, "server": server, **fields})
-
-    def record_samples(self, part, test, server, samples, **fields):
-        """Records the medians of some runs, how far apart they were, and the runs."""
-        cpu_us = [sample.cpu_us for sample in samples]
-        median = statistics.median(cpu_us)
-        self.record(part, test, server, cpu_us=median,
-                    spread=(max(cpu_us) - min(cpu_us)) / median if len(samples) > 1 else None,
-                    requests_per_s=statistics.median(sample.requests_per_s for sample in samples),
-                    busy=statistics.median(sample.busy for sample in samples), **fields,
-                    runs=[{"cpu_us": sample.cpu_us, "requests_per_s": sample.requests_per_s} for sample in samples])
-
-
 def parse(argv):
+    """The options; `parts` has the modules of the chosen benchmarks."""
     parser = argparse.ArgumentParser(prog="scripts/bench", description=DESCRIPTION, epilog=EXAMPLES,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
-    names = [part.NAME for part in PARTS]
-    parser.add_argument("--only", metavar="PART,..", default=names, type=_among(names), help=f"of {', '.join(names)}")
-    parser.add_argument("--servers", metavar="KIND,..", default=["annulet", "valkey"], type=_among(Servers.KINDS),
-                        help=f"of {', '.join(Servers.KINDS)} (default: annulet,valkey)")
-    parser.add_argument("--quick", action="store_true", help="one run of an eighth of everything")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="a benchmark; `readme` for those that README.md cites; or `all`")
+    parser.add_argument("--list", action="store_true", help="list the benchmarks and their series")
+    parser.add_argument("--series", metavar="NAME,..", type=lambda text: text.split(","),
+                        help="measure only these series, and the reference of their ratios; * matches any text (default: all but redis8)")
+    parser.add_argument("--tests", metavar="PATTERN", default="", type=_pattern, help="run only the tests that match a regular expression")
+    parser.add_argument("--nodes", metavar="N,..", type=lambda text: [_positive(word) for word in text.split(",")],
+                        help="the cluster sizes of `scaling` (default: 1,3,8,16)")
+    parser.add_argument("--quick", action="store_true", help="one tiny run, which shows that a benchmark works and measures nothing")
     parser.add_argument("--reps", metavar="N", type=_positive, help="runs of which the median counts (default: 3)")
-    parser.add_argument("--keys", metavar="N", type=_positive, help="keys of the part memory (default: 4000000)")
     programs.add_annulet_option(parser)
-    parser.add_argument("--json", metavar="FILE", help="write every measurement there")
-    parser.add_argument("--write-docs", action="store_true", help="write docs/benchmarks/YYYY-MM-DD.md and .json")
-    return parser.parse_args(argv)
-
-
-def _among(names):
-    def check(text):
-        chosen = text.split(",")
-        unknown = [name for name in chosen if name not in names]
-        if unknown:
-            raise argparse.ArgumentTypeError(f"{', '.join(unknown)} is not among {', '.join(names)}")
-        return chosen
-
-    return check
+    parser.add_argument("--baseline", metavar="PATH", help="another binary of annulet, which is measured in turn with the first")
+    output = parser.add_mutually_exclusive_group()
+    output.add_argument("--json", metavar="FILE", type=pathlib.Path, help="merge the results into this file")
+    output.add_argument("--write-docs", action="store_true",
+                        help="merge the results into docs/benchmarks/results.json, and write results.md and scaling.svg from that file")
+    options = parser.parse_args(argv)
+    known = {**{part.NAME: [part] for part in PARTS}, **GROUPS}
+    if not (options.names or options.list or options.write_docs) or set(options.names) - set(known):
+        parser.error(f"name one or more of: {', '.join(known)}")
+    if options.baseline and options.write_docs:
+        parser.error("the docs show one binary; use --json with --baseline")
+    parts = [part for part in PARTS if any(part in known[name] for name in options.names)]
+    for pattern in options.series or ():
+        if not any(fnmatch.filter(part.SERIES, pattern) for part in parts):
+            parser.error(f"these benchmarks have no series {pattern}; see --list")
+    options.parts = [part for part in parts if chosen_series(part, options)]
+    return options
 
 
 def _positive(text):
-    number = int(text)
-    if number < 1:
-        raise argparse.ArgumentTypeError("must be above zero")
-    return number
+    if not text.isdigit() or int(text) < 1:
+        raise argparse.ArgumentTypeError(f"{text} is not a number above zero")
+    return int(text)
 
 
-def main(argv=None):
-    argv = sys.argv[1:] if argv is None else argv
-    options = parse(argv)
-    facts = machine.describe()
-    log = Log()
-    if facts["load_average"] > LOAD_AVERAGE_MAX:
+def _pattern(text):
+    try:
+        return re.compile(text).pattern
+    except re.error as error:
+        raise argparse.ArgumentTypeError(f"{text} is not a regular expression: {error}") from None
+
+
+def main():
+    options = parse(sys.argv[1:])
+    if options.list:
+        for part in PARTS:
+            print(f"{part.NAME:12} {part.TITLE}{' (in README.md)' * (part in GROUPS['readme'])}\n{'':12} series: {', '.join(part.SERIES)}")
+        return 0
+    log, results, is_complete, facts = Log(), Results(), True, machine.describe()
+    path = DOCS / "results.json" if options.write_docs else options.json
+    # The file is read first, so that a wrong one is reported before anything is measured.
+    kept = Results.read(path) if path else Results()
+    if options.parts and facts["load_average"] > LOAD_AVERAGE_MAX:
         log(f"the load average is {facts['load_average']}: something else is running, so trust ratios only, and roughly")
-    with Processes() as processes:
-        bench = Bench(options, processes, log)
-        complete, done = run_parts(bench, options)
-    settings = {"reps": bench.reps, "quick": bench.quick, "benchmark_keys": bench.benchmark_keys,
-                "memory_keys": bench.memory_keys, "server_cores": bench.cores.server, "load_cores": bench.cores.load}
-    run = {"command": " ".join(["scripts/bench", *argv]), "machine": facts, "versions": bench.versions,
-           "settings": settings, "notes": bench.notes}
-    write(run, done, bench, options)
-    return 0 if complete else 1
-
-
-def run_parts(bench, options):
-    """Runs the chosen parts; whether all of them could be run, and which."""
-    complete, done = True, []
-    for part in PARTS:
-        if part.NAME not in options.only:
-            continue
-        bench.log.part = part.NAME
+    for part in options.parts:
+        log.part = part.NAME
         try:
-            part.run(bench)
+            session, records = measure(part, options, facts, log)
         except (Unavailable, Failed, OSError) as why:
-            # The other parts may still be of use.
-            bench.log(f"left out: {why}")
-            bench.processes.stop_all()
-            complete = False
+            # The other benchmarks may still be of use.
+            log(f"left out: {why}")
+            is_complete = False
             continue
-        done.append(part)
-        print(f"{part.TITLE}\n\n{report.as_text(report.rows(part, bench.records))}\n", flush=True)
-        for note in bench.notes[part.NAME]:
-            print(f"{note}\n", flush=True)
-    bench.log.part = ""
-    return complete, done
-
-
-def write(run, done, bench, options):
-    """Writes the files that were asked for."""
-    files = {}
-    if options.json:
-        files[pathlib.Path(options.json)] = report.as_json(run, bench.records)
+        results.merge(part.NAME, session, records)
+        print(report.section(part, results), end="\n\n", flush=True)
+        # Each benchmark is saved at once, so that Ctrl-C loses only the one under way.
+        kept.merge(part.NAME, session, records)
+        if path:
+            path.write_text(kept.as_json())
+    print(report.overview(results))
     if options.write_docs:
-        base = ROOT / "docs" / "benchmarks" / run["machine"]["date"][:10]
-        files[base.with_suffix(".md")] = report.as_page(run, done, bench.records, bench.notes)
-        files[base.with_suffix(".json")] = report.as_json(run, bench.records)
-    for path, text in files.items():
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_text(text)
-        bench.log(f"wrote {path}")
+        for name, text in generated_docs(Results.read(path)).items():
+            (DOCS / name).write_text(text)
+    return 0 if is_complete else 1
+
+
+def measure(part, options, facts, log):
+    """Runs a benchmark; returns the description of this session, and the records."""
+    with Processes() as processes:
+        bench = Bench(part, options, processes, log)
+        # A missing program is reported before anything is measured.
+        for series in bench.series:
+            bench.program(series.program)
+        part.run(bench)
+    if not bench.records:
+        raise Failed("the options select none of its tests")
+    if part.RATIO:
+        add_ratios(bench.records, *part.RATIO)
+    log("done")
+    session = {"date": datetime.datetime.now().astimezone().isoformat(timespec="milliseconds"),
+               "command": shlex.join(["scripts/bench", *sys.argv[1:]]), "quick": bench.quick, "machine": facts,
+               "server_cores": bench.cores.server, "load_cores": bench.cores.load, "versions": bench.versions, "notes": bench.notes}
+    return session, bench.records
+
+
+def generated_docs(results):
+    """The text of each file of docs/benchmarks that is made from the results."""
+    return {"results.md": report.as_page(PARTS, results),
+            "scaling.svg": plot.as_svg(results.records(scaling.NAME), results.sessions(scaling.NAME))}

@@ -1,86 +1,66 @@
-"""Measurements as tables for people, as JSON for programs, and as a page of docs/benchmarks."""
+"""Results as Markdown: the table of each benchmark, and the page that has them all."""
 import collections
-import json
 
-# Raised when a field changes its meaning or goes.
-SCHEMA = 1
+from . import summary
 
 # A field of the records, its heading, and how it is written.
 Column = collections.namedtuple("Column", "field heading format")
+# The columns for the figures of `load.timed`.
+CPU_COLUMNS = (Column("cpu_us", "CPU, µs", "{:.2f}"), Column("requests_per_s", "requests/s", "{:,.0f}"), Column("busy", "busy", "{:.2f}"))
 
 
 def rows(part, records):
-    """The table of a part: a list of lists of text, the headings first."""
-    field, reference = part.RATIO
-    of_part = [record for record in records if record["part"] == part.NAME]
-    has_ratio = any(record["server"] == reference for record in of_part)
-    headings = ["test", "server", *[column.heading for column in part.COLUMNS]]
-    if has_ratio:
-        heading = next(column.heading for column in part.COLUMNS if column.field == field)
-        headings.append(f"{heading.split(',')[0]} / {reference}")
-    table, shown = [headings], None
-    for record in of_part:
-        row = ["" if record["test"] == shown else record["test"], record["server"]]
-        shown = record["test"]
-        row += [_cell(column, record.get(column.field)) for column in part.COLUMNS]
-        if has_ratio:
-            row.append(_ratio(record, reference, field, of_part))
-        table.append(row)
+    """The table of a benchmark: a list of lists of text, the headings first."""
+    if hasattr(part, "rows"):
+        return part.rows(records)
+    columns = list(part.COLUMNS)
+    if part.RATIO:
+        field, reference = part.RATIO
+        heading = next(column.heading for column in columns if column.field == field).split(",")[0]
+        columns += [Column("ratio", f"{heading} / {reference}", "{:.2f}"), Column("spread", "spread", "{:.0%}")]
+    columns = [column for column in columns if any(record.get(column.field) is not None for record in records)]
+    table = [["test", "series", *[column.heading for column in columns]]]
+    for test in dict.fromkeys(record["test"] for record in records):
+        for index, record in enumerate(record for record in records if record["test"] == test):
+            cells = ["" if record.get(column.field) is None else column.format.format(record[column.field]) for column in columns]
+            table.append(["" if index else test, record["series"], *cells])
     return table
 
 
-def _cell(column, value):
-    return "" if value is None else column.format.format(value)
-
-
-def _ratio(record, reference, field, records):
-    if record["server"] == reference:
-        return ""
-    for other in records:
-        if other["server"] == reference and other["test"] == record["test"] and other[field]:
-            return f"{record[field] / other[field]:.2f}"
-    return ""
-
-
-def as_text(table):
-    """Columns that line up: words to the left, numbers to the right."""
-    widths = [max(len(row[column]) for row in table) for column in range(len(table[0]))]
-    lines = []
-    for row in table:
-        cells = [_padded(cell, width, left=column < 2) for column, (cell, width) in enumerate(zip(row, widths, strict=True))]
-        lines.append("  ".join(cells).rstrip())
-    return "\n".join(lines)
-
-
 def as_markdown(table):
-    """The same as a table of Markdown."""
-    def line(cells):
-        return "| " + " | ".join(cells) + " |"
-
-    return "\n".join([line(table[0]), "|---|---|" + "---:|" * (len(table[0]) - 2), *map(line, table[1:])])
-
-
-def _padded(text, width, left):
-    return text.ljust(width) if left else text.rjust(width)
+    """A table whose columns also line up in a terminal: the first two to the left, the others to the right."""
+    widths = [max(3, *map(len, column)) for column in zip(*table, strict=True)]
+    rule = ["-" * width if index < 2 else "-" * (width - 1) + ":" for index, width in enumerate(widths)]
+    lines = [[cell.ljust(widths[index]) if index < 2 else cell.rjust(widths[index]) for index, cell in enumerate(row)]
+             for row in (table[0], rule, *table[1:])]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
 
 
-def as_json(run, records):
-    """The whole run. Fields are named with their units; docs/benchmarks/README.md explains them."""
-    return json.dumps({"schema": SCHEMA, **run, "records": records}, indent=1, ensure_ascii=False) + "\n"
+def section(part, results):
+    """The heading, the table and the notes of a benchmark."""
+    notes = dict.fromkeys(note for session in results.sessions(part.NAME) for note in session["notes"])
+    return "\n\n".join([f"## `{part.NAME}`: {part.TITLE}", as_markdown(rows(part, results.records(part.NAME))), *notes])
 
 
-def as_page(run, parts, records, notes):
-    """A page of docs/benchmarks."""
-    machine, versions = run["machine"], run["versions"]
-    kind = "virtual machine" if machine["virtual"] else "machine"
-    lines = [f"# Benchmarks of {machine['date'][:10]}", "",
-             f"`{run['command']}` on a {kind} with {machine['cores']} cores ({machine['cpu']}, {machine['architecture']}), "
-             f"{machine['memory_gib']} GiB, Linux {machine['kernel']}; load average {machine['load_average']} at the start. "
-             f"Medians of {run['settings']['reps']} runs. "
-             "What the figures mean and how far to trust them: [README.md](README.md). Every single run is in the JSON "
-             "file of the same name.", "", *[f"- {name}: {version}" for name, version in versions.items()]]
+def overview(results):
+    """The section with the rows of the main README, as far as they were measured; empty if none was."""
+    table = summary.rows(results)
+    return f"## The figures of the main README\n\n{as_markdown(table)}" if table[1:] else ""
+
+
+def origin(session):
+    """A list item that says when, where and with what a session has measured."""
+    machine = session["machine"]
+    return (f"- {session['date'][:10]}, `{session['command']}`{', **too short to be a measurement**' * session['quick']}: "
+            f"{'virtual ' * machine['virtual']}machine with {machine['cores']} cores ({machine['cpu']}), Linux {machine['kernel']}, "
+            f"load average {machine['load_average']} at the start. {'; '.join(session['versions'].values())}.")
+
+
+def as_page(parts, results):
+    """The page docs/benchmarks/results.md."""
+    blocks = ["# Results", "`scripts/bench --write-docs` writes this page from [results.json](results.json), which has every single run. "
+              "[README.md](README.md) says how far to trust the figures.", overview(results)]
     for part in parts:
-        lines += ["", f"## {part.TITLE}", "", part.TEXT, "", as_markdown(rows(part, records))]
-        for note in notes[part.NAME]:
-            lines += ["", note]
-    return "\n".join(lines) + "\n"
+        if results.records(part.NAME):
+            blocks += [section(part, results), part.TEXT, "\n".join(map(origin, results.sessions(part.NAME)))]
+    return "\n\n".join(filter(None, blocks)) + "\n"

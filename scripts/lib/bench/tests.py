@@ -1,23 +1,21 @@
-"""Tests of what can be wrong without a server; scripts/test --full runs them."""
-import collections
+"""Tests of scripts/bench; scripts/test --full runs them. scripts/test --long runs every benchmark with --quick."""
 import json
-import types
+import os
+import pathlib
+import re
+import tempfile
 import unittest
 
-from .. import Failed
-from . import load, machine, main, report
+from .. import ROOT, Unavailable, programs
+from ..processes import run
+from . import machine, main, report, summary
+from .bench import chosen_series
+from .parts import GROUPS, cpu, scaling
+from .results import Results, add_ratios
 
 
-class Load(unittest.TestCase):
-    def test_throughput_is_the_last_row_of_redis_benchmark(self):
-        output = 'WARNING: no CONFIG\n"test","rps","avg_latency_ms"\n"GET","98039.22","0.4"\n'
-        self.assertEqual(load.requests_per_s(output), 98039.22)
-        self.assertRaises(Failed, load.requests_per_s, "Error: connection refused\n")
-
-    def test_a_sample_is_cpu_per_request_and_share_of_a_core(self):
-        sample = load.Sample(requests=200_000, requests_per_s=100_000, cpu_seconds=1.6)
-        self.assertAlmostEqual(sample.cpu_us, 8.0)
-        self.assertAlmostEqual(sample.busy, 0.8)
+def record(series, *cpu_us, test="GET P=1, 64 B"):
+    return {"test": test, "series": series, "cpu_us": cpu_us[0], "runs": [{"cpu_us": it} for it in cpu_us]}
 
 
 class Machine(unittest.TestCase):
@@ -29,34 +27,62 @@ class Machine(unittest.TestCase):
         self.assertTrue(facts["cpu"] and facts["kernel"] and facts["cores"] >= 1, facts)
 
 
-class Report(unittest.TestCase):
-    PART = types.SimpleNamespace(NAME="cpu", TITLE="CPU", TEXT="Of one core.", RATIO=("cpu_us", "valkey"),
-                                 COLUMNS=(report.Column("cpu_us", "CPU, µs", "{:.2f}"),
-                                          report.Column("busy", "busy", "{:.2f}")))
-    RECORDS = [{"part": "cpu", "test": "GET", "server": "annulet", "cpu_us": 4.0, "busy": 1.0},
-               {"part": "cpu", "test": "GET", "server": "valkey", "cpu_us": 8.0, "busy": None},
-               {"part": "memory", "test": "GET", "server": "valkey"}]
+class Records(unittest.TestCase):
+    def test_a_ratio_is_the_median_of_pairs_of_runs(self):
+        records = [record("annulet", 2, 12, 6), record("valkey", 1, 4, 6), record("annulet", 1, test="SET")]
+        add_ratios(records, "cpu_us", "valkey")
+        self.assertEqual([(it.get("ratio"), it.get("spread")) for it in records], [(2, 1), (None, None), (None, None)])
 
-    def test_a_table_compares_with_the_reference_and_names_a_test_once(self):
-        table = report.rows(self.PART, self.RECORDS)
-        self.assertEqual(table, [["test", "server", "CPU, µs", "busy", "CPU / valkey"],
-                                 ["GET", "annulet", "4.00", "1.00", "0.50"],
-                                 ["", "valkey", "8.00", "", ""]])
-        self.assertEqual(report.as_text(table).splitlines()[1], "GET   annulet     4.00  1.00          0.50")
+    def test_a_merge_replaces_what_was_measured_again_and_keeps_the_rest(self):
+        results = Results()
+        results.merge("cpu", {"date": "first"}, [record("annulet", 1), record("twemproxy", 2)])
+        results.merge("cpu", {"date": "second"}, [record("annulet", 3)])
+        results.merge("cpu", {"date": "third"}, [record("annulet", 4)])
+        stored = json.loads(results.as_json())["benchmarks"]["cpu"]
+        self.assertEqual([(it["series"], it["cpu_us"]) for it in stored["records"]], [("annulet", 4), ("twemproxy", 2)])
+        self.assertEqual(stored["sessions"], [{"date": "first"}, {"date": "third"}])
 
-    def test_without_the_reference_there_is_no_ratio(self):
-        self.assertEqual(report.rows(self.PART, self.RECORDS[:1])[0], ["test", "server", "CPU, µs", "busy"])
-
-    def test_the_page_says_where_and_with_what(self):
-        facts = {**machine.describe(), "date": "2026-11-21T12:00:00+00:00"}
-        run = {"command": "scripts/bench", "machine": facts, "versions": {"valkey": "9.1"}, "settings": {"reps": 3}}
-        page = report.as_page(run, [self.PART], self.RECORDS, collections.defaultdict(list))
-        self.assertTrue(page.startswith("# Benchmarks of 2026-11-21\n"), page)
-        self.assertIn("| GET | annulet | 4.00 | 1.00 | 0.50 |", page)
-        self.assertEqual(json.loads(report.as_json(run, self.RECORDS))["records"], self.RECORDS)
+    def test_the_tables_compare_with_the_reference(self):
+        records = [record("annulet", 4), record("valkey", 8)]
+        add_ratios(records, *cpu.RATIO)
+        self.assertEqual(report.rows(cpu, records), [["test", "series", "CPU, µs", "CPU / valkey"],
+                                                     ["GET P=1, 64 B", "annulet", "4.00", "0.50"], ["", "valkey", "8.00", ""]])
+        self.assertEqual(summary.rows(Results({"cpu": {"records": records}}))[1:], [[summary.FIGURES[0].text, "`cpu`", "0.5"]])
 
 
 class CommandLine(unittest.TestCase):
-    def test_every_part_and_server_can_be_named(self):
-        options = main.parse(["--only", "cpu,forwarding", "--servers", "annulet,redis8", "--quick"])
-        self.assertEqual((options.only, options.servers), (["cpu", "forwarding"], ["annulet", "redis8"]))
+    def test_chosen_series_come_with_their_reference_and_their_baseline(self):
+        options = main.parse(["readme", "--series", "annulet-c*,twemproxy", "--baseline", "old"])
+        self.assertEqual(options.parts, [scaling])
+        self.assertEqual(list(map(str, chosen_series(scaling, options))),
+                         ["valkey", "annulet-cluster-client", "annulet-cluster-client (baseline)", "twemproxy"])
+
+
+class Docs(unittest.TestCase):
+    def test_the_page_and_the_plot_show_the_committed_results(self):
+        for name, text in main.generated_docs(Results.read(main.DOCS / "results.json")).items():
+            self.assertTrue((main.DOCS / name).read_text() == text, f"{name} is out of date; run: scripts/bench --write-docs")
+
+    def test_each_figure_of_the_readme_names_its_benchmark(self):
+        section = (ROOT / "README.md").read_text().partition("## Against Valkey")[2].partition("\n## ")[0]
+        rows = [line for line in section.splitlines() if line.startswith("|")][2:]
+        named = {row.split("|")[-2].strip(" `") for row in rows} | set(re.findall(r"`scripts/bench ([a-z]+)`", section))
+        self.assertEqual(named - set(GROUPS), {part.NAME for part in GROUPS["readme"]})
+
+
+class Smoke(unittest.TestCase):
+    def test_a_small_cluster_is_measured(self):
+        if "ANNULET_BIN" not in os.environ:
+            self.skipTest("ANNULET_BIN is not set")
+        try:
+            machine.Cores()
+            programs.server("valkey")
+            programs.installed("redis-benchmark", "redis-tools")
+        except Unavailable as why:
+            self.skipTest(str(why))
+        with tempfile.TemporaryDirectory() as folder:
+            path = pathlib.Path(folder, "results.json")
+            run([ROOT / "scripts/bench", "scaling", "--quick", "--nodes", 2, "--series", "annulet", "--tests", "GET P=16", "--json", path])
+            [_, row] = report.rows(scaling, Results.read(path).records("scaling"))
+        self.assertEqual(row[:2], ["annulet", "2"])
+        self.assertGreater(float(row[2]), 0)

@@ -1,6 +1,6 @@
 //! GET or SET at a pace that does not depend on the server, and the latency of each request.
 //!
-//! `scripts/bench --only latency` runs it; redis-benchmark cannot hold a rate. Requests are due at random times, as
+//! `scripts/bench latency` runs it; redis-benchmark cannot hold a rate. Requests are due at random times, as
 //! those of many independent clients, and are sent over connections in turn whether earlier ones were answered or not.
 //! Latency is measured from the time at which a request was due. Measured from the time of sending, a server that
 //! stalls would look good, because it also delays the requests that would have had to wait (coordinated omission).

@@ -1,8 +1,12 @@
-"""What is measured: one module is one part, with one table.
+"""The benchmarks: each is one module, with one table.
 
-A part has a NAME for --only, a TITLE, a TEXT that says what its figures mean, COLUMNS of its table, a RATIO (which
-field is compared, and with which server), and `run(bench)`, which records measurements.
+A module has a NAME for the command line, a TITLE, a TEXT that says what its figures mean, the names of its SERIES, a RATIO (which
+field is compared, and with which series; or None), and `run(bench)`, which records measurements. For its table it has
+either COLUMNS or a function `rows(records)`.
 """
-from . import cpu, forwarding, latency, memory, migration, watchers, workers
+from . import commands, cpu, failover, forwarding, latency, memory, migration, persistence, replication, scaling, watchers, workers
 
-PARTS = (cpu, workers, memory, forwarding, latency, migration, watchers)
+# The benchmarks that the main README cites.
+README = (cpu, memory, forwarding, replication, failover, scaling)
+PARTS = (*README, commands, workers, latency, persistence, migration, watchers)
+GROUPS = {"readme": README, "all": PARTS}

@@ -1,40 +1,35 @@
-"""Any key at any node: three nodes of ours against a proxy in front of three Valkeys."""
-import collections
-
-from ..load import saturate
-from ..report import Column
-from ..servers import Server, filled
+"""What it costs that a plain client sends all its requests to one node of three."""
+from ...resp import Connection
+from ...servers import UNSHARDED_OFFSET
+from ..load import SCRIPT, SET, Workload, compare
+from ..report import CPU_COLUMNS
+from ..servers import Server
 
 NAME = "forwarding"
-TITLE = "Any key at any node"
-TEXT = """Three annulet nodes and their NameNode, all clients at one node, so that two thirds of the keys are elsewhere and
-are forwarded; against nutcracker (twemproxy), which forwards everything, in front of three Valkeys. Either way one
-address serves all keys of three servers. All processes share one core; `CPU` is the time of all of them per request."""
-COLUMNS = (Column("cpu_us", "CPU, µs", "{:.2f}"), Column("spread", "spread", "{:.0%}"),
-           Column("requests_per_s", "requests/s", "{:,.0f}"), Column("busy", "busy", "{:.2f}"))
-RATIO = ("cpu_us", "nutcracker, 3 valkeys")
+TITLE = "CPU per request through one node of three"
+TEXT = """Three annulet nodes and their NameNode, against one Valkey. All 50 connections go to one node. On the sharded port that node
+forwards two thirds of the requests. On the unsharded port it forwards none if it is the owner of the database, and otherwise all. The
+script is a rate limiter of two commands. All processes share one core, and `CPU` is the time of all of them per request."""
+COLUMNS = CPU_COLUMNS
+SERIES = ("annulet", "annulet-unsharded-owner", "annulet-unsharded-forwarded", "valkey")
+RATIO = ("cpu_us", "valkey")
 
-NODES = 3
-REQUESTS = {1: 100_000, 16: 500_000, 64: 500_000}
+NODES, KEYS = 3, 100_000
+WORKLOADS = (Workload("SET P=1", SET, 1, 60_000), Workload("SET P=16", SET, 16, 500_000),
+             Workload("script P=1", SCRIPT, 1, 40_000), Workload("script P=16", SCRIPT, 16, 200_000))
 
 
 def run(bench):
-    bench.program("nutcracker")
-    keys = bench.benchmark_keys
-    bench.log(f"starting {NODES} nodes, and nutcracker with {NODES} valkeys; filling {keys:,} keys")
-    cluster = bench.servers.annulet_cluster(NODES, bench.cores.server)
-    servers = [filled(Server(f"annulet, {NODES} nodes", cluster.port, cluster.processes), keys, 64),
-               filled(bench.servers.nutcracker(NODES, bench.cores.server), keys, 64)]
-    tests = [(command, pipeline) for pipeline in REQUESTS for command in ("get", "set")]
-    samples = collections.defaultdict(list)
-    for rep in range(bench.reps):
-        for command, pipeline in tests:
-            bench.log(f"{command.upper()} P={pipeline}, run {rep + 1} of {bench.reps}")
-            for server in servers:
-                samples[command, pipeline, server].append(
-                    saturate(bench, server, command, pipeline, bench.scaled(REQUESTS[pipeline]), keys))
-    bench.servers.stop(*servers)
-    for command, pipeline in tests:
-        for server in servers:
-            bench.record_samples(NAME, f"{command.upper()} P={pipeline}", server.name,
-                                 samples[command, pipeline, server], command=command, pipeline=pipeline)
+    compare(bench, [start(bench, series).fill(bench.scaled(KEYS)) for series in bench.series], WORKLOADS)
+
+
+def start(bench, series):
+    if not series.is_annulet:
+        return bench.servers.single(series, bench.cores.server)
+    cluster = bench.servers.annulet_cluster(series, NODES, bench.cores.server)
+    if series.name == "annulet":
+        return Server(series, [cluster.port], cluster.processes)
+    Connection(cluster.port + UNSHARDED_OFFSET).query("SET", "marker", "")
+    wanted_keys = "1" if series.name.endswith("owner") else "0"
+    port = next(port for port in cluster.nodes if Connection(port).info()["annulet_unsharded_keys"] == wanted_keys)
+    return Server(series, [port + UNSHARDED_OFFSET], cluster.processes)

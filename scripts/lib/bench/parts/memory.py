@@ -1,9 +1,10 @@
 """What a key and an idle connection take."""
+import functools
 import time
 
 from ... import Unavailable
 from ...resp import Connection, encode
-from ..load import expect, fill
+from ..load import FILL_BATCH, expect, fill
 from ..machine import allow_open_files
 from ..report import Column
 
@@ -11,69 +12,82 @@ NAME = "memory"
 TITLE = "Memory"
 TEXT = """`resident` is the growth of the process's resident memory, per key or per connection, once it has stopped to
 change. `accounted` is the growth of `used_memory` in INFO: what the server believes. Keys have 16 bytes; `16 + 64` has
-values of 64 bytes. Connections have been idle for ten seconds, after one PING or after a few requests with 16 KiB of
-replies. What the kernel keeps for a socket is not in it."""
+values of 64 bytes. Fields of hashes and their values have 8 bytes, and other members 16. There are 10,000 connections.
+They have been idle for ten seconds, after one PING or after a few requests with 16 KiB of replies. What the kernel keeps
+for a socket is not in it."""
 COLUMNS = (Column("resident_bytes", "resident, B", "{:,.1f}"), Column("accounted_bytes", "accounted, B", "{:,.1f}"),
            Column("total_mb", "total, MB", "{:,.1f}"))
+SERIES = ("annulet", "valkey", "redis8")
 RATIO = ("resident_bytes", "valkey")
 
-SHAPES = ((16, None), (64, None), (16, 86_400))
+KEY = b"%016d"
+STRING_KEYS, COLLECTION_KEYS = 4_000_000, 1_000_000
+# Bytes of the value, and the time to live in seconds.
+STRINGS = ((16, None), (64, None), (16, 86_400))
+# The command that creates a collection, and the words of each of its members.
+COLLECTIONS = {"hash of 5": ("HSET", [(b"f%07d" % number, b"v%07d" % number) for number in range(5)]),
+               "set of 3": ("SADD", [(b"m%015d" % number,) for number in range(3)])}
 CONNECTIONS = 10_000
 # Beside the connections: what servers and this program have open anyway.
 OTHER_FILES = 500
 # A figure counts once it has not changed by more than this for so long (connections: as long as TEXT says).
 STILL_BYTES = 256 << 10
+EMPTY_STILL_S = 1.0
 KEYS_STILL_S = 3.0
 CONNECTIONS_STILL_S = 10.0
 STILL_TIMEOUT_S = 60.0
 
 
 def run(bench):
-    for value_bytes, ttl_s in SHAPES:
-        test = f"16 + {value_bytes}" + (" with a TTL" if ttl_s else "")
-        for kind in bench.kinds:
-            bench.log(f"{test}: {kind}, {bench.memory_keys:,} keys")
-            measure(bench, test, kind, bench.memory_keys, fill, bench.memory_keys, value_bytes, b"%016d", ttl_s)
+    for value_bytes, ttl_s in STRINGS:
+        measure(bench, f"16 + {value_bytes}" + (" with a TTL" if ttl_s else ""), STRING_KEYS,
+                functools.partial(fill, value_bytes=value_bytes, key=KEY, ttl_s=ttl_s))
+    for test, (command, members) in COLLECTIONS.items():
+        measure(bench, test, COLLECTION_KEYS, functools.partial(create_collections, command=command, members=members))
     try:
-        allow_open_files(CONNECTIONS + OTHER_FILES)
+        allow_open_files(bench.scaled(CONNECTIONS) + OTHER_FILES)
     except Unavailable as why:
-        bench.notes[NAME].append(f"Idle connections were not measured: {CONNECTIONS:,} connections: {why}.")
-        bench.log(bench.notes[NAME][-1])
+        bench.notes.append(f"Idle connections were not measured: {why}.")
         return
     value = b"v" * 960
     pipeline = encode([b"SET", b"idle", value]) + encode([b"GET", b"idle"]) * 16
     replies = b"+OK\r\n" + b"$960\r\n%s\r\n" % value * 16
-    pieces = (("one PING", encode([b"PING"]), b"+PONG\r\n"), ("16 KiB of replies", pipeline, replies))
-    for what, requests, reply in pieces:
-        for kind in bench.kinds:
-            test = f"{CONNECTIONS:,} connections, {what}"
-            bench.log(f"{test}: {kind}")
-            measure(bench, test, kind, CONNECTIONS, connect, requests, reply)
+    for what, requests, reply in (("one PING", encode([b"PING"]), b"+PONG\r\n"), ("16 KiB of replies", pipeline, replies)):
+        measure(bench, f"idle connection, {what}", CONNECTIONS, functools.partial(connect, requests=requests, reply=reply))
 
 
-def connect(port, requests, reply):
+def create_collections(port, count, command, members):
+    client, request = Connection(port), encode([command, KEY % 0, *(word for member in members for word in member)])
+    for first in range(0, count, FILL_BATCH):
+        numbers = range(first, min(first + FILL_BATCH, count))
+        expect(client, b"".join(request.replace(KEY % 0, KEY % number) for number in numbers), b":%d\r\n" % len(members) * len(numbers))
+
+
+def connect(port, count, requests, reply):
     """Connections that have worked once and now do nothing."""
     clients = []
-    for _ in range(CONNECTIONS):
+    for _ in range(count):
         client = Connection(port)
         expect(client, requests, reply)
         clients.append(client)
     return clients
 
 
-def measure(bench, test, kind, count, work, *args):
-    """Starts a server, calls `work` with its port, and records by how much it grew for each of `count` things."""
-    server = bench.servers.start(kind, bench.cores.all)
-    before, accounted_before = still(server, KEYS_STILL_S), accounted(server)
-    held = work(server.port, *args)
-    grown = still(server, CONNECTIONS_STILL_S if held else KEYS_STILL_S) - before
-    # INFO needs a connection of its own, which the limit of connections may not leave.
-    for client in held or ():
-        client.close()
-    accounted_grown = None if held else accounted(server) - accounted_before
-    bench.servers.stop(server)
-    bench.record(NAME, test, server.name, resident_bytes=grown / count, total_mb=grown / 1e6,
-                 accounted_bytes=None if accounted_grown is None else accounted_grown / count, count=count)
+def measure(bench, test, full_count, create):
+    """Starts each server, calls `create(port, count)`, and records by how much the server grew per key or connection."""
+    count, wait_share = bench.scaled(full_count), 1 / 30 if bench.quick else 1
+    for series in bench.series if bench.wants(test) else ():
+        bench.log(f"{test}: {series}")
+        server = bench.servers.single(series, bench.cores.all)
+        before, accounted_before = still(server, EMPTY_STILL_S * wait_share), accounted(server)
+        held = create(server.port, count)
+        grown = still(server, (CONNECTIONS_STILL_S if held else KEYS_STILL_S) * wait_share) - before
+        # INFO needs a connection of its own, which the limit of connections may not leave.
+        for client in held or ():
+            client.close()
+        accounted_bytes = None if held else (accounted(server) - accounted_before) / count
+        bench.processes.stop_all()
+        bench.record(test, series, resident_bytes=grown / count, total_mb=grown / 1e6, accounted_bytes=accounted_bytes, count=count)
 
 
 def accounted(server):

@@ -1,4 +1,5 @@
 """How fast half of the keys move to a second node, and what clients notice of it."""
+import functools
 import statistics
 import threading
 import time
@@ -25,6 +26,7 @@ COLUMNS = (Column("keys_per_s", "keys/s", "{:,.0f}"), Column("seconds", "s", "{:
            Column("freeze_max_ms", "max", "{:.1f}"), Column("idle_p99_ms", "probe p99 idle, ms", "{:.2f}"),
            Column("moving_p99_ms", "moving", "{:.2f}"), Column("probe_ratio", "ratio", "{:.2f}"),
            Column("excess_mib", "resident beyond data, MiB", "{:,.0f}"), Column("stolen_percent", "stolen, %", "{:.0f}"))
+SERIES = ("annulet", "valkey")
 RATIO = ("keys_per_s", "valkey")
 
 KEYS = 2_000_000
@@ -38,30 +40,14 @@ VALKEY_READY_S = 20
 
 def run(bench):
     keys = bench.scaled(KEYS)
-    moves = {kind: move for kind, move in (("annulet", annulet), ("valkey", valkey)) if kind in bench.kinds}
-    runs = {kind: [] for kind in moves}
-    try:
-        # In turn, so that what disturbs the machine disturbs both.
-        for rep in range(bench.reps):
-            for kind, move in moves.items():
-                bench.log(f"{kind}: {keys // 2:,} of {keys:,} keys move, run {rep + 1} of {bench.reps}")
-                runs[kind].append(move(bench, keys))
-    finally:
-        # What was measured counts, whatever became of the rest.
-        for kind in filter(runs.get, moves):
-            bench.record(NAME, "idle", kind, runs=runs[kind], **medians(runs[kind]))
-    if "annulet" in moves:
-        bench.log("annulet: the same beside a client")
-        probed = [annulet(bench, keys, probed=True) for _ in range(bench.reps)]
-        bench.record(NAME, "probed", "annulet", runs=probed, **medians(probed))
+    bench.repeat("idle", {series: functools.partial(annulet if series.is_annulet else valkey, bench, series, keys)
+                          for series in bench.series})
+    bench.repeat("probed", {series: functools.partial(annulet, bench, series, keys, probed=True)
+                            for series in bench.series if series.is_annulet})
 
 
-def medians(runs):
-    return {field: statistics.median(run[field] for run in runs) for field in runs[0]}
-
-
-def annulet(bench, keys, probed=False):
-    cluster = bench.servers.annulet_cluster(1, bench.cores.all)
+def annulet(bench, series, keys, probed=False):
+    cluster = bench.servers.annulet_cluster(series, 1, bench.cores.all)
     source = cluster.processes[-1]
     fill(cluster.port, keys, VALUE_BYTES, KEY)
     before = source.resident_bytes(peak=True)
@@ -81,13 +67,13 @@ def annulet(bench, keys, probed=False):
     noticed = probe.stop(began, began + seconds) if probe else {}
     newcomer = cluster.processes[-1]
     excess = max(source.resident_bytes(peak=True) - before, newcomer.resident_bytes(peak=True) - newcomer.resident_bytes())
-    bench.servers.stop(cluster)
+    bench.processes.stop_all()
     return {"keys_per_s": moved / seconds, "seconds": seconds, "stolen_percent": stolen_percent,
             "excess_mib": excess / 2**20, **freeze, **noticed}
 
 
-def valkey(bench, keys):
-    source, target = servers = [bench.servers.start("valkey", bench.cores.all, arguments=["--cluster-enabled", "yes"]) for _ in range(2)]
+def valkey(bench, series, keys):
+    source, target = servers = [bench.servers.single(series, bench.cores.all, arguments=["--cluster-enabled", "yes"]) for _ in range(2)]
     here, there = (Connection(server.port) for server in servers)
     here.call(b"CLUSTER", b"MEET", b"127.0.0.1", b"%d" % target.port)
     here.call(b"CLUSTER", b"ADDSLOTSRANGE", b"0", b"%d" % (SLOTS - 1))
@@ -107,7 +93,7 @@ def valkey(bench, keys):
     seconds = time.monotonic() - began
     stolen_percent = stolen.percent()
     moved = there.query("DBSIZE")
-    bench.servers.stop(*servers)
+    bench.processes.stop_all()
     return {"keys_per_s": moved / seconds, "seconds": seconds, "stolen_percent": stolen_percent}
 
 

@@ -1,4 +1,5 @@
 """How soon a thousand watchers hear of a change."""
+import itertools
 import json
 import time
 
@@ -19,7 +20,8 @@ COLUMNS = (Column("watchers", "watchers", "{:,.0f}"), Column("changes", "changes
            Column("last_p50_ms", "last watcher, ms", "{:.1f}"), Column("max_ms", "worst, ms", "{:.1f}"),
            Column("documents", "documents", "{:,.0f}"), Column("seconds", "change, s", "{:.2f}"),
            Column("namenode_cpu_ms", "NameNode CPU, ms", "{:.2f}"), Column("watchers_cpu_ms", "watchers CPU, ms", "{:.2f}"))
-RATIO = ("max_ms", "")
+SERIES = ("annulet",)
+RATIO = None
 
 SLOW = """Some watcher heard of a change later than {} ms after its commit."""
 # What is promised to a thousand watchers.
@@ -28,7 +30,7 @@ DELAY_MS_MAX = 100
 WATCHERS = (1, 1000)
 NODES = 2
 # A join or a drain of empty nodes and its last message are over by then.
-LISTEN_S = 12
+LISTEN_S, QUICK_LISTEN_S = 12, 5
 READY_S = 60
 # Connections on both sides of each watcher, and what a process needs besides.
 OPEN_FILES = 2 * max(WATCHERS) + 200
@@ -36,20 +38,20 @@ OPEN_FILES = 2 * max(WATCHERS) + 200
 
 def run(bench):
     allow_open_files(OPEN_FILES)
-    for count in WATCHERS:
-        cluster = bench.servers.annulet_cluster(NODES, bench.cores.all)
+    for count, series in itertools.product(WATCHERS[:1] if bench.quick else WATCHERS, bench.series):
+        cluster = bench.servers.annulet_cluster(series, NODES, bench.cores.all)
         for test, change in (("a node joins", cluster.join), ("a node drains", lambda: cluster.drain(list(cluster.nodes)[-1]))):
             bench.log(f"{test}, {count} watchers")
-            bench.record(NAME, test, "annulet", **measure(bench, cluster, count, change))
-        bench.servers.stop(cluster)
-    slowest = max(record["max_ms"] for record in bench.records if record["part"] == NAME)
-    if slowest > DELAY_MS_MAX:
-        bench.notes[NAME].append(SLOW.format(DELAY_MS_MAX))
+            bench.record(test, series, **measure(bench, cluster, count, change))
+        bench.processes.stop_all()
+    if max(record["max_ms"] for record in bench.records) > DELAY_MS_MAX:
+        bench.notes.append(SLOW.format(DELAY_MS_MAX))
 
 
 def measure(bench, cluster, count, change):
     """Lets so many watchers listen while the cluster changes."""
-    argv = [programs.build("annulet-client", "watchers"), "--namenode", cluster.address, "--watchers", count, "--seconds", LISTEN_S]
+    argv = [programs.build("annulet-client", "watchers"), "--namenode", cluster.address, "--watchers", count,
+            "--seconds", QUICK_LISTEN_S if bench.quick else LISTEN_S]
     watchers = bench.processes.start(argv, cores=bench.cores.load)
     watchers.wait_for("get ready", lambda: "ready" in watchers.output())
     namenode = cluster.namenode
