@@ -214,6 +214,8 @@ pub struct Coordinator {
     bootstrap: BootstrapState,
     plan: MigrationPlan,
     probes: PendingProbes,
+    /// The members with the most broken connections at the last tick, the worst first; empty if no connection is broken.
+    suspects: Vec<NodeId>,
     losses: LossHistory,
     relapses: RelapseHistory,
     status_requests: Vec<PendingStatusRequest>,
@@ -276,6 +278,7 @@ impl Coordinator {
             bootstrap: BootstrapState::new(is_new),
             plan: MigrationPlan::default(),
             probes: PendingProbes::default(),
+            suspects: Vec::new(),
             losses: LossHistory::default(),
             relapses: RelapseHistory::default(),
             status_requests: Vec::new(),
@@ -309,9 +312,41 @@ impl Coordinator {
 
     /// Handles one event: changes the state and appends the effects. `now_ms` must never go back.
     pub fn step(&mut self, now_ms: u64, event: Event, effects: &mut Vec<Effect>) {
-        self.excuse_late_heartbeats(now_ms);
-        self.detect_stall(now_ms);
-        let is_tick = matches!(event, Event::Tick);
+        self.step_all(now_ms, [event], effects);
+    }
+
+    /// Handles events in their order, each as [`Self::step`] does, except that consecutive heartbeats share one step.
+    ///
+    /// The end of a step visits every member several times. Without the sharing, the work for heartbeats would grow with the square of
+    /// the members, and a NameNode that has fallen behind would not catch up.
+    pub fn step_all(
+        &mut self,
+        now_ms: u64,
+        events: impl IntoIterator<Item = Event>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let is_heartbeat = |event: &Event| {
+            matches!(event, Event::Message { message: ToNameNode::Heartbeat { .. }, .. })
+        };
+        let mut events = events.into_iter().peekable();
+        while let Some(event) = events.next() {
+            self.excuse_late_heartbeats(now_ms);
+            self.detect_stall(now_ms);
+            let is_tick = matches!(event, Event::Tick);
+            let is_shared = is_heartbeat(&event);
+            self.handle(now_ms, event);
+            while is_shared
+                && !self.output.is_topology_change()
+                && let Some(heartbeat) = events.next_if(is_heartbeat)
+            {
+                self.handle(now_ms, heartbeat);
+            }
+            self.act_on_state(now_ms, is_tick);
+            self.finish(effects);
+        }
+    }
+
+    fn handle(&mut self, now_ms: u64, event: Event) {
         match event {
             Event::Tick => self.tick(now_ms),
             Event::Registered { link, registration } => self.register(now_ms, link, registration),
@@ -327,6 +362,10 @@ impl Coordinator {
             }
             Event::Status { request } => self.status_requested(request),
         }
+    }
+
+    /// Makes the decisions that follow from the present state, whichever event has led to it.
+    fn act_on_state(&mut self, now_ms: u64, is_tick: bool) {
         self.end_startup_wait(now_ms);
         self.finish_rebuild(now_ms);
         if !self.are_decisions_paused() {
@@ -343,7 +382,6 @@ impl Coordinator {
         }
         self.apply_pending_settings(now_ms);
         self.discard_removed_replicas();
-        self.finish(effects);
     }
 
     fn tick(&mut self, now_ms: u64) {

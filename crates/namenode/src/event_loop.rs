@@ -276,6 +276,7 @@ impl EventLoop {
         }
         // Ticks last: a timeout must not pass over inputs that have only waited for the store.
         group.sort_by_key(|input| matches!(input, LoopInput::Event(Event::Tick)));
+        let mut events = Vec::with_capacity(group.len());
         for input in group.drain(..) {
             let event = match input {
                 // The connection has ended, so the registration is treated as lost. A running node registers again.
@@ -320,8 +321,9 @@ impl EventLoop {
                     continue;
                 }
             };
-            self.coordinator.step(now_ms, event, &mut effects);
+            events.push(event);
         }
+        self.coordinator.step_all(now_ms, events, &mut effects);
         PendingEffects { effects, reads, now_ms }
     }
 
@@ -353,7 +355,7 @@ impl EventLoop {
             health: self.coordinator.health_totals(),
             losses: self.coordinator.loss_totals(),
             slots_assigned: self.coordinator.slots_assigned(),
-            looks_settled: self.coordinator.unsettled_reasons().is_empty(),
+            looks_settled: self.coordinator.looks_settled(),
         });
         for (what, answer) in reads {
             let document = match what {
@@ -520,7 +522,7 @@ mod tests {
         let (connected, _messages) = mpsc::channel(1);
         let (ended, _) = mpsc::channel(1);
         event_loop.decide(&mut vec![open(1, "gone", ended), open(2, "waiting", connected)]);
-        let members = event_loop.coordinator.full_config().members;
-        assert_eq!(Vec::from_iter(members.iter().map(|it| it.node.id.to_string())), ["waiting"]);
+        let members = event_loop.coordinator.nodes(0);
+        assert_eq!(Vec::from_iter(members.iter().map(|it| it.id.to_string())), ["waiting"]);
     }
 }

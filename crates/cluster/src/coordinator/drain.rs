@@ -95,13 +95,13 @@ impl Coordinator {
         let version = self.version + u64::from(self.output.is_topology_change());
         let mut emptied = Vec::new();
         for (id, member) in &mut self.members {
+            // This runs for every heartbeat, so the members that stay must cost little.
+            if member.info.state != MemberState::Draining && !member.info.is_restarting {
+                continue;
+            }
             // A stale copy from disk may be all that is left of a slot.
-            let is_empty = self.slots.owned(id) + self.slots.replicated(id) + member.restored.len()
-                == 0
-                && !self.plan.touches(id);
-            let is_leaving =
-                member.info.state == MemberState::Draining || member.info.is_restarting;
-            if is_leaving && is_empty {
+            let copies = self.slots.owned(id) + self.slots.replicated(id) + member.restored.len();
+            if copies == 0 && !self.plan.touches(id) {
                 emptied.push((id.clone(), *member.empty_at_version.get_or_insert(version)));
             }
         }

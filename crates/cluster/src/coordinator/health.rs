@@ -156,6 +156,11 @@ impl Coordinator {
                 changes.push((member.node().clone(), problem, is_connected));
             }
         }
+        let mut ranked = Vec::from_iter(self.members.iter().filter(|_| !broken_links.is_empty()));
+        ranked.sort_by_key(|(_, member)| std::cmp::Reverse(member.health.broken_links));
+        // One more, since a member is not asked to try itself.
+        self.suspects =
+            ranked.into_iter().take(SUSPECTS_MAX + 1).map(|(id, _)| id.clone()).collect();
         if !changes.is_empty() && self.members.values().any(|member| !member.has_share()) {
             // Slots that leave a member avoid the targets that have a problem.
             self.replan();
@@ -232,18 +237,30 @@ impl Coordinator {
         let problem = outage.or(member.and_then(|it| it.demotion).map(|it| it.cause));
         // A suspect tries all others, since a firewall may block only the connections that it opens.
         let is_suspect = member.is_some_and(|it| it.health.broken_links > 0);
-        let others = self.members.iter().filter(|(other, _)| *other != id);
-        let mut suspects: Vec<_> =
-            others.filter(|(_, it)| is_suspect || it.health.broken_links > 0).collect();
-        suspects.sort_by_key(|(_, it)| std::cmp::Reverse(it.health.broken_links));
-        let suspects = suspects.into_iter().take(SUSPECTS_MAX).map(|(id, _)| id.clone()).collect();
+        let is_worth_trying = |other: &&NodeId| {
+            *other != id
+                && self
+                    .members
+                    .get(*other)
+                    .is_some_and(|it| is_suspect || it.health.broken_links > 0)
+        };
+        let suspects =
+            self.suspects.iter().filter(is_worth_trying).take(SUSPECTS_MAX).cloned().collect();
         let is_unavailable = |member: &&Member| {
             member.failure_checked_ms.is_some()
                 || member.load.is_loading
                 || member.health.has_outage() && has_alternative()
         };
-        let unavailable =
-            self.members.values().filter(is_unavailable).map(|it| it.node().id.clone()).collect();
+        // Only the Sentinel port uses this list, which names every member while a whole cluster is loading.
+        let unavailable = match member.is_some_and(|it| !it.info.addresses.sentinel.is_empty()) {
+            true => self
+                .members
+                .values()
+                .filter(is_unavailable)
+                .map(|it| it.node().id.clone())
+                .collect(),
+            false => Vec::new(),
+        };
         ToNode::Grant { sequence, problem, suspects, unavailable }
     }
 }

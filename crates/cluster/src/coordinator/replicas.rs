@@ -2,6 +2,8 @@
 //!
 //! A copy is added before another one is removed, so joins and drains do not lower the number of copies.
 
+use std::collections::BTreeSet;
+
 use annulet_ring::{NodeId, NodeRef, ReplicaCandidate, Slot, SlotSet, place_replicas};
 use serde::{Deserialize, Serialize};
 
@@ -212,7 +214,7 @@ impl Coordinator {
         let failed = self.members.values().filter(|it| {
             it.failure_checked_ms.is_some() || it.health.has_outage() || is_lost(&it.node().id)
         });
-        let failed: Vec<&NodeRef> = failed.map(Member::node).collect();
+        let failed: BTreeSet<&NodeRef> = failed.map(Member::node).collect();
         let mut in_sync_min = 0;
         let mut under_replicated_slots = 0;
         let mut unavailable_slots = 0;

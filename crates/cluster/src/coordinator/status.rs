@@ -305,6 +305,13 @@ impl Coordinator {
         warnings
     }
 
+    /// Returns whether the cluster is settled, as far as it is known without probes.
+    pub fn looks_settled(&self) -> bool {
+        // The reason for a failed member is slow to compute, since it counts slots. This runs for every group of events.
+        self.members.values().all(|it| it.link.is_some() && it.failure_checked_ms.is_none())
+            && self.unsettled_reasons().is_empty()
+    }
+
     /// Returns why the cluster is not settled, as far as it is known without probes.
     pub fn unsettled_reasons(&self) -> Vec<String> {
         let mut reasons: Vec<String> = self.pause_reason().into_iter().collect();
