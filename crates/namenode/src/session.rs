@@ -30,6 +30,8 @@ use crate::{control_link, info};
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client may take to read its replies.
 const READING_TIMEOUT: Duration = Duration::from_secs(30);
+/// A larger message is sent in parts of this size, so that thousands of new watchers do not each hold a copy of the topology.
+const MESSAGE_PART_BYTES: usize = 16 * 1024;
 /// Number of wrong secrets that are answered at once. Each further one is answered after [`WRONG_SECRET_DELAY`].
 const QUICK_TRIES_MAX: u32 = 3;
 const WRONG_SECRET_DELAY: Duration = Duration::from_secs(1);
@@ -68,6 +70,8 @@ struct Session {
     caller: String,
     version: Version,
     watcher: Option<TopologyWatcher>,
+    /// The content of the bulk string whose header ends the writer's buffer.
+    large_message: Option<Bytes>,
     writer: FrameWriter<WriteHalf<Stream>>,
 }
 
@@ -119,6 +123,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         caller,
         version: Version::default(),
         watcher: None,
+        large_message: None,
         writer: FrameWriter::new(write),
     };
     let mut too_late = pin!(tokio::time::sleep(session.shared.auth_timeout));
@@ -140,7 +145,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
             },
             () = tokio::time::sleep(REVOCATION_INTERVAL), if session.watching_user.is_some() => SessionAction::Continue,
             Some(news) = next_topology_message(&mut session.watcher) => {
-                session.send_pending_changes(&news);
+                session.send_pending_changes(news);
                 SessionAction::Continue
             }
         };
@@ -154,7 +159,7 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         let is_open = session.is_authenticated();
         let flushed = tokio::select! {
             biased;
-            flushed = session.writer.flush() => flushed.is_ok(),
+            flushed = session.flush() => flushed.is_ok(),
             () = &mut too_late, if !is_open => false,
             () = tokio::time::sleep(READING_TIMEOUT) => false,
         };
@@ -498,7 +503,7 @@ impl Session {
         self.confirm("subscribe", 1);
         let (watcher, document) = TopologyWatcher::new(publisher);
         self.watcher = Some(watcher);
-        self.send_message(&document);
+        self.send_message(document);
     }
 
     fn unsubscribe(&mut self) {
@@ -515,23 +520,39 @@ impl Session {
     }
 
     /// Sends all pending changes to the watcher in one write: with a thousand watchers each write counts.
-    fn send_pending_changes(&mut self, first: &[u8]) {
+    fn send_pending_changes(&mut self, first: Bytes) {
         self.send_message(first);
         for _ in 1..WATCHER_CHANGES_MAX {
-            let watcher = self.watcher.as_mut();
+            let watcher = self.watcher.as_mut().filter(|_| self.large_message.is_none());
             match watcher.and_then(|watcher| watcher.next_ready()) {
-                Some(news) => self.send_message(&news),
+                Some(news) => self.send_message(news),
                 None => return,
             }
         }
     }
 
-    fn send_message(&mut self, news: &[u8]) {
+    fn send_message(&mut self, news: Bytes) {
         let mut reply = self.reply();
         reply.push(3);
         reply.bulk(b"message");
         reply.bulk(CHANNEL.as_bytes());
-        reply.bulk(news);
+        if news.len() <= MESSAGE_PART_BYTES {
+            return reply.bulk(&news);
+        }
+        self.writer.buffer_mut().extend_from_slice(format!("${}\r\n", news.len()).as_bytes());
+        self.large_message = Some(news);
+    }
+
+    /// Sends the replies and messages that wait. If it is cancelled, the connection must be closed.
+    async fn flush(&mut self) -> std::io::Result<()> {
+        if let Some(message) = self.large_message.take() {
+            for part in message.chunks(MESSAGE_PART_BYTES) {
+                self.writer.buffer_mut().extend_from_slice(part);
+                self.writer.flush().await?;
+            }
+            self.writer.buffer_mut().extend_from_slice(b"\r\n");
+        }
+        self.writer.flush().await
     }
 
     async fn read(&mut self, what: StateQuery) {
