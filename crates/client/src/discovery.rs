@@ -99,7 +99,7 @@ pub(crate) async fn find(
                 sources.namenodes.insert(0, NameNode::at(address));
                 // DataNodes need not be asked while the subscription is being opened. If that fails, it resets the flag.
                 shared.set_listening(true);
-                accept(shared, topology);
+                accept(shared, Arc::new(topology));
             }
             DiscoveredServer::DataNode { topology, is_sharded, namenode } => {
                 if is_sharded {
@@ -107,7 +107,7 @@ pub(crate) async fn find(
                 }
                 sources.datanodes.insert(0, address);
                 match ask_namenode(namenode.as_ref(), &shared.options).await {
-                    Some(topology) => accept(shared, topology),
+                    Some(topology) => accept(shared, Arc::new(topology)),
                     None => {
                         let others = untried.iter().flat_map(|list| entries(list)).collect();
                         sources.sharded.extend(sharded_ports(others, &shared.options).await);
@@ -194,12 +194,12 @@ fn is_unknown(error: &ServerError) -> bool {
 }
 
 /// Applies the NameNode's topology: first to the routes, then to the watchers.
-fn accept(shared: &Arc<ClientState>, topology: Topology) {
+fn accept(shared: &Arc<ClientState>, topology: Arc<Topology>) {
     shared.route(|router| match shared.options.database {
         None => router.apply(&topology),
         Some(_) => router.apply_unsharded(&topology),
     });
-    shared.topology.send_replace(Arc::new(topology));
+    shared.topology.send_replace(topology);
 }
 
 /// Applies what DataNodes report: to the routes as a hint, and to the topology only until a NameNode has answered.

@@ -14,6 +14,7 @@ use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
+pub use member_update::MemberUpdate;
 pub use migration_order::MigrationOrder;
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
@@ -229,7 +230,7 @@ pub struct SlotsConfig {
     pub waiting_since: Option<Epoch>,
 }
 
-/// A committed configuration: complete, or the difference to an earlier version.
+/// A committed configuration: complete, or a delta, which is the difference to an earlier version.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Config {
     /// Generation of the NameNode that sends it.
@@ -242,15 +243,15 @@ pub struct Config {
     pub version: u64,
     /// The slots, each at most once.
     pub slots: Vec<SlotsConfig>,
-    /// All members, in every configuration.
-    pub members: Vec<MemberInfo>,
+    /// The members: all in a complete configuration, else those that have changed or departed.
+    pub members: MemberUpdate,
     /// The settings of the whole cluster: all, or those that have changed.
     #[serde(default, skip_serializing_if = "Settings::is_empty")]
     pub settings: Settings,
     /// The number of replicas and their mode, in every configuration.
     #[serde(default)]
     pub replication: ReplicationPolicy,
-    /// The timeline history, in every configuration (R21).
+    /// The whole timeline history (R21). A delta has it only if it has changed, and is empty otherwise.
     #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
     pub timelines: TimelineHistory,
 }
@@ -534,7 +535,7 @@ pub enum ToNode {
         problem: Option<HealthProblem>,
         /// The members to which the node should try to connect, because some node has a broken connection with them.
         suspects: Vec<NodeId>,
-        /// The members to which no client should be sent, because they have failed, cannot serve or are still loading.
+        /// The members to which no client should be sent, because they have failed, cannot serve or are still loading. Only nodes with a Sentinel port get them.
         unavailable: Vec<NodeId>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.
@@ -584,6 +585,7 @@ impl std::error::Error for MalformedMessage {}
 
 mod disk_report;
 mod health_report;
+mod member_update;
 mod migration_order;
 mod refusal;
 mod spill_stats;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap, SlotSet};
 
-use crate::message::{AttemptId, Config, MemberInfo, SlotsConfig};
+use crate::message::{AttemptId, Config, MemberInfo, MemberUpdate, SlotsConfig};
 use crate::replication::ReplicationPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
@@ -32,6 +32,7 @@ pub struct View {
     generation: Generation,
     instance: u64,
     version: u64,
+    /// Sorted by id.
     members: Arc<[MemberInfo]>,
     /// Nodes that are owners; a crashed one may be here without being a member any more.
     owners: Vec<NodeRef>,
@@ -135,10 +136,12 @@ impl View {
         let mut next = self.clone();
         (next.generation, next.instance) = (config.generation, config.instance);
         next.version = next.version.max(config.version);
-        next.members = config.members.clone().into();
+        next.members = config.members.apply(&self.members);
         next.settings.learn(&config.settings);
         next.replication = config.replication;
-        next.timelines.clone_from(&config.timelines);
+        if config.from_version.is_none() || !config.timelines.is_empty() {
+            next.timelines.clone_from(&config.timelines);
+        }
         for change in &config.slots {
             let SlotsConfig { epoch, attempt, began, failover, waiting_since, .. } = *change;
             let replicas = (!change.replicas.is_empty()).then(|| change.replicas.as_slice().into());
@@ -201,7 +204,7 @@ impl View {
         self.version
     }
 
-    /// Returns all members.
+    /// Returns all members, sorted by id.
     pub fn members(&self) -> &[MemberInfo] {
         &self.members
     }
@@ -218,12 +221,18 @@ impl View {
 
     /// Returns the member with this id, whatever its incarnation.
     pub fn member(&self, id: &NodeId) -> Option<&MemberInfo> {
-        self.members.iter().find(|member| member.node.id == *id)
+        let index = self.members.binary_search_by(|member| member.node.id.cmp(id)).ok()?;
+        Some(&self.members[index])
+    }
+
+    /// Returns the member with this id and incarnation.
+    fn incarnation(&self, node: &NodeRef) -> Option<&MemberInfo> {
+        self.member(&node.id).filter(|member| member.node.inc == node.inc)
     }
 
     /// Whether this incarnation is a member.
     pub fn knows(&self, node: &NodeRef) -> bool {
-        self.members.iter().any(|member| member.node == *node)
+        self.incarnation(node).is_some()
     }
 
     /// Returns the members that take part in messages and in commands on all nodes.
@@ -233,7 +242,7 @@ impl View {
 
     /// Whether this incarnation is a member, and not [out of service](MemberInfo::is_out_of_service).
     pub fn is_in_service(&self, node: &NodeRef) -> bool {
-        self.members_in_service().any(|member| member.node == *node)
+        self.incarnation(node).is_some_and(|member| !member.is_out_of_service)
     }
 
     /// Returns the owner of a slot.
@@ -250,8 +259,7 @@ impl View {
 
     /// Returns the owner of a slot with its addresses, if it is a member.
     pub fn owner_member(&self, slot: Slot) -> Option<&MemberInfo> {
-        let owner = self.owner(slot)?;
-        self.members.iter().find(|member| member.node == *owner)
+        self.incarnation(self.owner(slot)?)
     }
 
     /// Returns the epoch of a slot.
@@ -297,7 +305,7 @@ impl View {
             from_version: None,
             version: self.version,
             slots: self.decisions(),
-            members: self.members.to_vec(),
+            members: MemberUpdate::All(self.members.to_vec()),
             settings: self.settings.clone(),
             replication: self.replication,
             timelines: self.timelines.clone(),
@@ -354,7 +362,7 @@ mod tests {
             from_version: from,
             version,
             slots,
-            members: Vec::new(),
+            members: MemberUpdate::UNCHANGED,
             settings: Settings::default(),
             replication: ReplicationPolicy::default(),
             timelines: TimelineHistory::default(),

@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    Addresses, AttemptId, Config as Topology, MemberInfo, MemberState, PROTOCOL_VERSION,
-    SlotsConfig,
+    Addresses, AttemptId, Config as Topology, MemberInfo, MemberState, MemberUpdate,
+    PROTOCOL_VERSION, SlotsConfig,
 };
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotEvent;
@@ -118,7 +118,7 @@ impl Member {
             from_version: None,
             version,
             slots: vec![slots],
-            members: vec![MemberInfo {
+            members: MemberUpdate::All(vec![MemberInfo {
                 is_persistent: false,
                 is_out_of_service: false,
                 is_restarting: false,
@@ -128,7 +128,7 @@ impl Member {
                 state,
                 weight: 100,
                 pid: 1,
-            }],
+            }]),
             settings: Settings::default(),
             replication: Default::default(),
         };

@@ -9,10 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use annulet_cluster::coordinator::{
     FaultTolerance, HealthTotals, LossTotals, MigrationProgress, ReplicationStatus,
 };
-use annulet_cluster::message::{ClusterId, Config, MemberInfo, MemberState, SlotsConfig};
+use annulet_cluster::message::{
+    ClusterId, Config, MemberInfo, MemberState, MemberUpdate, SlotsConfig,
+};
 use annulet_cluster::view::View;
 use annulet_net::clock;
-use annulet_ring::{Generation, Slot};
+use annulet_ring::{Generation, NodeId, Slot};
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::broadcast;
@@ -22,7 +24,7 @@ const WRITE_MS_MAX: u64 = 5_000;
 /// A watcher that is this many changes behind gets the whole document instead.
 pub(crate) const WATCHER_CHANGES_MAX: usize = 64;
 
-/// One change as it is sent to watchers.
+/// One change as it is sent to watchers: a delta, or the whole document.
 #[derive(Debug)]
 pub(crate) struct EncodedChange {
     pub(crate) to_version: u64,
@@ -101,7 +103,7 @@ impl TopologyPublisher {
             }
             state.document = None;
         }
-        let json = change_json(change, committed_us);
+        let json = delta_json(change, committed_us).unwrap_or_else(|| self.document().1);
         // Fails only when there are no watchers.
         let _ = self.changes.send(Arc::new(EncodedChange { to_version: change.version, json }));
     }
@@ -188,12 +190,15 @@ struct TopologyJson<'a> {
 }
 
 #[derive(Serialize)]
-struct TopologyDiffJson<'a> {
+struct TopologyDeltaJson<'a> {
     from_version: u64,
     to_version: u64,
     committed_us: u64,
     changes: Vec<SlotRangeJson<'a>>,
-    members: Vec<MemberJson<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    changed_members: Vec<MemberJson<'a>>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    departed_members: Vec<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -247,19 +252,23 @@ fn document_json(cluster_id: &str, view: &View) -> Bytes {
     })
 }
 
-fn change_json(change: &Config, committed_us: u64) -> Bytes {
+/// Returns a delta as watchers get it; `None` for a complete configuration, which follows a rebuild of the store.
+fn delta_json(change: &Config, committed_us: u64) -> Option<Bytes> {
+    let from_version = change.from_version?;
+    let MemberUpdate::Delta { changed, departed } = &change.members else { return None };
     let owned = |part: &SlotsConfig| (part.slots.to_string(), part.epoch.0);
     let changes = change.slots.iter().map(|part| {
         let (slots, epoch) = owned(part);
         SlotRangeJson { slots, owner: part.owner.as_ref().map(|node| node.id.as_str()), epoch }
     });
-    json(&TopologyDiffJson {
-        from_version: change.from_version.unwrap_or(0),
+    Some(json(&TopologyDeltaJson {
+        from_version,
         to_version: change.version,
         committed_us,
         changes: changes.collect(),
-        members: change.members.iter().map(MemberJson::from).collect(),
-    })
+        changed_members: changed.iter().map(MemberJson::from).collect(),
+        departed_members: departed.iter().map(NodeId::as_str).collect(),
+    }))
 }
 
 /// Returns runs of neighbouring slots with the same owner and epoch.

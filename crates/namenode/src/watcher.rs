@@ -63,8 +63,11 @@ impl TopologyWatcher {
 }
 
 #[cfg(test)]
+mod delta_tests;
+
+#[cfg(test)]
 mod tests {
-    use annulet_cluster::message::Config;
+    use annulet_cluster::message::{Config, MemberUpdate};
     use annulet_cluster::settings::Settings;
     use annulet_ring::Generation;
 
@@ -81,7 +84,7 @@ mod tests {
             from_version,
             version,
             slots: Vec::new(),
-            members: Vec::new(),
+            members: MemberUpdate::UNCHANGED,
             settings: Settings::default(),
             replication: Default::default(),
         }

@@ -4,7 +4,7 @@
 
 mod support;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -44,11 +44,12 @@ async fn three(address: &str) -> (Vec<FakeNode>, Client) {
     (nodes, client)
 }
 
-/// The topology as a watcher knows it: slots by owner, updated by each message.
+/// The topology as a watcher knows it: members, and slots by owner, updated by each message.
 #[derive(Default)]
 struct WatchedTopology {
     version: u64,
     owners: BTreeMap<usize, String>,
+    members: BTreeSet<String>,
 }
 
 impl WatchedTopology {
@@ -61,6 +62,13 @@ impl WatchedTopology {
             }
         };
         self.version = version.as_u64().unwrap();
+        if news.get("members").is_some() {
+            self.members.clear();
+        }
+        let list = |name: &str| news[name].as_array().into_iter().flatten();
+        let present = list("members").chain(list("changed_members"));
+        self.members.extend(present.map(|it| it["id"].as_str().unwrap().to_owned()));
+        self.members.retain(|id| list("departed_members").all(|departed| departed != id));
         for part in parts.as_array().unwrap() {
             let slots: SlotSet = part["slots"].as_str().unwrap().parse().unwrap();
             for slot in slots.iter() {
@@ -122,12 +130,7 @@ async fn follow(mut watcher: Client) {
         assert_eq!((kind.text(), channel.text()), ("message", "topology"));
         let news = news.json();
         watched.learn(&news);
-        let ids: Vec<&str> = news["members"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|it| it["id"].as_str().unwrap())
-            .collect();
+        let ids: Vec<&str> = watched.members.iter().map(String::as_str).collect();
         if ids == ["a", "c", "d"] {
             let shares = watched.shares();
             assert_eq!(shares.values().sum::<usize>(), SLOT_COUNT);
@@ -135,6 +138,25 @@ async fn follow(mut watcher: Client) {
             return;
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topology_that_is_sent_in_parts_arrives_as_one_message() {
+    let config = Config { bootstrap_nodes: 30, ..patient_config() };
+    let name_node = NameNode::start(config, Box::new(MemoryStore::default())).await.unwrap();
+    let address = name_node.local_address().to_string();
+    let mut nodes = Vec::new();
+    for number in 0..30 {
+        nodes.push(FakeNode::start(&address, &format!("{number:0255}"), ANY).await);
+    }
+    let mut client = Client::connect(&address).await;
+    eventually("the cluster has formed", async || nodes[0].owned() > 0).await;
+    let whole = client.call(&["TOPOLOGY"]).await;
+    assert!(whole.text().len() > 16 * 1024, "it fits into one part");
+    client.write(b"SUBSCRIBE topology\r\nPING\r\n").await;
+    assert_eq!(client.read().await.items()[0].text(), "subscribe");
+    assert_eq!(client.read().await.items()[2], whole);
+    assert_eq!(client.read().await.items()[0].text(), "pong");
 }
 
 #[tokio::test(flavor = "multi_thread")]

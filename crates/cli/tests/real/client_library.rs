@@ -172,6 +172,10 @@ fn the_client_library_goes_through_a_join_and_a_drain_without_an_error_and_is_no
         assert_eq!(exit.code(), Some(0));
         cluster.settle();
     });
+    let whole = annulet_client::Topology::from_json(cluster.ask("TOPOLOGY").to_string().as_bytes());
+    wait::until("the changes add up to the whole topology", LOAD_TIMEOUT, || {
+        Some(&*load.client.topology()) == whole.as_ref()
+    });
     for (what, cost) in [("join", &join), ("drain", &drain)] {
         let ResizeCost { flips, slots, before, after } = cost;
         let moved = after.moved - before.moved;

@@ -42,7 +42,7 @@ fn the_death_of_a_node_is_pushed_to_every_watcher() {
             } else {
                 version = change["version"].clone();
             }
-            let gone = !change["members"].to_string().contains(&address(victim));
+            let gone = change["departed_members"].to_string().contains(&address(victim));
             gone.then_some(change)
         });
         let change = told.expect("the watcher is told that the node is gone");

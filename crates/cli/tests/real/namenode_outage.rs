@@ -57,7 +57,7 @@ fn a_namenode_that_dies_and_comes_back_finds_its_nodes_and_watchers_and_moves_no
     subscribe(&mut watcher);
     message(&mut watcher);
     let newcomer = cluster.add_node();
-    assert!(message(&mut watcher)["members"].to_string().contains(&address(newcomer)));
+    assert!(message(&mut watcher)["changed_members"].to_string().contains(&address(newcomer)));
     wait::until("the old watcher hears of the newcomer", Duration::from_secs(15), || {
         watch.output().contains(&address(newcomer))
     });

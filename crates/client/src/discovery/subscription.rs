@@ -52,6 +52,8 @@ async fn follow(
     heard: &mut bool,
 ) -> Result<std::convert::Infallible, CallError> {
     let mut connection = subscribe(shared, &namenode.address).await?;
+    // The topology by the messages of this NameNode. Its changes do not fit the client's topology if that is a later one.
+    let mut followed = Arc::new(Topology::unknown());
     loop {
         let push = match tokio::time::timeout(QUIET, connection.next_push()).await {
             Ok(push) => push?,
@@ -63,14 +65,19 @@ async fn follow(
             }
         };
         let Some(message) = push.as_message() else { continue };
-        let known: Arc<Topology> = shared.topology.borrow().clone();
         let message = Message::parse(&message.payload).ok_or(ReplyError::Malformed)?;
-        match message.receive(&known) {
+        match message.receive(&followed) {
             ApplyResult::New(topology) if !namenode.is_of(&topology) => {
                 let other = format!("it belongs to another cluster: {}", topology.cluster_id());
                 return Err(io::Error::other(other).into());
             }
-            ApplyResult::New(topology) => accept(shared, topology),
+            ApplyResult::New(topology) => {
+                followed = Arc::new(topology);
+                let is_new = followed.is_after(&shared.topology.borrow());
+                if is_new {
+                    accept(shared, Arc::clone(&followed));
+                }
+            }
             ApplyResult::Old => {}
             // A new subscription begins with the whole document.
             ApplyResult::Gap => connection = subscribe(shared, &namenode.address).await?,

@@ -1,6 +1,6 @@
 //! Parses the NameNode's documents and applies them in order (docs/protocol.md, section 2).
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use annulet_ring::{SLOT_COUNT, SlotSet};
@@ -12,8 +12,18 @@ use super::{Member, Ownership, Topology};
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 pub(crate) enum Message {
-    /// The changes after `from_version`. The list of members is always complete.
-    Change { from_version: u64, to_version: u64, changes: Vec<OwnedSlots>, members: Vec<Member> },
+    /// The changes after `from_version`.
+    Change {
+        from_version: u64,
+        to_version: u64,
+        changes: Vec<OwnedSlots>,
+        /// The members that have joined or changed. Each replaces the known member with its id.
+        #[serde(default)]
+        changed_members: Vec<Member>,
+        /// The ids that no member has any more.
+        #[serde(default)]
+        departed_members: Vec<String>,
+    },
     /// The whole topology.
     Whole {
         cluster_id: String,
@@ -37,7 +47,7 @@ pub(crate) struct OwnedSlots {
 pub(crate) enum ApplyResult {
     /// The new topology.
     New(Topology),
-    /// The message has nothing new.
+    /// The change has nothing new.
     Old,
     /// Changes before this one are missing: a whole document is needed.
     Gap,
@@ -49,17 +59,25 @@ impl Message {
         serde_json::from_slice(json).ok()
     }
 
-    /// Applies the message to the known topology.
+    /// Applies the message to `known`, which is the result of the earlier messages of the same subscription. A whole topology
+    /// replaces it, whatever its version.
     pub(crate) fn receive(self, known: &Topology) -> ApplyResult {
         match self {
             Self::Whole { cluster_id, generation, version, members, ranges } => {
                 let slots = vec![Ownership::default(); SLOT_COUNT];
-                let whole = assemble(cluster_id, generation, version, members, slots, &ranges);
-                if whole.is_after(known) { ApplyResult::New(whole) } else { ApplyResult::Old }
+                ApplyResult::New(assemble(
+                    cluster_id,
+                    generation,
+                    version,
+                    members.into(),
+                    slots,
+                    &ranges,
+                ))
             }
             Self::Change { to_version, .. } if to_version <= known.version => ApplyResult::Old,
             Self::Change { from_version, .. } if from_version > known.version => ApplyResult::Gap,
-            Self::Change { to_version, changes, members, .. } => {
+            Self::Change { to_version, changes, changed_members, departed_members, .. } => {
+                let members = update_members(&known.members, &changed_members, &departed_members);
                 let slots = renumber(known, &members);
                 let id = known.cluster_id.clone();
                 let generation = known.generation;
@@ -67,6 +85,19 @@ impl Message {
             }
         }
     }
+}
+
+/// Returns the members after a change, sorted by id as in a whole topology.
+fn update_members(known: &Arc<[Member]>, changed: &[Member], departed: &[String]) -> Arc<[Member]> {
+    if changed.is_empty() && departed.is_empty() {
+        return Arc::clone(known);
+    }
+    let mut members = BTreeMap::new();
+    members.extend(known.iter().chain(changed).map(|member| (&member.id, member)));
+    for id in departed {
+        members.remove(id);
+    }
+    members.into_values().cloned().collect()
 }
 
 /// Returns the owners by their new indices in `members`.
@@ -89,7 +120,7 @@ fn assemble(
     cluster_id: String,
     generation: u64,
     version: u64,
-    members: Vec<Member>,
+    members: Arc<[Member]>,
     mut slots: Vec<Ownership>,
     changes: &[OwnedSlots],
 ) -> Topology {
@@ -100,5 +131,5 @@ fn assemble(
             slots[slot.index()] = Ownership { epoch: change.epoch, owner };
         }
     }
-    Topology { cluster_id, generation, version, members: Arc::from(members), slots }
+    Topology { cluster_id, generation, version, members, slots }
 }

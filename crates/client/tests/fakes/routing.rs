@@ -84,7 +84,7 @@ async fn a_pushed_change_sends_the_next_command_to_the_new_owner_without_a_redir
     namenode.wait_for_subscriber().await;
     let mut watch = client.watch();
     client.set(HIGH, "1").await.expect("the old owner");
-    let moved = change(1, 2, "8192-16383", addresses[0], &addresses);
+    let moved = change(1, 2, "8192-16383", addresses[0], &[]);
     namenode.publish(&moved, &whole(2, &addresses));
     let change = watch.next().await.expect("a change");
     assert_eq!((change.from_version, change.to_version), (1, 2));
@@ -103,13 +103,35 @@ async fn a_gap_in_the_changes_is_healed_by_a_whole_document() {
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
     namenode.wait_for_subscriber().await;
     let mut watch = client.watch();
-    let late = change(7, 8, "0-9", addresses[1], &addresses);
+    let late = change(7, 8, "0-9", addresses[1], &[]);
     namenode.publish(&late, &whole(8, &[addresses[1], addresses[0]]));
     let change = watch.next().await.expect("a change");
     assert_eq!((change.from_version, change.to_version), (1, 8));
     assert_eq!(change.moved.iter().map(|moved| moved.slots.len()).sum::<usize>(), 16384);
     client.set(HIGH, "1").await.expect("the new owner");
     assert_eq!(low.heard(), ["SET foo 1"]);
+}
+
+#[tokio::test]
+async fn changes_of_a_namenode_with_a_restored_store_apply_to_its_own_topology() {
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
+    let addresses = [low.address.as_str(), high.address.as_str()];
+    let (namenode, client) = cluster_of(&[&low, &high], options()).await;
+    namenode.wait_for_subscriber().await;
+    let mut watch = client.watch();
+    let address = namenode.address.clone();
+    drop(namenode);
+    // The listener closes when its task runs next.
+    tokio::task::yield_now().await;
+    // The client ignores this older topology, which has only one of the nodes.
+    let only = [addresses[1]];
+    let restored = FakeNameNode::start_at(&address, &whole(0, &only)).await;
+    restored.wait_for_subscriptions(1).await;
+    restored.publish(&change(0, 2, "0-16383", addresses[1], &[]), &whole(2, &only));
+    let change = watch.next().await.expect("a change");
+    assert_eq!((change.from_version, change.to_version), (1, 2));
+    assert_eq!(Vec::from_iter(change.topology.members().iter().map(|it| &it.cluster)), only);
 }
 
 #[tokio::test]
@@ -325,7 +347,7 @@ async fn a_member_that_left_and_hangs_does_not_hold_its_slots_up() {
     until(|| hangs.heard().len() == 1).await;
     let only = [addresses[1]];
     let mut watch = client.watch();
-    namenode.publish(&change(1, 2, "0-8191", addresses[1], &only), &whole(2, &only));
+    namenode.publish(&change(1, 2, "0-8191", addresses[1], &addresses[..1]), &whole(2, &only));
     watch.next().await.expect("a change");
     client.set(LOW, "2").await.expect("the heir");
     let error = lost.await.expect("no panic").expect_err("nobody knows");

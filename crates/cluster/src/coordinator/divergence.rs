@@ -8,7 +8,7 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::empty_store::Rebuild;
 use super::node_reports::{is_reporter, reported_slots};
-use super::{Coordinator, Decision, SlotRecord};
+use super::{Coordinator, SlotRecord};
 use crate::message::{Registration, find};
 use crate::timeline::Timeline;
 
@@ -29,7 +29,7 @@ impl Coordinator {
         let epoch = self.epoch_floor;
         let version = self.version;
         self.timelines.insert(Timeline { epoch, version, instance });
-        self.persist(Decision::Timelines(self.timelines.clone()));
+        self.publish_timelines();
     }
 
     /// Returns why a node must not be accepted: it knows another history of slots that have gone on without it.

@@ -302,7 +302,7 @@ impl Coordinator {
             }
         }
         self.timelines.merge(&timelines);
-        self.persist(Decision::Timelines(self.timelines.clone()));
+        self.publish_timelines();
         self.recover_settings(&settings);
         self.publish_all();
         self.replan();

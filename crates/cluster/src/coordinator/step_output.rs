@@ -1,14 +1,15 @@
 //! Collects the decisions and messages of one step and puts them in order: durable first, then published, then the
 //! rest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
+use annulet_ring::{Epoch, NodeId, NodeRef, Slot, SlotSet};
 
 use super::{
     Coordinator, Decision, DepartedNode, Effect, LinkId, SlotRecord, StoredMember, durable_state,
 };
-use crate::message::{Config, MemberInfo, ToNode};
+use crate::message::{Config, MemberInfo, MemberUpdate, ToNode};
+use crate::timeline::TimelineHistory;
 
 /// The decisions and messages of one step.
 #[derive(Debug, Clone, Default, Hash)]
@@ -17,8 +18,10 @@ pub(super) struct StepOutput {
     before: BTreeMap<Slot, Epoch>,
     /// All decisions except those about slots and the version.
     decisions: Vec<Decision>,
-    members_changed: bool,
+    /// The ids of the members that have joined, changed or departed.
+    changed_members: BTreeSet<NodeId>,
     settings_changed: bool,
+    timelines_changed: bool,
     /// Whether the configuration names every slot, changed or not.
     publishes_all: bool,
     /// Links that get the complete configuration.
@@ -37,8 +40,9 @@ impl StepOutput {
 
     /// Whether the step leads to a new topology version.
     pub(super) fn is_topology_change(&self) -> bool {
-        self.members_changed
+        !self.changed_members.is_empty()
             || self.settings_changed
+            || self.timelines_changed
             || self.publishes_all
             || !self.before.is_empty()
     }
@@ -128,7 +132,7 @@ impl Coordinator {
 
     /// Stores and publishes the present data of a member.
     pub(super) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
-        self.output.members_changed = true;
+        self.output.changed_members.insert(info.node.id.clone());
         let member = self.members.get(&info.node.id).filter(|member| *member.node() == info.node);
         let synced_position = member.map_or(0, |member| member.stored_position);
         self.persist(Decision::MemberPut(StoredMember {
@@ -144,9 +148,15 @@ impl Coordinator {
         self.persist(Decision::Settings(self.settings.clone()));
     }
 
+    /// Stores and publishes the present timeline history.
+    pub(super) fn publish_timelines(&mut self) {
+        self.output.timelines_changed = true;
+        self.persist(Decision::Timelines(self.timelines.clone()));
+    }
+
     /// Removes a member for good and keeps its incarnation from returning.
     pub(super) fn remove_member(&mut self, departed: &DepartedNode) {
-        self.output.members_changed = true;
+        self.output.changed_members.insert(departed.node.id.clone());
         durable_state::record_departure(&mut self.departed, departed.clone());
         self.persist(Decision::MemberGone(departed.node.id.clone()));
         self.persist(Decision::Departed(departed.clone()));
@@ -216,7 +226,14 @@ impl Coordinator {
             let config = match output.publishes_all {
                 // A node that was accepted during the rebuild may have no configuration yet.
                 true => self.full_config(),
-                false => self.config(Some(from_version), output.before.keys().copied()),
+                false => Config {
+                    members: self.member_delta(output.changed_members),
+                    timelines: match output.timelines_changed {
+                        true => self.timelines.clone(),
+                        false => TimelineHistory::default(),
+                    },
+                    ..self.delta(from_version, output.before.keys().copied())
+                },
             };
             effects.push(Effect::Publish { links, config });
         }
@@ -224,7 +241,7 @@ impl Coordinator {
             effects.push(Effect::Send { link, message: self.welcome_message() });
         }
         for (link, slots) in output.asked {
-            let config = self.config(Some(self.version), slots.iter());
+            let config = self.delta(self.version, slots.iter());
             effects.push(Effect::Send { link, message: ToNode::Config(config) });
         }
         effects.extend(output.after);
@@ -258,7 +275,12 @@ impl Coordinator {
 
     /// Returns the present complete configuration.
     pub fn full_config(&self) -> Config {
-        self.config(None, Slot::all())
+        Config {
+            from_version: None,
+            members: MemberUpdate::All(self.members.values().map(|it| it.info.clone()).collect()),
+            timelines: self.timelines.clone(),
+            ..self.delta(0, Slot::all())
+        }
     }
 
     /// Publishes the complete configuration as a new version.
@@ -266,22 +288,26 @@ impl Coordinator {
         self.output.publishes_all = true;
     }
 
-    /// Returns a configuration with these slots and all members.
-    pub(super) fn config(
-        &self,
-        from_version: Option<u64>,
-        slots: impl Iterator<Item = Slot>,
-    ) -> Config {
+    /// Returns the present state of the members with these ids.
+    fn member_delta(&self, ids: BTreeSet<NodeId>) -> MemberUpdate {
+        let changed =
+            ids.iter().filter_map(|id| Some(self.members.get(id)?.info.clone())).collect();
+        let departed = ids.into_iter().filter(|id| !self.members.contains_key(id)).collect();
+        MemberUpdate::Delta { changed, departed }
+    }
+
+    /// Returns a delta with these slots, and with the settings that have changed after `from_version`.
+    fn delta(&self, from_version: u64, slots: impl Iterator<Item = Slot>) -> Config {
         Config {
             generation: self.identity.generation,
             instance: self.identity.instance,
-            from_version,
+            from_version: Some(from_version),
             version: self.version,
             slots: self.slots.config(slots),
-            members: self.members.values().map(|member| member.info.clone()).collect(),
-            settings: self.settings.since(from_version.unwrap_or_default()),
+            members: MemberUpdate::UNCHANGED,
+            settings: self.settings.since(from_version),
             replication: self.replication(),
-            timelines: self.timelines.clone(),
+            timelines: TimelineHistory::default(),
         }
     }
 }

@@ -6,6 +6,7 @@
 mod absence;
 mod bootstrap;
 mod concurrent_resizes;
+mod deltas;
 mod drain;
 mod empty_store;
 mod failover;
@@ -353,6 +354,7 @@ impl TestCluster {
             for effect in effects {
                 self.perform(effect, &mut events);
             }
+            self.check_members_of_views();
         }
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::{
-    AttemptId, Config as Topology, MemberInfo, MemberState, SlotsConfig, ToNameNode,
+    AttemptId, Config as Topology, MemberInfo, MemberState, MemberUpdate, SlotsConfig, ToNameNode,
 };
 use annulet_cluster::replication::ReplicationPolicy;
 use annulet_cluster::settings::Settings;
@@ -92,7 +92,7 @@ impl Member {
             from_version: None,
             version: self.node.topology.view().version() + 1,
             slots: vec![decision.clone()],
-            members: members.iter().map(|member| member.info.clone()).collect(),
+            members: MemberUpdate::All(members.iter().map(|member| member.info.clone()).collect()),
             settings,
             replication: ReplicationPolicy {
                 replicas: decision.replicas.len(),

@@ -29,7 +29,7 @@ impl Member {
             settings: Default::default(),
             replication: Default::default(),
             slots: vec![slots],
-            members: vec![MemberInfo {
+            members: MemberUpdate::All(vec![MemberInfo {
                 is_persistent: false,
                 is_out_of_service: false,
                 is_restarting: false,
@@ -39,7 +39,7 @@ impl Member {
                 state,
                 weight: 100,
                 pid: 1,
-            }],
+            }]),
         };
         drop(assignment::configure(&self.node, &topology).expect("a configuration"));
     }

@@ -142,8 +142,9 @@ pub(crate) fn whole(version: u64, addresses: &[&str]) -> Value {
         "members": members(addresses), "ranges": ranges.collect::<Vec<_>>()})
 }
 
-/// Returns a change that gives these slots to one owner.
-pub(crate) fn change(from: u64, to: u64, slots: &str, owner: &str, addresses: &[&str]) -> Value {
-    json!({"from_version": from, "to_version": to, "members": members(addresses),
+/// Returns a change that gives these slots to one owner, and in which the nodes at the addresses `departed` leave.
+pub(crate) fn change(from: u64, to: u64, slots: &str, owner: &str, departed: &[&str]) -> Value {
+    let departed = Vec::from_iter(departed.iter().map(|address| format!("id.{address}")));
+    json!({"from_version": from, "to_version": to, "departed_members": departed,
         "changes": [{"slots": slots, "owner": format!("id.{owner}"), "epoch": to}]})
 }

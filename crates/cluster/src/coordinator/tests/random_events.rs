@@ -7,7 +7,7 @@ use super::*;
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 #[derive(Debug, Clone)]
-enum RandomEvent {
+pub(super) enum RandomEvent {
     Start(usize),
     Kill(usize),
     Disconnect(usize),
@@ -23,7 +23,7 @@ enum RandomEvent {
     Wait(u64),
 }
 
-fn happening() -> impl Strategy<Value = RandomEvent> {
+pub(super) fn happening() -> impl Strategy<Value = RandomEvent> {
     let node = 0..NAMES.len();
     prop_oneof![
         4 => node.clone().prop_map(RandomEvent::Start),
@@ -42,7 +42,7 @@ fn happening() -> impl Strategy<Value = RandomEvent> {
     ]
 }
 
-fn apply(world: &mut TestCluster, happening: &RandomEvent) {
+pub(super) fn apply(world: &mut TestCluster, happening: &RandomEvent) {
     let running = |world: &TestCluster, name: &str| {
         world.processes.get(name).is_some_and(|process| process.running)
     };

@@ -3,7 +3,7 @@
 use annulet_ring::{Epoch, FailureDomain, Incarnation, NodeId, Slot};
 use serde_json::Value;
 
-use super::super::{Addresses, MemberInfo, MemberState, Registration, SlotsConfig};
+use super::super::{Addresses, MemberInfo, MemberState, MemberUpdate, Registration, SlotsConfig};
 use super::*;
 use crate::message::{MigrationKind, MigrationOrder};
 use crate::replication::{ReplicationMode, ReplicationPolicy};
@@ -30,6 +30,20 @@ fn slots(numbers: &[u16]) -> SlotSet {
 
 fn attempt() -> AttemptId {
     AttemptId { generation: Generation(7), number: u64::MAX }
+}
+
+fn member() -> MemberInfo {
+    MemberInfo {
+        is_persistent: false,
+        is_out_of_service: false,
+        is_restarting: false,
+        node: node("a:1", u128::MAX),
+        addresses: addresses(),
+        state: MemberState::Draining,
+        weight: 100,
+        domain: FailureDomain { zone: "east".into(), host: "h1".into() },
+        pid: 4711,
+    }
 }
 
 fn config() -> Config {
@@ -59,17 +73,7 @@ fn config() -> Config {
                 ..SlotsConfig::default()
             },
         ],
-        members: vec![MemberInfo {
-            is_persistent: false,
-            is_out_of_service: false,
-            is_restarting: false,
-            node: node("a:1", u128::MAX),
-            addresses: addresses(),
-            state: MemberState::Draining,
-            weight: 100,
-            domain: FailureDomain { zone: "east".into(), host: "h1".into() },
-            pid: 4711,
-        }],
+        members: MemberUpdate::Delta { changed: vec![member()], departed: vec![node("b:2", 5).id] },
         settings: settings(),
         replication: ReplicationPolicy {
             replicas: 2,
@@ -111,7 +115,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             timelines: Default::default(),
             version: 17,
             known: config().slots,
-            members: config().members,
+            members: vec![member()],
             settings: settings(),
         }),
         ToNameNode::Heartbeat {
@@ -148,10 +152,15 @@ fn all_to_node() -> Vec<ToNode> {
             generation: Generation(7),
             hash_seed: u64::MAX,
             heartbeat_ms: 200,
-            config: Some(Config { from_version: None, ..config() }),
+            config: Some(Config {
+                from_version: None,
+                members: MemberUpdate::All(vec![member()]),
+                ..config()
+            }),
         },
         ToNode::Refused { refusal: Refusal::IdTaken, reason: "choose another id".into() },
         ToNode::Config(config()),
+        ToNode::Config(Config { members: MemberUpdate::UNCHANGED, ..config() }),
         ToNode::Migrate(MigrationOrder {
             attempt: attempt(),
             target: node("b:2", 5),

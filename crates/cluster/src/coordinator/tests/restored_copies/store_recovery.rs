@@ -88,7 +88,7 @@ fn an_owner_that_only_a_lower_topology_has_is_waited_for() {
         let from_version = Some(before_join.version());
         let config =
             Config { version, from_version, slots: vec![later], ..world.coordinator.full_config() };
-        let config = Config { members: before_join.members().to_vec(), ..config };
+        let config = Config { members: before_join.to_config().members, ..config };
         a.view = before_join.apply(&config).unwrap();
         world.lose_store();
         for name in names {
@@ -411,7 +411,7 @@ fn a_member_that_only_a_report_names_shows_that_the_store_is_stale() {
         let mut a = stop(&mut world, "a", 5);
         // A power loss has left the source with the topology that names its target, and without the commits.
         let version = before.version() + 1;
-        let members = a.view.members().to_vec();
+        let members = a.view.to_config().members;
         a.view = View::default().apply(&Config { version, members, ..before.to_config() }).unwrap();
         a.report.copies = Slot::all()
             .map(|it| (it, CopyVersion { term: before.began(it), sequence: 5 }))
