@@ -220,14 +220,14 @@ impl LeaseGrants {
         self.fence = self.fence.max(version);
     }
 
-    /// Fences the nodes of `before` that `members` lacks, until they are members again. To be called before the slots are reassigned.
+    /// Fences the nodes of `before` for which `is_member` is false, until they are members again. To be called before the slots are reassigned.
     pub fn fence_departed<'a>(
         &mut self,
         before: impl Iterator<Item = &'a NodeRef>,
-        members: &[&NodeRef],
+        is_member: impl Fn(&NodeRef) -> bool,
     ) {
-        self.departed.retain(|node| !members.contains(&node));
-        self.departed.extend(before.filter(|node| !members.contains(node)).cloned());
+        self.departed.retain(|node| !is_member(node));
+        self.departed.extend(before.filter(|node| !is_member(node)).cloned());
         self.departed.drain(..self.departed.len().saturating_sub(DEPARTED_MAX));
     }
 
@@ -270,7 +270,7 @@ mod tests {
             ["a", "b"].map(|id| NodeRef { id: NodeId::new(id).unwrap(), inc: Incarnation(1) });
         let mut grants = LeaseGrants::default();
         assert!(grants.grant(900, &a, 4));
-        grants.fence_departed([&a, &b].into_iter(), &[&b]);
+        grants.fence_departed([&a, &b].into_iter(), |node| *node == b);
         grants.fence(3);
         assert_eq!(grants.fenced_until_ms(), 900 + LEASE_GRACE_PERIOD_MS);
         assert!(!grants.grant(1000, &a, 4) && grants.grant(1000, &b, 4));
@@ -288,7 +288,7 @@ mod tests {
     fn only_the_latest_former_members_are_remembered() {
         let node = |inc| NodeRef { id: NodeId::new("a").unwrap(), inc: Incarnation(inc) };
         let mut grants = LeaseGrants::default();
-        (0..1000).for_each(|inc| grants.fence_departed([&node(inc)].into_iter(), &[]));
+        (0..1000).for_each(|inc| grants.fence_departed([&node(inc)].into_iter(), |_| false));
         assert_eq!(grants.departed.len(), DEPARTED_MAX);
         assert!(!grants.grant(0, &node(999), 1));
     }

@@ -1,6 +1,6 @@
 //! The nodes to which requests are sent, each with a queue.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 
 use tokio::sync::Notify;
@@ -85,9 +85,10 @@ impl NodeTable {
     ) -> Vec<NodeIndex> {
         let indexes: Vec<NodeIndex> =
             addresses.filter_map(|address| self.ensure(address, port)).collect();
-        for (index, node) in (0..).map(NodeIndex).zip(&mut self.nodes) {
+        let members: HashSet<u32> = indexes.iter().map(|index| index.0).collect();
+        for (index, node) in (0..).zip(&mut self.nodes) {
             if let Some(node) = node.as_mut().filter(|node| node.port == port) {
-                let was_member = std::mem::replace(&mut node.member, indexes.contains(&index));
+                let was_member = std::mem::replace(&mut node.member, members.contains(&index));
                 // A node that is not a member may have lost the last route to it.
                 if !(was_member && node.member) {
                     node.work.notify_one();

@@ -42,8 +42,7 @@ pub struct MigratedSlots {
 impl Change {
     /// Returns the difference between two topologies.
     pub fn between(old: &Topology, new: Arc<Topology>) -> Self {
-        let member_in =
-            |members: &[Member], id: &str| members.iter().find(|member| member.id == id).cloned();
+        let (old_members, new_members) = (members_by_id(old), members_by_id(&new));
         let mut change = Self {
             from_version: old.version,
             to_version: new.version,
@@ -54,18 +53,22 @@ impl Change {
             topology: new.clone(),
         };
         for member in new.members() {
-            match member_in(old.members(), &member.id) {
-                Some(before) if before == *member => {}
+            match old_members.get(member.id.as_str()) {
+                Some(&before) if before == member => {}
                 Some(before) if before.incarnation == member.incarnation => {
                     change.altered.push(member.clone());
                 }
                 Some(_) | None => change.joined.push(member.clone()),
             }
         }
-        let gone = old.members().iter().filter(|old| member_in(new.members(), &old.id).is_none());
+        let gone = old.members().iter().filter(|old| !new_members.contains_key(old.id.as_str()));
         change.left.extend(gone.cloned());
         change
     }
+}
+
+fn members_by_id(topology: &Topology) -> BTreeMap<&str, &Member> {
+    topology.members().iter().map(|member| (member.id.as_str(), member)).collect()
 }
 
 fn moved(old: &Topology, new: &Topology) -> Vec<MigratedSlots> {

@@ -328,6 +328,7 @@ impl PubSubBroker {
         members: &[&NodeRef],
         has_changed_service: bool,
     ) {
+        let staying: BTreeSet<&NodeRef> = members.iter().copied().collect();
         let state = &mut *self.state.lock();
         // The others have sent this node nothing since they have heard that it is dead.
         let has_started_over =
@@ -335,7 +336,7 @@ impl PubSubBroker {
         let mut has_missed = has_started_over;
         let mut owed = Vec::new();
         state.peers.retain(|node, peer| {
-            let stays = !has_started_over && members.contains(&node);
+            let stays = !has_started_over && staying.contains(node);
             if !stays {
                 has_missed |= peer.is_publishing;
                 stats::add(&self.lost_messages, peer.owed_messages());

@@ -239,7 +239,6 @@ pub(crate) fn configure(
     // Logged before any write that it allows, so that a NameNode which has lost its store learns it from this disk (R10).
     node.durability.persistence.as_ref().inspect(|it| it.log_topology(topology, &view));
     let me = node.topology.me();
-    let members: Vec<_> = view.members().iter().map(|member| &member.node).collect();
     let is_out_of_service = view.knows(&me) && !view.is_in_service(&me);
     let has_changed_service =
         is_out_of_service != (before.knows(&me) && !before.is_in_service(&me));
@@ -247,9 +246,9 @@ pub(crate) fn configure(
     let peers: Vec<_> = peers.map(|member| &member.node).collect();
     node.pubsub.broker.set_members(&me, &peers, has_changed_service);
     let former = before.members().iter().map(|member| &member.node);
-    let departed = former.clone().filter(|node| !members.contains(node)).count();
+    let departed = former.clone().filter(|node| !view.knows(node)).count();
     stats::add(&node.stats.departed_members, departed as u64);
-    node.durability.replica.grants.lock().fence_departed(former, &members);
+    node.durability.replica.grants.lock().fence_departed(former, |it| view.knows(it));
     if has_changed_service {
         // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
         node.scripts.cache.flush();
