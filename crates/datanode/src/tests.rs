@@ -221,7 +221,8 @@ impl Wire {
     async fn answer_without_reports(&mut self) -> Vec<u8> {
         let header = self.bytes(13).await;
         let mut fields = header.strip_prefix(b"RES").expect("a RES frame");
-        let (count, id) = (fields.get_u16_le(), fields.get_u64_le());
+        let count = fields.get_u16_le();
+        let id = fields.get_u64_le();
         let mut table = Vec::new();
         let mut replies = Vec::new();
         let cells = self.bytes(4 * usize::from(count)).await;

@@ -42,7 +42,8 @@ pub struct MigratedSlots {
 impl Change {
     /// Returns the difference between two topologies.
     pub fn between(old: &Topology, new: Arc<Topology>) -> Self {
-        let (old_members, new_members) = (members_by_id(old), members_by_id(&new));
+        let old_members = members_by_id(old);
+        let new_members = members_by_id(&new);
         let mut change = Self {
             from_version: old.version,
             to_version: new.version,

@@ -142,7 +142,9 @@ proptest! {
         let mut epochs = [0; 13];
         let mut followed = new(&Topology::unknown(), &whole_of(0, &members, &epochs));
         for (version, ids) in (1_u64..).zip(versions) {
-            let (mut changed, mut departed, mut changes) = (Vec::new(), Vec::new(), Vec::new());
+            let mut changed = Vec::new();
+            let mut departed = Vec::new();
+            let mut changes = Vec::new();
             for (slot, is_member) in ids {
                 let id = slot.to_string();
                 epochs[slot] = version;

@@ -188,7 +188,8 @@ pub(crate) fn run_frames(
 
     let began_micros = clock::unix_micros();
     let mut now_micros = began_micros;
-    let (mut used_bytes, mut received) = (0, 0);
+    let mut used_bytes = 0;
+    let mut received = 0;
     for (forward, commands, end) in &frames {
         let frame = FrameHeader::new(forward, deferred.origin());
         let commands = parsed.frame(commands.clone(), forward.requests, forward.ids);

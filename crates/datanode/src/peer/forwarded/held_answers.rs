@@ -92,7 +92,9 @@ impl HeldAnswers {
 
     /// Calls `take` with each answer and its bytes, and removes the answers for which it returns true.
     pub(crate) fn remove(&mut self, mut take: impl FnMut(&ListedAnswer, &[u8]) -> bool) {
-        let (mut index, mut start, mut kept_bytes) = (0, 0, 0);
+        let mut index = 0;
+        let mut start = 0;
+        let mut kept_bytes = 0;
         let checked = self.checked;
         self.answers.retain(|answer| {
             let bytes = start..start + answer.length;

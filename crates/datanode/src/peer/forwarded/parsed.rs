@@ -169,7 +169,8 @@ fn mark_commands_before_writes(commands: &mut [ParsedCommand], db: Db) {
     let mut written = [0_u64; 16];
     for command in commands.iter_mut().rev() {
         let slot = command.first_slot.or(db.slot()).map_or(0, Slot::index);
-        let (word, bit) = (&mut written[slot / 64 % 16], slot % 64);
+        let word = &mut written[slot / 64 % 16];
+        let bit = slot % 64;
         command.precedes_write = *word >> bit & 1 == 1;
         *word |= u64::from(command.spec.is_write()) << bit;
     }

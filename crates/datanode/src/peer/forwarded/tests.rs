@@ -9,7 +9,8 @@ use crate::tests::member::{Member, decide};
 
 /// Returns a frame with one script.
 fn frame_with_script(id: u64, script: &str) -> BytesMut {
-    let (mut requests, mut frame) = (BytesMut::new(), BytesMut::new());
+    let mut requests = BytesMut::new();
+    let mut frame = BytesMut::new();
     write_request(&mut requests, ["EVAL", script, "1", "key"].map(str::as_bytes));
     ForwardRequest {
         id,

@@ -167,7 +167,8 @@ async fn run_parts_until(
                         match (retryable.filter(|_| may_fail_over), owner) {
                             _ if !spec.is_write() => {}
                             (Some((index, sent)), SlotOwner::Remote(route)) => {
-                                let (owner, reason) = (route.owner.peer().clone(), reason.clone());
+                                let owner = route.owner.peer().clone();
+                                let reason = reason.clone();
                                 shared.note_in_doubt(
                                     index,
                                     InDoubtRequest { spec, slot, owner, sent, reason },
@@ -254,7 +255,8 @@ fn send_parts(
     debug_assert_eq!(state.unfinished, 0, "a part of the previous attempt may still be answered");
     let now_ms = clock::boot_millis();
     let mut request = BytesMut::with_capacity(PART_BYTES);
-    let (mut local, mut forwarded) = (None, 0);
+    let mut local = None;
+    let mut forwarded = 0;
     for (part, (owner, range)) in owners.iter().enumerate() {
         let keys = &todo[range.clone()];
         let wait_reason = match owner {

@@ -58,7 +58,8 @@ fn a_read_does_not_see_the_write_behind_it_when_both_are_in_doubt() {
 fn a_short_pipeline_over_several_nodes_is_answered_with_one_write() {
     let [near, b, c, d] = cluster::with().replicas(1).start();
     let requests = [near, b, c, near, d].map(|owner| format!("INCR {}", owner.key()));
-    let (mut client, mut observer) = (near.connect(), near.connect());
+    let mut client = near.connect();
+    let mut observer = near.connect();
     let mut writes = || {
         let info = observer.call("INFO stats").text();
         let line = info.lines().find_map(|line| line.strip_prefix("total_writes_processed:"));
@@ -93,8 +94,10 @@ fn a_silent_replica_delays_no_other_client_of_the_link() {
         keys.find(|key| cluster::owner(key) == owner && cluster::replica(key) == wanted)
             .expect("a key")
     };
-    let (stuck_key, other_key) = (key_with_replica(replica), key_with_replica(near));
-    let (mut stuck, mut other) = (near.connect(), near.connect());
+    let stuck_key = key_with_replica(replica);
+    let other_key = key_with_replica(near);
+    let mut stuck = near.connect();
+    let mut other = near.connect();
     other.call(["INCR", &other_key]).is(1);
 
     let trap = Trap::set(owner, replica, "RECORDS");
