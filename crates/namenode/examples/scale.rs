@@ -15,6 +15,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const STATUS_INTERVAL: Duration = Duration::from_millis(250);
+/// Watchers that connect at the same time. The NameNode limits the connections that have not sent a command yet.
+const CONNECTING_WATCHERS_MAX: usize = 100;
 const IDLE_TIME: Duration = Duration::from_secs(5);
 
 /// What one watcher has received.
@@ -41,9 +43,11 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     until(|| running.iter().all(|it| it.seen.lock().expect("no panic").view.version() >= before))
         .await;
     let watchers: Vec<Arc<Watcher>> = (0..watchers.parse()?).map(|_| Arc::default()).collect();
-    for watcher in &watchers {
-        tokio::spawn(watch(address.clone(), Arc::clone(watcher)));
-        until(|| watcher.version.load(Relaxed) >= before).await;
+    for group in watchers.chunks(CONNECTING_WATCHERS_MAX) {
+        for watcher in group {
+            tokio::spawn(watch(address.clone(), Arc::clone(watcher)));
+        }
+        until(|| group.iter().all(|it| it.version.load(Relaxed) >= before)).await;
     }
     let idle_began_s = cpu_seconds(&mut admin).await;
     tokio::time::sleep(IDLE_TIME).await;
@@ -129,12 +133,11 @@ async fn watch(address: String, watcher: Arc<Watcher>) -> std::io::Result<()> {
     let mut stream = BufReader::new(tokio::net::TcpStream::connect(address).await?);
     stream.write_all(b"SUBSCRIBE topology\r\n").await?;
     let mut line = String::new();
-    let mut bulk = Vec::new();
     while stream.read_line(&mut line).await? > 0 {
         if let Some(length) =
             line.trim_end().strip_prefix('$').and_then(|it| it.parse::<usize>().ok())
         {
-            bulk.resize(length + 2, 0);
+            let mut bulk = vec![0; length + 2];
             stream.read_exact(&mut bulk).await?;
             let keys = ["\"to_version\":", "\"version\":"];
             if let Some(version) = keys.iter().find_map(|key| leading_number(&bulk, key)) {
