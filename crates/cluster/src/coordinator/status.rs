@@ -1,6 +1,6 @@
 //! Answers about the cluster: whether it is settled, its members, and the progress of migrations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use annulet_ring::{Generation, NodeId, NodeRef, SLOT_COUNT};
 use serde::{Deserialize, Serialize};
@@ -146,11 +146,17 @@ pub struct DepartedRow {
     pub dead: bool,
 }
 
+/// The most probes of one status request that are in progress at a time. A probe's timeout includes the time that the NameNode
+/// spends on the other connections, so a thousand probes at once would make healthy members look silent.
+const STATUS_PROBES_MAX: usize = 64;
+
 /// A status request that waits for its probes.
 #[derive(Debug, Clone, Hash)]
 pub(super) struct PendingStatusRequest {
     request: RequestId,
     waiting: BTreeSet<ProbeId>,
+    /// The members whose probes have not begun, with their peer addresses.
+    queued: VecDeque<(String, NodeRef)>,
     silent: Vec<NodeRef>,
 }
 
@@ -160,19 +166,24 @@ impl Coordinator {
             let reason = format!("{STATUS_REQUESTS_MAX} status requests are pending; try again");
             return self.answer_status(request, &[], Some(reason));
         }
-        let nodes: Vec<_> = self
+        let mut queued: VecDeque<_> = self
             .members
             .values()
             .map(|member| (member.info.addresses.peer.clone(), member.node().clone()))
             .collect();
-        if nodes.is_empty() {
+        if queued.is_empty() {
             return self.answer_status(request, &[], None);
         }
-        let waiting = nodes
-            .into_iter()
+        let waiting = queued
+            .drain(..queued.len().min(STATUS_PROBES_MAX))
             .map(|(address, node)| self.probe(ProbePurpose::Status, address, node))
             .collect();
-        self.status_requests.push(PendingStatusRequest { request, waiting, silent: Vec::new() });
+        self.status_requests.push(PendingStatusRequest {
+            request,
+            waiting,
+            queued,
+            silent: Vec::new(),
+        });
     }
 
     pub(super) fn status_probed(&mut self, probe: ProbeId, node: &NodeRef, alive: bool) {
@@ -181,8 +192,11 @@ impl Coordinator {
         else {
             return;
         };
+        let next = self.status_requests[index].queued.pop_front();
+        let next = next.map(|(address, node)| self.probe(ProbePurpose::Status, address, node));
         let round = &mut self.status_requests[index];
         round.waiting.remove(&probe);
+        round.waiting.extend(next);
         if !alive {
             round.silent.push(node.clone());
         }

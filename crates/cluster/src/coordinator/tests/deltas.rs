@@ -123,6 +123,26 @@ fn heartbeats_that_share_a_step_are_all_answered_and_end_a_drain() {
     assert!(effects.iter().any(|it| matches!(it, Effect::Send { message: ToNode::Drained, .. })));
 }
 
+#[test]
+fn status_probes_a_large_cluster_in_turns() {
+    let mut world = TestCluster::new();
+    for number in 0..70 {
+        world.start(format!("n{number:02}").leak());
+    }
+    world.process("n69").running = false;
+    let request = RequestId(1);
+    world.step(Event::Status { request });
+    assert_eq!(world.probes.len(), 64);
+    world.answer_probes();
+    assert_eq!((world.probes.len(), world.answers.len()), (6, 0));
+    world.answer_probes();
+    let AdminReply::Status(status) = &world.answers[&request] else { panic!("no status") };
+    assert!(
+        status.reasons.contains(&"69 of 70 members answer; n69 does not".to_owned()),
+        "{status:?}"
+    );
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
