@@ -118,5 +118,5 @@ async fn a_request_that_has_expired_on_its_way_does_not_run_until_it_is_sent_aga
 
     link.send(&[request(&["TIME", link_time.trim()]), incr("1")].concat()).await;
     // Another correction may come first.
-    while link.line().await != ":1\r\n" {}
+    while !link.line().await.ends_with(":1\r\n") {}
 }
