@@ -13,7 +13,7 @@ use crate::error::DiskError;
 use crate::snapshot::SNAPSHOT_FILES;
 
 /// The version of all files of a directory, including the encoding of effects.
-pub(crate) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 3;
 const IDENTITY: &str = "identity";
 const FIRST_LINE: &str = "annulet data directory, format ";
 const IDENTITY_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -233,7 +233,7 @@ fn read_identity(path: &Path) -> Result<(u32, IdentityFile), DiskError> {
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
     let format = match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
-        // Format 2 has only added to format 1. The identity file gets the new number before the log is written.
+        // Each format has only added to the one before. The identity file gets the new number before the log is written.
         Some(format @ 1..=FORMAT) => format,
         Some(found) => return Err(DiskError::UnknownFormat { path: path.to_owned(), found }),
         None => return Err(DiskError::damaged(path, "it is no identity file of a DataNode")),
