@@ -251,7 +251,7 @@ pub struct Config {
     /// The number of replicas and their mode, in every configuration.
     #[serde(default)]
     pub replication: ReplicationPolicy,
-    /// The whole timeline history (R21). A delta has it only if it has changed, and is empty otherwise.
+    /// The whole timeline history (R21). In a delta, this field is empty unless the history has changed.
     #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
     pub timelines: TimelineHistory,
 }

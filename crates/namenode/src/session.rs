@@ -70,7 +70,7 @@ struct Session {
     caller: String,
     version: Version,
     watcher: Option<TopologyWatcher>,
-    /// The content of the bulk string whose header ends the writer's buffer.
+    /// A large message that still has to be sent. Its header is already at the end of the writer's buffer.
     large_message: Option<Bytes>,
     writer: FrameWriter<WriteHalf<Stream>>,
 }

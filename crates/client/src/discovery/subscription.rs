@@ -52,7 +52,7 @@ async fn follow(
     heard: &mut bool,
 ) -> Result<std::convert::Infallible, CallError> {
     let mut connection = subscribe(shared, &namenode.address).await?;
-    // The topology by the messages of this NameNode. Its changes do not fit the client's topology if that is a later one.
+    // The topology that is built from this connection's messages. It may be older than the client's, which these changes would not fit.
     let mut followed = Arc::new(Topology::unknown());
     loop {
         let push = match tokio::time::timeout(QUIET, connection.next_push()).await {

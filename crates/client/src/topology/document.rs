@@ -20,7 +20,7 @@ pub(crate) enum Message {
         /// The members that have joined or changed. Each replaces the known member with its id.
         #[serde(default)]
         changed_members: Vec<Member>,
-        /// The ids that no member has any more.
+        /// The ids of the members that have left.
         #[serde(default)]
         departed_members: Vec<String>,
     },

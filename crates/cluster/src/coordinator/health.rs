@@ -251,7 +251,7 @@ impl Coordinator {
                 || member.load.is_loading
                 || member.health.has_outage() && has_alternative()
         };
-        // Only the Sentinel port uses this list, which names every member while a whole cluster is loading.
+        // Only a node with a Sentinel port gets this list, because no other node needs it and it can name every member.
         let unavailable = match member.is_some_and(|it| !it.info.addresses.sentinel.is_empty()) {
             true => self
                 .members

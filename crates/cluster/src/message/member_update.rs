@@ -22,7 +22,7 @@ pub enum MemberUpdate {
         /// The members that have joined or changed. Each replaces the known member with its id.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         changed: Vec<MemberInfo>,
-        /// The ids that no member has any more.
+        /// The ids of the members that have left.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         departed: Vec<NodeId>,
     },

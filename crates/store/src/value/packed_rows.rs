@@ -9,7 +9,8 @@ use super::row_edit::{RowEdit, SplicePlan};
 use super::rows::{INLINE_BYTES_MAX, Row, Rows};
 
 const HEAD_BYTES: usize = 2;
-/// Room for further rows of the same command, in bytes. An entry copies the rows without it, unless its key is very long.
+/// Spare bytes for further rows of the same command. They are dropped when the rows are copied into their entry, which happens unless the
+/// key is very long.
 const SPARE_BYTES: usize = 192;
 /// Flag: a row has a deadline, or had one.
 const HAS_DEADLINES: u8 = 1;

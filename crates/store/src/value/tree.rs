@@ -220,7 +220,7 @@ impl<P: Page> Node<P> {
         }
     }
 
-    /// Returns the number of members of a page, or of children of an inner node. Only a node whose width has shrunk is merged.
+    /// Returns the number of members of a page, or of children of an inner node.
     fn width(&self) -> usize {
         match self {
             Node::Page(page) => page.len(),

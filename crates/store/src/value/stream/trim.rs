@@ -61,7 +61,7 @@ impl StreamView<'_> {
             if limit > 0 && removed > limit {
                 break;
             }
-            // Checked first, because it takes a walk through the page to find its last entry.
+            // The length is checked first, because finding a page's last entry decodes the whole page.
             if matches!(remains, StreamTrim::Length(length) if self.len() - removed < length) {
                 break;
             }

@@ -121,6 +121,7 @@ impl<P: Page> InnerNode<P> {
         if let Some((separator, node)) = next {
             return (result, self.insert(child + 1, separator, node));
         }
+        // Only a child that has become narrower can be merged. An empty one may not have, because an inner node keeps its last child.
         if self.lens[child] == 0 || self.nodes[child].width() < width {
             self.rebalance(child);
         }
