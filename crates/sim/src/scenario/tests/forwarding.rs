@@ -66,7 +66,7 @@ fn a_short_pipeline_over_several_nodes_is_answered_with_one_write() {
         line.and_then(|count| count.parse::<u64>().ok()).expect("a count")
     };
     // The links are opened, which takes long enough for the replies to be sent one by one.
-    client.pipeline(requests.clone());
+    client.pipeline(requests.clone()).iter().for_each(Reply::succeeds);
     let before = writes();
     let [.., last] = client.pipeline(requests);
     last.is(2);
