@@ -179,3 +179,16 @@ fn only_limits_that_redis_lacks_are_reported() {
 fn bytecode_is_no_script() {
     assert!(evaluate(b"\x1bLuaQ").contains("unexpected symbol"));
 }
+
+#[test]
+fn a_script_with_long_commands_and_one_without_each_get_their_own_redis_call() {
+    let mut engine = engine();
+    let mut run = |script: &str| {
+        evaluate_on(&mut engine, &mut RecordingHost::default(), script.as_bytes(), Version::Resp2)
+    };
+    for _ in 0..2 {
+        // Only the version for short commands knows the line of a tail call.
+        assert!(run("return redis.call('fail')").contains("on @user_script:1"));
+        assert_eq!(run("return redis.call(unpack({('x'):rep(7995):byte(1, -1)}))"), "+OK\\r\\n");
+    }
+}
