@@ -61,7 +61,6 @@ pub struct Engine {
 }
 
 /// The state that the functions of an engine share while a script runs.
-#[derive(Default)]
 pub(crate) struct EngineState {
     /// The command of `redis.call`; kept for its memory.
     pub(crate) request: RefCell<OwnedArgs>,
@@ -110,11 +109,11 @@ impl Engine {
     fn build(options: EngineOptions) -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH | StdLib::OS;
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
-        let state = Rc::new(EngineState::default());
+        let state = Rc::new(EngineState::new(&lua)?);
         lua.set_app_data(Rc::clone(&state));
         let (scripts, run) = sandbox::build(&lua, &state)?;
         let field_names = ReplyFieldNames::new(&lua)?;
-        lua.gc_collect()?;
+        state.memory.collect(&lua)?;
         let collected_bytes = lua.used_memory();
         let cache = CompiledScriptCache::new(options.cache_bytes_max);
         let libraries = CompiledScriptCache::new(options.libraries_bytes_max);
@@ -270,17 +269,16 @@ impl Engine {
         chunk_name: &str,
         kind: &str,
     ) -> mlua::Result<(Function, usize)> {
-        // While the collector is stopped, the heap grows by at least the size of the compiled script.
-        self.lua.gc_stop();
+        // While the collector is paused, the heap grows by at least the size of the compiled script.
         let before = self.lua.used_memory();
-        let function = compiler::compile(&self.lua, script.body(), chunk_name.as_bytes());
+        let compile = || compiler::compile(&self.lua, script.body(), chunk_name.as_bytes());
+        let function = self.state.memory.collector.paused(compile);
         // The pieces of the text are garbage. Constants that Lua holds already add nothing to the heap; the text is as long as they are.
         let bytes = self
             .lua
             .used_memory()
             .saturating_sub(before + script.body().len())
             .max(script.body().len());
-        self.lua.gc_restart();
         let function = function?.map_err(|message| {
             let message = message.to_string_lossy();
             mlua::Error::runtime(format!("Error compiling {kind}: {message}"))
@@ -369,19 +367,20 @@ impl Engine {
         while let Some(index) = self.libraries.evict() {
             let _ = self.scripts.raw_set(-(index as i64), false);
         }
-        // Lua collects garbage only while it allocates, so an idle engine would keep it. A collection takes longer with large
-        // libraries, so it has to be rarer.
+        // An idle engine would keep its garbage. A collection takes longer with large libraries, so it has to be rarer.
         let garbage_bytes_max = GARBAGE_BYTES_MAX + self.libraries.bytes();
         if self.state.memory.memory_bytes(&self.lua) > self.collected_bytes + garbage_bytes_max {
             self.collect();
         }
+        // A short script ends before the first poll, which would do this.
+        self.state.memory.collect_if_due(&self.lua);
     }
 
     fn collect(&mut self) {
         // A script that was stopped may have left its arguments, changes of a library, and an error. `run` removes the first two.
         let _ = self.run.call::<()>(());
         let _ = raise::take_value(&self.lua);
-        self.state.memory.collect(&self.lua);
+        self.state.memory.shrink(&self.lua);
         self.collected_bytes = self.lua.used_memory();
     }
 }
@@ -414,6 +413,21 @@ const KEPT_BYTES_MAX: usize = 256 << 10;
 const GARBAGE_BYTES_MAX: usize = 2 << 20;
 
 impl EngineState {
+    fn new(lua: &Lua) -> mlua::Result<Self> {
+        Ok(Self {
+            request: RefCell::default(),
+            reply: RefCell::default(),
+            version: Cell::default(),
+            random: Rand48::default(),
+            json: Rc::default(),
+            memory: MemoryBudget::new(lua)?,
+            is_in_library: Cell::new(false),
+            is_loading: Cell::new(false),
+            loaded_bytes: Cell::new(None),
+            failure: RefCell::new(None),
+        })
+    }
+
     /// Tells the host that a library is being loaded, unless it knows that.
     pub(crate) fn begin_load(&self) {
         if !self.is_loading.replace(true) {

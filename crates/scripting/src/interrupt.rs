@@ -23,7 +23,7 @@ const BYTES_PER_POLL: usize = 16 << 20;
 const BYTES_PER_STEP: usize = 64;
 /// Size of a value from which one step on it is a slow step, in bytes.
 const SLOW_BYTES_MIN: usize = 2 << 20;
-/// Instructions between two checks of the heap and of the depth of the stack.
+/// Instructions between two checks of the depth of the stack.
 const INSTRUCTIONS_PER_LIMIT_CHECK: usize = 1000;
 /// Most nested calls, tail calls included. From 2^30 on, mlua loops forever when it makes the traceback of an error.
 const CALL_DEPTH_MAX: usize = 1_000_000_000;
@@ -68,9 +68,6 @@ fn set_hook(lua: &Lua) -> mlua::Result<()> {
 }
 
 fn check_limits(lua: &Lua) -> mlua::Result<()> {
-    if let Some(state) = lua.app_data_ref::<Rc<EngineState>>() {
-        state.memory.pace_collector(lua);
-    }
     match lua.inspect_stack(CALL_DEPTH_MAX, |_| ()) {
         Some(()) => Err(stop_at_limit(lua, "Too many tail calls in a row; use a loop")),
         None => Ok(()),
@@ -88,14 +85,17 @@ pub(crate) fn charge(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     poll(lua)
 }
 
-/// Asks the host whether the script must stop. Fails if it must, or was stopped before.
+/// Asks the host whether the script must stop. Fails if it must, or was stopped before. Also collects garbage if that is due.
 #[inline(never)]
 pub(crate) fn poll(lua: &Lua) -> mlua::Result<()> {
     check(lua, || with_host(|host| host.must_stop()))?;
     STEPS.set(0);
     // Lua does not report single allocations. The growth of the heap estimates the largest one since the last poll.
-    let heap_bytes = lua.used_memory();
-    expect_value(lua, heap_bytes.saturating_sub(HEAP_BYTES.replace(heap_bytes)))?;
+    expect_value(lua, lua.used_memory().saturating_sub(HEAP_BYTES.get()))?;
+    if let Some(state) = lua.app_data_ref::<Rc<EngineState>>() {
+        state.memory.collect_if_due(lua);
+    }
+    HEAP_BYTES.set(lua.used_memory());
     // Each coroutine has its own interval, and this one may still have a longer one.
     if INTERVAL.get() < INTERVAL_MAX { set_hook(lua) } else { Ok(()) }
 }

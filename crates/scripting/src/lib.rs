@@ -12,6 +12,7 @@
 mod arguments;
 mod barriers;
 mod cache;
+mod collector;
 mod compiler;
 mod engine;
 mod error_reply;

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use mlua::Lua;
 
+use crate::collector::Collector;
 use crate::host::with_host;
 use crate::interrupt;
 
@@ -15,8 +16,8 @@ const FAST_GROWTH_BYTES_MAX: usize = 4 << 20;
 const ERRORS_BYTES_MAX: usize = 16 << 20;
 
 /// The memory that the running script may take, and what it holds outside Lua's heap.
-#[derive(Default)]
 pub(crate) struct MemoryBudget {
+    pub(crate) collector: Collector,
     bytes_max: Cell<usize>,
     /// Length of the buffers of all library functions that have not returned yet, in bytes.
     reserved_bytes: Cell<usize>,
@@ -25,6 +26,19 @@ pub(crate) struct MemoryBudget {
 }
 
 impl MemoryBudget {
+    /// Makes the budget for `lua`, which must have no hook yet.
+    pub(crate) fn new(lua: &Lua) -> mlua::Result<Self> {
+        // Lua allocates this text after a protected call has ended, where a failure would skip our destructors. As a key of the
+        // registry it exists already.
+        lua.set_named_registry_value("error in error handling", true)?;
+        Ok(Self {
+            collector: Collector::new(lua)?,
+            bytes_max: Cell::new(usize::MAX),
+            reserved_bytes: Cell::new(0),
+            errors_bytes: Cell::new(0),
+        })
+    }
+
     /// Runs `script`, which may take `bytes` more than Lua holds now.
     pub(crate) fn limited<R>(
         &self,
@@ -34,10 +48,12 @@ impl MemoryBudget {
     ) -> mlua::Result<R> {
         let used = lua.used_memory();
         self.bytes_max.set(used.saturating_add(bytes));
+        self.collector.lower_threshold(used.saturating_add(bytes / 2));
         let is_fast = with_host(|host| host.refuses_slow_steps());
         let growth = if is_fast { bytes.min(FAST_GROWTH_BYTES_MAX) } else { bytes };
         lua.set_memory_limit(used.saturating_add(growth))?;
         let outcome = script();
+        self.bytes_max.set(usize::MAX);
         lua.set_memory_limit(0)?;
         outcome
     }
@@ -73,14 +89,20 @@ impl MemoryBudget {
         if self.fits(lua, bytes) {
             return Ok(());
         }
-        lua.gc_collect()?;
+        self.collect(lua)?;
         if self.fits(lua, bytes) { Ok(()) } else { Err(interrupt::stop_at_limit(lua, EXHAUSTED)) }
     }
 
-    /// Starts Lua's collector if half of the limit is in use. By itself it would wait until the heap has doubled.
-    pub(crate) fn pace_collector(&self, lua: &Lua) {
-        if !self.fits(lua, self.bytes_max() / 2) {
-            lua.gc_restart();
+    /// Frees all garbage.
+    pub(crate) fn collect(&self, lua: &Lua) -> mlua::Result<()> {
+        self.collector.collect(lua, self.bytes_max())
+    }
+
+    /// Frees all garbage if the heap has grown enough since the last collection.
+    pub(crate) fn collect_if_due(&self, lua: &Lua) {
+        if self.collector.is_due(lua) {
+            // It fails only while the running function has 8,000 values on Lua's stack. The collection then stays due.
+            let _ = self.collect(lua);
         }
     }
 
@@ -105,7 +127,7 @@ impl MemoryBudget {
         if self.errors_bytes.get() > ERRORS_BYTES_MAX {
             // The error itself outlives this collection.
             self.errors_bytes.set(bytes);
-            lua.gc_collect()?;
+            self.collect(lua)?;
         }
         Ok(())
     }
@@ -115,13 +137,13 @@ impl MemoryBudget {
         lua.used_memory() + self.errors_bytes.get()
     }
 
-    /// Frees all garbage. Must be called between scripts, where no limit can make it fail.
-    pub(crate) fn collect(&self, lua: &Lua) {
+    /// Frees all garbage and shrinks Lua's own buffers. Must be called between scripts.
+    pub(crate) fn shrink(&self, lua: &Lua) {
         self.errors_bytes.set(0);
         // A collection only halves Lua's stack, its table of strings and its buffer for concatenation.
         loop {
             let before = lua.used_memory();
-            if lua.gc_collect().is_err() || lua.used_memory() >= before - before / 8 {
+            if self.collect(lua).is_err() || lua.used_memory() >= before - before / 8 {
                 return;
             }
         }

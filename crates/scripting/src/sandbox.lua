@@ -4,7 +4,7 @@ local native = ...
 local type, error, select, tostring, concat = type, error, select, tostring, table.concat
 local getmetatable, setmetatable, tonumber, gsub = getmetatable, setmetatable, tonumber, string.gsub
 local raw_pcall, raw_xpcall = pcall, xpcall
-local resume, collect, unpack_all = coroutine.resume, collectgarbage, unpack
+local resume, raw_collectgarbage, unpack_all = coroutine.resume, collectgarbage, unpack
 local caught, compile, record_error, is_stopped = native.caught, native.compile, native.record_error, native.is_stopped
 local views, wrap_to_int = native.views, native.to_int
 local poll, is_lua, note_limit = native.poll, native.is_lua, native.note_limit
@@ -145,12 +145,17 @@ function globals.load(read, name)
     end
 end
 
--- The settings of the collector outlive a script, so it can only ask and collect.
+-- The settings of the collector outlive a script, so it can only ask and collect. Only collector.rs may run the collector.
 local ignored_options = { stop = 0, restart = 0, setpause = 200, setstepmul = 200 }
 function globals.collectgarbage(option)
-    if option == nil or option == "collect" or option == "count" or option == "step" then
-        poll()
-        return collect(option or "collect")
+    poll()
+    if option == nil or option == "collect" then
+        native.collect()
+        return 0
+    elseif option == "step" then
+        return native.collect_step()
+    elseif option == "count" then
+        return raw_collectgarbage("count")
     end
     if not ignored_options[option] then
         error("bad argument #1 to 'collectgarbage' (invalid option '" .. tostring(option) .. "')", 2)

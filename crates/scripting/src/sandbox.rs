@@ -42,6 +42,12 @@ pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, 
     )?;
     library::add(lua, &native, "is_stopped", |_| Ok(interrupt::is_stopped()))?;
     library::add(lua, &native, "poll", |args| interrupt::poll(args.lua()))?;
+    let shared = Rc::clone(state);
+    library::add(lua, &native, "collect", move |args| shared.memory.collect(args.lua()))?;
+    let shared = Rc::clone(state);
+    library::add(lua, &native, "collect_step", move |args| {
+        shared.memory.collector.step(args.lua())
+    })?;
     library::add(lua, &native, "note_limit", |_| {
         interrupt::note_limit();
         Ok(())

@@ -70,9 +70,6 @@ fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
         "local s, t = string.rep('x', 1e5), {} for i = 1, 5000 do t[i] = s end return cmsgpack.pack(unpack(t))",
         "local s, t = string.rep('x', 1e5), {} for i = 1, 5000 do t[i] = s end return struct.pack(string.rep('s', 5000), unpack(t))",
         "return string.rep('x', 1e5):gsub('.*', string.rep('%0', 1e5))",
-        // 16,384 empty tables, each from one byte of MessagePack or three of JSON.
-        "return #cmsgpack.unpack('\\220\\64\\0' .. string.rep('\\144', 16384))",
-        "return #cjson.decode('[' .. string.rep('[],', 16383) .. '[]]')",
     ] {
         let reply =
             evaluate_on(&mut engine, &mut StopAfter(u32::MAX), script.as_bytes(), Version::Resp2);
@@ -81,6 +78,19 @@ fn a_script_that_takes_too_much_memory_fails_and_the_next_one_runs() {
         assert_eq!(next, "$2\\r\\na1\\r\\n");
     }
     assert!(engine.used_bytes() < 2 << 20, "{} bytes are left", engine.used_bytes());
+}
+
+#[test]
+fn decoded_values_count_against_the_limit() {
+    for script in [
+        // 16,384 empty tables, each from one byte of MessagePack or three of JSON.
+        "return #cmsgpack.unpack('\\220\\64\\0' .. string.rep('\\144', 16384))",
+        "return #cjson.decode('[' .. string.rep('[],', 16383) .. '[]]')",
+    ] {
+        // A new engine has no garbage, whose collection would make room for the script.
+        let reply = run_on(&mut engine(1 << 20), script);
+        assert!(reply.starts_with("-ERR not enough memory"), "{script}: {reply}");
+    }
 }
 
 #[test]
@@ -334,4 +344,75 @@ fn a_command_is_told_that_its_reply_must_fit_the_memory_limit() {
     let script = b"return redis.call('get', 'k')";
     let reply = evaluate_on(&mut engine(8 << 20), &mut LargeReplyHost, script, Version::Resp2);
     assert_eq!(reply, ":0\\r\\n");
+}
+
+/// Calls of functions in Rust that allocate in Lua.
+const ALLOCATING_CALLS: [&str; 5] = [
+    "redis.call('mget', 'long', i)",
+    "cjson.decode(json)",
+    "cmsgpack.unpack(packed)",
+    "struct.pack('sI', long, i)",
+    "(i .. long):gsub('^.', '%0%0')",
+];
+
+/// Runs each of [`ALLOCATING_CALLS`] in the function `work`, which `nest` calls near a limit of Lua's stacks. Before that, `litter`
+/// leaves garbage with finalizers, and Lua cannot call a finalizer at such a limit. The memory limit must hold afterwards.
+fn assert_limit_holds_after(nest: &str) {
+    for call in ALLOCATING_CALLS {
+        let script = format!(
+            "local json, packed = '[' .. ('[],'):rep(100) .. '[]]', ('\\144'):rep(100)
+             local long = ('x'):rep(2e4)
+             redis.call('set', 'long', long)
+             local function litter() for i = 1, 20 do pcall(cjson.decode, 'x') end cjson.new() end
+             local function work() for i = 1, 100 do local _ = {call} end end
+             {nest}
+             local kept = {{}} for i = 1, 300 do kept[i] = long .. i end return 'no limit'"
+        );
+        let mut engine = engine(4 << 20);
+        let reply = run_on(&mut engine, &script);
+        assert!(reply.starts_with("-ERR not enough memory"), "{call}: {reply}");
+        // The engine still works.
+        let next = "redis.call('ping') return #('x'):rep(4e6)";
+        assert_eq!(run_on(&mut engine, next), ":4000000\\r\\n", "{call}");
+    }
+}
+
+#[test]
+fn garbage_is_collected_safely_at_the_limit_of_c_calls() {
+    for step in [
+        "pcall(deep, n - 1)",
+        "local _ = setmetatable({}, {__index = function() deep(n - 1) end}).x",
+        "coroutine.resume(coroutine.create(deep), n - 1)",
+    ] {
+        assert_limit_holds_after(&format!(
+            "local function deep(n) if n > 0 then {step} else work() end end
+             for depth = 195, 197 do litter() pcall(deep, depth) end"
+        ));
+    }
+}
+
+#[test]
+fn garbage_is_collected_safely_in_the_handler_of_a_c_stack_overflow() {
+    assert_limit_holds_after(
+        "local function deep(n) if n > 0 then pcall(deep, n - 1) else work() end end
+         local function overflow() for _ in overflow do end end
+         for depth = 21, 23 do litter() xpcall(overflow, function() deep(depth) end) end",
+    );
+}
+
+#[test]
+fn garbage_is_collected_safely_at_the_limit_of_lua_calls() {
+    // The stack of a new coroutine overflows at 16,384 frames.
+    assert_limit_holds_after(
+        "local function deep(n) if n > 0 then deep(n - 1) else for _ = 1, 4 do work() end end end
+         for depth = 16379, 16380 do litter() coroutine.resume(coroutine.create(deep), depth) end",
+    );
+}
+
+#[test]
+fn a_collection_that_is_due_on_a_full_stack_does_not_fail_the_script() {
+    // The inner loop varies the instruction at which the script is polled.
+    let script = "local long, t = ('x'):rep(5e4), {} for i = 1, 7999 do t[i] = i end
+        for i = 1, 300 do local _ = long .. i for _ = 1, i % 7 do end select('#', unpack(t)) end return 1";
+    assert_eq!(run_on(&mut engine(8 << 20), script), ":1\\r\\n");
 }
