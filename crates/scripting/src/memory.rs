@@ -71,10 +71,11 @@ impl MemoryBudget {
         bytes: usize,
         action: impl FnOnce() -> mlua::Result<R>,
     ) -> mlua::Result<R> {
-        if !self.fits(lua, bytes) {
-            return action();
-        }
+        // This limit is lower than `bytes_max` under a host that refuses slow steps.
         let limit = lua.set_memory_limit(0)?;
+        if self.bytes_after(lua, bytes) > limit {
+            lua.set_memory_limit(limit)?;
+        }
         let outcome = action();
         lua.set_memory_limit(limit)?;
         outcome
@@ -150,6 +151,11 @@ impl MemoryBudget {
     }
 
     fn fits(&self, lua: &Lua, bytes: usize) -> bool {
-        (lua.used_memory() + self.reserved_bytes.get()).saturating_add(bytes) <= self.bytes_max()
+        self.bytes_after(lua, bytes) <= self.bytes_max()
+    }
+
+    /// Returns the memory that would count against the limit with `bytes` more.
+    fn bytes_after(&self, lua: &Lua, bytes: usize) -> usize {
+        (lua.used_memory() + self.reserved_bytes.get()).saturating_add(bytes)
     }
 }

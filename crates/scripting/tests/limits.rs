@@ -416,3 +416,29 @@ fn a_collection_that_is_due_on_a_full_stack_does_not_fail_the_script() {
         for i = 1, 300 do local _ = long .. i for _ = 1, i % 7 do end select('#', unpack(t)) end return 1";
     assert_eq!(run_on(&mut engine(8 << 20), script), ":1\\r\\n");
 }
+
+#[test]
+fn decoding_keeps_to_the_lower_limit_of_a_host_that_refuses_slow_steps() {
+    struct FastHost;
+    impl Host for FastHost {
+        fn call(&mut self, _: Args<'_>, reply: &mut Reply<'_>) {
+            reply.array(100_000);
+            (0..100_000).for_each(|_| reply.simple("OK"));
+        }
+
+        fn refuses_slow_steps(&self) -> bool {
+            true
+        }
+    }
+    // Each makes 100,000 tables, which take more than 6 MB.
+    for call in [
+        "cjson.decode('[' .. ('[],'):rep(99999) .. '[]]')",
+        "cmsgpack.unpack('\\221\\0\\1\\134\\160' .. ('\\144'):rep(1e5))",
+        "redis.call('ping')",
+    ] {
+        let script = format!("return #{call}");
+        let reply =
+            evaluate_on(&mut engine(128 << 20), &mut FastHost, script.as_bytes(), Version::Resp2);
+        assert!(reply.starts_with("-ERR not enough memory"), "{call}: {reply}");
+    }
+}
