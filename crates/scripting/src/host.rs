@@ -23,8 +23,8 @@ pub trait Host {
     /// `reply` speaks the version that the script has chosen with `redis.setresp`, RESP2 at first. The caller checks
     /// that the command exists, its arity, and whether scripts may use it.
     ///
-    /// Many commands may run between two calls of [`must_stop`](Self::must_stop). To stop the script sooner, the host replies with
-    /// an error, after which `must_stop` is always called.
+    /// [`must_stop`](Self::must_stop) is not called after every command, but it is always called after an error reply. So a host
+    /// that wants to stop the script at once replies with an error.
     fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>);
 
     /// Returns why the script must end now, or `None` to let it run. Called after each command that failed, and as often as

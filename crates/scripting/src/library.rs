@@ -28,10 +28,12 @@ pub(crate) fn all(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     Ok(libraries)
 }
 
-/// Most bytes that Lua needs for one byte of JSON or MessagePack: one byte can become a table, and a key or value of another table.
+/// Most bytes of Lua's heap that one byte of JSON or MessagePack decodes to. In the worst case, the byte is an empty table, which
+/// also takes a slot in the table that contains it.
 const DECODED_GROWTH_MAX: usize = 128;
 
-/// Runs `decode`, which makes Lua values of the text that is the first of `args`. That is much faster if they are sure to fit.
+/// Runs `decode`, which converts the first of `args` to Lua values. If that text is so short that the values cannot exceed the
+/// memory limit, their allocations are not checked one by one, which is much faster.
 fn decoding<R>(
     args: &Arguments<'_>,
     state: &EngineState,

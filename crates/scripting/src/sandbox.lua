@@ -523,7 +523,8 @@ for name, call_with_list in next, native.list_functions do
     end
 end
 
--- Whether the globals are set for a script with short commands, which is the common case.
+-- Whether the globals are already set for the common case: a script, not a function, that uses `short_calls`. Those are the
+-- versions of `redis.call` and the like that take their arguments on Lua's stack.
 local is_set_for_script = false
 
 local function run(index, takes_long_commands, keys, args, function_name, refuses_changes)
