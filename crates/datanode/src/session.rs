@@ -397,8 +397,9 @@ impl ConnectionLoop {
     #[inline(always)]
     fn has_room(&self) -> bool {
         let bytes_fit = |bytes| self.may_buffer(bytes, WAITING_BYTES_MAX);
-        self.connection.has_room_for_replies()
-            && self.connection.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
+        self.connection.is_far_from_limits()
+            || self.connection.has_room_for_replies()
+                && self.connection.shared.has_room(WAITING_COMMANDS_MAX, bytes_fit)
     }
 
     /// Returns whether the connection may buffer more requests that cannot run yet. `bytes` is the size of those already buffered. The

@@ -101,6 +101,13 @@ impl Connection {
         self.reply(|reply| reply.raw(&out));
     }
 
+    /// Returns whether no command is unfinished and few replies are unsent. This is the common case, in which no limit needs a check.
+    #[inline(always)]
+    pub(crate) fn is_far_from_limits(&self) -> bool {
+        // Each unfinished command has a place in the queue of replies.
+        self.shared.replies.borrow().is_empty() && self.socket.unsent_bytes() < OUTPUT_BYTES_SHORT
+    }
+
     pub(crate) fn has_room_for_replies(&self) -> bool {
         let unsent = self.socket.unsent_bytes() + self.shared.replies.borrow().ready_bytes();
         unsent < OUTPUT_BYTES_SHORT
