@@ -233,9 +233,9 @@ fn a_directory_in_use_or_of_a_later_format_is_refused() {
     let fixture = Fixture::new();
     assert!(matches!(load(fixture.folder.path()), Err(DiskError::InUse { .. })));
     let (folder, _) = fixture.close();
-    std::fs::write(folder.path().join("identity"), "annulet data directory, format 3\nanything")
+    std::fs::write(folder.path().join("identity"), "annulet data directory, format 99\nanything")
         .unwrap();
-    assert!(matches!(load(folder.path()), Err(DiskError::UnknownFormat { found: 3, .. })));
+    assert!(matches!(load(folder.path()), Err(DiskError::UnknownFormat { found: 99, .. })));
 }
 
 #[test]
