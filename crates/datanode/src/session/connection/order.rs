@@ -524,8 +524,18 @@ impl<O: PartialEq> CommandOrder<O> {
     /// Frees the slots of a command after its task has ended, so that the commands behind it can continue.
     pub(crate) fn release(&mut self, command: &PendingCommand) {
         self.forget(command);
-        if self.lone.take().is_none() {
-            command.slots.iter().for_each(|slot| self.free(*slot));
+        if self.lone.take().is_some() {
+            return;
+        }
+        let deadline = command.deadline.get();
+        for slot in &command.slots {
+            // The command's deadline may have been extended while it waited for another of its slots.
+            if let Some(slot_queue) = self.slot_queues.get(slot)
+                && slot_queue.first().is_some_and(|next| next.deadline.get() < deadline)
+            {
+                slot_queue.extend(deadline);
+            }
+            self.free(*slot);
         }
     }
 

@@ -188,6 +188,22 @@ fn a_command_has_as_much_time_as_the_one_before_it_on_its_slot() {
 }
 
 #[test]
+fn a_command_has_as_much_time_as_one_before_it_that_has_waited_for_another_slot() {
+    let mut connection = Connection::new();
+    connection.queue(&[1], "long");
+    connection.queue(&[1, 2], "both");
+    connection.queue(&[2], "behind");
+    let (first, _) = connection.next_to_send().expect("a frame");
+    connection.order.extend_frame(first, 50);
+    connection.order.settle(first, 0, FrameOutcome::Answered);
+    let mut starter = Starter(None);
+    connection.order.advance(&mut starter);
+    connection.order.release(&starter.0.expect("both slots are free"));
+    let (behind, _) = connection.next_to_send().expect("a frame");
+    assert_eq!(connection.order.frame(behind).expect("a frame").deadline, 50);
+}
+
+#[test]
 fn once_a_write_may_have_run_nothing_else_on_its_slot_is_sent_again() {
     let mut connection = Connection::new();
     let names = ["get", "set", "get", "get"];
