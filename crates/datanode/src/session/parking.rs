@@ -3,6 +3,9 @@
 //! The node's housekeeping asks a connection to park when the client has sent nothing for a second. So a busy connection never pays for
 //! parking, and needs no timer. The connection agrees only if nothing is in progress. A subscriber, for example, is not parked.
 //!
+//! A new connection also parks after each of its first requests. Otherwise a pool that opens thousands of connections at once would take the
+//! full memory for a second, and with transparent huge pages the system would not get that memory back.
+//!
 //! A parked connection checks nothing itself. It is resumed whenever its task is woken, for whatever reason, and its new loop then finds out
 //! what has happened. No wake-up is lost, because the connection parks at the end of a poll in which its loop has found nothing to do. That
 //! poll has also registered the task with the socket.

@@ -8,7 +8,7 @@ mod unblock;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
 
 use annulet_commands::{ClientSnapshot, Session};
@@ -50,8 +50,8 @@ pub(crate) struct Client {
     has_blocked: AtomicBool,
     /// Whether the broker has invalidations for the client. Written under its lock.
     has_invalidations: AtomicBool,
-    /// See [`Client::may_park`].
-    may_park: AtomicBool,
+    /// The connection [parks](Client::may_park) as soon as it can while this is above 0. Each start of its loop subtracts one.
+    parks_left: AtomicU8,
     waker: Mutex<Option<Waker>>,
     buffers: Mutex<ClientBuffers>,
     unblock: Mutex<BlockState>,
@@ -498,7 +498,7 @@ impl Clients {
             lingers: AtomicBool::new(open.closing),
             has_blocked: AtomicBool::new(false),
             has_invalidations: AtomicBool::new(false),
-            may_park: AtomicBool::new(false),
+            parks_left: AtomicU8::new(parking::FIRST_PARKS),
             waker: Mutex::new(None),
             buffers: Mutex::new(ClientBuffers {
                 is_unauthenticated: !session.authenticated,

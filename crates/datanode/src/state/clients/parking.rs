@@ -6,17 +6,20 @@ use super::{Client, Clients};
 
 /// A connection is asked to park when its last request is this many microseconds old.
 const IDLE_MICROS: u64 = 1_000_000;
+/// A new connection parks without being asked until its loop has started this often. That covers the requests with which a client library
+/// sets a connection up, such as HELLO, CLIENT SETINFO and SELECT.
+pub(super) const FIRST_PARKS: u8 = 8;
 
 impl Client {
     /// Returns whether the connection should park as soon as it has nothing to do. A wrong answer costs only time or memory.
     #[inline]
     pub(crate) fn may_park(&self) -> bool {
-        self.may_park.load(Relaxed)
+        self.parks_left.load(Relaxed) > 0
     }
 
     /// Records that the connection is no longer parked.
     pub(crate) fn note_resumed(&self) {
-        self.may_park.store(false, Relaxed);
+        self.parks_left.store(self.parks_left.load(Relaxed).saturating_sub(1), Relaxed);
     }
 }
 
@@ -28,7 +31,7 @@ impl Clients {
             if !client.may_park()
                 && now_micros.abs_diff(client.session().active_at_micros) >= IDLE_MICROS
             {
-                client.may_park.store(true, Relaxed);
+                client.parks_left.store(1, Relaxed);
                 client.wake();
             }
         }
