@@ -168,7 +168,8 @@ fn without_a_namenode_the_error_of_every_waiting_command_says_so() {
     ];
     for key in [own, other] {
         pipelines.extend([
-            vec![vec!["GET", key]],
+            // This read follows a write, because alone it would succeed until the replica's lease ends.
+            vec![vec!["SET", key, "1"], vec!["GET", key]],
             vec![vec!["SET", key, "1"]],
             vec![vec!["BLPOP", key, "0"]],
             vec![vec!["EVAL", "return redis.call('incr', KEYS[1])", "1", key]],

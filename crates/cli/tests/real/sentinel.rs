@@ -111,6 +111,8 @@ fn the_name_of_a_database_follows_its_owner_through_a_crash_and_a_restart() {
     let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS, ONE_REPLICA, DATA_DIRS]);
     let client = Ipv4Addr::LOCALHOST;
     for signal in [Signal::KILL, Signal::TERM] {
+        // A node that dies before it has reported its open ports still counts as loading, and its clients are sent to any other node.
+        cluster.wait_until_loaded();
         let owner = owner_of_database(&cluster, 3);
         let other = cluster.ports().into_iter().find(|it| *it != owner).expect("another node");
         wait::until("the owner is named", TIMEOUT, || {
