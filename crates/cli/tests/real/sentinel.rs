@@ -54,6 +54,18 @@ fn wait_until_stored(cluster: &Cluster) {
     }
 }
 
+/// Waits until the NameNode has received a new heartbeat from each node.
+fn wait_for_heartbeats(cluster: &Cluster) {
+    let began = std::time::Instant::now();
+    wait::until("each node has sent a heartbeat", TIMEOUT, || {
+        let waited_ms = began.elapsed().as_millis() as u64;
+        let nodes = cluster.ask("NODES");
+        let mut ages =
+            nodes.as_array().expect("nodes").iter().map(|it| it["heartbeat_age_ms"].as_u64());
+        ages.all(|age_ms| age_ms.is_some_and(|age_ms| age_ms < waited_ms))
+    });
+}
+
 fn subscribe(node: u16, client: Ipv4Addr) -> Client {
     let mut subscriber = Client::connect_from(client, node + SENTINEL).expect("connected");
     subscriber.call(&["SUBSCRIBE", "+switch-master"]);
@@ -111,8 +123,8 @@ fn the_name_of_a_database_follows_its_owner_through_a_crash_and_a_restart() {
     let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS, ONE_REPLICA, DATA_DIRS]);
     let client = Ipv4Addr::LOCALHOST;
     for signal in [Signal::KILL, Signal::TERM] {
-        // A node that dies before it has reported its open ports still counts as loading, and its clients are sent to any other node.
-        cluster.wait_until_loaded();
+        // Until its next heartbeat is answered, a node may still have heard that the owner is loading, and would then name another node.
+        wait_for_heartbeats(&cluster);
         let owner = owner_of_database(&cluster, 3);
         let other = cluster.ports().into_iter().find(|it| *it != owner).expect("another node");
         wait::until("the owner is named", TIMEOUT, || {
