@@ -11,7 +11,9 @@ FIGURES = (
     Figure("memory per small key", "memory", r"16 \+ .*", "annulet"),
     Figure("memory per idle connection", "memory", "idle connection, one PING", "annulet"),
     Figure("CPU per SET of a plain client, which three nodes forward", "forwarding", "SET .*", "annulet"),
-    Figure("CPU per Lua script", "forwarding", "script .*", "annulet[a-z-]*"),
+    Figure("CPU per Lua script on one node", "commands", "script .*", "annulet"),
+    Figure("CPU per MGET of 50 keys on one node", "commands", "MGET .*", "annulet"),
+    Figure("CPU per ZPOPMIN in pipelines of 16 on one node", "commands", "ZPOPMIN .*", "annulet"),
     Figure("CPU per single SET with a replica (ours sync, Valkey's async)", "replication", "SET P=1", "annulet-replica"),
 )
 

@@ -7,6 +7,6 @@ either COLUMNS or a function `rows(records)`.
 from . import commands, cpu, failover, forwarding, latency, memory, migration, persistence, replication, scaling, watchers, workers
 
 # The benchmarks that the main README cites.
-README = (cpu, memory, forwarding, replication, failover, scaling)
-PARTS = (*README, commands, workers, latency, persistence, migration, watchers)
+README = (cpu, commands, memory, forwarding, replication, failover, scaling)
+PARTS = (*README, workers, latency, persistence, migration, watchers)
 GROUPS = {"readme": README, "all": PARTS}
