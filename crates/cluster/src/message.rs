@@ -535,7 +535,8 @@ pub enum ToNode {
         problem: Option<HealthProblem>,
         /// The members to which the node should try to connect, because some node has a broken connection with them.
         suspects: Vec<NodeId>,
-        /// The members to which no client should be sent, because they have failed, cannot serve or are still loading. Only nodes with a Sentinel port get them.
+        /// The members to which no client should be sent, because they have failed, cannot serve or are still loading.
+        /// The list is empty for a node without a Sentinel port.
         unavailable: Vec<NodeId>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.

@@ -157,8 +157,9 @@ struct ConnectionLoop {
 }
 
 impl ConnectionLoop {
-    /// Reads requests, runs them and writes their replies until the connection ends or is to be parked. It borrows `self`, because a future that owned
-    /// `self` would need room for two copies of it.
+    /// Reads requests, runs them and writes their replies until the connection ends or is to be parked.
+    ///
+    /// It borrows `self`, because a future that owned `self` would need room for two copies of it.
     async fn run(&mut self) {
         loop {
             // Until the next wait no other task runs on this thread, and this connection uses the worker's buffers.

@@ -40,8 +40,8 @@ use crate::state::stats::{self, Completion};
 /// At most this many requests from one connection of another node may be unfinished, for example because their slots are migrating.
 /// Beyond that, a forwarded command that cannot run at once is rejected as overloaded.
 pub(crate) const WAITING_FRAMES_MAX: usize = 16 * 1024;
-/// Further frames are parsed together with the first one until they have this many keys, or are this many frames. More keys would push each other out of the
-/// processor's cache before their commands run.
+/// The limit on the frames that are parsed together, and on their keys. More keys would push each other out of the processor's cache
+/// before their commands run.
 const PREFETCHED_KEYS_MAX: usize = 64;
 /// A held answer of more bytes gets a task of its own, because the link's list of held answers copies its remaining answers
 /// whenever it releases one.

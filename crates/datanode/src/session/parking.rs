@@ -1,7 +1,7 @@
 //! Parks an idle connection: frees its loop and its state, and keeps only the socket and what the client has chosen.
 //!
-//! The node's housekeeping asks a connection to park when the client has sent nothing for a second. So a busy connection never pays for
-//! parking, and needs no timer. The connection agrees only if nothing is in progress. A subscriber, for example, is not parked.
+//! The node's housekeeping asks a connection to park when the client has sent nothing for a second. So a connection needs no timer, and
+//! one that stays busy is not parked. The connection agrees only if nothing is in progress. A subscriber, for example, is not parked.
 //!
 //! A new connection also parks after each of its first requests. Otherwise a pool that opens thousands of connections at once would take the
 //! full memory for a second, and with transparent huge pages the system would not get that memory back.

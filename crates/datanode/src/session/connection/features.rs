@@ -148,7 +148,8 @@ pub(crate) const CORKED_BYTES_MAX: usize = 16 * 1024;
 /// on several nodes. A corked connection is not woken for each response either.
 ///
 /// Only the replies to one batch of requests wait for each other, as they do in Redis. The cork is removed when the last response to that
-/// batch has arrived. It is removed earlier if an owner defers or returns a command, if a response is overdue, or if a later batch has to wait too.
+/// batch has arrived. It is removed earlier if an owner defers or returns a command, if a response is overdue, or if a command of a
+/// later batch has to wait too.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Cork {
     #[default]

@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 
-/// While later replies are missing, the buffer of replies that are ready to send is kept for reuse if it has at most this many bytes. A larger buffer is handed over to
-/// the socket, or freed.
+/// While later replies are missing, the buffer of the ready replies is kept for reuse if it has at most this many bytes. A larger
+/// buffer is handed over to the socket, or freed.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 /// When no reply is waiting, a buffer of replies is kept for reuse only if it has at most this many bytes.
 const SPARE_BYTES_MAX: usize = 8 * 1024;
