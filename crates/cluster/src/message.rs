@@ -462,12 +462,12 @@ pub enum ToNameNode {
         /// The reason as far as the NameNode acts on it.
         cause: AbortCause,
     },
-    /// `QUERY`: the node is in doubt about these slots, for example after a broken link; answered by CONFIG at a higher
-    /// epoch.
+    /// `QUERY`: the node is in doubt about these slots, or has aborted their migration after the freeze. The answer is a
+    /// CONFIG with a higher epoch.
     Query {
         /// The attempt.
         attempt: AttemptId,
-        /// The slots in doubt.
+        /// The slots, with the epochs at which the node has exported them.
         slots: Vec<SlotsAtEpoch>,
     },
     /// `REMOVE_REPLICA`: a replica cannot follow these slots. From their owner or from the replica, until a CONFIG shows the removal.

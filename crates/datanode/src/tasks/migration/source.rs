@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind, MigrationOrder, ToNameNode};
+use annulet_cluster::message::{
+    AbortCause, AttemptId, MigrationKind, MigrationOrder, SlotsAtEpoch, ToNameNode,
+};
 use annulet_cluster::migration::{
-    MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource,
+    MigrationEffect, MigrationEvent, MigrationPhase, MigrationSource, QUERY_INTERVAL_MS,
 };
 use annulet_net::clock;
 use annulet_resp::{Progress, RequestParser, write_request};
@@ -98,11 +100,39 @@ async fn run(node: Arc<Node>, order: MigrationOrder) {
         frozen: None,
         task: MigrationStreamStep::Nothing,
     };
-    SourceTask { stream, slots: slots.len(), attempt, freeze_ticket: FreezeTicket::default() }
-        .run()
-        .await;
+    let freeze_ticket = FreezeTicket::default();
+    let mut task =
+        SourceTask { stream, slots: slots.len(), attempt, freeze_ticket, has_frozen: false };
+    task.run().await;
+    let frozen_slots = if task.has_frozen { task.stream.export.groups() } else { Vec::new() };
+    drop(task);
     node.migration.slots_leaving.fetch_sub(slots.len() as u64, Relaxed);
     node.migration.attempts.lock().remove(&attempt);
+    query_until_decided(&node, attempt, frozen_slots).await;
+}
+
+/// Sends QUERY for the `slots` of a finished attempt until each of them has a higher epoch (R3).
+///
+/// A target keeps a complete import until the epoch rises. Usually COMMIT or ABORT raises it. But a NameNode that
+/// has restarted does not know the attempt, and ignores its ABORT. If CANCEL is lost too, the target would keep the keys for ever.
+async fn query_until_decided(node: &Node, attempt: AttemptId, mut slots: Vec<SlotsAtEpoch>) {
+    loop {
+        let view = node.topology.view();
+        slots.retain(|group| group.slots.iter().any(|slot| view.epoch(slot) <= group.epoch));
+        if slots.is_empty() || *node.lifecycle.stop.borrow() {
+            return;
+        }
+        // The NameNode changes only slots that this node owns at the named epoch, so a needless QUERY does no harm.
+        query(node, attempt, slots.clone());
+        tokio::time::sleep(Duration::from_millis(QUERY_INTERVAL_MS)).await;
+    }
+}
+
+/// Asks the NameNode to decide about `slots`. The request is dropped if it cannot be sent now, so the caller has to repeat it.
+fn query(node: &Node, attempt: AttemptId, slots: Vec<SlotsAtEpoch>) {
+    if *node.network.control_link.borrow() == ControlLinkState::Linked && !slots.is_empty() {
+        let _ = node.network.control.try_send(ToNameNode::Query { attempt, slots });
+    }
 }
 
 struct SourceTask<'a> {
@@ -110,6 +140,8 @@ struct SourceTask<'a> {
     attempt: AttemptId,
     slots: usize,
     freeze_ticket: FreezeTicket<'a>,
+    /// True once the slots were frozen. From then on, the target may have a complete import.
+    has_frozen: bool,
 }
 
 impl SourceTask<'_> {
@@ -180,6 +212,7 @@ impl SourceTask<'_> {
             MigrationEffect::Admit => self.freeze_ticket.ask(node, self.slots),
             MigrationEffect::Withdraw => self.freeze_ticket.withdraw(),
             MigrationEffect::Freeze => {
+                self.has_frozen = true;
                 self.freeze_ticket.pause_other_exports();
                 let frozen = stream.freeze();
                 #[cfg(annulet_sim)]
@@ -198,18 +231,7 @@ impl SourceTask<'_> {
                 let commit = ToNameNode::Commit { attempt: self.attempt, target, slots };
                 let _ = node.network.control.send(commit).await;
             }
-            MigrationEffect::Query => {
-                // Without a link the question would only be queued; each new link begins with it anyway.
-                let slots = stream.export.slots_in_doubt();
-                if *node.network.control_link.borrow() == ControlLinkState::Linked
-                    && !slots.is_empty()
-                {
-                    let _ = node
-                        .network
-                        .control
-                        .try_send(ToNameNode::Query { attempt: self.attempt, slots });
-                }
-            }
+            MigrationEffect::Query => query(node, self.attempt, stream.export.slots_in_doubt()),
             MigrationEffect::Abort { reason, cause } => self.abort(reason, cause).await,
             MigrationEffect::End { committed } => self.end(committed),
         }

@@ -209,3 +209,28 @@ fn clients_that_die_with_commands_at_a_slot_in_doubt_leave_nothing_and_the_next_
     let count = |letter| last.matches(letter).count();
     assert!(count('n') <= 3 && count('f') <= 1 && count('x') == 1, "each once or not: {last}");
 }
+
+/// The source aborts after the target has sealed its import, and neither the target nor a NameNode hears of that. The next NameNode
+/// does not move the slots, so no later attempt replaces the import.
+#[test]
+fn a_target_drops_a_complete_import_whose_abort_was_lost_with_the_namenode() {
+    cluster::start::<3>();
+    let keys = fill(BYSTANDER, 3000);
+    let owners = cluster::owners();
+    let set_weight = |weight| NAMENODE.call(["REBALANCE", "WEIGHT", &TARGET.id(), weight]);
+    // The next NameNode moves nothing until this node is back, so there is time to undo the change of the weight.
+    BYSTANDER.pause();
+    let trap = Trap::set(TARGET, SOURCE, "READY");
+    set_weight("120").succeeds();
+    let frame = trap.wait();
+    NAMENODE.kill();
+    frame.cut();
+    SOURCE.wait_for_info("annulet_namenode_link", "down");
+    NAMENODE.restart();
+    set_weight("100").succeeds();
+    BYSTANDER.resume();
+
+    cluster::settle();
+    assert_eq!(cluster::owners(), owners);
+    assert_holds(TARGET, &keys);
+}
