@@ -1,6 +1,7 @@
 //! The libraries that Redis adds to Lua, and replacements for functions of Lua that could not be stopped.
 
 mod bitop;
+pub(crate) mod conversions;
 mod json;
 mod msgpack;
 mod patterns;

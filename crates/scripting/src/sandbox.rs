@@ -22,6 +22,7 @@ pub(crate) const SOURCE_NAME: &str = "=sandbox";
 /// with the results of `xpcall`.
 pub(crate) fn build(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<(Table, Function)> {
     lua.set_named_registry_value(compiler::LOAD, lua.globals().get::<Function>("load")?)?;
+    library::conversions::install(lua, state)?;
     library::variadic::install(lua, state)?;
     let native = lua.create_table()?;
     let shared = Rc::clone(state);

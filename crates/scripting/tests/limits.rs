@@ -442,3 +442,14 @@ fn decoding_keeps_to_the_lower_limit_of_a_host_that_refuses_slow_steps() {
         assert!(reply.starts_with("-ERR not enough memory"), "{call}: {reply}");
     }
 }
+
+#[test]
+fn converting_a_long_string_needs_little_more_memory_than_its_result() {
+    // The text must not repeat, because Lua stores equal pieces only once.
+    let text = "local t, dots = {}, ('.'):rep(4090) for i = 1, 1024 do t[i] = 100000 + i end
+        local text = table.concat(t, dots) .. 'Aa'";
+    for (function, last) in [("upper", "AA"), ("lower", "aa"), ("reverse", "01")] {
+        let script = format!("{text} return text:{function}():sub(-2)");
+        assert_eq!(run_on(&mut engine(20 << 20), &script), format!("$2\\r\\n{last}\\r\\n"));
+    }
+}
