@@ -173,6 +173,8 @@ pub(crate) struct Clients {
     /// The largest number of clients for which the process may have open files.
     ceiling: usize,
     open: Mutex<OpenClients>,
+    /// The number of clients in `open`, written under its lock. Heartbeats read it, and must not wait while all clients are visited.
+    open_count: AtomicUsize,
     /// Number of clients in a blocking command.
     blocked: AtomicUsize,
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
@@ -246,6 +248,7 @@ impl Clients {
             max: AtomicUsize::new(clients_max.min(ceiling)),
             ceiling,
             open: Mutex::default(),
+            open_count: AtomicUsize::new(0),
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
             authenticated: BufferAccount::new(buffers_max),
@@ -466,7 +469,7 @@ impl Clients {
 
     /// The number of open connections.
     pub(crate) fn count(&self) -> usize {
-        self.open.lock().clients.len()
+        self.open_count.load(Ordering::Relaxed)
     }
 
     /// The number of open connections that have sent a request since `micros`.
@@ -509,12 +512,16 @@ impl Clients {
             pause_generation: AtomicU32::new(u32::MAX),
         });
         open.clients.insert(session.id, Arc::clone(&client));
+        self.open_count.store(open.clients.len(), Ordering::Relaxed);
         Some(client)
     }
 
     /// Removes a connection from the registry.
     pub(crate) fn forget(&self, id: u64) {
-        let client = self.open.lock().clients.remove(&id);
+        let mut open = self.open.lock();
+        let client = open.clients.remove(&id);
+        self.open_count.store(open.clients.len(), Ordering::Relaxed);
+        drop(open);
         if let Some(client) = client {
             self.release(&mut client.buffers.lock());
         }
