@@ -201,21 +201,16 @@ pub(crate) fn run_frames(
             let (pending, hold) =
                 frame.answer(node, &commands, indices, may_wait, &mut now_micros, out);
             let length = out.len() - start;
-            if !pending.is_empty() || hold.last_message > 0 {
+            if pending.is_empty() && hold.is_empty() {
+                return None;
+            }
+            if !pending.is_empty() || hold.last_message > 0 || length > LISTED_BYTES_MAX {
                 return Some((deferred.take_held(out, start, hold), pending));
             }
-            match hold.is_empty() {
-                true => None,
-                false if length > LISTED_BYTES_MAX => {
-                    Some((deferred.take_held(out, start, hold), pending))
-                }
-                false => {
-                    deferred.held.borrow_mut().push(frame, hold.ticket, &out[start..], now_ms);
-                    deferred.held_bytes.set(deferred.held_bytes.get() + length);
-                    out.truncate(start);
-                    None
-                }
-            }
+            deferred.held.borrow_mut().push(frame, hold.ticket, &out[start..], now_ms);
+            deferred.held_bytes.set(deferred.held_bytes.get() + length);
+            out.truncate(start);
+            None
         });
         if let Some((held, pending)) = later {
             finish_later(node, frame, held, pending, forward.budget_ms, deferred);
