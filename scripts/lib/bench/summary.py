@@ -3,7 +3,8 @@ import collections
 import re
 
 # `tests` is a regular expression for whole names. The figure is the range of the ratios of the series that `series` matches.
-Figure = collections.namedtuple("Figure", "text benchmark tests series")
+# `nodes` chooses one size of the cluster, for a benchmark that measures several.
+Figure = collections.namedtuple("Figure", "text benchmark tests series nodes", defaults=[None])
 FIGURES = (
     Figure("CPU per single GET or SET on one node", "cpu", "(GET|SET) P=1, 64 B", "annulet"),
     Figure("CPU per GET or SET in pipelines of 16 on one node", "cpu", "(GET|SET) P=16, 64 B", "annulet"),
@@ -11,6 +12,7 @@ FIGURES = (
     Figure("memory per small key", "memory", r"16 \+ .*", "annulet"),
     Figure("memory per idle connection", "memory", "idle connection, one PING", "annulet"),
     Figure("CPU per SET of a plain client, which three nodes forward", "forwarding", "SET .*", "annulet"),
+    Figure("CPU per GET or SET of a plain client, which sixteen nodes forward", "scaling", "(GET|SET) P=(1|16)", "annulet", nodes=16),
     Figure("CPU per Lua script on one node", "commands", "script .*", "annulet"),
     Figure("CPU per MGET of 50 keys on one node", "commands", "MGET .*", "annulet"),
     Figure("CPU per ZPOPMIN in pipelines of 16 on one node", "commands", "ZPOPMIN .*", "annulet"),
@@ -23,6 +25,7 @@ def rows(results):
     table = [["figure", "benchmark", "annulet as a multiple of Valkey"]]
     for figure in FIGURES:
         ratios = sorted(record["ratio"] for record in results.records(figure.benchmark) if "ratio" in record
+                        and figure.nodes in (None, record.get("nodes"))
                         and re.fullmatch(figure.tests, record["test"]) and re.fullmatch(figure.series, record["series"]))
         if ratios:
             table.append([figure.text, f"`{figure.benchmark}`", " to ".join(dict.fromkeys(f"{ratios[end]:.1f}" for end in (0, -1)))])
