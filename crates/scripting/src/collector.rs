@@ -1,6 +1,6 @@
-//! Runs Lua's garbage collector, which never runs by itself.
+//! Runs Lua's garbage collector at safe points. Automatic collection is turned off.
 //!
-//! By itself it would run within any allocation, and call finalizers there. Such a call fails when a script has nearly used up one
+//! An automatic collection could run within any allocation, and call finalizers there. Such a call fails when a script has nearly used up one
 //! of Lua's stacks. Lua raises that error with `longjmp`, and mlua does not guard against it on Lua 5.1, even under a memory limit.
 //! So the error would skip the destructors of our functions in Rust.
 //!

@@ -372,7 +372,7 @@ impl Engine {
         if self.state.memory.memory_bytes(&self.lua) > self.collected_bytes + garbage_bytes_max {
             self.collect();
         }
-        // A short script ends before the first poll, which would do this.
+        // Polls collect garbage, but a short script ends before its first poll.
         self.state.memory.collect_if_due(&self.lua);
     }
 

@@ -28,8 +28,8 @@ pub(crate) struct MemoryBudget {
 impl MemoryBudget {
     /// Makes the budget for `lua`, which must have no hook yet.
     pub(crate) fn new(lua: &Lua) -> mlua::Result<Self> {
-        // Lua allocates this text after a protected call has ended, where a failure would skip our destructors. As a key of the
-        // registry it exists already.
+        // Lua creates this string outside any protected call, where a failed allocation would skip our destructors. Storing the
+        // string in the registry makes that allocation unnecessary.
         lua.set_named_registry_value("error in error handling", true)?;
         Ok(Self {
             collector: Collector::new(lua)?,
@@ -71,7 +71,7 @@ impl MemoryBudget {
         bytes: usize,
         action: impl FnOnce() -> mlua::Result<R>,
     ) -> mlua::Result<R> {
-        // This limit is lower than `bytes_max` under a host that refuses slow steps.
+        // Compare with Lua's current limit, which is below `bytes_max` on a worker thread.
         let limit = lua.set_memory_limit(0)?;
         if self.bytes_after(lua, bytes) > limit {
             lua.set_memory_limit(limit)?;

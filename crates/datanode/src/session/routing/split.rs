@@ -202,7 +202,7 @@ struct SplitParts {
     state: RefCell<PartsState>,
     /// Raised when each part of the current attempt has an outcome.
     finished: Signal,
-    /// True once the command's task has ended, or was dropped because its client has gone.
+    /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
 }
 
