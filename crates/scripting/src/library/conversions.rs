@@ -1,7 +1,7 @@
 //! Replaces `string.lower`, `string.upper` and `string.reverse`.
 //!
 //! Lua's own functions join their result from pieces, which leaves several times its size as garbage. The
-//! [collector](crate::collector) does not run inside them, so a long string would exceed the memory limit.
+//! [collector](crate::collector) does not run inside them, so that garbage could exceed the memory limit.
 
 use std::rc::Rc;
 
