@@ -348,10 +348,18 @@ impl ModelCluster {
                 Some(MigrationEvent::Decided { committed: !self.nodes[n].slot.serves() })
             }
             MigrationEffect::Abort { reason, cause } => {
+                let was_frozen = matches!(
+                    self.nodes[n].slot.state(),
+                    SlotState::Frozen { attempt: under_way, .. } if *under_way == attempt
+                );
                 self.slot_event(n, SlotEvent::Cancel { attempt });
                 self.send_to_target(&outgoing, ToTarget::Cancel);
                 self.close(&outgoing);
                 self.tell_name_node(n, ToNameNode::Abort { attempt, reason, cause });
+                if was_frozen {
+                    let slots = outgoing.groups.to_vec();
+                    self.tell_name_node(n, ToNameNode::Query { attempt, slots });
+                }
                 None
             }
             MigrationEffect::End { .. } => {
