@@ -417,7 +417,7 @@ impl Coordinator {
                 self.heartbeat(link, &node, sequence, version, load);
                 self.follow_restart(now_ms, &node.id)
             }
-            // Their senders repeat these requests.
+            // QUERY and REMOVE_REPLICA are repeated, and QUERY makes up for a lost COMMIT or ABORT.
             ToNameNode::Commit { .. }
             | ToNameNode::Abort { .. }
             | ToNameNode::Query { .. }

@@ -336,8 +336,8 @@ impl Coordinator {
         self.cancel_stuck_drains();
     }
 
-    /// Handles a source in doubt: slots that it still owns get a higher epoch, which ends the attempt, and it gets the
-    /// configuration of all the slots in any case (R3).
+    /// Handles a source that is in doubt, or has aborted after the freeze. The slots that it still owns get a higher epoch, which
+    /// ends the attempt. In any case, the source gets the configuration of all named slots (R3).
     pub(super) fn query(
         &mut self,
         link: LinkId,

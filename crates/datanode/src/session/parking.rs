@@ -1,4 +1,4 @@
-//! Parks an idle connection: frees its loop and its state, and keeps only the socket and the session, such as the selected database.
+//! Parks an idle connection: frees its loop and its state, and keeps only the socket and the session's settings, such as the selected database.
 //!
 //! The node's housekeeping asks a connection to park when the client has sent nothing for a second. So a connection needs no timer, and
 //! one that stays busy is not parked. The connection agrees only if nothing is in progress. A subscriber, for example, is not parked.

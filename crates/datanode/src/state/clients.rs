@@ -173,7 +173,8 @@ pub(crate) struct Clients {
     /// The largest number of clients for which the process may have open files.
     ceiling: usize,
     open: Mutex<OpenClients>,
-    /// The number of clients in `open`, written under its lock. Heartbeats read it, and must not wait while all clients are visited.
+    /// The number of clients in `open`, written under its lock. Heartbeats read it without the lock, which a scan of all
+    /// clients may hold for long.
     open_count: AtomicUsize,
     /// Number of clients in a blocking command.
     blocked: AtomicUsize,

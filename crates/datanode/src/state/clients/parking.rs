@@ -6,7 +6,7 @@ use super::{Client, Clients};
 
 /// A connection is asked to park when its last request is this many microseconds old.
 const IDLE_MICROS: u64 = 1_000_000;
-/// A new connection parks whenever it waits, until its loop has started this many times. That covers the requests with which a client library
+/// A new connection parks at each of its first waits, up to this number. That covers the requests with which a client library
 /// sets a connection up, such as HELLO, CLIENT SETINFO and SELECT.
 pub(super) const FIRST_PARKS: u8 = 8;
 

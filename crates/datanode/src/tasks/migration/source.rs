@@ -122,7 +122,8 @@ async fn query_until_decided(node: &Node, attempt: AttemptId, mut slots: Vec<Slo
         if slots.is_empty() || *node.lifecycle.stop.borrow() {
             return;
         }
-        // The NameNode changes only slots that this node owns at the named epoch, so a needless QUERY does no harm.
+        // The NameNode changes only slots that this node owns at the named epoch. At worst that aborts a later attempt, which the
+        // NameNode then repeats.
         query(node, attempt, slots.clone());
         tokio::time::sleep(Duration::from_millis(QUERY_INTERVAL_MS)).await;
     }
