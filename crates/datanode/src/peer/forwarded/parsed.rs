@@ -165,6 +165,8 @@ impl ParsedCommand {
 ///
 /// The reply of a marked read is recorded for retries, because running the read again would show the later write. Slots with the same low
 /// bits are treated as one slot. At worst, a reply is then recorded needlessly.
+///
+/// Only the first slot of each command matters, because a command with several slots is alone in its frame.
 fn mark_commands_before_writes(commands: &mut [ParsedCommand], db: Db) {
     let mut written = [0_u64; 16];
     for command in commands.iter_mut().rev() {
