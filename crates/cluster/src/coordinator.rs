@@ -392,10 +392,10 @@ impl Coordinator {
             self.update_demotions(now_ms);
             self.remove_restarting_replicas();
             self.update_absences(now_ms);
+            self.store_synced_positions(now_ms);
         }
         self.promote_returned_replicas();
         self.resume_trimming();
-        self.store_synced_positions(now_ms);
         self.log_overdue_migrations(now_ms);
         self.establish_if_due(now_ms);
     }

@@ -197,3 +197,18 @@ fn when_all_members_are_back_a_name_node_that_starts_waits_no_longer() {
     world.settle();
     world.assert_balanced(&["a", "b", "c"]);
 }
+
+#[test]
+fn a_log_position_from_an_earlier_heartbeat_is_not_written_to_a_stale_store() {
+    let (mut world, copy) = with_backup();
+    restore(&mut world, copy, 0);
+    // A new node does not show that the store is stale.
+    world.start("d");
+    let load = Load { synced_position: 1000, ..Load::default() };
+    world.send("d", ToNameNode::Heartbeat { sequence: 1, version: 1, load });
+    world.connect("c");
+    let halted = world.stored.clone();
+    assert_eq!(halted.store_state, StoreState::Stale);
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert!(world.stored == halted);
+}
