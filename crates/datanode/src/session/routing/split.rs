@@ -36,6 +36,8 @@ use crate::util::notify::Signal;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
+/// The deadlines of queued commands are extended only by at least this many milliseconds, because each extension visits all of them.
+const EXTENSION_MS_MIN: u64 = 100;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished.
@@ -80,11 +82,10 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
         }
     }
     shared.answer(command, &report, &out);
-    let now = clock::boot_millis();
-    let timeout_ms = shared.node.settings.initial.forward_timeout_ms;
-    if now + timeout_ms / 2 >= command.deadline.get() {
-        // The time for which the command has waited does not count for those behind it.
-        shared.order().extend(command, now + timeout_ms);
+    // The time for which the command has waited does not count for those behind it.
+    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+    if deadline >= command.deadline.get() + EXTENSION_MS_MIN {
+        shared.order().extend(command, deadline);
     }
 }
 

@@ -153,3 +153,24 @@ fn a_connection_keeps_its_state_through_an_idle_time() {
     assert!(watcher.call("CLIENT KILL TYPE normal").integer() >= 2);
     client.closes();
 }
+
+#[test]
+fn a_split_command_gets_its_whole_timeout_after_waiting_for_the_one_before_it() {
+    let ([near, far], mut client, key) = start();
+    let request = format!("MGET {} {key}", near.key());
+    let trap = Trap::set(near, far, "FWD");
+    client.send_all([request.clone(), request]);
+    let first = trap.wait();
+    run_for(Duration::from_secs(1));
+    let trap = Trap::set(near, far, "FWD");
+    first.release();
+    let second = trap.wait();
+    let began = now();
+    NAMENODE.kill();
+    far.kill();
+    second.cut();
+    client.read().succeeds();
+    client.read().fails("TRYAGAIN");
+    let waited = now() - began;
+    assert!(waited >= Duration::from_millis(4900), "it has waited for {waited:?}");
+}
