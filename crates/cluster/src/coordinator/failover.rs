@@ -156,11 +156,7 @@ impl Coordinator {
     pub(super) fn forget_requested(&mut self, request: RequestId, id: &NodeId) {
         let answer = if self.forget_survivor(id) {
             Ok(0)
-        } else if !self.members.contains_key(id) && self.end_absence(id) {
-            self.log_info(format!("{id}: forgotten by an administrator"));
-            self.replan();
-            Ok(0)
-        } else if !self.members.contains_key(id) {
+        } else if !self.members.contains_key(id) && !self.absences.contains_key(id) {
             Err(AdminError::UnknownNode(id.clone()))
         } else if let Some(slots) = self.forget_during_rebuild(id) {
             Ok(slots)
@@ -168,6 +164,11 @@ impl Coordinator {
             let starting =
                 || "the NameNode has just started and waits for its members; try again".to_owned();
             Err(AdminError::DecisionsPaused(self.pause_reason().unwrap_or_else(starting)))
+        } else if !self.members.contains_key(id) {
+            self.end_absence(id);
+            self.log_info(format!("{id}: forgotten by an administrator"));
+            self.replan();
+            Ok(0)
         } else if !self.is_lost(id)
             && self.members[id].failure_checked_ms.is_none()
             && !self.members[id].health.has_outage()

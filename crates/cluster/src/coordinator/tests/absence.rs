@@ -110,6 +110,16 @@ fn the_wait_ends_on_forget() {
 }
 
 #[test]
+fn forget_does_not_end_the_wait_while_decisions_are_paused() {
+    let mut world = full_after_a_crash();
+    world.stored.store_state = StoreState::Stale;
+    world.restart_name_node();
+    let before = world.stored.clone();
+    assert!(matches!(forget(&mut world, "a"), Err(AdminError::DecisionsPaused(_))));
+    assert!(world.stored == before);
+}
+
+#[test]
 fn the_wait_ends_when_writes_need_the_replicas() {
     let mut world = full_after_a_crash();
     world.process("b").load.min_replicas_to_write = 1;

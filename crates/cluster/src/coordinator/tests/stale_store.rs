@@ -202,7 +202,7 @@ fn when_all_members_are_back_a_name_node_that_starts_waits_no_longer() {
 fn a_log_position_from_an_earlier_heartbeat_is_not_written_to_a_stale_store() {
     let (mut world, copy) = with_backup();
     restore(&mut world, copy, 0);
-    // A new node does not show that the store is stale.
+    // Node d is new, so its registration cannot reveal the stale store. That of c does.
     world.start("d");
     let load = Load { synced_position: 1000, ..Load::default() };
     world.send("d", ToNameNode::Heartbeat { sequence: 1, version: 1, load });
