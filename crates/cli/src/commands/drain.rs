@@ -56,7 +56,7 @@ pub(crate) async fn run(args: &DrainArgs) -> CliResult {
             MemberState::Draining => {}
             MemberState::Joining | MemberState::Active => {
                 return Err(CliError::Failed(format!(
-                    "the drain was aborted, and {} is {} again; its keys are safe{stall}",
+                    "the drain was aborted, and {} is {} again; its keys are safe, and the NameNode's log has the reason{stall}",
                     node.id,
                     node.state.as_str()
                 )));
