@@ -123,7 +123,10 @@ impl<'a> Retry<'a> {
             WaitReason::Overloaded => true,
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
+        if !ends_by_itself {
+            return Err(reason.error(&self.node.network, slot));
+        }
         self.renew();
-        if ends_by_itself { Ok(()) } else { Err(reason.error(&self.node.network, slot)) }
+        Ok(())
     }
 }

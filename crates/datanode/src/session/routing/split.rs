@@ -36,7 +36,7 @@ use crate::util::notify::Signal;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
-/// The deadlines of queued commands are extended only by at least this many milliseconds, because each extension visits all of them.
+/// The shortest extension of a deadline, in milliseconds. Shorter ones are skipped, because each extension visits all queued commands.
 const EXTENSION_MS_MIN: u64 = 100;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
@@ -64,7 +64,11 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
     retry.deadline = command.deadline.get();
-    let merged = run_parts_until(shared, &split, 0..split.keys(), &report, retry, None).await;
+    let merged = run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, None).await;
+    // If this command's timeout has restarted, the timeouts of the commands that are queued behind it restart too.
+    if retry.deadline >= command.deadline.get() + EXTENSION_MS_MIN {
+        shared.order().extend(command, retry.deadline);
+    }
     let mut report: CallReport = report.into_inner();
     let mut out = BytesMut::new();
     match merged {
@@ -82,11 +86,6 @@ async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>)
         }
     }
     shared.answer(command, &report, &out);
-    // The time for which the command has waited does not count for those behind it.
-    let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-    if deadline >= command.deadline.get() + EXTENSION_MS_MIN {
-        shared.order().extend(command, deadline);
-    }
 }
 
 /// Runs a multi-key command for a range of its keys, and returns the merged result. Each node that owns some of those keys runs its
@@ -97,7 +96,7 @@ pub(crate) async fn run_parts(
     keys: Range<usize>,
     report: &RefCell<CallReport>,
 ) -> Result<MergedReply, Error> {
-    run_parts_until(shared, split, keys, report, Retry::new(&shared.node), None).await
+    run_parts_until(shared, split, keys, report, &mut Retry::new(&shared.node), None).await
 }
 
 /// Runs a command whose keys are all in one slot, such as a whole transaction, on the node that owns the slot. If that node
@@ -108,7 +107,7 @@ pub(crate) async fn run_in_one_slot(
     command: &BarrierCommand,
 ) -> Result<MergedReply, Error> {
     let keys = 0..split.keys();
-    let retry = Retry::new(&shared.node);
+    let retry = &mut Retry::new(&shared.node);
     run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index)).await
 }
 
@@ -121,7 +120,7 @@ async fn run_parts_until(
     split: &SplitRequest<'_>,
     keys: Range<usize>,
     report: &RefCell<CallReport>,
-    mut retry: Retry<'_>,
+    retry: &mut Retry<'_>,
     retry_as: Option<ReplyIndex>,
 ) -> Result<MergedReply, Error> {
     let parts = Rc::new(SplitParts::new(MergedReply::new(&split.head.spec.run, keys.clone())));
@@ -181,6 +180,10 @@ async fn run_parts_until(
                     }
                 }
             }
+        }
+        if obstacle.is_none() {
+            // Every owner has answered. That is progress, even if an answer is an error.
+            retry.renew();
         }
         todo.sort_unstable();
         let outcome = match (refusal, obstacle) {

@@ -154,12 +154,12 @@ fn a_connection_keeps_its_state_through_an_idle_time() {
     client.closes();
 }
 
-#[test]
-fn a_split_command_gets_its_whole_timeout_after_waiting_for_the_one_before_it() {
-    let ([near, far], mut client, key) = start();
-    let request = format!("MGET {} {key}", near.key());
+/// Delays an MSET, and checks that the MGET behind it still gets its whole timeout. Returns the reply to the MSET.
+fn time_out_behind_a_slow_write(near: Node, far: Node) -> Reply {
+    let [local, remote] = [near, far].map(Node::key);
+    let mut client = near.connect();
     let trap = Trap::set(near, far, "FWD");
-    client.send_all([request.clone(), request]);
+    client.send_all([format!("MSET {local} 1 {remote} 1"), format!("MGET {local} {remote}")]);
     let first = trap.wait();
     run_for(Duration::from_secs(1));
     let trap = Trap::set(near, far, "FWD");
@@ -169,8 +169,22 @@ fn a_split_command_gets_its_whole_timeout_after_waiting_for_the_one_before_it() 
     NAMENODE.kill();
     far.kill();
     second.cut();
-    client.read().succeeds();
+    let reply = client.read();
     client.read().fails("TRYAGAIN");
     let waited = now() - began;
     assert!(waited >= Duration::from_millis(4900), "it has waited for {waited:?}");
+    reply
+}
+
+#[test]
+fn a_split_command_gets_its_whole_timeout_behind_a_slow_one() {
+    let [near, far] = cluster::start();
+    time_out_behind_a_slow_write(near, far).ok();
+}
+
+#[test]
+fn a_split_command_gets_its_whole_timeout_behind_a_slow_one_that_is_refused() {
+    let [near, far] = cluster::start();
+    cluster::config_set("min-replicas-to-write", "1");
+    time_out_behind_a_slow_write(near, far).fails("NOREPLICAS");
 }
