@@ -294,9 +294,14 @@ fn with_fsync_always_a_write_is_synced_before_its_reply() {
         // The replicas may still be logging their start.
         wait::until("the log is idle", WITHIN, || info(port, "aof_buffer_length") == 0);
     }
+    // Access reports enter the log at any time, and no reply waits for them. Each value is larger than all of them together.
+    let value = "v".repeat(10_000);
     for key in 0..10 {
-        assert_eq!(client.call(&["SET", &key.to_string(), "v"]), Value::ok());
-        assert!(cluster.ports().into_iter().all(|port| info(port, "aof_buffer_length") == 0));
+        assert_eq!(client.call(&["SET", &key.to_string(), &value]), Value::ok());
+        for port in cluster.ports() {
+            let unsynced = info(port, "aof_buffer_length");
+            assert!(unsynced < 10_000, "port {port} has {unsynced} unsynced bytes after key {key}");
+        }
     }
 }
 
