@@ -232,15 +232,14 @@ impl LogQueue {
     /// This does not wake the tasks that wait for these records. Each of those tasks has woken the log writer thread, which wakes it
     /// in turn.
     fn write_pending(&self, inline: &mut InlineWriter) -> bool {
-        if clock::boot_millis() >= inline.until_ms
-            || self.policy() == FsyncPolicy::Always
-            || self.is_closing()
-        {
+        if clock::boot_millis() >= inline.until_ms || self.is_closing() {
             return false;
         }
         {
             let mut pending = self.pending.lock();
-            if !pending.shared.is_empty()
+            // The policy is read under the lock, so a write that follows a CONFIG SET gets the new one.
+            if self.policy() == FsyncPolicy::Always
+                || !pending.shared.is_empty()
                 || pending.bytes.len() >= PENDING_BYTES_MAX
                 || self.position() > inline.until_position
             {
@@ -491,8 +490,9 @@ impl LogQueue {
         synced: u64,
         fault: Option<(DiskFault, String)>,
     ) -> bool {
-        self.positions.acknowledge(acknowledged);
+        // The sync is published before replies are released, so that INFO never shows a client its synced write as unsynced.
         let synced_before = self.synced.swap(synced, SeqCst);
+        self.positions.acknowledge(acknowledged);
         assert!(
             (synced_before..=self.position()).contains(&synced),
             "the log is synced to {synced}"

@@ -156,9 +156,10 @@ impl Writer<'_> {
             Wakeup::Records => {}
         }
         let is_closing = self.queue.is_closing();
-        let policy = if is_closing { FsyncPolicy::Always } else { self.queue.policy() };
         let now_ms = clock::boot_millis();
         let shared = self.queue.take(self.buffer);
+        // The policy is read after the records are taken, so a write that follows a CONFIG SET gets the new one.
+        let policy = if is_closing { FsyncPolicy::Always } else { self.queue.policy() };
         if !shared.is_empty() || !self.buffer.is_empty() {
             self.log.append(shared, self.buffer);
             if self.buffer.capacity() > KEPT_BYTES_MAX {
