@@ -233,5 +233,6 @@ fn a_target_drops_a_complete_import_whose_abort_was_lost_with_the_namenode() {
     // The cluster is not settled while any node keeps an import.
     cluster::settle();
     assert_eq!(cluster::owners(), owners);
+    assert_holds(TARGET, &keys);
     assert_holds(BYSTANDER, &keys);
 }
