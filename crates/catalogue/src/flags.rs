@@ -118,6 +118,8 @@ impl Flags {
     pub const COPIES_TO_DATABASE: Self = Self(1 << 50);
     /// Never looks at the values of its keys, so values that were spilled to disk are not loaded for it.
     pub const IGNORES_VALUES: Self = Self(1 << 51);
+    /// Is a read that has to run once for each request, because its reply is random or because it is called for a side effect.
+    pub const NO_COALESCING: Self = Self(1 << 52);
 
     /// Returns the union of both sets.
     pub const fn and(self, other: Self) -> Self {

@@ -286,6 +286,7 @@ fn forward_routed_by(topology: u64, budget_ms: u64, id: u64, requests: &[&[u8]])
         requests: &requests.concat(),
         ids: &[],
         tracker_id: 0,
+        duplicates: &[],
     };
     frame.encode(&mut bytes);
     bytes.to_vec()

@@ -338,6 +338,7 @@ async fn serve(
         announce: Some(node_name(index)),
         namenode: world.namenode_addresses(),
         protected_mode: false,
+        threads: WORKERS,
         ..Config::default()
     };
     if let Some(plan) = world.persistence {
@@ -350,7 +351,8 @@ async fn serve(
         (config.spill_max, config.spill_min_value_size, config.spill_eagerly) = (1 << 30, 0, true);
     }
     world.configure(node_host(index), &mut config);
-    let node = DataNode::start(config, Workers::start(WORKERS)?)?;
+    let workers = Workers::start(config.threads)?;
+    let node = DataNode::start(config, workers)?;
     world.change(node_host(index), |process| process.inspector = Some(node.inspector()));
     tokio::task::spawn_local(check::watch_leases(Rc::clone(world), node.inspector()));
     node.opened().await?;

@@ -189,6 +189,16 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.is_script() && !self.flags.contains(Flags::READ)
     }
 
+    /// Returns whether identical requests that are unanswered at the same time may run once, and all get that reply. This holds for
+    /// GET, HGETALL and most other reads of named keys. It does not hold for SRANDMEMBER or for scripts.
+    #[inline]
+    pub const fn is_coalescable(&self) -> bool {
+        self.flags.contains(Flags::READ)
+            && !self.flags.contains(Flags::NO_COALESCING)
+            && !self.runs_other_commands()
+            && !matches!(self.keys, Keys::None)
+    }
+
     /// Returns whether the command may change keys or publish a message.
     pub const fn has_effects(&self) -> bool {
         self.is_write()

@@ -150,6 +150,18 @@ mod tests {
     }
 
     #[test]
+    fn reads_with_a_random_reply_or_a_side_effect_are_not_coalescable() {
+        let reads = TABLE.iter().filter(|it| it.flags.contains(Flags::READ));
+        let mut names: Vec<_> = reads.filter(|it| !it.is_coalescable()).map(|it| it.name).collect();
+        names.sort_unstable();
+        assert_eq!(
+            names.join(" "),
+            "dbsize dumpslot eval_ro evalsha_ro fcall_ro hrandfield keys lolwut randomkey scan srandmember touch zrandmember"
+        );
+        assert!(!TABLE.iter().any(|it| it.is_coalescable() && it.is_write()));
+    }
+
+    #[test]
     fn every_row_has_its_place_as_its_number() {
         for (place, spec) in TABLE.iter().enumerate() {
             assert_eq!(number(spec), place);

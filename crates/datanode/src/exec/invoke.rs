@@ -14,7 +14,7 @@ use crate::pubsub::broker::Publication;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
-use crate::state::stats::CallReport;
+use crate::state::stats::{CallReport, Lookups};
 
 /// One attempt to run a command: where it runs, and what it leaves. Ends with [`finish`](Self::finish).
 pub(super) struct Invocation<'n> {
@@ -225,6 +225,7 @@ impl<'n> Invocation<'n> {
         }
         if !spec.is_write() || spec.runs_other_commands() {
             node.stats.count_lookups(context.hits(), context.misses());
+            self.report.lookups = Lookups::new(context.hits(), context.misses());
         }
         Ok(())
     }

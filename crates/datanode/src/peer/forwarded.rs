@@ -1,6 +1,6 @@
 //! Runs the commands of a `FWD` frame, which another node has forwarded to this node as the owner of their slots.
 //!
-//! A frame has commands of one client. The frames that have arrived together are parsed together, so that the cache misses of all their
+//! A frame has commands of one client, or reads that several clients have in common. The frames that have arrived together are parsed together, so that the cache misses of all their
 //! keys overlap. Then each frame runs on its own, and no frame waits for another.
 //!
 //! The commands of a frame run in order. A command that cannot run now holds up only the later commands on the same slots. The commands that
@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use annulet_commands::{Flags, Group};
 use annulet_net::clock;
 use annulet_resp::Version;
 use annulet_ring::Slot;
@@ -35,7 +36,7 @@ use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
 use crate::state::stall::Stall;
-use crate::state::stats::{self, Completion};
+use crate::state::stats::{self, Completion, Lookups};
 
 /// At most this many requests from one connection of another node may be unfinished, for example because their slots are migrating.
 /// Beyond that, a forwarded command that cannot run at once is rejected as overloaded.
@@ -193,6 +194,9 @@ pub(crate) fn run_frames(
     for (forward, commands, end) in &frames {
         let frame = FrameHeader::new(forward, deferred.origin());
         let commands = parsed.frame(commands.clone(), forward.requests, forward.ids);
+        if frame.is_coalesced {
+            count_duplicates(node, forward, &commands, UnixMillis(now_micros / 1000));
+        }
         let may_wait = node.stats.has_room_for_peers(&node.memory.budget)
             && deferred.unfinished() < WAITING_FRAMES_MAX;
         let later = deferred.ready.borrow_mut().add(frame.id, |out| {
@@ -225,6 +229,32 @@ pub(crate) fn run_frames(
     used_bytes
 }
 
+/// Counts the reads that the forwarding node has coalesced, so that their keys are as hot as if each read had been sent.
+#[inline(never)]
+fn count_duplicates(
+    node: &Node,
+    frame: &ForwardRequest<'_>,
+    commands: &FrameCommands<'_>,
+    now: UnixMillis,
+) {
+    let now_nanos = clock::monotonic_nanos();
+    for ((command, args), count) in commands.iter().zip(frame.duplicates) {
+        let spec = command.spec;
+        let count = u16::from_le_bytes(*count);
+        let Some(first_key) = spec.keys.first(args).map(|at| args.at(at)) else { continue };
+        if node.stats.hot_slots.is_sampling(now_nanos) {
+            node.stats.hot_slots.add(frame.db, first_key, count.into(), now_nanos);
+        }
+        // Commands such as TTL, OBJECT FREQ and MEMORY USAGE only describe a key, which is no access.
+        if count > 0 && !spec.flags.contains(Flags::KEYSPACE) && spec.group != Group::Server {
+            let mut guard = node.slots.keyspace().lock(frame.db.slot_of(first_key));
+            for at in spec.keys.positions(args) {
+                guard.entries().add_accesses(now, frame.db, args.at(at), count);
+            }
+        }
+    }
+}
+
 /// The properties that all commands of one forwarded batch (a `FWD` message) share, such as the database and the RESP version.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct FrameHeader {
@@ -238,12 +268,15 @@ pub(crate) struct FrameHeader {
     origin: u64,
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     tracker_id: u64,
+    /// Whether the forwarding node passes each reply on to several requests.
+    is_coalesced: bool,
 }
 
 impl FrameHeader {
     fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
         let ForwardRequest { id, db, version, topology, count, tracker_id, .. } = *forward;
-        Self { id, count, db, version, topology, origin, tracker_id }
+        let is_coalesced = !forward.duplicates.is_empty();
+        Self { id, count, db, version, topology, origin, tracker_id, is_coalesced }
     }
 
     /// Retries the forwarded commands that could not run earlier. Returns those that still cannot run, and what the answer has to wait
@@ -382,7 +415,9 @@ impl FrameHeader {
                                 report
                             }
                         };
-                        results.complete(out, index, start, report);
+                        let is_needed = !report.is_empty()
+                            || self.is_coalesced && report.lookups != Lookups::ONE_HIT;
+                        results.complete(out, index, start, is_needed.then_some(report));
                         untimed_bytes += out.len() - start + request.bytes.len();
                         if !spec.is_short() || untimed_bytes >= LONG_BYTES_MIN {
                             untimed_bytes = 0;

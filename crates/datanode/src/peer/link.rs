@@ -9,5 +9,6 @@ pub(super) mod exchange;
 pub(super) mod expiry;
 pub(super) mod fragments;
 mod in_flight;
+mod queue_delay;
 pub(crate) mod reachability;
 pub(crate) mod wire;

@@ -35,6 +35,11 @@ impl KeyEvents {
         self.is_on() && self.classes().contains(EventClass::Evicted)
     }
 
+    /// Returns whether reads of missing keys are published.
+    pub(crate) fn has_misses(&self) -> bool {
+        self.is_on() && self.classes().contains(EventClass::Miss)
+    }
+
     /// Returns the classes of events that are published.
     pub(crate) fn classes(&self) -> EventClasses {
         EventClasses::of_bits(self.classes.load(Relaxed))

@@ -2,11 +2,17 @@
 //!
 //! A command enters at [`start`]. If it cannot run at once, it is queued. It then runs on this node later or is forwarded
 //! ([`forward`]), is [split] between several owners, or is [offloaded](offload) to a background thread.
+//!
+//! A frame of forwarded commands leaves through the worker's [outbox], where identical reads are [coalesced](coalesce). The owner's
+//! [response] then settles its commands.
 
 pub(super) mod chunked;
+mod coalesce;
 pub(super) mod forward;
 pub(super) mod merge;
 pub(super) mod offload;
+mod outbox;
 pub(super) mod owners;
+mod response;
 pub(super) mod split;
 pub(super) mod start;

@@ -22,7 +22,9 @@ pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
 pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
-pub(crate) use self::report::{CallCount, CallReport, Completion, NestedCalls, ReadKeys, Timing};
+pub(crate) use self::report::{
+    CallCount, CallReport, Completion, Lookups, NestedCalls, ReadKeys, Timing,
+};
 pub(crate) use self::slow_log::{SlowCall, SlowLog, password_predicate};
 use super::stall::Stall;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
@@ -53,6 +55,8 @@ pub(crate) struct Stats {
     hits: AtomicU64,
     misses: AtomicU64,
     pub(crate) forwarded: AtomicU64,
+    /// The number of forwarded reads that have got a copy of the reply to an identical read.
+    pub(crate) coalesced_reads: AtomicU64,
     pub(crate) peer_commands_received: AtomicU64,
     /// Number of commands that wait for a slot or for another node.
     pub(crate) waiting: AtomicU64,

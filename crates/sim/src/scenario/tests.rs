@@ -3,6 +3,7 @@
 mod acl;
 mod blocking;
 mod client_pause;
+mod coalescing;
 mod crash;
 mod drain;
 mod failover;

@@ -22,16 +22,19 @@ pub(crate) fn counter_key(number: u64) -> String {
     format!("count:{number}")
 }
 
-/// Sends one request at a time, alternating between the sharded ports of two nodes.
+/// Sends requests without pipelining, alternating between the sharded ports of two nodes.
 pub(crate) async fn by_raw_client(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut client = Client { random: Random::new(world.seed, u64::from(host)), host, count: 0 };
     while !world.stop.get() {
         let one = RecordingClient::connect(&world, &mut client.random).await;
         let other = RecordingClient::connect(&world, &mut client.random).await;
-        if let (Ok(mut one), Ok(mut other)) = (one, other) {
+        if let (Ok(mut one), Ok(mut other)) = (one, other)
+            && let Ok(mut twin) = other.connect_again().await
+        {
             for _ in 0..10 + client.random.below(60) {
-                if world.stop.get() || client.round(&mut one, &mut other).await.is_none() {
+                if world.stop.get() || client.round(&mut one, &mut other, &mut twin).await.is_none()
+                {
                     break;
                 }
                 think(&mut client.random, 8).await;
@@ -50,11 +53,12 @@ struct Client {
 
 impl Client {
     /// Increments a counter, or sets a value and reads it at once through another node, which must return it or a later
-    /// one. `None`: a connection is unusable.
+    /// one. `twin` reads through the same node as `other`, so that both reads may be coalesced. `None`: a connection is unusable.
     async fn round(
         &mut self,
         one: &mut RecordingClient<'_>,
         other: &mut RecordingClient<'_>,
+        twin: &mut RecordingClient<'_>,
     ) -> Option<Outcome> {
         let register = format!("{REGISTER_PREFIX}{}", self.random.below(REGISTERS));
         let counter = counter_key(self.random.below(COUNTERS));
@@ -64,7 +68,9 @@ impl Client {
             _ => {
                 self.count += 1;
                 one.ask("SET", &register, &[&format!("{}.{};", self.host, self.count)]).await?;
-                other.ask("GET", &register, &[]).await
+                let (first, second) =
+                    tokio::join!(other.ask("GET", &register, &[]), twin.ask("GET", &register, &[]));
+                first.and(second)
             }
         }
     }

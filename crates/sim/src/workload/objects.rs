@@ -75,7 +75,9 @@ async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result
         let [first, second] =
             [value, value + 1].map(|value| Command::random(object.kind, random, holder, value));
         let commands = match random.below(10) {
-            0..4 => vec![first],
+            0..3 => vec![first],
+            // These reads are coalesced.
+            3 => vec![Command::read(object.kind), read],
             // A read that is retried must not see the write behind it.
             4..7 => vec![read, second],
             7 => vec![first, read],

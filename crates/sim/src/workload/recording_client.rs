@@ -22,6 +22,12 @@ impl<'a> RecordingClient<'a> {
         Ok(Self { world, wire: RawClient::connect(&format!("{node}:7001")).await? })
     }
 
+    /// Opens another connection to the same node. Other clients come and go, so it may or may not get the same worker.
+    pub(super) async fn connect_again(&self) -> Result<Self, String> {
+        let wire = RawClient::connect(&format!("{}:7001", self.wire.host())).await?;
+        Ok(Self { world: self.world, wire })
+    }
+
     /// Sends one request; the first of `values`, if any, is the value that it writes. `None`: the connection is
     /// unusable.
     pub(super) async fn ask(

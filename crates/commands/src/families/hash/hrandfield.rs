@@ -33,7 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Hash,
     arity: Arity::AtLeast(2),
     keys: Keys::At(1),
-    flags: Flags::READ.and(Flags::ACCESS),
+    flags: Flags::READ.and(Flags::ACCESS).and(Flags::NO_COALESCING),
     run: Run::Keys(run),
     extras: &Extras::NONE,
 };

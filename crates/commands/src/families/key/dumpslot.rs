@@ -23,6 +23,7 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(3),
     keys: Keys::At(1),
     flags: Flags::READ
+        .and(Flags::NO_COALESCING)
         .and(Flags::KEYSPACE)
         .and(Flags::DANGEROUS)
         .and(Flags::NO_SCRIPT)

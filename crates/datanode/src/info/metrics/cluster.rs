@@ -150,6 +150,11 @@ pub(super) const ANNULET: &[MetricRow] = &[
         "annulet_forwarded_commands_total",
         "Commands forwarded to the owner of their keys",
     ),
+    MetricRow::counter("annulet_coalesced_reads", |it| get(&it.node.stats.coalesced_reads))
+        .exported(
+            "annulet_coalesced_reads_total",
+            "Forwarded reads that were not sent, because they shared the reply to an identical read",
+        ),
     MetricRow::counter("annulet_peer_commands_received", |it| {
         get(&it.node.stats.peer_commands_received)
     })

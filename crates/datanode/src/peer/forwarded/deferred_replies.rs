@@ -27,7 +27,7 @@ use crate::peer::link::fragments::FrameWriter;
 use crate::peer::link::wire::AnswerFrame;
 use crate::peer::link::wire::forward::{ForwardStatus, ResultWriter};
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
-use crate::state::stats::{self, CallReport};
+use crate::state::stats;
 use crate::util::notify;
 use crate::util::notify::{CancelGuard, Cancellation, Signal};
 
@@ -218,7 +218,7 @@ impl DeferredReplies {
             let results = ResultWriter::begin(out, id, 1);
             let start = out.len();
             Reply::new(out, Version::Resp2).error(error);
-            results.complete(out, 0, start, &CallReport::default());
+            results.complete(out, 0, start, None);
         });
     }
 

@@ -22,6 +22,7 @@ fn frame_with_script(id: u64, script: &str) -> BytesMut {
         requests: &requests,
         ids: &[],
         tracker_id: 0,
+        duplicates: &[],
     }
     .encode(&mut frame);
     frame

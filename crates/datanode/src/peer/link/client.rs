@@ -21,6 +21,7 @@ use super::error::{LinkError, SendError};
 use super::expiry::SenderClock;
 use super::fragments::{FrameAssembler, FrameWriter};
 use super::in_flight::InFlightRequests;
+use super::queue_delay::QueueDelay;
 use super::reachability;
 use super::wire::forward::{Decoded, ForwardResponse, is_binary};
 use super::wire::{AnswerFrame, LIMITS, LinkPurpose};
@@ -93,6 +94,8 @@ struct InFlightRequest {
 pub(crate) struct PeerLink {
     /// A small number that no other working link of this worker thread has.
     pub(crate) index: usize,
+    /// How long reads have lately been queued on their way to the other node and back.
+    pub(crate) queue_delay: QueueDelay,
     from: NodeRef,
     to: NodeRef,
     /// The connection counts as broken if the other node has unanswered requests and sends nothing for this many milliseconds. This is
@@ -167,6 +170,7 @@ impl PeerLinks {
         });
         let link = Rc::new(PeerLink {
             index,
+            queue_delay: QueueDelay::default(),
             from: me,
             to: member.node.clone(),
             timeout_ms: node.settings.initial.peer_timeout_ms,
@@ -225,6 +229,11 @@ impl PeerLink {
     /// Returns the node at the other end of the connection.
     pub(crate) fn peer(&self) -> &NodeRef {
         &self.to
+    }
+
+    /// Returns whether every request has been answered.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.state.borrow().pending.is_empty()
     }
 
     fn is_broken(&self) -> bool {

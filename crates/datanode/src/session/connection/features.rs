@@ -107,6 +107,9 @@ pub(crate) struct RoutingState {
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
+    /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
+    /// for lack of room, so that this happens to each read at most once.
+    pub(crate) coalesces_from: Cell<u64>,
     offload_permit: OnceCell<Box<Semaphore>>,
 }
 
@@ -120,6 +123,7 @@ impl RoutingState {
             tried_at_change: Cell::new(u64::MAX),
             has_postponed_frames: Cell::new(false),
             has_queued_pop: Cell::new(false),
+            coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),
         }
     }

@@ -1,7 +1,5 @@
 //! A frame collects commands of one connection that are forwarded to the same owner, so that they travel in one message.
 
-use std::cell::Cell;
-
 use annulet_commands::Spec;
 use annulet_resp::Version;
 use annulet_ring::Slot;
@@ -36,6 +34,8 @@ pub(crate) struct SentCommand {
     pub(crate) end: usize,
     /// True once the command has been answered, or has been queued again for a retry.
     pub(crate) settled: bool,
+    /// True if the command is sent in a coalesced frame, together with identical reads. It is then left out of its own frame's message.
+    pub(crate) is_coalesced: bool,
 }
 
 /// A batch of one connection's commands that are forwarded to another node in one message. They all have the same slot owner, database
@@ -58,7 +58,15 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) sent: bool,
     /// The time at which this batch of commands was sent. It is `None` if the batch is unsent, or if its commands cannot be retried
     /// after a failover.
-    pub(crate) retryable_since: Cell<Option<SendTime>>,
+    pub(crate) retryable_since: Option<SendTime>,
+    /// True if every command of this batch is a read that [may be coalesced](Spec::is_coalescable).
+    pub(crate) only_reads: bool,
+    /// The time at which a batch of reads was given to its link, in milliseconds since boot. The first response takes it.
+    pub(crate) timed_since_ms: Option<u64>,
+    /// The number of commands that [are coalesced](SentCommand::is_coalesced).
+    pub(crate) coalesced: usize,
+    /// The length of the replies that the coalesced commands have got so far, in bytes.
+    pub(crate) coalesced_reply_bytes: usize,
 }
 
 /// The empty buffers of a frame that has ended, for use by a later frame.
@@ -91,7 +99,11 @@ impl<O> ForwardFrame<O> {
             commands,
             unsettled: 0,
             sent: false,
-            retryable_since: Cell::new(None),
+            retryable_since: None,
+            only_reads: true,
+            timed_since_ms: None,
+            coalesced: 0,
+            coalesced_reply_bytes: 0,
         }
     }
 
@@ -122,9 +134,22 @@ impl<O> ForwardFrame<O> {
         let start = self.requests.len();
         write(&mut self.requests);
         let end = self.requests.len();
-        self.commands.push(SentCommand { reply_index, spec: head.spec, slot, end, settled: false });
+        self.commands.push(SentCommand {
+            reply_index,
+            spec: head.spec,
+            slot,
+            end,
+            settled: false,
+            is_coalesced: false,
+        });
         self.unsettled += 1;
+        self.only_reads &= head.spec.is_coalescable();
         end - start
+    }
+
+    /// Returns the commands that are sent in this frame's own message, each with its index. These are all that are not coalesced.
+    pub(crate) fn uncoalesced(&self) -> impl Iterator<Item = (usize, &SentCommand)> + Clone {
+        self.commands.iter().enumerate().filter(|(_, command)| !command.is_coalesced)
     }
 
     /// Returns the encoded request of the command at `index` in this batch.

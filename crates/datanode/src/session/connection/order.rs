@@ -386,6 +386,19 @@ impl<O: PartialEq> CommandOrder<O> {
         self.frames.get(id)?.as_ref()
     }
 
+    /// Returns the batch of forwarded commands with this id, mutably.
+    pub(crate) fn frame_mut(&mut self, id: FrameId) -> Option<&mut ForwardFrame<O>> {
+        self.frames.get_mut(id)?.as_mut()
+    }
+
+    /// Returns how many unsettled commands on `slot` are in a frame.
+    pub(crate) fn forwarded_on(&self, slot: Slot) -> usize {
+        match self.slot_queues.get(&slot).map(|it| &it.state) {
+            Some(SlotQueueState::Frame { commands, .. }) => usize::from(*commands),
+            Some(_) | None => 0,
+        }
+    }
+
     /// Returns the command at `index` in the forwarded batch `id`. Returns `None` if that command has already been answered or queued
     /// again.
     pub(crate) fn unsettled(&self, id: FrameId, index: usize) -> Option<SentCommand> {
@@ -393,9 +406,10 @@ impl<O: PartialEq> CommandOrder<O> {
     }
 
     /// Returns the commands of the forwarded batch `id` that still wait for the owner's response, each with its index in the batch.
+    /// Coalesced commands are left out, because they wait for the response to another message.
     pub(crate) fn all_unsettled(&self, id: FrameId) -> Vec<(usize, SentCommand)> {
-        let commands = self.frame(id).map_or(&[][..], |frame| &frame.commands);
-        commands.iter().copied().enumerate().filter(|(_, sent)| !sent.settled).collect()
+        let commands = self.frame(id).into_iter().flat_map(ForwardFrame::uncoalesced);
+        commands.filter(|(_, sent)| !sent.settled).map(|(index, sent)| (index, *sent)).collect()
     }
 
     /// Returns the unanswered commands of a forwarded batch whose response was lost. Each comes with its index in the batch, and with

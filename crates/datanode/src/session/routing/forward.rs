@@ -1,8 +1,6 @@
 //! Runs the queued commands that have one slot. Such a command runs on this node if it owns the slot, and is forwarded to the
 //! owner otherwise. It is retried until it has a reply or its deadline has passed.
 
-use std::cell::LazyCell;
-use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use annulet_cluster::slot::SlotState;
@@ -12,25 +10,16 @@ use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::{offload, split};
-use crate::durability::dedup::SendTime;
-use crate::exec::accounting::RequestArgs;
-use crate::exec::call::{Call, NotRun, outcome_unknown};
+use super::response::change;
+use super::{offload, outbox, split};
+use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
-use crate::node::Node;
+use crate::peer::PeerLink;
 use crate::peer::wire::LIMITS;
-use crate::peer::wire::forward::{ForwardRequest, ForwardResult};
-use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
-use crate::session::connection::failover::InDoubtRequest;
-use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
-use crate::session::connection::order::{
-    AttemptOutcome, Executor, FrameId, FrameOutcome, PendingCommand,
-};
+use crate::session::connection::order::{AttemptOutcome, Executor, PendingCommand};
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::stats;
-use crate::state::stats::CallReport;
 use crate::util::notify;
 
 /// The delay before a command is forwarded again to a slot owner that was unreachable or overloaded, in milliseconds. A change of the
@@ -43,23 +32,13 @@ const REDIRECT_DELAY_MS: u64 = 100;
 /// No further commands of a client are forwarded to other nodes while the client has this many bytes of unread replies. Replies to
 /// commands that were already forwarded can exceed this limit.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// The range of the limit on the frames of one connection that wait for a response at once. The limit is the number of nodes, so that a
-/// short pipeline needs only one round trip, but it is kept within this range.
-const FRAMES_IN_FLIGHT: RangeInclusive<usize> = 16..=64;
 
 /// Runs the connection's queued commands that can run now, and sends the batches of commands that have to be forwarded to other nodes.
 pub(super) fn start(shared: &Rc<ConnectionState>) {
     advance(shared);
-    // The clock and the topology are read once for all frames.
-    let departure = LazyCell::new(|| Departure::now(shared));
-    let mut forwarded = 0;
     // Replies behind a missing reply do not count. The missing reply may depend on the very frame that is to be sent.
-    while shared.order().has_unsent_frames() && shared.owed_bytes() < OWED_BYTES_MAX {
-        let Some(id) = shared.order().next_to_send(departure.in_flight_max) else { break };
-        forwarded += send(shared, id, &departure);
-    }
-    if forwarded > 0 {
-        stats::add(&shared.node.stats.forwarded, forwarded as u64);
+    if shared.order().has_unsent_frames() && shared.owed_bytes() < OWED_BYTES_MAX {
+        outbox::add_frames(shared);
     }
     shared.routing.has_postponed_frames.set(shared.owed_bytes() >= OWED_BYTES_MAX);
     shared.count();
@@ -92,11 +71,6 @@ pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
         0 | 1 => offload::spawn(shared, command),
         _ => split::spawn(shared, command),
     }
-}
-
-/// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.
-fn change(node: &Node) -> u64 {
-    *node.slots.changes().borrow()
 }
 
 /// Retries a connection's queued commands that could not run. A retry happens when this node's slots or the topology change, or when a
@@ -293,225 +267,4 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
         run::execute_buffered(&shared.node, &call, &[slot], &mut out, command.head.version)?;
     shared.answer_executed(command, &executed, &out);
     Ok(())
-}
-
-/// What all frames have in common that a connection sends at one time.
-struct Departure {
-    now_ms: u64,
-    /// The send time for the ids of the commands, or `None` if they would not be retried after a failover.
-    retryable_since: Option<SendTime>,
-    in_flight_max: usize,
-}
-
-impl Departure {
-    fn now(shared: &ConnectionState) -> Self {
-        let nodes = shared.routing.worker.routes.borrow().member_count();
-        Self {
-            now_ms: clock::boot_millis(),
-            retryable_since: shared.retryable_send_time(),
-            in_flight_max: nodes.clamp(*FRAMES_IN_FLIGHT.start(), *FRAMES_IN_FLIGHT.end()),
-        }
-    }
-}
-
-/// Forwards the batch of commands `id` to the node that owns their slots, and returns the number of commands. If the connection to that
-/// node cannot take the batch, the commands are queued again for a retry.
-fn send(shared: &Rc<ConnectionState>, id: FrameId, departure: &Departure) -> usize {
-    let order = shared.order();
-    let Some(frame) = order.frame(id) else { return 0 };
-    let count = frame.commands.len();
-    // Reads are simply repeated, so a frame without a write needs no ids, unless it repeats a command that is in doubt.
-    frame.retryable_since.set(departure.retryable_since.filter(|_| {
-        frame.commands.iter().any(|it| it.spec.is_write()) || shared.in_doubt.borrow().is_some()
-    }));
-    let commands = frame.commands.iter().map(|it| it.reply_index);
-    let ids = frame.retryable_since.get().map(|sent| shared.encode_ids(sent, commands.clone()));
-    let ids = ids.as_deref().unwrap_or_default();
-    shared.debug_assert_retries_have_ids(commands, ids);
-    let handler = Rc::clone(shared) as Rc<dyn ResponseHandler>;
-    let sent = frame.owner.ask((handler, id), departure.now_ms, frame.deadline, |id, out| {
-        ForwardRequest {
-            id,
-            db: frame.db,
-            version: frame.version,
-            budget_ms: frame.deadline.saturating_sub(departure.now_ms),
-            topology: frame.topology,
-            count: count as u32,
-            requests: &frame.requests,
-            tracker_id: shared.tracker_id.get(),
-            ids,
-        }
-        .encode(out);
-    });
-    drop(order);
-    if let Err(error) = sent {
-        shared.send_back(id, &error.to_string());
-        advance(shared);
-    }
-    count
-}
-
-impl ResponseHandler for ConnectionState {
-    fn answered(&self, id: usize, answer: LinkResponse<'_>) -> bool {
-        match answer {
-            LinkResponse::Results { response, received_ms } => {
-                if response.has_replies() {
-                    // The owner makes progress: the rest of a pipeline that it slows down must not time out.
-                    self.waits_until(
-                        id,
-                        received_ms + self.node.settings.initial.forward_timeout_ms,
-                    );
-                }
-                self.settle(id, response.results());
-            }
-            LinkResponse::Unsent(reason) => self.send_back(id, reason),
-            LinkResponse::Unknown { reason, may_fail_over } => {
-                self.give_up(id, reason, may_fail_over)
-            }
-            LinkResponse::Answer(_) => self.give_up(id, "unexpected response", true),
-        }
-        let order = self.order();
-        let has_ended = order.frame(id).is_none();
-        let stays_corked = self.output.cork.get() == Cork::On
-            && has_ended
-            && order.only_awaits_responses()
-            && self.replies.borrow().ready_bytes() < CORKED_BYTES_MAX;
-        drop(order);
-        if !stays_corked {
-            self.output.cork.set(Cork::Off);
-            self.wake.raise();
-            self.count();
-        }
-        has_ended
-    }
-
-    fn waits_until(&self, id: usize, deadline: u64) {
-        self.order().extend_frame(id, deadline);
-    }
-
-    fn note_overdue(&self) {
-        if self.output.cork.replace(Cork::Off) == Cork::On {
-            self.wake.raise();
-            self.count();
-        }
-    }
-}
-
-impl ConnectionState {
-    /// Records the value that this node's counter of slot and topology changes had when a command was tried. The lowest value is kept,
-    /// so that [`retry`] notices every change since the oldest failed attempt.
-    fn tried_at(&self, change: u64) {
-        self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
-    }
-
-    /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run
-    /// for a retry.
-    fn settle<'a>(&self, id: FrameId, results: impl Iterator<Item = ForwardResult<'a>>) {
-        let mut order = self.order();
-        let mut replies = self.replies.borrow_mut();
-        for (index, result) in results.enumerate() {
-            if let ForwardResult::Deferred = result {
-                continue;
-            }
-            let Some(sent) = order.unsettled(id, index) else { continue };
-            let settled = match result {
-                ForwardResult::Reply { reply, report } => {
-                    let request = order
-                        .frame(id)
-                        .filter(|_| !report.is_empty())
-                        .map_or(&[][..], |frame| frame.request(index));
-                    self.record(
-                        sent.spec,
-                        RequestArgs::Encoded(request),
-                        &CallReport::decode(report).unwrap_or_default(),
-                        reply,
-                    );
-                    replies.fill(sent.reply_index, reply);
-                    FrameOutcome::Answered
-                }
-                ForwardResult::Deferred | ForwardResult::Again => FrameOutcome::Again,
-                ForwardResult::NotOwner | ForwardResult::Stalled(_) => {
-                    // The change counter is read before the topology. A change between the two reads then causes one more
-                    // attempt, and is never missed.
-                    self.tried_at(change(&self.node));
-                    match order.frame(id).map(|frame| frame.topology) {
-                        Some(topology) if topology == self.node.topology.view().version() => {
-                            FrameOutcome::Stalled(match result {
-                                ForwardResult::Stalled(stall) => WaitReason::StalledAtOwner(stall),
-                                _ => WaitReason::Unavailable,
-                            })
-                        }
-                        Some(_) | None => FrameOutcome::Again,
-                    }
-                }
-                ForwardResult::Overloaded | ForwardResult::Malformed => {
-                    self.tried_at(change(&self.node));
-                    let reason = match result {
-                        ForwardResult::Overloaded => {
-                            // Backpressure: the owner is up, and the commands that wait there end.
-                            let timeout_ms = self.node.settings.initial.forward_timeout_ms;
-                            order.extend_frame(id, clock::boot_millis() + timeout_ms);
-                            WaitReason::Overloaded
-                        }
-                        _ => WaitReason::Unreachable("it does not know the command".to_owned()),
-                    };
-                    FrameOutcome::Stalled(reason)
-                }
-            };
-            order.settle(id, index, settled);
-        }
-    }
-
-    /// Queues the commands of a batch for a retry, after the batch could not be sent to the node that owns their slots. None of the
-    /// commands has run.
-    fn send_back(&self, id: FrameId, reason: &str) {
-        self.tried_at(change(&self.node));
-        let mut order = self.order();
-        for (index, _) in order.all_unsettled(id) {
-            order.settle(
-                id,
-                index,
-                FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned())),
-            );
-        }
-    }
-
-    /// Handles a batch of forwarded commands whose response was lost, so that the commands may have run. Reads that are safe to repeat
-    /// are tried again. The other commands are retried after a failover if that is possible, and fail otherwise.
-    fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
-        self.tried_at(change(&self.node));
-        let mut order = self.order();
-        let retryable = order
-            .frame(id)
-            .filter(|_| may_fail_over)
-            .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since.get()?)));
-        for (index, command, again) in order.all_unknown(id) {
-            let stalled = FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()));
-            let settled = match retryable.clone() {
-                _ if again => stalled,
-                Some((owner, sent)) => {
-                    self.note_in_doubt(
-                        command.reply_index,
-                        InDoubtRequest {
-                            spec: command.spec,
-                            slot: command.slot,
-                            owner,
-                            sent,
-                            reason: reason.to_owned(),
-                        },
-                    );
-                    stalled
-                }
-                None => {
-                    self.fail(
-                        command.reply_index,
-                        command.spec,
-                        &outcome_unknown(&self.node.network, command.spec, reason),
-                    );
-                    FrameOutcome::Answered
-                }
-            };
-            order.settle(id, index, settled);
-        }
-    }
 }

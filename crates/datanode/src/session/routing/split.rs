@@ -425,6 +425,7 @@ fn single_command<'a>(
         ids,
         requests: request,
         tracker_id: shared.tracker_id.get(),
+        duplicates: &[],
     }
 }
 

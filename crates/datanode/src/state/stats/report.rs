@@ -33,12 +33,32 @@ pub(crate) struct Timing {
     pub(crate) weight: u64,
 }
 
+/// The number of keys that a read has found, and the number that it has not found. Both saturate.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Lookups {
+    pub(crate) hits: u16,
+    pub(crate) misses: u16,
+}
+
+impl Lookups {
+    /// The lookups of most reads. The reply to a coalesced read needs no report if these are its lookups.
+    pub(crate) const ONE_HIT: Self = Self { hits: 1, misses: 0 };
+
+    #[inline]
+    pub(crate) fn new(hits: u32, misses: u32) -> Self {
+        let [hits, misses] = [hits, misses].map(|it| u16::try_from(it).unwrap_or(u16::MAX));
+        Self { hits, misses }
+    }
+}
+
 /// Everything about a command that has run, besides its reply.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct CallReport {
     pub(crate) timing: Timing,
     /// Whether the command was refused before it began.
     pub(crate) is_rejected: bool,
+    /// The node that has run the command has counted these already. The client's node counts them again for each coalesced read.
+    pub(crate) lookups: Lookups,
     /// The commands that a script or a transaction has called.
     pub(crate) nested: ColdBox<NestedCalls>,
 }
@@ -255,6 +275,8 @@ impl CallReport {
             out.put_slice(word);
         };
         put_numbers(out, &[self.timing.nanos, self.timing.weight, self.is_rejected.into()]);
+        out.put_u16_le(self.lookups.hits);
+        out.put_u16_le(self.lookups.misses);
         for it in self.nested.iter().flat_map(|nested| &nested.counts) {
             put_word(out, it.number.map_or("-", |number| TABLE[number].name).as_bytes());
             put_word(out, it.error_code.as_bytes());
@@ -305,6 +327,8 @@ impl CallReport {
         let bytes = &mut bytes;
         let mut report =
             Self { timing: timing(bytes)?, is_rejected: integer(bytes)? > 0, ..Self::default() };
+        report.lookups.hits = bytes.try_get_u16_le().ok()?;
+        report.lookups.misses = bytes.try_get_u16_le().ok()?;
         while let Some(name) = word(bytes) {
             let nested = report.nested.get_or_insert_default();
             if name.is_empty() {

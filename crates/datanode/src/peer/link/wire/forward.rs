@@ -5,7 +5,7 @@
 //! the diagram gives their sizes in bytes.
 //!
 //! ```text
-//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 id:8 topology:8 tracker:8   requests   ids
+//! FWD resp:1 db:1 count:2 ids-length:2 requests-length:4 budget-ms:4 id:8 topology:8 tracker:8   requests   ids   duplicates
 //! RES count:2 id:8   cell:4 for each command   replies
 //! ```
 
@@ -19,6 +19,8 @@ use crate::state::stats::CallReport;
 
 const REQUEST_HEADER_BYTES: usize = 41;
 const RESPONSE_HEADER_BYTES: usize = 13;
+/// This bit of the field `resp` is set if the frame ends with [`ForwardRequest::duplicates`].
+const HAS_DUPLICATES: u8 = 0x80;
 
 /// Returns whether `input` begins with a frame that has a binary header. Such a frame must not be given to the RESP parser.
 #[inline]
@@ -71,6 +73,9 @@ pub(crate) struct ForwardRequest<'a> {
     pub(crate) ids: &'a [u8],
     /// The id of the client if it has turned CLIENT TRACKING on, and otherwise 0.
     pub(crate) tracker_id: u64,
+    /// In a frame of coalesced reads, each read has the number of identical requests that were not sent, in little endian. In other
+    /// frames this is empty.
+    pub(crate) duplicates: &'a [[u8; 2]],
 }
 
 impl<'a> ForwardRequest<'a> {
@@ -81,7 +86,8 @@ impl<'a> ForwardRequest<'a> {
         let mut header = [0; REQUEST_HEADER_BYTES];
         let mut fields = &mut header[..];
         fields.put_slice(b"FWD");
-        fields.put_u8(if self.version == Version::Resp3 { 3 } else { 2 });
+        let version = if self.version == Version::Resp3 { 3 } else { 2 };
+        fields.put_u8(if self.duplicates.is_empty() { version } else { version | HAS_DUPLICATES });
         fields.put_u8(self.db.code());
         // The limits on the number of commands and on the size of a request keep these three within their fields.
         fields.put_u16_le(self.count as u16);
@@ -96,6 +102,10 @@ impl<'a> ForwardRequest<'a> {
         if !self.ids.is_empty() {
             out.extend_from_slice(self.ids);
         }
+        if !self.duplicates.is_empty() {
+            debug_assert_eq!(self.duplicates.len(), self.count as usize);
+            out.extend_from_slice(self.duplicates.as_flattened());
+        }
     }
 
     /// Decodes the frame at the start of `input`.
@@ -105,7 +115,8 @@ impl<'a> ForwardRequest<'a> {
             return Decoded::of_short_header(input, b"FWD", REQUEST_HEADER_BYTES);
         };
         let Some(mut fields) = header.strip_prefix(b"FWD") else { return Decoded::Malformed };
-        let version = match fields.get_u8() {
+        let resp = fields.get_u8();
+        let version = match resp & !HAS_DUPLICATES {
             2 => Version::Resp2,
             3 => Version::Resp3,
             _ => return Decoded::Malformed,
@@ -117,11 +128,13 @@ impl<'a> ForwardRequest<'a> {
         if usize::from(count) > FRAME_COMMANDS_MAX || requests_bytes > LIMITS.request_bytes_max {
             return Decoded::Malformed;
         }
-        let body_bytes = requests_bytes + ids_bytes;
+        let duplicates_bytes = if resp & HAS_DUPLICATES == 0 { 0 } else { 2 * usize::from(count) };
+        let body_bytes = requests_bytes + ids_bytes + duplicates_bytes;
         let Some(body) = body.get(..body_bytes) else {
             return Decoded::Incomplete { missing_bytes: body_bytes - body.len() };
         };
-        let (requests, ids) = body.split_at(requests_bytes);
+        let (requests, rest) = body.split_at(requests_bytes);
+        let (ids, duplicates) = rest.split_at(ids_bytes);
         let frame = Self {
             budget_ms: fields.get_u32_le().into(),
             id: fields.get_u64_le(),
@@ -132,6 +145,7 @@ impl<'a> ForwardRequest<'a> {
             count: count.into(),
             requests,
             ids,
+            duplicates: duplicates.as_chunks().0,
         };
         Decoded::Frame { frame, length: REQUEST_HEADER_BYTES + body_bytes }
     }
@@ -199,7 +213,7 @@ impl ResultWriter {
         Self { table }
     }
 
-    /// Records that the command at `index` has run, and appends its statistics if there are any. Its reply must be in
+    /// Records that the command at `index` has run, and appends its `report` if there is one. Its reply must be in
     /// `out[start..]`.
     #[inline]
     pub(crate) fn complete(
@@ -207,11 +221,11 @@ impl ResultWriter {
         out: &mut BytesMut,
         index: u32,
         start: usize,
-        report: &CallReport,
+        report: Option<&CallReport>,
     ) {
-        if report.is_empty() {
+        let Some(report) = report else {
             return self.set(out, index, ForwardStatus::Reply { length: out.len() - start });
-        }
+        };
         report.append_to(out);
         self.set(out, index, ForwardStatus::ReplyWithReport { length: out.len() - start });
     }

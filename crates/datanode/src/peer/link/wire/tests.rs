@@ -94,6 +94,7 @@ fn forward_request() -> (ForwardRequest<'static>, BytesMut) {
         topology: 7,
         count: 1,
         requests: b"*1\r\n$4\r\nPING\r\n",
+        duplicates: &[[3, 1]],
     };
     let mut out = BytesMut::new();
     frame.encode(&mut out);

@@ -1,0 +1,217 @@
+//! Settles forwarded commands when the owner's response arrives, or when it is clear that none will.
+
+use std::rc::Rc;
+
+use annulet_net::clock;
+
+use crate::exec::accounting::RequestArgs;
+use crate::exec::call::outcome_unknown;
+use crate::node::Node;
+use crate::peer::wire::forward::{ForwardResponse, ForwardResult};
+use crate::peer::{LinkResponse, PeerLink, ResponseHandler};
+use crate::session::connection::failover::InDoubtRequest;
+use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
+use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
+use crate::session::connection::state::ConnectionState;
+use crate::session::retry::WaitReason;
+use crate::state::stats::CallReport;
+
+/// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.
+pub(super) fn change(node: &Node) -> u64 {
+    *node.slots.changes().borrow()
+}
+
+impl ResponseHandler for ConnectionState {
+    fn answered(&self, id: usize, answer: LinkResponse<'_>) -> bool {
+        match answer {
+            LinkResponse::Results { response, received_ms } => {
+                self.settle_frame(id, response, received_ms);
+            }
+            LinkResponse::Unsent(reason) => self.send_back(id, reason),
+            LinkResponse::Unknown { reason, may_fail_over } => {
+                self.give_up(id, reason, may_fail_over)
+            }
+            LinkResponse::Answer(_) => self.give_up(id, "unexpected response", true),
+        }
+        let has_ended = self
+            .order()
+            .frame(id)
+            .is_none_or(|frame| frame.uncoalesced().all(|(_, it)| it.settled));
+        self.wake_unless_corked(has_ended);
+        has_ended
+    }
+
+    fn waits_until(&self, id: usize, deadline: u64) {
+        self.order().extend_frame(id, deadline);
+    }
+
+    fn note_overdue(&self) {
+        if self.output.cork.replace(Cork::Off) == Cork::On {
+            self.wake.raise();
+            self.count();
+        }
+    }
+}
+
+impl ConnectionState {
+    /// Records the value that this node's counter of slot and topology changes had when a command was tried. The lowest value is kept,
+    /// so that the retry task notices every change since the oldest failed attempt.
+    pub(super) fn tried_at(&self, change: u64) {
+        self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
+    }
+
+    /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run
+    /// for a retry.
+    fn settle_frame(&self, id: FrameId, response: ForwardResponse<'_>, received_ms: u64) {
+        let mut order = self.order();
+        let Some(frame) = order.frame_mut(id) else { return };
+        let sent_ms = frame.timed_since_ms.take();
+        let has_coalesced = frame.coalesced > 0;
+        if response.has_replies() {
+            if let Some(sent_ms) = sent_ms {
+                frame.owner.queue_delay.add_sample(sent_ms, received_ms);
+            }
+            // The owner makes progress: the rest of a pipeline that it slows down must not time out.
+            order.extend_frame(id, received_ms + self.node.settings.initial.forward_timeout_ms);
+        }
+        let mut index = 0;
+        for result in response.results() {
+            // The response has no results for the commands that were left out of the message.
+            while has_coalesced
+                && order
+                    .frame(id)
+                    .and_then(|it| it.commands.get(index))
+                    .is_some_and(|it| it.is_coalesced)
+            {
+                index += 1;
+            }
+            self.settle(&mut order, id, index, result);
+            index += 1;
+        }
+    }
+
+    /// Stores the reply to the command at `index` in the frame `id`, or queues the command for a retry if it did not run.
+    #[inline]
+    pub(super) fn settle(
+        &self,
+        order: &mut CommandOrder<Rc<PeerLink>>,
+        id: FrameId,
+        index: usize,
+        result: ForwardResult<'_>,
+    ) {
+        let Some(sent) = order.unsettled(id, index) else { return };
+        let settled = match result {
+            ForwardResult::Reply { reply, report } => {
+                let request = order
+                    .frame(id)
+                    .filter(|_| !report.is_empty())
+                    .map_or(&[][..], |frame| frame.request(index));
+                self.record(
+                    sent.spec,
+                    RequestArgs::Encoded(request),
+                    &CallReport::decode(report).unwrap_or_default(),
+                    reply,
+                );
+                self.replies.borrow_mut().fill(sent.reply_index, reply);
+                FrameOutcome::Answered
+            }
+            ForwardResult::Deferred => return,
+            ForwardResult::Again => FrameOutcome::Again,
+            ForwardResult::NotOwner | ForwardResult::Stalled(_) => {
+                // The change counter is read before the topology. A change between the two reads then causes one more
+                // attempt, and is never missed.
+                self.tried_at(change(&self.node));
+                match order.frame(id).map(|frame| frame.topology) {
+                    Some(topology) if topology == self.node.topology.view().version() => {
+                        FrameOutcome::Stalled(match result {
+                            ForwardResult::Stalled(stall) => WaitReason::StalledAtOwner(stall),
+                            _ => WaitReason::Unavailable,
+                        })
+                    }
+                    Some(_) | None => FrameOutcome::Again,
+                }
+            }
+            ForwardResult::Overloaded | ForwardResult::Malformed => {
+                self.tried_at(change(&self.node));
+                let reason = match result {
+                    ForwardResult::Overloaded => {
+                        // Backpressure: the owner is up, and the commands that wait there end.
+                        let timeout_ms = self.node.settings.initial.forward_timeout_ms;
+                        order.extend_frame(id, clock::boot_millis() + timeout_ms);
+                        WaitReason::Overloaded
+                    }
+                    _ => WaitReason::Unreachable("it does not know the command".to_owned()),
+                };
+                FrameOutcome::Stalled(reason)
+            }
+        };
+        order.settle(id, index, settled);
+    }
+
+    /// Wakes the connection's loop after a response, unless it is [corked](Cork) and still waits for other responses. `is_final` says
+    /// whether the response has settled all commands of this connection that waited for it.
+    pub(super) fn wake_unless_corked(&self, is_final: bool) {
+        let stays_corked = self.output.cork.get() == Cork::On
+            && is_final
+            && self.order().only_awaits_responses()
+            && self.replies.borrow().ready_bytes() < CORKED_BYTES_MAX;
+        if !stays_corked {
+            self.output.cork.set(Cork::Off);
+            self.wake.raise();
+            self.count();
+        }
+    }
+
+    /// Queues the commands of a batch for a retry, after the batch could not be sent to the node that owns their slots. None of the
+    /// commands has run.
+    fn send_back(&self, id: FrameId, reason: &str) {
+        self.tried_at(change(&self.node));
+        let mut order = self.order();
+        for (index, _) in order.all_unsettled(id) {
+            order.settle(
+                id,
+                index,
+                FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned())),
+            );
+        }
+    }
+
+    /// Handles a batch of forwarded commands whose response was lost, so that the commands may have run. Reads that are safe to repeat
+    /// are tried again. The other commands are retried after a failover if that is possible, and fail otherwise.
+    fn give_up(&self, id: FrameId, reason: &str, may_fail_over: bool) {
+        self.tried_at(change(&self.node));
+        let mut order = self.order();
+        let retryable = order
+            .frame(id)
+            .filter(|_| may_fail_over)
+            .and_then(|it| Some((it.owner.peer().clone(), it.retryable_since?)));
+        for (index, command, again) in order.all_unknown(id) {
+            let stalled = FrameOutcome::Stalled(WaitReason::Unreachable(reason.to_owned()));
+            let settled = match retryable.clone() {
+                _ if again => stalled,
+                Some((owner, sent)) => {
+                    self.note_in_doubt(
+                        command.reply_index,
+                        InDoubtRequest {
+                            spec: command.spec,
+                            slot: command.slot,
+                            owner,
+                            sent,
+                            reason: reason.to_owned(),
+                        },
+                    );
+                    stalled
+                }
+                None => {
+                    self.fail(
+                        command.reply_index,
+                        command.spec,
+                        &outcome_unknown(&self.node.network, command.spec, reason),
+                    );
+                    FrameOutcome::Answered
+                }
+            };
+            order.settle(id, index, settled);
+        }
+    }
+}
