@@ -47,7 +47,7 @@ struct SlotSamples {
     count: u64,
     /// The number of calls that the samples stand for.
     calls: u64,
-    /// The candidate of a Boyer-Moore majority vote, and its lead.
+    /// The candidate of a Boyer-Moore majority vote, and its lead in calls.
     key: SmallVec<[u8; KEY_BYTES_MAX]>,
     key_votes: u64,
 }
@@ -70,13 +70,15 @@ impl HotSlots {
         let Some(mut window) = self.window.try_lock() else { return };
         let samples = window.slots.entry(slot).or_default();
         samples.count += 1;
-        samples.calls += weight.max(WEIGHT_MIN);
-        if samples.key_votes == 0 {
-            samples.key = SmallVec::from_slice(key);
-        }
-        match *samples.key == *key {
-            true => samples.key_votes += 1,
-            false => samples.key_votes -= 1,
+        let calls = weight.max(WEIGHT_MIN);
+        samples.calls += calls;
+        if *samples.key == *key {
+            samples.key_votes += calls;
+        } else {
+            if calls > samples.key_votes {
+                samples.key = SmallVec::from_slice(key);
+            }
+            samples.key_votes = samples.key_votes.abs_diff(calls);
         }
     }
 
@@ -114,6 +116,16 @@ impl SampleWindow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_sample_votes_for_its_key_with_all_calls_that_it_stands_for() {
+        let hot = HotSlots::default();
+        let db = Db::new(0).expect("a database");
+        hot.hottest(0);
+        hot.add(db, b"{a}coalesced", 700, 0);
+        (0..5).for_each(|call| hot.add(db, b"{a}other", 64, call));
+        assert_eq!(hot.hottest(WINDOW_NANOS_MIN)[0].key, "{a}coalesced");
+    }
 
     #[test]
     fn rates_and_majority_keys_are_estimated_only_after_a_query() {
