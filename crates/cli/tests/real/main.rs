@@ -20,6 +20,7 @@ mod client_examples;
 mod client_features;
 mod client_library;
 mod cluster_clients;
+mod coalescing;
 mod command_order;
 mod concurrent_resizes;
 mod connections;

@@ -189,7 +189,7 @@ impl Spec {
         self.flags.contains(Flags::WRITE) || self.is_script() && !self.flags.contains(Flags::READ)
     }
 
-    /// Returns whether identical requests that are unanswered at the same time may run once, and all get that reply. This holds for
+    /// Returns whether identical requests that are forwarded together may run once, and all get that reply. This holds for
     /// GET, HGETALL and most other reads of named keys. It does not hold for SRANDMEMBER or for scripts.
     #[inline]
     pub const fn is_coalescable(&self) -> bool {

@@ -158,7 +158,11 @@ mod tests {
             names.join(" "),
             "dbsize dumpslot eval_ro evalsha_ro fcall_ro hrandfield keys lolwut randomkey scan srandmember touch zrandmember"
         );
-        assert!(!TABLE.iter().any(|it| it.is_coalescable() && it.is_write()));
+        assert!(
+            !TABLE
+                .iter()
+                .any(|it| it.is_coalescable() && (it.is_write() || it.name.contains("rand")))
+        );
     }
 
     #[test]

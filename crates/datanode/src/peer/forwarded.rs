@@ -1,7 +1,8 @@
 //! Runs the commands of a `FWD` frame, which another node has forwarded to this node as the owner of their slots.
 //!
-//! A frame has commands of one client, or reads that several clients have in common. The frames that have arrived together are parsed together, so that the cache misses of all their
-//! keys overlap. Then each frame runs on its own, and no frame waits for another.
+//! A frame has commands of one client, or reads that several clients have in common.
+//! The frames that have arrived together are parsed together, so that the cache misses of all their keys overlap.
+//! Then each frame runs on its own, and no frame waits for another.
 //!
 //! The commands of a frame run in order. A command that cannot run now holds up only the later commands on the same slots. The commands that
 //! have run are answered at once, and those that wait are answered in later frames. A slow command is *offloaded*, which means that
@@ -242,12 +243,20 @@ fn count_duplicates(
         let spec = command.spec;
         let count = u16::from_le_bytes(*count);
         let Some(first_key) = spec.keys.first(args).map(|at| args.at(at)) else { continue };
+        let slot = frame.db.slot_of(first_key);
+        if count == 0 || node.topology.is_remote(slot) {
+            continue;
+        }
         if node.stats.hot_slots.is_sampling(now_nanos) {
             node.stats.hot_slots.add(frame.db, first_key, count.into(), now_nanos);
         }
         // Commands such as TTL, OBJECT FREQ and MEMORY USAGE only describe a key, which is no access.
-        if count > 0 && !spec.flags.contains(Flags::KEYSPACE) && spec.group != Group::Server {
-            let mut guard = node.slots.keyspace().lock(frame.db.slot_of(first_key));
+        if spec.flags.contains(Flags::KEYSPACE) || spec.group == Group::Server {
+            continue;
+        }
+        let mut guard = node.slots.keyspace().lock(slot);
+        // While a slow command has the slot's entries, only the read that was sent will count.
+        if !guard.is_checked_out() {
             for at in spec.keys.positions(args) {
                 guard.entries().add_accesses(now, frame.db, args.at(at), count);
             }

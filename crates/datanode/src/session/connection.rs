@@ -10,6 +10,7 @@ pub(super) mod held_replies;
 pub(super) mod large_request;
 pub(super) mod order;
 pub(super) mod replies;
+mod reply_sizes;
 pub(super) mod request;
 pub(super) mod routes;
 pub(super) mod state;

@@ -74,7 +74,7 @@ impl Entries<'_> {
     }
 
     /// Counts `count` further accesses to `key` under an LFU policy. Other policies count only one access per second, so this does
-    /// nothing there. It never expires the key, and may therefore be called on a slot in any state.
+    /// nothing there. It never expires the key, and may therefore be called on a replica or a frozen slot too.
     pub fn add_accesses(&mut self, now: UnixMillis, db: Db, key: &[u8], count: u16) {
         let heat = self.shared.heat(db.kind());
         if heat.is_tracking_frequency()

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::Connection;
 use super::order::CommandOrder;
 use super::replies::ReplyBuffers;
+use super::reply_sizes::ReplySizes;
 use super::routes::RouteTable;
 use crate::peer::PeerLink;
 use crate::util::notify::Signal;
@@ -85,6 +86,7 @@ pub(crate) struct WatchedKeys {
 #[derive(Default)]
 pub(crate) struct WorkerRouting {
     pub(crate) routes: RefCell<RouteTable>,
+    pub(crate) reply_sizes: RefCell<ReplySizes>,
     pub(super) spare_orders: Pool<Box<CommandOrder<Rc<PeerLink>>>>,
     pub(super) spare_replies: Pool<ReplyBuffers>,
 }

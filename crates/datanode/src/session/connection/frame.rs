@@ -1,4 +1,5 @@
 //! A frame collects commands of one connection that are forwarded to the same owner, so that they travel in one message.
+//! Only reads that are coalesced with identical reads travel separately.
 
 use annulet_commands::Spec;
 use annulet_resp::Version;
@@ -36,9 +37,11 @@ pub(crate) struct SentCommand {
     pub(crate) settled: bool,
     /// True if the command is sent in a coalesced frame, together with identical reads. It is then left out of its own frame's message.
     pub(crate) is_coalesced: bool,
+    /// True if the length of the reply is to be remembered, because the read had duplicates.
+    pub(crate) is_measured: bool,
 }
 
-/// A batch of one connection's commands that are forwarded to another node in one message. They all have the same slot owner, database
+/// A batch of one connection's commands that are forwarded to another node together. They all have the same slot owner, database
 /// and RESP version. The batch keeps the requests after sending, because a command that did not run has to be sent again.
 pub(crate) struct ForwardFrame<O> {
     pub(crate) owner: O,
@@ -61,7 +64,8 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) retryable_since: Option<SendTime>,
     /// True if every command of this batch is a read that [may be coalesced](Spec::is_coalescable).
     pub(crate) only_reads: bool,
-    /// The time at which a batch of reads was given to its link, in milliseconds since boot. The first response takes it.
+    /// The time at which a batch of reads was given to its link, in milliseconds since boot. It is cleared at the first response,
+    /// so that the round trip is measured once.
     pub(crate) timed_since_ms: Option<u64>,
     /// The number of commands that [are coalesced](SentCommand::is_coalesced).
     pub(crate) coalesced: usize,
@@ -141,6 +145,7 @@ impl<O> ForwardFrame<O> {
             end,
             settled: false,
             is_coalesced: false,
+            is_measured: false,
         });
         self.unsettled += 1;
         self.only_reads &= head.spec.is_coalescable();

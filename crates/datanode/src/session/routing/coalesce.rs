@@ -1,14 +1,17 @@
 //! Read coalescing: identical reads that are forwarded together are sent once, and all of them get the reply (decision 0084).
 //!
-//! The unit is a *read sequence*: all commands that one frame has on one slot, if they are all reads. Usually that is a single GET. A read
-//! that repeats the read before it is left out of the sequence. Equal sequences are sent as one *coalesced frame*.
+//! The unit is a *read sequence*: all commands that one frame has on one slot, if they are all reads. Usually that is a single GET.
+//! Consecutive identical reads count as one. Equal sequences are sent as one *coalesced frame*.
 //!
 //! - No reply is stale. Each read had arrived before the coalesced frame was sent, and is answered after that frame has run.
 //! - The commands of a connection on a slot stay in order, because they are still in one frame.
-//! - No client waits for another client's command, because each of them has sent every read of the coalesced frame.
+//! - No client waits for a command that it did not send, because every reader has requested every read in the frame.
+//!
+//! Taking reads out of a pipeline makes its replies arrive out of order, and the connection has to buffer them. So this is done only for
+//! reads whose last replies were small enough to be copied for all readers.
 
 use std::cell::{Cell, RefCell};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::rc::Rc;
 
 use annulet_resp::Version;
@@ -16,6 +19,7 @@ use annulet_store::Db;
 use smallvec::SmallVec;
 
 use super::response::change;
+use crate::node::Node;
 use crate::peer::wire::forward::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardResponse, ForwardResult,
 };
@@ -34,11 +38,10 @@ const SPARE_BYTES_MAX: usize = 64 * 1024;
 /// A frame is not coalesced once it has used up this many milliseconds of its timeout. Coalesced reads share the latest of their
 /// deadlines, so this is how much later a read may time out.
 const AGE_MS_MAX: u64 = 250;
-/// The limit on the replies to coalesced reads, in bytes. It applies to the replies that one frame of a connection gets, and to the
-/// copies that a worker makes at a time. Further reads are sent again without coalescing, so that the link's backpressure applies.
-const REPLY_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// On a small node, that limit is the limit on all client buffers divided by this number.
-const CLIENT_BUFFERS_DIVISOR: usize = 8;
+/// The range of [`copy_room`], in bytes. The minimum keeps small replies coalesced when other clients have filled the buffers.
+const COPY_BYTES: RangeInclusive<usize> = 512 * 1024..=16 * 1024 * 1024;
+/// Copies of replies may fill the client buffers up to their limit divided by this number.
+const COPY_BUFFERS_DIVISOR: usize = 4;
 
 /// A frame of a connection that is complete, and has not been given to its link yet.
 pub(super) struct OutgoingFrame {
@@ -76,13 +79,15 @@ struct ReadSequence {
     link: Rc<PeerLink>,
     /// What has to be equal besides the link and the requests: the topology version, the database, and whether the client speaks RESP3.
     context: (u64, Db, bool),
-    /// The range of the requests in [`Coalescer::requests`]. A read that repeats the read before it is left out.
+    /// The range of the requests in [`Coalescer::requests`]. Consecutive identical requests are stored once.
     requests: Range<usize>,
     /// The range of the reads in [`Coalescer::reads`].
     reads: Range<usize>,
+    /// Whether the connection has no other unfinished commands.
+    is_whole_pipeline: bool,
 }
 
-/// Finds identical reads among outgoing frames. It has only scratch buffers, and the counter of copied bytes.
+/// Finds identical reads among outgoing frames. Its buffers are only scratch space.
 #[derive(Default)]
 pub(super) struct Coalescer {
     candidates: Vec<Candidate>,
@@ -91,14 +96,11 @@ pub(super) struct Coalescer {
     requests: Vec<u8>,
     /// The reads of those sequences, each with the position of its request in its sequence.
     reads: Vec<(Candidate, u8)>,
-    copied: Rc<CopiedBytes>,
-}
-
-/// The bytes of replies that a worker has copied for the responses that it has received in the millisecond `received_ms`.
-#[derive(Default)]
-struct CopiedBytes {
-    received_ms: Cell<u64>,
-    bytes: Cell<usize>,
+    /// The expected bytes of the replies to the reads that have been taken out of the current frames.
+    expected_bytes: usize,
+    /// The bytes of replies that the worker has copied, and that their connections have not counted as client buffers yet. A corked
+    /// connection counts its few kilobytes only later.
+    copied_bytes: Rc<Cell<usize>>,
 }
 
 impl Coalescer {
@@ -109,6 +111,7 @@ impl Coalescer {
         now_ms: u64,
     ) -> Vec<Rc<CoalescedFrame>> {
         let mut coalesced = Vec::new();
+        self.expected_bytes = 0;
         let mut candidates = std::mem::take(&mut self.candidates);
         for frames in frames.chunks(FRAMES_MAX) {
             find_candidates(frames, now_ms, &mut candidates);
@@ -141,8 +144,24 @@ impl Coalescer {
         for equal in self.sequences.chunk_by(|a, b| a.link == b.link && key(a) == key(b)) {
             let reads = &self.reads[equal[0].reads.clone()];
             let sent = usize::from(reads[reads.len() - 1].1) + 1;
-            if equal.len() > 1 || sent < reads.len() {
-                coalesced.extend(self.build_frame(frames, equal, sent));
+            if equal.len() == 1 && reads.len() == sent {
+                continue;
+            }
+            let outgoing = &frames[reads[0].0.frame()];
+            let reply_bytes = largest_reply(outgoing, reads);
+            // Half of the room is left for values that grow, for frames that are still in flight, and for other workers.
+            let bytes_max = copy_room(&outgoing.connection.node) / 2;
+            let mut chosen = SmallVec::<[&ReadSequence; 32]>::new();
+            for sequence in equal {
+                match reply_bytes.map(|bytes| self.expected_bytes + bytes * sequence.reads.len()) {
+                    None if sequence.is_whole_pipeline => {}
+                    Some(total) if total <= bytes_max => self.expected_bytes = total,
+                    Some(_) | None => continue,
+                }
+                chosen.push(sequence);
+            }
+            if chosen.iter().map(|it| it.reads.len()).sum::<usize>() > sent {
+                coalesced.extend(self.build_frame(frames, &chosen, sent));
             }
         }
         self.sequences.clear();
@@ -184,6 +203,7 @@ impl Coalescer {
             context: (frame.topology, frame.db, frame.version == Version::Resp3),
             requests: requests_start..self.requests.len(),
             reads: reads_start..self.reads.len(),
+            is_whole_pipeline: order.len() == candidates.len(),
         });
     }
 
@@ -191,7 +211,7 @@ impl Coalescer {
     fn build_frame(
         &self,
         frames: &[OutgoingFrame],
-        sequences: &[ReadSequence],
+        sequences: &[&ReadSequence],
         count: usize,
     ) -> Option<Rc<CoalescedFrame>> {
         let first = &frames[self.reads[sequences[0].reads.start].0.frame()];
@@ -205,7 +225,7 @@ impl Coalescer {
                 requests: SmallVec::from_slice(&self.requests[sequences[0].requests.clone()]),
                 count,
                 timed_since_ms: Cell::new(None),
-                copied: Rc::clone(&self.copied),
+                copied_bytes: Rc::clone(&self.copied_bytes),
                 readers: RefCell::new(Vec::with_capacity(sequences.len())),
             })?;
         for sequence in sequences {
@@ -227,17 +247,46 @@ impl Coalescer {
     }
 }
 
+/// Returns the length of the largest reply that the `reads` of a sequence have got the last time, or `None` if one of the lengths is not
+/// known. Also marks the reads, so that their next replies are measured.
+fn largest_reply(outgoing: &OutgoingFrame, reads: &[(Candidate, u8)]) -> Option<usize> {
+    let sizes = outgoing.connection.routing.worker.reply_sizes.borrow();
+    let mut order = outgoing.connection.order();
+    let frame = order.frame_mut(outgoing.id)?;
+    let mut largest = Some(0);
+    for identical in reads.chunk_by(|a, b| a.1 == b.1) {
+        let index = identical[0].0.index();
+        frame.commands[index].is_measured = true;
+        largest = largest.zip(sizes.get(frame.db, frame.request(index))).map(|(a, b)| b.max(a));
+    }
+    largest
+}
+
+/// Returns whether reads of a connection may be coalesced at `now_ms`, if their frame has this deadline.
+#[inline]
+pub(super) fn may_coalesce(connection: &ConnectionState, deadline: u64, now_ms: u64) -> bool {
+    let node = &connection.node;
+    // A read that is in doubt needs its id, and each miss has to publish its own event.
+    connection.in_doubt.borrow().is_none()
+        && !node.pubsub.key_events.has_misses()
+        && deadline + AGE_MS_MAX >= now_ms + node.settings.initial.forward_timeout_ms
+}
+
+/// Returns how many bytes of replies a worker may copy now. The coalesced reads of one connection's frame get no more than this either.
+/// Further reads are sent again without coalescing.
+fn copy_room(node: &Node) -> usize {
+    let limit = node.clients.buffer_bytes_max() / COPY_BUFFERS_DIVISOR;
+    let free = limit.saturating_sub(node.clients.buffer_bytes() as usize);
+    // A buffer may be twice as large as the replies in it.
+    (free / 2).clamp(*COPY_BYTES.start(), *COPY_BYTES.end())
+}
+
 /// Appends the reads in `frames` that may be coalesced to `candidates`.
 fn find_candidates(frames: &[OutgoingFrame], now_ms: u64, candidates: &mut Vec<Candidate>) {
     for (position, OutgoingFrame { connection, id }) in frames.iter().enumerate() {
-        let node = &connection.node;
         let order = connection.order();
         let Some(frame) = order.frame(*id) else { continue };
-        // A read that is in doubt needs its id, and each miss has to publish its own event.
-        if connection.in_doubt.borrow().is_some()
-            || node.pubsub.key_events.has_misses()
-            || frame.deadline + AGE_MS_MAX < now_ms + node.settings.initial.forward_timeout_ms
-        {
+        if !may_coalesce(connection, frame.deadline, now_ms) {
             continue;
         }
         for (index, command) in frame.commands.iter().enumerate() {
@@ -258,9 +307,11 @@ pub(super) struct CoalescedFrame {
     /// The encoded requests, and their number.
     requests: SmallVec<[u8; 64]>,
     count: usize,
-    /// The time at which the frame was given to its link, in milliseconds since boot. The first response takes it.
+    /// The time at which the frame was given to its link, in milliseconds since boot. It is cleared at the first response,
+    /// so that the round trip is measured once.
     timed_since_ms: Cell<Option<u64>>,
-    copied: Rc<CopiedBytes>,
+    /// The counter [`Coalescer::copied_bytes`] of the worker.
+    copied_bytes: Rc<Cell<usize>>,
     /// The connections that still wait for a reply.
     readers: RefCell<Vec<Reader>>,
 }
@@ -321,11 +372,8 @@ impl CoalescedFrame {
         if let Some(sent_ms) = self.timed_since_ms.take().filter(|_| response.has_replies()) {
             self.link.queue_delay.add_sample(sent_ms, received_ms);
         }
-        if self.copied.received_ms.replace(received_ms) != received_ms {
-            self.copied.bytes.set(0);
-        }
-        let bytes_max =
-            (node.clients.buffer_bytes_max() / CLIENT_BUFFERS_DIVISOR).min(REPLY_BYTES_MAX);
+        let had_copies = self.copied_bytes.get() > 0;
+        let bytes_max = copy_room(node);
         // Each result, with the number of reads that have got its reply.
         let mut results: SmallVec<[_; 4]> = response.results().map(|it| (it, 0_u32)).collect();
         results.resize(self.count, (ForwardResult::Malformed, 0));
@@ -341,11 +389,12 @@ impl CoalescedFrame {
                 let Some(frame) = order.frame_mut(*id) else { return false };
                 if let ForwardResult::Reply { reply, .. } = result {
                     let copied =
-                        self.copied.bytes.get() + if *replies > 0 { reply.len() } else { 0 };
-                    is_full |= frame.coalesced_reply_bytes > bytes_max || copied > bytes_max;
+                        self.copied_bytes.get() + if *replies > 0 { reply.len() } else { 0 };
+                    is_full |= frame.coalesced_reply_bytes > bytes_max
+                        || *replies > 0 && copied > bytes_max;
                     if !is_full {
                         frame.coalesced_reply_bytes += reply.len();
-                        self.copied.bytes.set(copied);
+                        self.copied_bytes.set(copied);
                         *replies += 1;
                     }
                 }
@@ -362,6 +411,11 @@ impl CoalescedFrame {
             connection.wake_unless_corked(reads.is_empty());
             !reads.is_empty()
         });
+        if !had_copies && self.copied_bytes.get() > 0 {
+            // This task runs when the link has yielded, and the connections that it has woken get their turns.
+            let copied_bytes = Rc::clone(&self.copied_bytes);
+            tokio::task::spawn_local(async move { copied_bytes.set(0) });
+        }
         for (result, replies) in results {
             if let (ForwardResult::Reply { report, .. }, 2..) = (result, replies) {
                 // The owner has counted the lookups of one read.

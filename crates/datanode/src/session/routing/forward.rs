@@ -33,7 +33,7 @@ const REDIRECT_DELAY_MS: u64 = 100;
 /// commands that were already forwarded can exceed this limit.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// Runs the connection's queued commands that can run now, and sends the batches of commands that have to be forwarded to other nodes.
+/// Runs the connection's queued commands that can run now, and moves the frames for other nodes to the [outbox].
 pub(super) fn start(shared: &Rc<ConnectionState>) {
     advance(shared);
     // Replies behind a missing reply do not count. The missing reply may depend on the very frame that is to be sent.

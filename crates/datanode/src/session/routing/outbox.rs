@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use annulet_net::clock;
 
-use super::coalesce::{Coalescer, OutgoingFrame};
+use super::coalesce::{Coalescer, OutgoingFrame, may_coalesce};
 use crate::peer::wire::forward::ForwardRequest;
 use crate::peer::{LinkResponse, ResponseHandler};
 use crate::session::connection::state::ConnectionState;
@@ -20,7 +20,7 @@ use crate::state::stats;
 /// The range of the limit on the frames of one connection that wait for a response at once. The limit is the number of nodes, so that a
 /// short pipeline needs only one round trip, but it is kept within this range.
 const FRAMES_IN_FLIGHT: RangeInclusive<usize> = 16..=64;
-/// A busy worker looks for more requests at most this often before it sends its frames.
+/// A busy worker looks for more requests at most this many times before it sends its frames.
 const YIELDS_MAX: usize = 4;
 /// A worker that has collected this many frames does not look for more.
 const YIELD_FRAMES_MAX: usize = 1024;
@@ -60,7 +60,11 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>) {
         let link = &frame.owner;
         let delay_ms = (link.queue_delay.millis(now_ms) / DELAY_DIVISOR).min(DELAY_MS_MAX);
         let outgoing = OutgoingFrame { connection: Rc::clone(shared), id };
-        match delay_ms > 0 && frame.only_reads && !link.is_idle() {
+        match delay_ms > 0
+            && frame.only_reads
+            && !link.is_idle()
+            && may_coalesce(shared, frame.deadline, now_ms + delay_ms)
+        {
             true => outbox.push(link.index + 1, delay_ms, outgoing),
             false => outbox.push(0, 0, outgoing),
         }
@@ -91,8 +95,8 @@ impl Outbox {
         }
     }
 
-    /// Lets the worker read its sockets again, for as long as that adds frames to queue 0. Returns at once if the frames are from a single
-    /// connection, because the worker is then unlikely to find more.
+    /// Lets the worker read its sockets again, for as long as that adds frames to queue 0. Returns at once if the first and the last frame
+    /// are from the same connection. The worker then probably has only one active client, and would find nothing.
     async fn yield_while_growing(&self) {
         let mut length = 0;
         for _ in 0..YIELDS_MAX {
@@ -115,10 +119,11 @@ impl Outbox {
         let frames = &mut self.queues.borrow_mut()[queue];
         let now_ms = clock::boot_millis();
         let coalesced = self.coalescer.borrow_mut().coalesce(frames, now_ms);
+        // These go first. Otherwise all connections would have to buffer their other replies until the coalesced ones arrive.
+        coalesced.into_iter().for_each(|frame| frame.send(now_ms));
         let mut requests = Vec::new();
         frames.drain(..).for_each(|frame| send(&frame, now_ms, &mut requests));
         frames.shrink_to(SPARE_FRAMES_MAX);
-        coalesced.into_iter().for_each(|frame| frame.send(now_ms));
     }
 }
 

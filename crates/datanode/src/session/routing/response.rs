@@ -112,6 +112,14 @@ impl ConnectionState {
                     &CallReport::decode(report).unwrap_or_default(),
                     reply,
                 );
+                if sent.is_measured
+                    && let Some(frame) = order.frame(id)
+                {
+                    let mut sizes = self.routing.worker.reply_sizes.borrow_mut();
+                    sizes.record(frame.db, frame.request(index), reply.len());
+                }
+                // No limit counts the memory of a connection that has ended.
+                let reply = if self.is_abandoned() { &[] } else { reply };
                 self.replies.borrow_mut().fill(sent.reply_index, reply);
                 FrameOutcome::Answered
             }

@@ -57,7 +57,7 @@ pub(crate) struct CallReport {
     pub(crate) timing: Timing,
     /// Whether the command was refused before it began.
     pub(crate) is_rejected: bool,
-    /// The node that has run the command has counted these already. The client's node counts them again for each coalesced read.
+    /// The command's hits and misses. The owner counts them once, and the client's node once for each duplicate of a coalesced read.
     pub(crate) lookups: Lookups,
     /// The commands that a script or a transaction has called.
     pub(crate) nested: ColdBox<NestedCalls>,

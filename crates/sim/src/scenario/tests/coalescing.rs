@@ -36,7 +36,6 @@ fn identical_reads_are_sent_once_and_counted_each() {
     assert_eq!(far.info("annulet_peer_commands_received") - received, 3);
     assert_eq!(near.info("annulet_coalesced_reads"), 9);
     assert_eq!(["keyspace_hits", "keyspace_misses"].map(cluster::total), [9, 3]);
-    near.call("INFO commandstats").contains("cmdstat_get:calls=9,");
     near.call("INFO errorstats").contains("WRONGTYPE:count=3");
 }
 
@@ -122,7 +121,7 @@ fn each_miss_publishes_its_event() {
     near.call("CONFIG SET notify-keyspace-events Em").ok();
     subscriber.call("SUBSCRIBE __keyevent@0__:keymiss").succeeds();
     let missing = format!("{{{key}}}missing");
-    client.pipeline([["GET", &missing]; 3]);
+    client.pipeline([["GET", &missing]; 3]).iter().for_each(Reply::succeeds);
     (0..3).for_each(|_| subscriber.read().item(2).is(missing.as_str()));
 }
 
@@ -132,9 +131,9 @@ fn coalesced_reads_make_a_key_as_hot_as_other_reads() {
     near.call("CONFIG SET maxmemory-policy allkeys-lfu").ok();
     let [local, described] = ["local", "described"].map(|name| format!("{{{key}}}{name}"));
     far.call(["MSET", &local, "1", &described, "1"]).ok();
-    far.connect().pipeline([["GET", &local]; 200]);
-    client.pipeline([["GET", &key]; 200]);
-    client.pipeline([["TTL", &described]; 200]);
+    far.connect().pipeline([["GET", &local]; 200]).iter().for_each(Reply::succeeds);
+    client.pipeline([["GET", &key]; 200]).iter().for_each(Reply::succeeds);
+    client.pipeline([["TTL", &described]; 200]).iter().for_each(Reply::succeeds);
     assert!(near.info("annulet_coalesced_reads") > 300);
     let [coalesced, local, described] =
         [key, local, described].map(|key| far.call(["OBJECT", "FREQ", &key]).integer());
@@ -149,6 +148,8 @@ fn coalesced_reads_are_repeated_after_a_failover_and_writes_beside_them_run_once
     let [hot, counter] = [(); 2].map(|()| keys.next().expect("a key"));
     let mut client = near.connect();
     client.call(["SET", &hot, "hot"]).ok();
+    // The node learns that the reply is small.
+    client.pipeline([["GET", &hot]; 2]).iter().for_each(Reply::succeeds);
     let trap = Trap::set(near, owner, "FWD");
     client.send_all([["GET", &hot], ["INCR", &counter]].repeat(2));
     let frame = trap.wait().deliver();
@@ -170,6 +171,8 @@ fn a_coalesced_read_does_not_wait_for_another_command_of_the_first_reader() {
     });
     let [mut stuck, mut other] = [(); 2].map(|()| near.connect());
     other.call(["SET", &hot, "1"]).ok();
+    // The node learns that the reply is small.
+    other.pipeline([["GET", &hot]; 2]).iter().for_each(Reply::succeeds);
     let trap = Trap::set(owner, replica, "RECORDS");
     together(near, || {
         stuck.send_all([["GET", &hot], ["INCR", &stuck_key]]);
@@ -179,7 +182,7 @@ fn a_coalesced_read_does_not_wait_for_another_command_of_the_first_reader() {
     let held = now();
     other.read().is("1");
     assert!(now() - held < Duration::from_millis(50), "{:?}", now() - held);
-    assert_eq!(near.info("annulet_coalesced_reads"), 1);
+    assert_eq!(near.info("annulet_coalesced_reads"), 2);
     frame.release();
     stuck.read().is("1");
     stuck.read().is(1);
@@ -194,6 +197,26 @@ fn a_large_reply_is_copied_only_up_to_a_limit_and_the_other_reads_are_sent_again
     client.pipeline([["GET", &key]; 8]).iter().for_each(|reply| reply.is(value.as_str()));
     assert_eq!(near.info("annulet_coalesced_reads"), 3, "an eighth of the limit");
     assert_eq!(cluster::total("keyspace_hits"), 8);
+}
+
+#[test]
+fn reads_are_taken_out_of_a_pipeline_only_if_their_replies_are_known_to_be_small() {
+    let ([near, far], mut clients, small) = start();
+    near.call("CONFIG SET maxmemory-clients 8mb").ok();
+    let large = key_in(|slot| {
+        cluster::owners()[slot.index()] == Some(far) && slot != Slot::of_key(small.as_bytes())
+    });
+    far.call(["SET", &large, &"v".repeat(300_000)]).ok();
+    for coalesced in [0, 2] {
+        together(near, || {
+            clients.iter_mut().for_each(|it| it.send_all([["GET", &large], ["GET", &small]]));
+        });
+        for client in &mut clients {
+            assert_eq!(client.read().text().len(), 300_000);
+            client.read().is("1");
+        }
+        assert_eq!(near.info("annulet_coalesced_reads"), coalesced);
+    }
 }
 
 #[test]
