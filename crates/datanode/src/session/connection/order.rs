@@ -391,6 +391,11 @@ impl<O: PartialEq> CommandOrder<O> {
         self.frames.get_mut(id)?.as_mut()
     }
 
+    /// Returns whether exactly one slot has a queue.
+    pub(crate) fn has_one_slot(&self) -> bool {
+        self.slot_queues.len() == 1
+    }
+
     /// Returns how many unsettled commands on `slot` are in a frame.
     pub(crate) fn forwarded_on(&self, slot: Slot) -> usize {
         match self.slot_queues.get(&slot).map(|it| &it.state) {

@@ -83,8 +83,8 @@ struct ReadSequence {
     requests: Range<usize>,
     /// The range of the reads in [`Coalescer::reads`].
     reads: Range<usize>,
-    /// Whether the connection has no other unfinished commands.
-    is_whole_pipeline: bool,
+    /// Whether the connection has no unfinished command on another slot.
+    is_only_slot: bool,
 }
 
 /// Finds identical reads among outgoing frames. Its buffers are only scratch space.
@@ -154,7 +154,7 @@ impl Coalescer {
             let mut chosen = SmallVec::<[&ReadSequence; 32]>::new();
             for sequence in equal {
                 match reply_bytes.map(|bytes| self.expected_bytes + bytes * sequence.reads.len()) {
-                    None if sequence.is_whole_pipeline => {}
+                    None if sequence.is_only_slot => {}
                     Some(total) if total <= bytes_max => self.expected_bytes = total,
                     Some(_) | None => continue,
                 }
@@ -203,7 +203,7 @@ impl Coalescer {
             context: (frame.topology, frame.db, frame.version == Version::Resp3),
             requests: requests_start..self.requests.len(),
             reads: reads_start..self.reads.len(),
-            is_whole_pipeline: order.len() == candidates.len(),
+            is_only_slot: order.has_one_slot(),
         });
     }
 
