@@ -72,6 +72,6 @@ async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
     crate::server::handshake::listen(&owner.node, tcp::listen(&peer).expect("the same port"));
     client.receives(&b"$-1\r\n".repeat(3)).await;
     assert!(member.node.network.unreachable.ids(&member.node.topology.view()).is_empty());
-    // The three reads may have been coalesced.
-    assert!(stats::get(&owner.node.stats.peer_commands_received) >= 1);
+    let coalesced = stats::get(&member.node.stats.coalesced_reads);
+    assert!(stats::get(&owner.node.stats.peer_commands_received) + coalesced >= 3);
 }
