@@ -101,6 +101,11 @@ impl<S> Keyspace<S> {
         self.shared.heat(kind).track_frequency(is_on);
     }
 
+    /// Returns whether every access to a key of this kind is counted, as under an LFU policy.
+    pub fn is_tracking_frequency(&self, kind: DbKind) -> bool {
+        self.shared.heat(kind).is_tracking_frequency()
+    }
+
     /// Returns how many keys of one kind have been evicted. A key counts before any command can miss it.
     pub fn evicted_keys(&self, kind: DbKind) -> u64 {
         self.shared.evicted_keys[kind as usize].load(Ordering::Relaxed)

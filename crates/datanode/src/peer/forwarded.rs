@@ -239,6 +239,8 @@ fn count_duplicates(
     now: UnixMillis,
 ) {
     let now_nanos = clock::monotonic_nanos();
+    // Other eviction policies count one access per second, so the read that was sent is enough for them.
+    let is_lfu = node.slots.keyspace().is_tracking_frequency(frame.db.kind());
     for ((command, args), count) in commands.iter().zip(frame.duplicates) {
         let spec = command.spec;
         let count = u16::from_le_bytes(*count);
@@ -251,7 +253,7 @@ fn count_duplicates(
             node.stats.hot_slots.add(frame.db, first_key, count.into(), now_nanos);
         }
         // Commands such as TTL, OBJECT FREQ and MEMORY USAGE only describe a key, which is no access.
-        if spec.flags.contains(Flags::KEYSPACE) || spec.group == Group::Server {
+        if !is_lfu || spec.flags.contains(Flags::KEYSPACE) || spec.group == Group::Server {
             continue;
         }
         let mut guard = node.slots.keyspace().lock(slot);

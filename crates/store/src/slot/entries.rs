@@ -73,12 +73,12 @@ impl Entries<'_> {
         Some(EntryRef(entry))
     }
 
-    /// Counts `count` further accesses to `key` under an LFU policy. Other policies count only one access per second, so this does
-    /// nothing there. It never expires the key, and may therefore be called on a replica or a frozen slot too.
+    /// Counts `count` further accesses to `key`.
+    ///
+    /// It never expires the key, and may therefore be called on a replica or a frozen slot too.
     pub fn add_accesses(&mut self, now: UnixMillis, db: Db, key: &[u8], count: u16) {
         let heat = self.shared.heat(db.kind());
-        if heat.is_tracking_frequency()
-            && let Some(index) = self.locate(db, key).bucket
+        if let Some(index) = self.locate(db, key).bucket
             && let Some(entry) = self.tables.get_mut(index)
         {
             (0..count).for_each(|_| entry.touch(now, heat));
