@@ -37,7 +37,7 @@ impl KeyEvents {
 
     /// Returns whether reads of missing keys are published.
     pub(crate) fn has_misses(&self) -> bool {
-        self.is_on() && self.classes().contains(EventClass::Miss)
+        self.classes().publishes_class(EventClass::Miss)
     }
 
     /// Returns the classes of events that are published.
