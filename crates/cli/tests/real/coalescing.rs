@@ -13,6 +13,7 @@ fn coalesced_reads_count_as_one_call_each_also_on_a_busy_slot() {
     let total = |field| ports.iter().map(|port| info(*port, field)).sum::<u64>();
     let mut admin = Client::connect(ports[0]);
     assert_eq!(admin.call(&["SET", "key", "value"]), Value::ok());
+    // The SET was forwarded exactly if the second node owns the key.
     let owner_index = info(ports[0], "annulet_forwarded_commands") as usize;
     let owner = ports[owner_index];
     let other = ports[1 - owner_index];
@@ -29,7 +30,11 @@ fn coalesced_reads_count_as_one_call_each_also_on_a_busy_slot() {
         reader.send(&request(&["GET", "key"]).repeat(5)).unwrap();
         [(); 5].map(|()| reader.read().expect("a reply"))
     };
-    assert!(read_five_times().iter().all(|it| matches!(it, Value::Error(_))));
+    assert!(
+        read_five_times()
+            .iter()
+            .all(|it| matches!(it, Value::Error(error) if error.starts_with("BUSY")))
+    );
     assert_eq!(admin.call(&["SCRIPT", "KILL"]), Value::ok());
     caller.read().expect("the script's error");
     assert!(read_five_times().iter().all(|it| *it == Value::bulk("value")));
@@ -55,8 +60,9 @@ fn small_reads_are_coalesced_although_another_client_has_large_buffers() {
 
     let mut hoarder = Client::connect(port);
     assert_eq!(hoarder.call(&["MULTI"]), Value::ok());
-    while info(port, "mem_clients_normal") < 5_000_000 {
-        hoarder.call(&["SET", "queued", &"v".repeat(50_000)]);
-    }
+    wait::until("the queued commands take 5 MB", Duration::from_secs(60), || {
+        hoarder.call(&["SET", "queued", &"v".repeat(500_000)]);
+        info(port, "mem_clients_normal") >= 5_000_000
+    });
     assert_eq!(read_twice(), 2 * coalesced);
 }

@@ -152,7 +152,9 @@ fn coalesced_reads_are_repeated_after_a_failover_and_writes_beside_them_run_once
     client.pipeline([["GET", &hot]; 2]).iter().for_each(Reply::succeeds);
     let trap = Trap::set(near, owner, "FWD");
     client.send_all([["GET", &hot], ["INCR", &counter]].repeat(2));
-    let frame = trap.wait().deliver();
+    let frame = trap.wait();
+    assert_eq!(frame.text().matches("GET").count(), 1, "the reads are coalesced");
+    let frame = frame.deliver();
     owner.kill();
     frame.cut();
     for count in 1..=2 {
