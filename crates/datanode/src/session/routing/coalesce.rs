@@ -398,7 +398,8 @@ impl CoalescedFrame {
                         *replies += 1;
                     }
                 }
-                // All later reads of the connection go back too. They must not return an older state than the read before them.
+                // This read is sent again, and may then see a newer value. The connection's later reads on the slot must not
+                // return an older value, so they are sent again too.
                 if is_full {
                     let behind = frame.commands[index].reply_index.get() + 1;
                     connection.routing.coalesces_from.update(|it| it.max(behind));
