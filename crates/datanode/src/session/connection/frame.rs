@@ -152,6 +152,14 @@ impl<O> ForwardFrame<O> {
         end - start
     }
 
+    /// Removes all commands but the one at `index`. The others must be settled, and the frame must not have been given to its link.
+    pub(crate) fn keep_only(&mut self, index: usize) {
+        debug_assert!(self.unsettled == 1 && !self.commands[index].settled && self.coalesced == 0);
+        self.requests = BytesMut::from(self.request(index));
+        self.commands[0] = SentCommand { end: self.requests.len(), ..self.commands[index] };
+        self.commands.truncate(1);
+    }
+
     /// Returns the commands that are sent in this frame's own message, each with its index. These are all that are not coalesced.
     pub(crate) fn uncoalesced(&self) -> impl Iterator<Item = (usize, &SentCommand)> + Clone {
         self.commands.iter().enumerate().filter(|(_, command)| !command.is_coalesced)

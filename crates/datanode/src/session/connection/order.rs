@@ -15,6 +15,7 @@
 //! Commands on different slots do not wait for each other.
 
 mod command;
+mod sending;
 mod slot_queue;
 
 use std::cell::Cell;
@@ -361,24 +362,6 @@ impl<O: PartialEq> CommandOrder<O> {
             commands += 1;
         }
         slot_queue.state = SlotQueueState::Frame { id, commands };
-    }
-
-    /// Returns whether some frame has not been sent yet.
-    pub(crate) fn has_unsent_frames(&self) -> bool {
-        !self.open.is_empty()
-    }
-
-    /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.
-    /// Returns `None` if no frame is unsent, or if `in_flight_max` frames already wait for a response. Further commands are then
-    /// collected in frames that are sent later.
-    pub(crate) fn next_to_send(&mut self, in_flight_max: usize) -> Option<FrameId> {
-        if self.in_flight >= in_flight_max {
-            return None;
-        }
-        let id = self.open.pop_front()?;
-        self.frames[id].as_mut()?.sent = true;
-        self.in_flight += 1;
-        Some(id)
     }
 
     /// Returns the batch of forwarded commands with this id. Returns `None` if each of its commands has been answered or queued again.

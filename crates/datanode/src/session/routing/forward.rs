@@ -10,6 +10,7 @@ use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::backpressure::SendWindow;
 use super::response::change;
 use super::{offload, outbox, split};
 use crate::exec::call::{Call, NotRun};
@@ -29,18 +30,23 @@ const RETRY_PAUSE_MS: u64 = 20;
 /// that, the client gets `-MOVED` to the slot's old owner. The wait avoids a redirect loop, because the old owner may have just
 /// redirected the client to this node.
 const REDIRECT_DELAY_MS: u64 = 100;
-/// No further commands of a client are forwarded to other nodes while the client has this many bytes of unread replies. Replies to
-/// commands that were already forwarded can exceed this limit.
-const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// Runs the connection's queued commands that can run now, and moves the frames for other nodes to the [outbox].
 pub(super) fn start(shared: &Rc<ConnectionState>) {
     advance(shared);
-    // Replies behind a missing reply do not count. The missing reply may depend on the very frame that is to be sent.
-    if shared.order().has_unsent_frames() && shared.owed_bytes() < OWED_BYTES_MAX {
-        outbox::add_frames(shared);
+    let window = SendWindow::of(shared);
+    if shared.routing.has_postponed_frames.replace(window != SendWindow::Open) {
+        // A pause for backpressure does not count towards the timeout.
+        let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
+        shared.order().extend_unsent_frames(deadline);
     }
-    shared.routing.has_postponed_frames.set(shared.owed_bytes() >= OWED_BYTES_MAX);
+    if shared.order().has_unsent_frames() {
+        outbox::add_frames(shared, window);
+        // A command that is sent alone has put others back into their slot queues, where their deadlines would not be extended.
+        if window != SendWindow::Open {
+            advance(shared);
+        }
+    }
     shared.count();
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use annulet_net::clock;
 
+use super::backpressure::SendWindow;
 use super::coalesce::{Coalescer, OutgoingFrame, may_coalesce};
 use crate::peer::wire::forward::ForwardRequest;
 use crate::peer::{LinkResponse, ResponseHandler};
@@ -40,8 +41,8 @@ struct Outbox {
     coalescer: RefCell<Coalescer>,
 }
 
-/// Moves the unsent frames of a connection to the outbox of its worker, as far as the limit on frames in flight allows.
-pub(super) fn add_frames(shared: &Rc<ConnectionState>) {
+/// Moves the unsent frames of a connection to the outbox of its worker, as far as `window` and the limit on frames in flight allow.
+pub(super) fn add_frames(shared: &Rc<ConnectionState>, window: SendWindow) {
     let outbox = shared.worker.local::<Outbox>();
     let nodes = shared.routing.worker.routes.borrow().member_count();
     let in_flight_max = nodes.clamp(*FRAMES_IN_FLIGHT.start(), *FRAMES_IN_FLIGHT.end());
@@ -50,8 +51,11 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>) {
     let is_in_doubt = shared.in_doubt.borrow().is_some();
     let mut order = shared.order();
     let mut forwarded = 0;
-    while let Some(id) = order.next_to_send(in_flight_max)
-        && let Some(frame) = order.frame_mut(id)
+    while let Some(id) = match window {
+        SendWindow::Open => order.next_to_send(in_flight_max),
+        SendWindow::Only(reply_index) => order.send_alone(reply_index),
+        SendWindow::Closed => None,
+    } && let Some(frame) = order.frame_mut(id)
     {
         forwarded += frame.commands.len() as u64;
         // Reads are simply repeated, so a frame without a write needs no ids, unless it repeats a command that is in doubt.

@@ -14,6 +14,7 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
+use super::backpressure::wait_for_window;
 use super::merge::MergedReply;
 use super::owners::sort_by_owner;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
@@ -45,7 +46,9 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut parser = RequestParser::new(LIMITS);
-        if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
+        if !wait_for_window(&shared, &command).await {
+            shared.replies.borrow_mut().fill(command.reply_index, &[]);
+        } else if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
             let args = parser.args(&command.request);
             run(&shared, &command, args).await;
         }

@@ -188,3 +188,32 @@ fn a_split_command_gets_its_whole_timeout_behind_a_slow_one_that_is_refused() {
     cluster::config_set("min-replicas-to-write", "1");
     time_out_behind_a_slow_write(near, far).fails("NOREPLICAS");
 }
+
+#[test]
+fn a_pipeline_pauses_while_large_replies_wait_for_an_earlier_one() {
+    const READS: usize = 60;
+    let [near, slow, fast] = cluster::start();
+    let key = fast.key();
+    let value = "v".repeat(1 << 20);
+    fast.call(["SET", &key, &value]).ok();
+    let mut client = near.connect();
+    client.call(["GET", &slow.key()]).is(NIL);
+    for is_split in [false, true] {
+        let hits = fast.info("keyspace_hits");
+        let other = near.key();
+        // The ranges differ, so that no read is coalesced.
+        let read = |start| match is_split {
+            true => format!("MGET {key} {other}"),
+            false => format!("GETRANGE {key} {start} -1"),
+        };
+        let trap = Trap::set(slow, near, "RES");
+        client.send_all([format!("GET {}", slow.key())].into_iter().chain((0..READS).map(read)));
+        let response = trap.wait();
+        run_for(Duration::from_millis(900));
+        let answered = fast.info("keyspace_hits") - hits;
+        assert!((16..=33).contains(&answered), "{answered} replies of 1 MiB are buffered");
+        response.release();
+        client.read().is(NIL);
+        (0..READS).for_each(|_| _ = client.read().succeeds());
+    }
+}

@@ -24,6 +24,8 @@ pub(super) enum Event {
     Both { connection: usize, slot: u16 },
     /// The loop of a connection ends a batch.
     Batch { connection: usize },
+    /// A connection with too many replies out of order sends only its oldest unanswered command.
+    SendAlone { connection: usize },
     /// A command on several slots ends.
     End,
     /// The owner of a slot closes it.
@@ -57,6 +59,7 @@ impl Event {
             1 => (connection.clone(), slot.clone())
                 .prop_map(|(connection, slot)| Self::Both { connection, slot }),
             6 => connection.clone().prop_map(|connection| Self::Batch { connection }),
+            2 => connection.clone().prop_map(|connection| Self::SendAlone { connection }),
             1 => Just(Self::End),
             1 => slot.clone().prop_map(|slot| Self::Close { slot }),
             1 => (slot, prop::option::of(0..NODES))
@@ -269,6 +272,13 @@ impl Model {
             }
             Event::Both { connection, slot } => self.both(connection, slot),
             Event::Batch { connection } => self.batch(connection),
+            Event::SendAlone { connection } => {
+                let mut places = self.connections[connection].places.iter();
+                if let Some((&first, _)) = places.find(|it| !self.world.replied.contains_key(it.1))
+                {
+                    self.send(connection, |order| order.send_alone(first));
+                }
+            }
             Event::End => self.end(),
             Event::Close { slot } => self.world.closed[usize::from(slot)] = true,
             Event::Open { slot, owner } => self.open(usize::from(slot), owner),
@@ -350,9 +360,17 @@ impl Model {
     }
 
     fn batch(&mut self, connection: usize) {
+        self.send(connection, |order| order.next_to_send(FRAMES_MAX));
+    }
+
+    fn send(
+        &mut self,
+        connection: usize,
+        next: impl Fn(&mut CommandOrder<usize>) -> Option<FrameId>,
+    ) {
         let Some(mut order) = self.connections[connection].order.take() else { return };
         order.advance(&mut self.world);
-        while let Some(id) = order.next_to_send(FRAMES_MAX) {
+        while let Some(id) = next(&mut order) {
             let frame = order.frame(id).expect("it leaves");
             let topology = frame.topology as usize;
             let numbers = (0..frame.commands.len()).map(|index| number(frame.request(index)));

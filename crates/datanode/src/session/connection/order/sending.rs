@@ -1,0 +1,51 @@
+//! Chooses the frames that a connection sends next.
+
+use super::{CommandOrder, FrameId, FrameOutcome};
+use crate::session::connection::replies::ReplyIndex;
+
+impl<O: PartialEq> CommandOrder<O> {
+    /// Returns whether some frame has not been sent yet.
+    pub(crate) fn has_unsent_frames(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.
+    /// Returns `None` if no frame is unsent, or if `in_flight_max` frames already wait for a response. Further commands are then
+    /// collected in frames that are sent later.
+    pub(crate) fn next_to_send(&mut self, in_flight_max: usize) -> Option<FrameId> {
+        if self.in_flight >= in_flight_max {
+            return None;
+        }
+        let id = self.open.pop_front()?;
+        self.frames[id].as_mut()?.sent = true;
+        self.in_flight += 1;
+        Some(id)
+    }
+
+    /// Marks the unsent frame with the command of the reply `first` as sent, and returns its id. All other commands of that frame go back
+    /// into their slot queues. Returns `None` if the command is in no unsent frame.
+    ///
+    /// The command must be the connection's oldest unfinished one, so that it overtakes no other command of its slot.
+    pub(crate) fn send_alone(&mut self, first: ReplyIndex) -> Option<FrameId> {
+        let (position, index) = self.open.iter().enumerate().find_map(|(position, &id)| {
+            Some((
+                position,
+                self.frame(id)?.commands.iter().position(|it| it.reply_index == first)?,
+            ))
+        })?;
+        self.open.make_contiguous()[..=position].rotate_right(1);
+        let id = self.next_to_send(usize::MAX)?;
+        for other in (0..self.frame(id)?.commands.len()).filter(|&other| other != index) {
+            self.settle(id, other, FrameOutcome::Again);
+        }
+        self.frame_mut(id)?.keep_only(index);
+        Some(id)
+    }
+
+    /// Extends the deadlines of all frames that have not been sent yet.
+    pub(crate) fn extend_unsent_frames(&mut self, deadline: u64) {
+        if let Some(&id) = self.open.front() {
+            self.extend_frame(id, deadline);
+        }
+    }
+}
