@@ -3,7 +3,7 @@
 use std::marker::PhantomData;
 use std::path::PathBuf;
 
-use annulet_cluster::replication::{REPLICAS_MAX, ReplicationMode};
+use annulet_cluster::policy::{REPLICAS_MAX, ReplicationMode};
 use annulet_net::leader::parse_addresses;
 use annulet_net::settings::SettingsTable;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};

@@ -58,7 +58,7 @@ use std::collections::{BTreeMap, VecDeque};
 use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT, SlotMap};
 
 use crate::message::{ClusterId, ToNameNode};
-use crate::replication::ReplicationPolicy;
+use crate::policy::ClusterPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 pub use absence::Absence;
@@ -158,7 +158,7 @@ pub struct Options {
     /// How often members send heartbeats, in milliseconds.
     pub heartbeat_ms: u64,
     /// The number of replicas and their mode, unless CONFIG SET has changed them.
-    pub replication: ReplicationPolicy,
+    pub replication: ClusterPolicy,
     /// Whether other machines can reach the NameNode. Then an empty store may be that of a machine that was set up again.
     pub is_on_network: bool,
     /// How an operator deletes the store, as an instruction for messages.
@@ -173,7 +173,7 @@ impl Default for Options {
             bootstrap_ms: 1000,
             bootstrap_nodes: 0,
             heartbeat_ms: 200,
-            replication: ReplicationPolicy::default(),
+            replication: ClusterPolicy::default(),
             is_on_network: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),
             limits_settings_rate: false,

@@ -83,7 +83,8 @@
 //! | [`mod@slot`] | keeps the state of one slot on one DataNode, and says whether a command may run |
 //! | [`mod@gate`] | decides when the reply to a command may be sent |
 //! | [`migration`] | decides for the source of a migration when to export, freeze, commit or abort |
-//! | [`replication`] | has the replication settings, the versions of a slot's content, and the leases |
+//! | [`policy`] | has the settings by which the NameNode decides, such as the number of replicas |
+//! | [`replication`] | has the versions of a slot's content, and the leases |
 //! | [`mod@view`] | holds what a node knows of owners, replicas and members |
 //! | [`message`] | defines the messages between a DataNode and the NameNode |
 //! | [`settings`] | holds the settings of the whole cluster, including users and functions |
@@ -130,6 +131,7 @@ pub mod migration;
 #[cfg(test)]
 mod model;
 pub mod mutant;
+pub mod policy;
 pub mod replication;
 pub mod settings;
 pub mod slot;

@@ -9,7 +9,7 @@ use std::fmt;
 use annulet_ring::{Epoch, FailureDomain, Generation, NodeId, NodeRef, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
-use crate::replication::ReplicationPolicy;
+use crate::policy::ClusterPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 pub use disk_report::{CopyVersion, DiskReport};
@@ -250,7 +250,7 @@ pub struct Config {
     pub settings: Settings,
     /// The number of replicas and their mode, in every configuration.
     #[serde(default)]
-    pub replication: ReplicationPolicy,
+    pub replication: ClusterPolicy,
     /// The whole timeline history (R21). In a delta, this field is empty unless the history has changed.
     #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
     pub timelines: TimelineHistory,

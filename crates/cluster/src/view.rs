@@ -10,7 +10,7 @@ use std::sync::Arc;
 use annulet_ring::{Epoch, Generation, NodeId, NodeRef, SLOT_COUNT, Slot, SlotMap, SlotSet};
 
 use crate::message::{AttemptId, Config, MemberInfo, MemberUpdate, SlotsConfig};
-use crate::replication::ReplicationPolicy;
+use crate::policy::ClusterPolicy;
 use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 
@@ -43,7 +43,7 @@ pub struct View {
     /// The number of slots without an owner that wait for a replica.
     awaiting_replica: usize,
     settings: Settings,
-    replication: ReplicationPolicy,
+    replication: ClusterPolicy,
     timelines: TimelineHistory,
 }
 
@@ -109,7 +109,7 @@ impl Default for View {
             unowned: SLOT_COUNT,
             awaiting_replica: 0,
             settings: Settings::default(),
-            replication: ReplicationPolicy::default(),
+            replication: ClusterPolicy::default(),
             timelines: TimelineHistory::default(),
         }
     }
@@ -277,8 +277,8 @@ impl View {
         self.slots[slot].replicas.as_deref().unwrap_or_default()
     }
 
-    /// Returns the number of replicas that slots should have, and their mode.
-    pub fn replication(&self) -> ReplicationPolicy {
+    /// Returns the cluster's policy, such as the number of replicas and their mode.
+    pub fn policy(&self) -> ClusterPolicy {
         self.replication
     }
 
@@ -364,7 +364,7 @@ mod tests {
             slots,
             members: MemberUpdate::UNCHANGED,
             settings: Settings::default(),
-            replication: ReplicationPolicy::default(),
+            replication: ClusterPolicy::default(),
             timelines: TimelineHistory::default(),
         }
     }

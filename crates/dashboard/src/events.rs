@@ -2,7 +2,7 @@
 
 use annulet_cluster::coordinator::{NodeLoss, NodeRow, Overview, ReplicationStatus};
 use annulet_cluster::message::MemberState;
-use annulet_cluster::replication::ReplicationMode;
+use annulet_cluster::policy::ReplicationMode;
 use serde::Serialize;
 
 /// The label of an event.

@@ -5,9 +5,8 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
-use annulet_cluster::replication::{
-    NODE_TIMEOUTS_MS, PolicyError, REBUILD_DELAYS_MS, REPLICAS_MAX, ReplicationMode,
-    ReplicationPolicy,
+use annulet_cluster::policy::{
+    ClusterPolicy, NODE_TIMEOUTS_MS, PolicyError, REBUILD_DELAYS_MS, REPLICAS_MAX, ReplicationMode,
 };
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::{Secret, SecretError};
@@ -68,10 +67,10 @@ annulet_net::settings! {
         /// How often members send heartbeats, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
         /// How long a DataNode may be silent before it is declared dead, in milliseconds. CONFIG SET on a DataNode overrides it.
-        cluster_node_timeout: u64 = ReplicationPolicy::default().node_timeout_ms, node_timeout;
+        cluster_node_timeout: u64 = ClusterPolicy::default().node_timeout_ms, node_timeout;
         /// How long the cluster waits for an absent DataNode before it evicts keys to replace that node's copies, in milliseconds.
         /// CONFIG SET on a DataNode overrides it.
-        replica_rebuild_delay: u64 = ReplicationPolicy::default().rebuild_delay_ms, rebuild_delay;
+        replica_rebuild_delay: u64 = ClusterPolicy::default().rebuild_delay_ms, rebuild_delay;
         /// The number of replicas of each slot, besides its owner. CONFIG SET on a DataNode overrides it.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
@@ -198,7 +197,7 @@ impl Config {
             bootstrap_ms: self.bootstrap_ms,
             bootstrap_nodes: self.bootstrap_nodes,
             heartbeat_ms: self.heartbeat_ms,
-            replication: ReplicationPolicy {
+            replication: ClusterPolicy {
                 replicas: self.replicas,
                 mode: self.replication.parse().unwrap_or_default(),
                 node_timeout_ms: self.cluster_node_timeout,

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_cluster::replication::ReplicationMode;
+use annulet_cluster::policy::ReplicationMode;
 use annulet_sim::{FaultKind, Report, RunOptions, Summary, run, trace};
 use clap::Parser;
 use tracing_subscriber::filter::Targets;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord, StoreState};
 use annulet_cluster::message::AttemptId;
-use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::policy::ClusterPolicy;
 use annulet_namenode::{MetaStore, StoreError};
 use annulet_net::sim;
 use annulet_ring::{Epoch, NodeRef, Slot};
@@ -22,7 +22,7 @@ pub(crate) struct DiskContent {
     /// The present content.
     pub(crate) stored: Option<DurableState>,
     /// The NameNode's options for replicas, which stored settings override.
-    options: ReplicationPolicy,
+    options: ClusterPolicy,
     /// How often the content was replaced by an earlier state.
     restores: u32,
     /// Whether writes fail.
@@ -84,7 +84,7 @@ pub(crate) struct SlotReset {
 
 impl Disk {
     /// Creates an empty disk for a NameNode with these options.
-    pub(crate) fn new(options: ReplicationPolicy) -> Self {
+    pub(crate) fn new(options: ClusterPolicy) -> Self {
         Self(Arc::new(Mutex::new(DiskContent { options, ..DiskContent::default() })))
     }
 

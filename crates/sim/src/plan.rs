@@ -6,7 +6,7 @@ mod persistence;
 
 use std::time::Duration;
 
-use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy};
+use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
 use annulet_net::sim::Random;
 
 pub(crate) use self::persistence::PersistencePlan;
@@ -109,7 +109,7 @@ pub(crate) struct RunPlan {
     /// The largest latency of the network.
     pub(crate) latency_max: Duration,
     /// The NameNode's options for replicas.
-    pub(crate) replication: ReplicationPolicy,
+    pub(crate) replication: ClusterPolicy,
     /// How the DataNodes use their data directories; `None`: they have none.
     pub(crate) persistence: Option<PersistencePlan>,
     /// Whether there are two NameNodes, with their store in etcd.
@@ -167,7 +167,7 @@ impl RunPlan {
             true => ReplicationMode::Async,
             false => ReplicationMode::Sync,
         });
-        plan.replication = ReplicationPolicy { replicas, mode, ..ReplicationPolicy::default() };
+        plan.replication = ClusterPolicy { replicas, mode, ..ClusterPolicy::default() };
         let may_crash = options.faults.contains(&FaultKind::Crash);
         if random.percent(SINGLE_CRASH_PERCENT) && plan.replication.is_sync() && may_crash {
             return plan.with_single_crash(&mut random);
@@ -248,7 +248,7 @@ impl RunPlan {
         Self {
             initial_nodes,
             latency_max,
-            replication: ReplicationPolicy::default(),
+            replication: ClusterPolicy::default(),
             persistence: None,
             has_etcd: false,
             spills: false,

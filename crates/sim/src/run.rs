@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Once;
 use std::time::Duration;
 
-use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::policy::ClusterPolicy;
 use annulet_net::sim::{self, firewall};
 use turmoil::{Builder, Sim};
 
@@ -416,7 +416,7 @@ impl Simulation<'_> {
 
     /// Describes the replicas and the data directories of the plan.
     fn replication_summary(&self) -> String {
-        let ReplicationPolicy { replicas, mode, .. } = self.plan.replication;
+        let ClusterPolicy { replicas, mode, .. } = self.plan.replication;
         let change = self.plan.changes.iter().find_map(|(_, change)| match change {
             ClusterChange::SetReplicas(other) => Some(format!(" then {other}")),
             ClusterChange::Join(_) | ClusterChange::Drain(_) | ClusterChange::ForgetFailedNodes => {

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::policy::ClusterPolicy;
 use annulet_datanode::sim_hooks::NodeInspector;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::NameNode;
@@ -76,7 +76,7 @@ pub(crate) struct SimCluster {
     /// The errors and broken connections that commands on one slot have met.
     pub(crate) client_errors: RefCell<Vec<ClientError>>,
     /// The NameNode's options for replicas.
-    pub(crate) replication: ReplicationPolicy,
+    pub(crate) replication: ClusterPolicy,
     /// How the DataNodes use their data directories; `None`: they have none.
     pub(crate) persistence: Option<PersistencePlan>,
     /// Whether the DataNodes spill every value after every command.

@@ -42,8 +42,7 @@ impl Coordinator {
     pub(super) fn begin_absence(&mut self, id: &NodeId) {
         let Some(member) = self.members.get(id) else { return };
         let is_leaving = matches!(member.info.state, MemberState::Draining | MemberState::Drained);
-        if self.replication().replicas == 0 || self.bootstrap != BootstrapState::Done || is_leaving
-        {
+        if self.policy().replicas == 0 || self.bootstrap != BootstrapState::Done || is_leaving {
             return;
         }
         let is_restart = member.info.is_restarting;
@@ -126,7 +125,7 @@ impl Coordinator {
         let is_leaving = member.is_some_and(|it| {
             matches!(it.info.state, MemberState::Draining | MemberState::Drained)
         });
-        if is_leaving || self.replication().replicas == 0 {
+        if is_leaving || self.policy().replicas == 0 {
             return true;
         }
         let is_due = self.absence_left_ms(now_ms, id) == 0;
@@ -143,7 +142,7 @@ impl Coordinator {
     }
 
     fn absence_left_ms(&self, now_ms: u64, id: &NodeId) -> u64 {
-        let delay_ms = self.replication().rebuild_delay_ms;
+        let delay_ms = self.policy().rebuild_delay_ms;
         self.absences.get(id).map_or(0, |it| (it.since_ms + delay_ms).saturating_sub(now_ms))
     }
 
@@ -167,7 +166,7 @@ impl Coordinator {
     /// Returns whether new replicas wait for the return of a node.
     fn is_rebuild_delayed(&self) -> bool {
         let required = self.members.values().map(|it| it.load.min_replicas_to_write).max();
-        let remaining = self.replication().replicas.saturating_sub(self.absences.len());
+        let remaining = self.policy().replicas.saturating_sub(self.absences.len());
         !self.absences.is_empty() && required <= Some(remaining) && self.draining().is_empty()
     }
 

@@ -3,7 +3,7 @@
 use annulet_ring::NodeId;
 
 use super::WEIGHT_MAX;
-use crate::replication::PolicyError;
+use crate::policy::PolicyError;
 use crate::settings::SettingsLimitError;
 
 /// Why the coordinator has refused to drain or forget a node, to rebalance, or to change settings. The message says what to do.

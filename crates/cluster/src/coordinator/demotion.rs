@@ -18,7 +18,7 @@ use annulet_ring::{NodeId, NodeRef, SlotSet};
 use super::{Coordinator, Member};
 use crate::message::{HealthProblem, HealthReport, MemberState};
 use crate::mutant::{self, Mutant};
-use crate::replication::ReplicationMode;
+use crate::policy::ReplicationMode;
 
 /// How long a member stays demoted after its first problem has ended, in milliseconds. The delay doubles with each relapse.
 const DELAY_FIRST_MS: u64 = 5_000;
@@ -101,7 +101,7 @@ impl Coordinator {
 
     /// Publishes which members are out of service.
     fn update_service_states(&mut self) {
-        let stuck_ms = HealthReport::stall_ms_max(self.replication()) / 2;
+        let stuck_ms = HealthReport::stall_ms_max(self.policy()) / 2;
         let has_changed = |member: &&Member| {
             let id = &member.node().id;
             // A node whose disk hangs still answers other nodes, unless a worker waits for that disk.
@@ -154,7 +154,7 @@ impl Coordinator {
         id: &NodeId,
         problem: HealthProblem,
     ) -> Option<String> {
-        if self.replication().replicas == 0 {
+        if self.policy().replicas == 0 {
             return Some("slots have no replicas".to_owned());
         }
         // A member that only waits for the end of its delay gives way. One that stalls gives way to one that cannot serve.
@@ -213,8 +213,7 @@ impl Coordinator {
     }
 
     fn continue_demotion(&mut self, now_ms: u64, id: &NodeId) {
-        let must_end =
-            self.replication().replicas == 0 || !self.members.values().any(Member::has_share);
+        let must_end = self.policy().replicas == 0 || !self.members.values().any(Member::has_share);
         let Some(member) = self.members.get_mut(id) else { return };
         let problem = member.health.problem();
         let is_leaving = matches!(member.info.state, MemberState::Draining | MemberState::Drained);
@@ -335,7 +334,7 @@ impl Coordinator {
             self.members.values().filter(|it| self.is_healthy(it)).collect();
         let remedy = match problem {
             _ if self.has_successor(&owned, &healthy) => {
-                let caveat = match self.replication().mode {
+                let caveat = match self.policy().mode {
                     ReplicationMode::Sync => "",
                     ReplicationMode::Async => ", and its last writes may be lost",
                 };

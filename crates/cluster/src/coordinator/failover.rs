@@ -25,7 +25,7 @@ impl Coordinator {
         let node = member.node().clone();
         let suspected_ms = member.health_check.as_ref().map_or(now_ms, |check| check.began_ms);
         let is_silent = member.health_check.as_ref().is_some_and(|check| !check.has_proof());
-        let may_return = member.info.is_persistent || self.replication().replicas > 0;
+        let may_return = member.info.is_persistent || self.policy().replicas > 0;
         if member.failure_checked_ms.is_none() {
             self.begin_absence(id);
         }

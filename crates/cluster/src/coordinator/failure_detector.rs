@@ -75,7 +75,7 @@ impl Coordinator {
 
     /// Returns the time without a heartbeat after which a member is probed, in milliseconds. The probes take the rest of the node timeout.
     pub(super) fn silence_ms(&self) -> u64 {
-        let before_probes = self.replication().node_timeout_ms.saturating_sub(PROBING_MS_MIN);
+        let before_probes = self.policy().node_timeout_ms.saturating_sub(PROBING_MS_MIN);
         before_probes.max(2 * self.options.heartbeat_ms).min(SILENCE_MS)
     }
 
@@ -83,7 +83,7 @@ impl Coordinator {
     pub(super) fn suspect(&mut self, now_ms: u64) {
         self.last_tick_ms = now_ms;
         let silence_ms = self.silence_ms();
-        let probing_ms = self.replication().node_timeout_ms.saturating_sub(silence_ms);
+        let probing_ms = self.policy().node_timeout_ms.saturating_sub(silence_ms);
         let mut suspects = Vec::new();
         let mut due = Vec::new();
         for (id, member) in &mut self.members {

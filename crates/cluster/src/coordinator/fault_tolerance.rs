@@ -209,7 +209,7 @@ impl Coordinator {
         let machines: BTreeSet<&FailureDomain> = layout.copies.iter().flatten().copied().collect();
         let zones: BTreeSet<&str> =
             machines.iter().map(|it| it.zone.as_str()).filter(|it| !it.is_empty()).collect();
-        let replicas = self.replication().replicas;
+        let replicas = self.policy().replicas;
         let mut single_points_of_failure = Vec::new();
         let mut add = |scope, name: &str, causes: Vec<FailureCause>| {
             single_points_of_failure.extend(causes.into_iter().map(|cause| {

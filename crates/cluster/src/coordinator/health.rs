@@ -109,7 +109,7 @@ impl Coordinator {
 
     /// Records the stall that a member has had since its last heartbeat, if any.
     pub(super) fn record_stall(&mut self, now_ms: u64, id: &NodeId, report: HealthReport) {
-        let timeout_ms = self.replication().node_timeout_ms;
+        let timeout_ms = self.policy().node_timeout_ms;
         let Some(member) = self.members.get_mut(id) else { return };
         let history = &mut member.health.stalls;
         let before = history.report.replace(report).unwrap_or(report);
@@ -129,7 +129,7 @@ impl Coordinator {
 
     /// Determines the present problem of each member. A silent member has none: the failure detector decides about it.
     pub(super) fn check_health(&mut self, now_ms: u64) {
-        let policy = self.replication();
+        let policy = self.policy();
         let limit_ms = HealthReport::stall_ms_max(policy);
         let broken_links = self.broken_links();
         let witnesses = self.members.values().filter(|member| member.is_witness()).count();
@@ -195,7 +195,7 @@ impl Coordinator {
     /// Returns whether a member shows no sign of a problem, so that it may take over from an unhealthy one.
     pub(super) fn is_healthy(&self, member: &Member) -> bool {
         // Far below the limit, since a fault that affects all nodes does not cross the limit on each at the same moment.
-        let limit_ms = HealthReport::stall_ms_max(self.replication()) / 4;
+        let limit_ms = HealthReport::stall_ms_max(self.policy()) / 4;
         member.can_migrate()
             && member.health.problem.is_none()
             && member.health.isolated_since_ms.is_none()
@@ -205,7 +205,7 @@ impl Coordinator {
     /// Returns whether a member has stalled far less than a stalling node does.
     pub(super) fn runs_smoothly(&self, now_ms: u64, member: &Member) -> bool {
         let (_, stalled_ms) = member.health.stalls.recent(now_ms);
-        stalled_ms < HealthReport::stall_ms_max(self.replication()) / 4
+        stalled_ms < HealthReport::stall_ms_max(self.policy()) / 4
     }
 
     /// Returns whether an owner's request to remove a replica must be ignored, because the owner may be the node at fault. Without the

@@ -61,7 +61,7 @@ impl Coordinator {
     /// Records the death of a member that had the last copy of the slots `lost`. Logs `text`, as a warning if keys are lost.
     pub(super) fn record_death(&mut self, text: String, member: &Member, lost: &SlotSet) {
         let slots = lost.len();
-        let is_replicated = self.replication().replicas > 0;
+        let is_replicated = self.policy().replicas > 0;
         // The total may have been counted before the databases.
         let unsharded_keys = member.load.databases.iter().map(|it| it.keys).sum();
         let mut keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };

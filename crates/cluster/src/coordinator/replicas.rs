@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::restored_copies::ForgetOutcome;
 use super::{Coordinator, DRAIN_BACKOFF_MAX_MS, Member, SlotRecord};
 use crate::message::{AbortCause, MigrationKind};
-use crate::replication::{ReplicationMode, ReplicationPolicy};
+use crate::policy::{ClusterPolicy, ReplicationMode};
 
 /// The next migration that brings a slot closer to its target owner and replicas.
 pub(super) struct NextMigration<'a> {
@@ -39,9 +39,9 @@ pub struct ReplicationStatus {
 }
 
 impl Coordinator {
-    /// Returns the number of replicas and their mode: the options, with the changes of CONFIG SET.
-    pub fn replication(&self) -> ReplicationPolicy {
-        ReplicationPolicy::SETTINGS.into_iter().fold(self.options.replication, |policy, name| {
+    /// Returns the cluster's policy: the NameNode's options, with the changes of CONFIG SET.
+    pub fn policy(&self) -> ClusterPolicy {
+        ClusterPolicy::SETTINGS.into_iter().fold(self.options.replication, |policy, name| {
             self.settings
                 .get(name)
                 .and_then(|value| policy.with(name, value).ok())
@@ -67,7 +67,7 @@ impl Coordinator {
             let former = returned.iter().filter(move |(_, it)| it.held.contains(slot));
             former.map(|(id, _)| *id).chain(present.map(|node| &node.id))
         };
-        let replicas = self.replication().replicas;
+        let replicas = self.policy().replicas;
         let targets =
             (replicas > 0).then(|| place_replicas(&self.ring, &candidates, replicas, holders));
         self.replica_targets = targets;
@@ -87,7 +87,7 @@ impl Coordinator {
         let (kind, target) = if source == owner {
             let awaited = self.plan.awaiting_restart.iter().filter(|it| it.contains(slot)).count();
             let is_awaited =
-                awaited > 0 && record.replicas.len() + awaited >= self.replication().replicas;
+                awaited > 0 && record.replicas.len() + awaited >= self.policy().replicas;
             // A node that has returned does not wait for one that is still away.
             let may_start = |id: &&NodeId| !is_awaited || self.absences.contains_key(*id);
             let mut targets = self.target_replicas(slot).iter().filter(may_start);
@@ -208,7 +208,7 @@ impl Coordinator {
 
     /// Returns the numbers of copies, and their lag.
     pub fn replication_status(&self) -> ReplicationStatus {
-        let ReplicationPolicy { replicas, mode, .. } = self.replication();
+        let ClusterPolicy { replicas, mode, .. } = self.policy();
         // While decisions are paused, the stored members and slots may not be those of the cluster.
         let is_lost = |id| !self.are_decisions_paused() && self.is_lost_without_successor(id);
         let failed = self.members.values().filter(|it| {
@@ -239,7 +239,7 @@ impl Coordinator {
             under_replicated_slots,
             unavailable_slots,
             lag_bytes: lags.max().unwrap_or(0),
-            is_catching_up: self.replication().is_sync()
+            is_catching_up: self.policy().is_sync()
                 && self.members.values().any(|it| !it.load.replicates_synchronously),
         }
     }
@@ -247,7 +247,7 @@ impl Coordinator {
     /// Returns why replication is not settled, apart from the full syncs that are planned.
     pub(super) fn replication_unsettled_reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
-        let is_sync = self.replication().is_sync();
+        let is_sync = self.policy().is_sync();
         for (id, member) in &self.members {
             // A failure is not handled while most members are silent, as after a power loss.
             if member.failure_checked_ms.is_some()
@@ -276,7 +276,7 @@ impl Coordinator {
 
     /// Returns a warning if the cluster has too few nodes for its number of replicas.
     pub(super) fn too_few_nodes_warning(&self) -> Option<String> {
-        let replicas = self.replication().replicas;
+        let replicas = self.policy().replicas;
         let nodes = self
             .members
             .values()

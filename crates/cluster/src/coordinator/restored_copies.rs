@@ -134,7 +134,7 @@ impl Coordinator {
             .departed
             .iter()
             .filter(|it| (it.dead || it.is_restarting) && !self.members.contains_key(&it.node.id));
-        self.replication().replicas > 0
+        self.policy().replicas > 0
             && (self.members.values().any(|it| it.info.is_persistent)
                 || away.any(|it| it.is_persistent))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{AdminError, AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
-use crate::replication::ReplicationPolicy;
+use crate::policy::ClusterPolicy;
 use crate::settings::{
     ACL, ACL_WATCHERS, CLIENT_PAUSE, CONFIGURED, DEFAULT, FUNCTIONS, SENTINEL_CLIENTS, Settings,
     VERSION_CONFLICT, VERSIONED, is_sensitive,
@@ -103,7 +103,7 @@ impl Coordinator {
     /// Undoes each CONFIG SET of an option of the NameNode that has been edited since.
     fn undo_superseded_settings(&mut self) {
         let is_set = |name| self.settings.get(name).is_some_and(|it| it != DEFAULT);
-        if self.are_decisions_paused() || !ReplicationPolicy::SETTINGS.into_iter().any(is_set) {
+        if self.are_decisions_paused() || !ClusterPolicy::SETTINGS.into_iter().any(is_set) {
             return;
         }
         let edited = self.options.replication.values().filter(|(name, option)| {
@@ -140,7 +140,7 @@ impl Coordinator {
                 false => format!("{name} = {value:?}"),
             })
             .collect();
-        let before = self.replication();
+        let before = self.policy();
         settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
         for (name, option) in self.options.replication.values() {
             if settings.contains_key(name) {
@@ -153,7 +153,7 @@ impl Coordinator {
         if text != [SENTINEL_CLIENTS] {
             self.log_info(format!("cluster settings changed: {}", text.join(", ")));
         }
-        if self.replication().replicas != before.replicas {
+        if self.policy().replicas != before.replicas {
             self.replan();
         }
         Ok(())

@@ -233,7 +233,7 @@ impl Coordinator {
     pub(super) fn status_with(&self, reasons: Vec<String>) -> Status {
         let fault_tolerance = self.fault_tolerance();
         let mut warnings = self.warnings();
-        let replicas = self.replication().replicas;
+        let replicas = self.policy().replicas;
         warnings.extend(fault_tolerance.iter().flat_map(|it| it.warnings(replicas)));
         Status {
             namenodes: match self.namenodes.len() {

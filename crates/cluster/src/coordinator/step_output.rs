@@ -306,7 +306,7 @@ impl Coordinator {
             slots: self.slots.config(slots),
             members: MemberUpdate::UNCHANGED,
             settings: self.settings.since(from_version),
-            replication: self.replication(),
+            replication: self.policy(),
             timelines: TimelineHistory::default(),
         }
     }

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::replication::ReplicationPolicy;
+use crate::policy::ClusterPolicy;
 
 /// The stalls that a node's watchdog has measured. All times are in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -40,7 +40,7 @@ pub enum HealthProblem {
 
 impl HealthReport {
     /// Returns the time after which a stall is a problem: twice the node timeout.
-    pub fn stall_ms_max(policy: ReplicationPolicy) -> u64 {
+    pub fn stall_ms_max(policy: ClusterPolicy) -> u64 {
         policy.node_timeout_ms.saturating_mul(2)
     }
 

@@ -19,7 +19,8 @@ use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::gate::{self, Ticket};
 use annulet_cluster::message::CopyVersion;
-use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy, SlotVersion};
+use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
+use annulet_cluster::replication::SlotVersion;
 use annulet_cluster::view::View;
 use annulet_net::clock;
 use annulet_ring::{Epoch, NodeRef, Slot};
@@ -228,7 +229,7 @@ impl Replication {
     }
 
     /// Sets the number of replicas that slots should have, and whether replies wait for them.
-    pub(crate) fn set_policy(&self, policy: ReplicationPolicy) {
+    pub(crate) fn set_policy(&self, policy: ClusterPolicy) {
         self.replicas.store(policy.replicas, Relaxed);
         let is_sync = policy.mode == ReplicationMode::Sync;
         self.has_been_async.fetch_or(!is_sync, SeqCst);

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy};
+use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
 use annulet_resp::{Reply, Version};
 use annulet_ring::{Incarnation, NodeId, NodeRef};
 use bytes::BytesMut;
@@ -169,11 +169,7 @@ fn the_loss_of_a_slot_fails_no_later_reply_of_the_slots_that_share_its_stream() 
 fn a_failover_may_lose_writes_also_after_a_switch_to_sync_mode() {
     let replication = Durability::new(None, Arc::default()).replication;
     let may_lose_in = |mode| {
-        replication.set_policy(ReplicationPolicy {
-            replicas: 1,
-            mode,
-            ..ReplicationPolicy::default()
-        });
+        replication.set_policy(ClusterPolicy { replicas: 1, mode, ..ClusterPolicy::default() });
         replication.may_lose_writes_in_failover()
     };
     let modes = [ReplicationMode::Sync, ReplicationMode::Async, ReplicationMode::Sync];

@@ -180,7 +180,7 @@ fn run_checked_out(
                 // A replica that `min-replicas-to-write` needs may have been removed while the command ran.
                 if node.durability.replication.lacks_replicas(guard.slot())
                     && guard.sequence() != sequence_before
-                    && node.topology.view().replication().is_sync()
+                    && node.topology.view().policy().is_sync()
                 {
                     invocation.wait_for_ticket(Ticket::revoked());
                 }
@@ -188,7 +188,7 @@ fn run_checked_out(
             }
             Err(lost) => {
                 invocation.deferred.get_or_insert_default().garbage.push(lost);
-                if node.topology.view().replication().is_sync() {
+                if node.topology.view().policy().is_sync() {
                     invocation.wait_for_ticket(Ticket::revoked());
                 }
             }

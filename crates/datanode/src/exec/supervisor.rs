@@ -186,7 +186,7 @@ impl Supervisor for NodeSupervisor<'_> {
         let view = self.node.topology.view();
         let count = |slot| view.replicas(slot).len();
         let fewest = match slots {
-            _ if !view.replication().is_sync() => None,
+            _ if !view.policy().is_sync() => None,
             [] => Slot::all().map(count).min(),
             _ => slots.iter().map(Entries::slot).map(count).min(),
         };

@@ -30,7 +30,7 @@ impl Memory {
         let capacity = ImportCapacity::of(self);
         let mut sizes = Vec::new();
         let mut slots = 0;
-        let has_replicas = view.replication().replicas > 0;
+        let has_replicas = view.policy().replicas > 0;
         let is_replica = |slot| has_replicas && view.replicas(slot).contains(&me);
         // In a large cluster most slots have nothing to count, and locking them would cost more than all the rest.
         for slot in Slot::all().filter(|&slot| !self.topology.is_remote(slot) || is_replica(slot)) {

@@ -209,7 +209,7 @@ fn start_resync_backlogs(node: &Node, view: &View, me: &NodeRef) {
         return;
     }
     // A node that returns at the last moment still needs time for its migrations.
-    let until_ms = clock::boot_millis() + view.replication().rebuild_delay_ms + RESYNC_MS_MAX;
+    let until_ms = clock::boot_millis() + view.policy().rebuild_delay_ms + RESYNC_MS_MAX;
     let is_affected = |&slot: &Slot| {
         view.owner(slot) == Some(me)
             && view.replicas(slot).iter().any(|it| restarting.contains(&it))
@@ -253,7 +253,7 @@ pub(crate) fn configure(
         // This node may miss a SCRIPT FLUSH meanwhile. It has no slots, and gets the scripts again with them.
         node.scripts.cache.flush();
     }
-    node.durability.replication.set_policy(view.replication());
+    node.durability.replication.set_policy(view.policy());
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
     let mut changed = before.settings().clone().learn(view.settings());

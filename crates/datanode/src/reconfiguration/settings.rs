@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::ToNameNode;
-use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::settings::VERSION_CONFLICT;
 use annulet_cluster::settings::{
     CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, SENTINEL_CLIENTS, Settings, is_sensitive,
@@ -115,7 +115,7 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
 
 /// Whether CONFIG SET can change the setting with this name or alias.
 pub(crate) fn is_mutable(name: &str) -> bool {
-    ReplicationPolicy::SETTINGS.contains(&name)
+    ClusterPolicy::SETTINGS.contains(&name)
         || name == "requirepass"
         || Config::setting(name).and_then(apply_hook).is_some()
 }
@@ -157,11 +157,7 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
     let rows = |setting: &'static Setting<Config>| {
         setting.names.iter().map(|name| (name.as_str(), (setting.get)(&effective)))
     };
-    Config::settings()
-        .iter()
-        .flat_map(rows)
-        .chain(node.topology.view().replication().values())
-        .collect()
+    Config::settings().iter().flat_map(rows).chain(node.topology.view().policy().values()).collect()
 }
 
 /// The checked values of one CONFIG SET, or new users or functions.
@@ -228,12 +224,12 @@ impl ConfigChange {
             values.iter().filter(|(name, _)| *name != "requirepass").map(|&(name, value)| {
                 // The value of every setting is text, so that a replaced character is refused like any invalid one.
                 let text = String::from_utf8_lossy(value).into_owned();
-                if ReplicationPolicy::SETTINGS.contains(&name) {
+                if ClusterPolicy::SETTINGS.contains(&name) {
                     let checked = match mode {
                         Mode::Cluster => Err(wrong_port.to_owned()),
-                        Mode::Standalone | Mode::Unsharded => ReplicationPolicy::default()
-                            .with(name, &text)
-                            .map_err(|it| it.to_string()),
+                        Mode::Standalone | Mode::Unsharded => {
+                            ClusterPolicy::default().with(name, &text).map_err(|it| it.to_string())
+                        }
                     };
                     checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
                     return Ok((name.to_owned(), text));
@@ -289,7 +285,7 @@ pub(crate) fn apply(node: &Node, values: &[(&str, &str)]) {
     // The NameNode applies the replication policy, and publishes it in each configuration. `acl::apply` applies the users.
     for &(name, value) in values
         .iter()
-        .filter(|(name, _)| !ReplicationPolicy::SETTINGS.contains(name) && !is_sensitive(name))
+        .filter(|(name, _)| !ClusterPolicy::SETTINGS.contains(name) && !is_sensitive(name))
     {
         if name == CLIENT_PAUSE {
             node.clients.pause.apply_stored(value, &node.clients);

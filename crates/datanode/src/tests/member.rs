@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulet_cluster::message::{
     AttemptId, Config as Topology, MemberInfo, MemberState, MemberUpdate, SlotsConfig, ToNameNode,
 };
-use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::settings::Settings;
 use annulet_cluster::slot::SlotState;
 use annulet_commands::{ChannelKind, Mode, Session};
@@ -94,10 +94,7 @@ impl Member {
             slots: vec![decision.clone()],
             members: MemberUpdate::All(members.iter().map(|member| member.info.clone()).collect()),
             settings,
-            replication: ReplicationPolicy {
-                replicas: decision.replicas.len(),
-                ..Default::default()
-            },
+            replication: ClusterPolicy { replicas: decision.replicas.len(), ..Default::default() },
         };
         drop(assignment::configure(&self.node, &config).expect("a configuration"));
     }

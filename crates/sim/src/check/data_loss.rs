@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use annulet_cluster::replication::ReplicationMode;
+use annulet_cluster::policy::ReplicationMode;
 use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::Checkers;

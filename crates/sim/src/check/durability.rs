@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use annulet_cluster::replication::ReplicationMode;
+use annulet_cluster::policy::ReplicationMode;
 use annulet_cluster::slot::SlotState;
 use annulet_datanode::sim_hooks::{ExecutedCommand, RestoredCopy, SlotContent};
 use annulet_net::fs::sim::{DiskFaults, with_disk};

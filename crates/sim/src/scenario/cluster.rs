@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use annulet_cluster::coordinator::DurableState;
-use annulet_cluster::replication::{ReplicationMode, ReplicationPolicy};
+use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
 use annulet_ring::{SLOT_COUNT, Slot};
 use serde_json::Value as Json;
 
@@ -20,7 +20,7 @@ type Setting = (&'static str, &'static str);
 /// The options of a cluster that is about to start.
 #[derive(Default)]
 pub(super) struct ClusterBuilder {
-    replication: ReplicationPolicy,
+    replication: ClusterPolicy,
     persistence: Option<PersistencePlan>,
     settings: Vec<Setting>,
     namenode_settings: Vec<Setting>,

@@ -4,7 +4,7 @@ use annulet_cluster::coordinator::{
     DatabaseRow, FaultTolerance, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
 };
 use annulet_cluster::message::MemberState;
-use annulet_cluster::replication::ReplicationMode;
+use annulet_cluster::policy::ReplicationMode;
 use annulet_ring::SLOT_COUNT;
 
 use crate::output::{

@@ -152,7 +152,7 @@ proptest! {
         replicas in 0..=2_usize,
         (snapshot, log_start) in any::<(Index, Index)>(),
     ) {
-        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let replication = ClusterPolicy { replicas, ..ClusterPolicy::default() };
         let mut world = TestCluster::with(Options { replication, ..Options::default() });
         for happening in &history {
             apply(&mut world, happening);

@@ -229,7 +229,7 @@ fn new_nodes_count_against_silent_ones() {
 #[test]
 fn the_node_timeout_says_how_long_silence_lasts_and_a_closed_port_counts_at_once() {
     for node_timeout_ms in [1000, 1500, 10_000] {
-        let replication = ReplicationPolicy { node_timeout_ms, ..ReplicationPolicy::default() };
+        let replication = ClusterPolicy { node_timeout_ms, ..ClusterPolicy::default() };
         let mut world = TestCluster::with(Options { replication, ..Options::default() });
         ["a", "b", "c", "d"].into_iter().for_each(|name| world.start(name));
         world.settle();

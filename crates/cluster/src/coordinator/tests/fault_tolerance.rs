@@ -18,7 +18,7 @@ fn namenode(machine: &str) -> NameNodeLocation {
 impl TestCluster {
     /// Creates a settled cluster of the nodes a, b, c and d, or the first ones of them, on these machines.
     fn on_machines(machines: &[&str], replicas: usize, namenodes: &[&str]) -> Self {
-        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let replication = ClusterPolicy { replicas, ..ClusterPolicy::default() };
         let mut world = Self::with(Options { replication, ..Options::default() });
         for (name, machine) in ["a", "b", "c", "d"].into_iter().zip(machines) {
             world.add_process(name);

@@ -4,7 +4,7 @@ use super::failover::forget;
 use super::failure_detector::silence;
 use super::*;
 use crate::message::{HealthProblem, HealthReport};
-use crate::replication::ReplicationMode;
+use crate::policy::ReplicationMode;
 
 const THREE: [&str; 3] = ["a", "b", "c"];
 const FIVE: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -357,7 +357,7 @@ fn the_drain_of_a_second_node_that_cannot_serve_is_a_failover() {
 #[test]
 fn in_async_mode_the_advice_to_drain_a_hung_node_says_that_writes_may_be_lost() {
     let replication =
-        ReplicationPolicy { replicas: 2, mode: ReplicationMode::Async, ..Default::default() };
+        ClusterPolicy { replicas: 2, mode: ReplicationMode::Async, ..Default::default() };
     let mut world = TestCluster::with(Options { replication, ..Options::default() });
     FIVE.into_iter().for_each(|name| world.start(name));
     world.settle();

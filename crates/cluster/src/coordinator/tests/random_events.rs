@@ -107,7 +107,7 @@ proptest! {
         history in proptest::collection::vec(happening(), 1..30),
         replicas in 0..=2_usize,
     ) {
-        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let replication = ClusterPolicy { replicas, ..ClusterPolicy::default() };
         let mut world = TestCluster::with(Options { replication, ..Options::default() });
         for happening in &history {
             apply(&mut world, happening);
@@ -134,7 +134,7 @@ proptest! {
             .chain(["fresh"])
             .filter(|name| world.state(name) == Some(MemberState::Active))
             .collect();
-        let replicas = world.coordinator.replication().replicas.min(shared.len() - 1);
+        let replicas = world.coordinator.policy().replicas.min(shared.len() - 1);
         world.assert_replicated(&shared, replicas);
         prop_assert!(world.status().settled);
     }

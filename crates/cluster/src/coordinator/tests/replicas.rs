@@ -8,7 +8,7 @@ use super::*;
 impl TestCluster {
     /// Creates a settled cluster of these nodes, with this many replicas of each slot.
     pub(super) fn replicated(names: &[&'static str], replicas: usize) -> Self {
-        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let replication = ClusterPolicy { replicas, ..ClusterPolicy::default() };
         let mut world = Self::with(Options { replication, ..Options::default() });
         names.iter().for_each(|name| world.start(name));
         world.settle();
@@ -78,7 +78,7 @@ fn config_set_adds_and_removes_replicas_and_moves_no_slot() {
         assert_eq!(change(&mut world, "a", &[("replicas", &replicas.to_string())]), Some(None));
         world.settle();
         world.assert_replicated(&THREE, replicas);
-        assert_eq!(world.process("b").view.replication().replicas, replicas);
+        assert_eq!(world.process("b").view.policy().replicas, replicas);
     }
     assert_eq!(world.migrated(MigrationKind::FullSync), 2 * SLOT_COUNT);
     assert_eq!(world.moved.iter().sum::<usize>(), 0);

@@ -7,7 +7,7 @@ mod store_recovery;
 use super::failover::forget;
 use super::*;
 use crate::message::CopyVersion;
-use crate::replication::ReplicationMode;
+use crate::policy::ReplicationMode;
 
 /// Longer than every timeout of the failure detector, in milliseconds.
 const LONG_WAIT_MS: u64 = 20_000;
@@ -21,7 +21,7 @@ struct DataDirectory {
 
 fn persistent(names: &[&'static str], replicas: usize, mode: ReplicationMode) -> TestCluster {
     let mut world = TestCluster::with(Options {
-        replication: ReplicationPolicy { replicas, mode, ..ReplicationPolicy::default() },
+        replication: ClusterPolicy { replicas, mode, ..ClusterPolicy::default() },
         ..Options::default()
     });
     names.iter().for_each(|name| start(&mut world, name, empty()));

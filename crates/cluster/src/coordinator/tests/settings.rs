@@ -94,7 +94,7 @@ fn an_option_that_was_edited_after_config_set_counts_at_the_next_start() {
         world.options.replication.node_timeout_ms = option;
         world.restart_name_node();
         world.connect("a");
-        assert_eq!(world.coordinator.replication().node_timeout_ms, expected);
+        assert_eq!(world.coordinator.policy().node_timeout_ms, expected);
         assert_obeyed(&world, "replication", "async");
     }
 }

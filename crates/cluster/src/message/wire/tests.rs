@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::super::{Addresses, MemberInfo, MemberState, MemberUpdate, Registration, SlotsConfig};
 use super::*;
 use crate::message::{MigrationKind, MigrationOrder};
-use crate::replication::{ReplicationMode, ReplicationPolicy};
+use crate::policy::{ClusterPolicy, ReplicationMode};
 use crate::settings::Settings;
 
 fn node(id: &str, inc: u128) -> NodeRef {
@@ -75,7 +75,7 @@ fn config() -> Config {
         ],
         members: MemberUpdate::Delta { changed: vec![member()], departed: vec![node("b:2", 5).id] },
         settings: settings(),
-        replication: ReplicationPolicy {
+        replication: ClusterPolicy {
             replicas: 2,
             mode: ReplicationMode::Async,
             node_timeout_ms: 5000,

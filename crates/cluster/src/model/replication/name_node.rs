@@ -16,7 +16,7 @@ use crate::message::{
 };
 use crate::model::control_link::HashedRc;
 use crate::model::world::ModelCluster;
-use crate::replication::ReplicationPolicy;
+use crate::policy::ClusterPolicy;
 use crate::view::View;
 
 pub(super) const NAMES: [&str; 4] = ["a", "b", "c", "d"];
@@ -104,7 +104,7 @@ impl ModelNameNode {
     pub(super) fn new(nodes: usize, replicas: usize, slot: Slot) -> HashedRc<Self> {
         // Results do not hold for another mutant.
         OUTCOMES.with_borrow_mut(HashMap::clear);
-        let replication = ReplicationPolicy { replicas, ..ReplicationPolicy::default() };
+        let replication = ClusterPolicy { replicas, ..ClusterPolicy::default() };
         let options = Options { bootstrap_nodes: nodes, replication, ..Options::default() };
         let stored = DurableState { generation: Generation(1), ..DurableState::default() };
         let process =
@@ -141,7 +141,7 @@ impl ModelNameNode {
 
     /// Returns the number of replicas that the members can hold of each slot.
     pub(super) fn replicas_due(&self) -> usize {
-        self.view.replication().replicas.min(self.sharing_nodes().saturating_sub(1))
+        self.view.policy().replicas.min(self.sharing_nodes().saturating_sub(1))
     }
 
     /// Returns the number of members that should hold slots.

@@ -64,12 +64,12 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
         Some(Ok(())) => {}
     }
     let view = node.topology.view();
-    if let Some(problem) = node.lifecycle.health.problem(view.replication()) {
+    if let Some(problem) = node.lifecycle.health.problem(view.policy()) {
         return Some(format!("this node is unhealthy or demoted: {problem}"));
     }
     let is_joining =
         view.member(&node.topology.me().id).is_some_and(|it| it.state == MemberState::Joining);
-    if is_joining && view.replication().replicas > 0 {
+    if is_joining && view.policy().replicas > 0 {
         return Some("waiting for the initial sync of this node's slots and replicas".to_owned());
     }
     match *node.lifecycle.drain.borrow() {

@@ -90,10 +90,10 @@ pub(super) const REPLICATION: &[MetricRow] = &[
     })
     .exported("redis_connected_slaves", "Nodes that follow slots of this node as replicas"),
     MetricRow::text("annulet_replication_mode", |it| {
-        it.node.topology.view().replication().mode.to_string()
+        it.node.topology.view().policy().mode.to_string()
     }),
     MetricRow::gauge("annulet_replicas_configured", |it| {
-        it.node.topology.view().replication().replicas as u64
+        it.node.topology.view().policy().replicas as u64
     })
     .exported("annulet_replicas_configured", "Replicas that each slot should have"),
     MetricRow::gauge("annulet_replica_slots", |it| it.node.topology.slots_replicated() as u64)
@@ -101,7 +101,7 @@ pub(super) const REPLICATION: &[MetricRow] = &[
     MetricRow::gauge("annulet_under_replicated_slots", |it| {
         let view = it.node.topology.view();
         let me = it.node.topology.me();
-        let lacks = |slot: &Slot| view.replicas(*slot).len() < view.replication().replicas;
+        let lacks = |slot: &Slot| view.replicas(*slot).len() < view.policy().replicas;
         Slot::all().filter(lacks).filter(|&slot| view.owner(slot) == Some(&me)).count() as u64
     })
     .exported(

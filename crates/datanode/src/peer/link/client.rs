@@ -375,7 +375,7 @@ impl PeerLink {
         self.retiring.set(true);
         self.wake.raise();
         // A node that has left after a drain sends its last answers at once. One that leaves a PROBE unanswered has failed: its requests are retried.
-        let has_failed = self.state.borrow().probed && node.topology.view().replication().is_sync();
+        let has_failed = self.state.borrow().probed && node.topology.view().policy().is_sync();
         if !has_failed {
             tokio::time::sleep(RETIRE_GRACE).await;
         }

@@ -45,8 +45,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             let owner = view.owner(slots[0]);
             // Two slots have a change record each: a failover or a crash must not keep the deletion and lose the copy.
             let has_disks = view.members().iter().any(|member| member.is_persistent);
-            let has_change_records =
-                slots.len() > 1 && (view.replication().replicas > 0 || has_disks);
+            let has_change_records = slots.len() > 1 && (view.policy().replicas > 0 || has_disks);
             if has_change_records || slots.iter().any(|slot| view.owner(*slot) != owner) {
                 return run_across_nodes(shared, command, out).await;
             }

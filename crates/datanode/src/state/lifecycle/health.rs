@@ -1,7 +1,7 @@
 //! What the [watchdog](crate::tasks::watchdog) has measured, and what the NameNode has said about this node's health.
 
 use annulet_cluster::message::{HealthProblem, HealthReport};
-use annulet_cluster::replication::ReplicationPolicy;
+use annulet_cluster::policy::ClusterPolicy;
 use parking_lot::Mutex;
 
 /// The health of this node.
@@ -15,7 +15,7 @@ pub(crate) struct Health {
 
 impl Health {
     /// Returns why clients should use another node. The node finds a stall of its own also without a NameNode.
-    pub(crate) fn problem(&self, policy: ReplicationPolicy) -> Option<HealthProblem> {
+    pub(crate) fn problem(&self, policy: ClusterPolicy) -> Option<HealthProblem> {
         let measured = self.report.lock().problem(HealthReport::stall_ms_max(policy));
         measured.filter(|problem| problem.is_outage()).or(*self.verdict.lock())
     }

@@ -77,7 +77,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     }
     // The earlier process had released the directory's lock before `started_ms`. It has synced a topology before it became a replica.
     let view = Arc::clone(&persistence.loaded_view.lock());
-    if view.members().len() > 1 || view.replication().replicas > 0 {
+    if view.members().len() > 1 || view.policy().replicas > 0 {
         node.durability.replica.grants.lock().assume_granted_at(started_ms);
     }
     let mut slots = 0;

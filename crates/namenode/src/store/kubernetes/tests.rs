@@ -4,7 +4,7 @@ use annulet_cluster::coordinator::{
     Absence, DEPARTED_NODES_MAX, Decision, DepartedNode, DurableState, MEMBERS_MAX, SlotRecord,
 };
 use annulet_cluster::message::AttemptId;
-use annulet_cluster::replication::REPLICAS_MAX;
+use annulet_cluster::policy::REPLICAS_MAX;
 use annulet_ring::{Epoch, Generation, SLOT_COUNT, Slot, SlotSet};
 
 use super::*;
