@@ -44,7 +44,7 @@ pub(crate) enum Command {
     Drain(DrainArgs),
     /// Stop waiting for a failed node: its replicas are rebuilt, and its other slots go on from another node's disk or start empty
     Forget(ForgetArgs),
-    /// Migrate slots until every node has the share that its weight says, or show what would migrate
+    /// Migrate slots until every node has the share that its weight says, and move hot slots off overloaded nodes; or show what would migrate
     Rebalance(RebalanceArgs),
     /// Print every change of the topology as it happens
     Watch(WatchArgs),

@@ -34,6 +34,7 @@ mod fallback_replicas;
 mod fault_tolerance;
 mod handover;
 mod health;
+mod load_balancing;
 mod member;
 mod migrations;
 mod node_losses;
@@ -76,6 +77,8 @@ use failure_detector::PendingProbes;
 pub use fault_tolerance::{
     FailureCause, FailureScope, FaultTolerance, NameNodeLocation, SinglePointOfFailure,
 };
+use load_balancing::LoadBalancer;
+pub use load_balancing::{LoadPlan, SlotSwap};
 use member::{HealthCheck, Member};
 use node_losses::LossHistory;
 pub use node_losses::{LossTotals, NodeLoss};
@@ -213,6 +216,7 @@ pub struct Coordinator {
     replica_targets: Option<SlotMap<Vec<NodeId>>>,
     bootstrap: BootstrapState,
     plan: MigrationPlan,
+    balancer: LoadBalancer,
     probes: PendingProbes,
     /// The members with the most broken connections at the last tick, the worst first; empty if no connection is broken.
     suspects: Vec<NodeId>,
@@ -277,6 +281,7 @@ impl Coordinator {
             replica_targets: None,
             bootstrap: BootstrapState::new(is_new),
             plan: MigrationPlan::default(),
+            balancer: LoadBalancer::default(),
             probes: PendingProbes::default(),
             suspects: Vec::new(),
             losses: LossHistory::default(),
@@ -396,6 +401,7 @@ impl Coordinator {
         }
         self.promote_returned_replicas();
         self.resume_trimming();
+        self.balance_load(now_ms);
         self.log_overdue_migrations(now_ms);
         self.establish_if_due(now_ms);
     }

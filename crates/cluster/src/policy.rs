@@ -14,6 +14,8 @@ pub const REPLICAS_MAX: usize = 8;
 pub const NODE_TIMEOUTS_MS: RangeInclusive<u64> = 1000..=3_600_000;
 /// The values of `replica-rebuild-delay`, in milliseconds.
 pub const REBUILD_DELAYS_MS: RangeInclusive<u64> = 0..=86_400_000;
+/// The values of `load-rebalance-interval`, in milliseconds.
+pub const LOAD_REBALANCE_INTERVALS_MS: RangeInclusive<u64> = 0..=3_600_000;
 
 /// The setting of a [`ClusterPolicy`] that was given an invalid value. The messages are worded as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -30,6 +32,9 @@ pub enum PolicyError {
     /// The value of `replica-rebuild-delay` is invalid.
     #[error("argument must be between 0 and {} inclusive", REBUILD_DELAYS_MS.end())]
     RebuildDelay,
+    /// The value of `load-rebalance-interval` is invalid.
+    #[error("argument must be between 0 and {} inclusive", LOAD_REBALANCE_INTERVALS_MS.end())]
+    LoadRebalanceInterval,
 }
 
 /// When a write is acknowledged to its client.
@@ -63,7 +68,7 @@ impl fmt::Display for ReplicationMode {
     }
 }
 
-/// The cluster's settings `replicas`, `replication`, `cluster-node-timeout` and `replica-rebuild-delay`.
+/// The settings by which the NameNode decides about replicas, failures and placement. [`Self::SETTINGS`] has their names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterPolicy {
@@ -75,6 +80,8 @@ pub struct ClusterPolicy {
     pub node_timeout_ms: u64,
     /// How long the cluster waits for an absent node before it evicts keys to replace that node's copies, in milliseconds.
     pub rebuild_delay_ms: u64,
+    /// How often the load of the nodes is compared, in milliseconds. With 0, no slot moves by itself because of its load.
+    pub load_rebalance_interval_ms: u64,
 }
 
 impl Default for ClusterPolicy {
@@ -84,14 +91,20 @@ impl Default for ClusterPolicy {
             mode: ReplicationMode::default(),
             node_timeout_ms: 1500,
             rebuild_delay_ms: 300_000,
+            load_rebalance_interval_ms: 60_000,
         }
     }
 }
 
 impl ClusterPolicy {
     /// The names of the settings. They hold for the whole cluster, never for one node.
-    pub const SETTINGS: [&str; 4] =
-        ["replicas", "replication", "cluster-node-timeout", "replica-rebuild-delay"];
+    pub const SETTINGS: [&str; 5] = [
+        "replicas",
+        "replication",
+        "cluster-node-timeout",
+        "replica-rebuild-delay",
+        "load-rebalance-interval",
+    ];
 
     /// Returns the policy with a new value of a setting. Other names than [`Self::SETTINGS`], and [`DEFAULT`], change nothing.
     ///
@@ -113,6 +126,15 @@ impl ClusterPolicy {
                 let delay_ms = value.parse().ok().filter(|ms| REBUILD_DELAYS_MS.contains(ms));
                 Self { rebuild_delay_ms: delay_ms.ok_or(PolicyError::RebuildDelay)?, ..self }
             }
+            "load-rebalance-interval" => {
+                let interval_ms =
+                    value.parse().ok().filter(|ms| LOAD_REBALANCE_INTERVALS_MS.contains(ms));
+                Self {
+                    load_rebalance_interval_ms: interval_ms
+                        .ok_or(PolicyError::LoadRebalanceInterval)?,
+                    ..self
+                }
+            }
             _ => self,
         })
     }
@@ -124,6 +146,7 @@ impl ClusterPolicy {
             self.mode.to_string(),
             self.node_timeout_ms.to_string(),
             self.rebuild_delay_ms.to_string(),
+            self.load_rebalance_interval_ms.to_string(),
         ];
         Self::SETTINGS.into_iter().zip(values)
     }

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use annulet_cluster::coordinator::Options;
 use annulet_cluster::policy::{
-    ClusterPolicy, NODE_TIMEOUTS_MS, PolicyError, REBUILD_DELAYS_MS, REPLICAS_MAX, ReplicationMode,
+    ClusterPolicy, LOAD_REBALANCE_INTERVALS_MS, NODE_TIMEOUTS_MS, PolicyError, REBUILD_DELAYS_MS,
+    REPLICAS_MAX, ReplicationMode,
 };
 use annulet_net::leader::parse_addresses;
 use annulet_net::secret::{Secret, SecretError};
@@ -71,6 +72,9 @@ annulet_net::settings! {
         /// How long the cluster waits for an absent DataNode before it evicts keys to replace that node's copies, in milliseconds.
         /// CONFIG SET on a DataNode overrides it.
         replica_rebuild_delay: u64 = ClusterPolicy::default().rebuild_delay_ms, rebuild_delay;
+        /// How often the load of the DataNodes is compared, in milliseconds; 0 turns placement by load off. CONFIG SET on a DataNode
+        /// overrides it.
+        load_rebalance_interval: u64 = ClusterPolicy::default().load_rebalance_interval_ms, rebalance_interval;
         /// The number of replicas of each slot, besides its owner. CONFIG SET on a DataNode overrides it.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
@@ -202,6 +206,7 @@ impl Config {
                 mode: self.replication.parse().unwrap_or_default(),
                 node_timeout_ms: self.cluster_node_timeout,
                 rebuild_delay_ms: self.replica_rebuild_delay,
+                load_rebalance_interval_ms: self.load_rebalance_interval,
             },
             is_on_network: !tcp::is_loopback(&self.listen).unwrap_or(false),
             ..Options::default()
@@ -251,6 +256,10 @@ fn node_timeout(text: &str) -> Result<u64, ValueError> {
 
 fn rebuild_delay(text: &str) -> Result<u64, ValueError> {
     integer::<u64>(0..=REBUILD_DELAYS_MS.end().cast_signed())(text)
+}
+
+fn rebalance_interval(text: &str) -> Result<u64, ValueError> {
+    integer::<u64>(0..=LOAD_REBALANCE_INTERVALS_MS.end().cast_signed())(text)
 }
 
 fn replication_mode(text: &str) -> Result<String, PolicyError> {

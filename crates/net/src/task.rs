@@ -82,6 +82,15 @@ where
     Ok(())
 }
 
+/// Returns for how many microseconds the current [`thread`] has not been idle. Unlike CPU time, this includes waiting for a processor or a lock.
+/// In the simulation, work takes no time and the result is 0.
+pub fn busy_micros() -> u64 {
+    if cfg!(annulet_sim) {
+        return 0;
+    }
+    tokio::runtime::Handle::current().metrics().worker_total_busy_duration(0).as_micros() as u64
+}
+
 /// Spawns a task that may call [`thread`], which in the simulation only local tasks can. Must be called inside a tokio runtime.
 pub fn spawn<T: Send + 'static>(task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
     #[cfg(annulet_sim)]

@@ -141,12 +141,20 @@ fn transfer_slots(arcs: &mut Vec<RingSegment>, flow: &SlotTransfer<'_>) {
 
 /// Returns the arc of the source that costs the fewest tokens to take from: one that follows an arc of the target (whose
 /// token only has to move), else one that can be given completely; of several the largest.
+///
+/// An arc of a single slot is the last choice, because that slot has probably been placed by its load.
 fn arc_to_transfer(arcs: &[RingSegment], flow: &SlotTransfer<'_>, missing: usize) -> Option<usize> {
     let owned = (0..arcs.len()).filter(|&index| arcs[index].owner == *flow.from);
     owned.max_by_key(|&index| {
         let before = &arcs[(index + arcs.len() - 1) % arcs.len()];
         let slot_count = arcs[index].slot_count();
-        (before.owner == *flow.to, slot_count <= missing, slot_count, Reverse(index))
+        (
+            slot_count > 1,
+            before.owner == *flow.to,
+            slot_count <= missing,
+            slot_count,
+            Reverse(index),
+        )
     })
 }
 

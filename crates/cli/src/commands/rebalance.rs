@@ -1,4 +1,4 @@
-//! `annulet rebalance`: moves slots so that every node has its share, and shows the progress.
+//! `annulet rebalance`: moves slots so that every node has its share and none is overloaded, and shows the progress.
 
 use std::time::Duration;
 
@@ -73,6 +73,8 @@ fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
         ("SLOTS", Align::Right),
         ("AFTER", Align::Right),
         ("CHANGE", Align::Right),
+        ("LOAD", Align::Right),
+        ("BUSY", Align::Right),
     ]);
     for node in &rebalance.nodes {
         let change = match node.target.abs_diff(node.slots) {
@@ -86,13 +88,18 @@ fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
             node.slots.to_string(),
             node.target.to_string(),
             change,
+            format!("{}%", node.load_percent),
+            format!("{}%", node.busy_percent),
         ]);
     }
     if rebalance.moves.is_empty() {
-        return format!(
-            "{}\nbalanced: every node has its share, nothing to migrate",
-            nodes.render(style)
-        );
+        let verdict = match &rebalance.by_load.obstacles[..] {
+            [] => "balanced: every node has its share, nothing to migrate".to_owned(),
+            obstacles => {
+                format!("every node has its share, nothing to migrate\n{}", obstacles.join("\n"))
+            }
+        };
+        return format!("{}\n{verdict}", nodes.render(style));
     }
     let mut moves =
         Table::new(&[("FROM", Align::Left), ("TO", Align::Left), ("SLOTS", Align::Right)]);
@@ -106,7 +113,8 @@ fn render(rebalance: &RebalancePlan, dry_run: bool, style: Style) -> String {
         true => format!("{slots} would migrate; nothing was changed"),
         false => format!("{slots} to migrate"),
     };
-    format!("{}\n{}\n{what}", nodes.render(style), moves.render(style))
+    let swaps: String = rebalance.by_load.swaps.iter().map(|swap| format!("{swap}\n")).collect();
+    format!("{}\n{}\n{swaps}{what}", nodes.render(style), moves.render(style))
 }
 
 #[cfg(test)]
@@ -131,9 +139,9 @@ mod tests {
         ]);
         assert_eq!(
             render(&rebalance(moves, [10923, 5461]), true, Style::PLAIN),
-            "NODE            WEIGHT  SLOTS  AFTER  CHANGE\n\
-             127.0.0.1:7001     100   8192  10923   +2731\n\
-             127.0.0.1:7002      50   8192   5461   -2731\n\
+            "NODE            WEIGHT  SLOTS  AFTER  CHANGE  LOAD  BUSY\n\
+             127.0.0.1:7001     100   8192  10923   +2731    0%    0%\n\
+             127.0.0.1:7002      50   8192   5461   -2731    0%    0%\n\
              \n\
              FROM            TO              SLOTS\n\
              127.0.0.1:7002  127.0.0.1:7001   2731\n\

@@ -40,6 +40,7 @@ mod functions;
 mod hash_migration;
 mod join;
 mod large_migrations;
+mod load_balancing;
 mod machine_loss;
 mod malicious_commands;
 mod malicious_input;

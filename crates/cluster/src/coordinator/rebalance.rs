@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use annulet_ring::{NodeId, Ring, Slot, migrations};
 use serde::{Deserialize, Serialize};
 
+use super::load_balancing::{LoadPlan, percent, with_swaps};
 use super::plan::BootstrapState;
 use super::{AdminError, AdminReply, Coordinator, Effect, RequestId, WEIGHT_MAX};
 
@@ -15,6 +16,9 @@ pub struct RebalancePlan {
     pub nodes: Vec<SlotShare>,
     /// Number of slots for each source and target, including migrations that are in progress.
     pub moves: Vec<PlannedMigration>,
+    /// The swaps that even out the load. Their slots are counted in `moves`.
+    #[serde(flatten)]
+    pub by_load: LoadPlan,
 }
 
 /// A member's slots before and after a rebalance.
@@ -28,6 +32,12 @@ pub struct SlotShare {
     pub slots: usize,
     /// Number of slots that the member will own afterwards.
     pub target: usize,
+    /// The member's percentage of the cluster's load in the last seconds.
+    #[serde(default)]
+    pub load_percent: u64,
+    /// The percentage of the last seconds in which the member's busiest worker thread was not idle.
+    #[serde(default)]
+    pub busy_percent: u8,
 }
 
 /// Slots that move from one member to another.
@@ -53,7 +63,7 @@ impl Coordinator {
     }
 
     /// Changes weights and computes a new plan from the present owners. Migrations that were aborted are tried again at
-    /// once. A dry run changes nothing.
+    /// once. If no weight is given and every node has its share, slots are swapped by their load. A dry run changes nothing.
     fn rebalance(
         &mut self,
         weights: &BTreeMap<NodeId, u32>,
@@ -74,7 +84,9 @@ impl Coordinator {
             }
         }
         let (ring, _) = self.place(Some(weights));
-        let rebalance = self.changes(&ring, weights);
+        let has_shares = weights.is_empty() && ring == self.ring;
+        let by_load = if has_shares { self.plan_swaps_now() } else { LoadPlan::default() };
+        let rebalance = self.changes(&with_swaps(&ring, &by_load.swaps), weights, by_load);
         if !dry_run {
             for (id, &weight) in weights {
                 self.set_weight(id, weight);
@@ -82,6 +94,7 @@ impl Coordinator {
             self.set_ring(ring);
             self.plan.reset_backoffs();
             self.replan();
+            self.start_swaps(&rebalance.by_load.swaps);
         }
         Ok(rebalance)
     }
@@ -98,13 +111,21 @@ impl Coordinator {
     }
 
     /// Returns the difference between the slot table and `ring`.
-    fn changes(&self, ring: &Ring, weights: &BTreeMap<NodeId, u32>) -> RebalancePlan {
+    fn changes(
+        &self,
+        ring: &Ring,
+        weights: &BTreeMap<NodeId, u32>,
+        by_load: LoadPlan,
+    ) -> RebalancePlan {
+        let total_load = self.members.values().map(|it| u64::from(it.load.workload.load)).sum();
         let shares = ring.shares();
         let share = |(id, member): (&NodeId, &super::Member)| SlotShare {
             id: id.clone(),
             weight: weights.get(id).copied().unwrap_or(member.info.weight),
             slots: self.slots.owned(id),
             target: shares.get(id).copied().unwrap_or(0),
+            load_percent: percent(member.load.workload.load.into(), total_load),
+            busy_percent: member.load.workload.busy_percent,
         };
         let owner = |slot: Slot| self.slots.get(slot).owner.as_ref().map(|node| &node.id);
         let mut transfers: BTreeMap<(&NodeId, &NodeId), usize> = BTreeMap::new();
@@ -121,6 +142,7 @@ impl Coordinator {
         RebalancePlan {
             nodes: self.members.iter().map(share).collect(),
             moves: transfers.into_iter().map(transfer).collect(),
+            by_load,
         }
     }
 }

@@ -204,7 +204,7 @@ impl<'n> Invocation<'n> {
             self.run(call, context, reply)
         };
         self.report.timing = node.stats.calls.stop_timer(spec, call.args, began);
-        if began != 0 && node.stats.hot_slots.is_sampling(began) {
+        if began != 0 {
             self.sample_slot(call, began);
         }
         if reply.is_too_long() {
@@ -277,11 +277,18 @@ impl<'n> Invocation<'n> {
         outcome
     }
 
-    /// Counts a timed call towards the hot slots, under its first key.
+    /// Counts a timed call towards the load of its slot, and towards the hot slots. Of several keys, a random one is counted.
     #[cold]
     fn sample_slot(&self, call: &Call<'_>, began_nanos: u64) {
-        if let Some(key) = call.keys().next() {
-            self.node.stats.hot_slots.add(call.db, key, self.report.timing.weight, began_nanos);
+        let stats = &self.node.stats;
+        let mut keys = call.keys();
+        // The microseconds of the clock serve as a random number.
+        let key = keys.nth((began_nanos >> 10) as usize % keys.len().max(1));
+        if let Some(slot) = key.map(|key| call.db.slot_of(key)).or_else(|| call.db.slot()) {
+            stats.slot_loads.add(slot, self.report.timing);
+        }
+        if let Some(key) = key.filter(|_| stats.hot_slots.is_sampling(began_nanos)) {
+            stats.hot_slots.add(call.db, key, self.report.timing.weight, began_nanos);
         }
     }
 

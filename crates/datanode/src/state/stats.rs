@@ -8,6 +8,7 @@ mod hot_slots;
 mod latency_spikes;
 pub(crate) mod monitored_calls;
 mod report;
+mod slot_loads;
 mod slow_log;
 
 use std::cmp::Ordering;
@@ -16,7 +17,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use annulet_cluster::message::DatabaseLoad;
+use annulet_cluster::message::{DatabaseLoad, Workload};
 
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
@@ -25,6 +26,7 @@ pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{
     CallCount, CallReport, Completion, Lookups, NestedCalls, ReadKeys, Timing,
 };
+use self::slot_loads::SlotLoads;
 pub(crate) use self::slow_log::{SlowCall, SlowLog, password_predicate};
 use super::stall::Stall;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
@@ -46,6 +48,9 @@ pub(crate) struct Stats {
     /// For each [`Stall`], the number of attempts to run a command that it has delayed.
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
+    pub(crate) slot_loads: SlotLoads,
+    /// The result of the last complete window of `slot_loads`, for heartbeats.
+    pub(crate) workload: parking_lot::Mutex<Workload>,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
     /// The values of the counters at the last CONFIG RESETSTAT. The counters themselves only rise.

@@ -60,8 +60,16 @@ struct TaskQueue {
     tasks: mpsc::Sender<Task>,
     /// Number of connections that the worker serves or is about to serve.
     connections: Arc<AtomicUsize>,
+    times: Arc<WorkerTimes>,
+}
+
+/// The times that a worker updates whenever it takes a task.
+#[derive(Debug, Default)]
+struct WorkerTimes {
     /// When the worker last took a task, or got one while its queue was empty, in boot milliseconds.
-    taken_ms: Arc<AtomicU64>,
+    taken_ms: AtomicU64,
+    /// For how many microseconds the worker has not been idle.
+    busy_micros: AtomicU64,
 }
 
 impl Workers {
@@ -77,14 +85,14 @@ impl Workers {
         let mut workers = Self { serving: Vec::new(), migrating: Vec::new() };
         for index in 0..threads {
             let (queue, tasks) = TaskQueue::new();
-            let taken_ms = Arc::clone(&queue.taken_ms);
-            task::thread(&format!("annulet-worker-{index}"), move || work(index, tasks, taken_ms))?;
+            let times = Arc::clone(&queue.times);
+            task::thread(&format!("annulet-worker-{index}"), move || work(index, tasks, times))?;
             workers.serving.push(queue);
         }
         for index in 0..MIGRATION_THREADS {
             let (queue, tasks) = TaskQueue::new();
-            let taken_ms = Arc::clone(&queue.taken_ms);
-            let work = move || work(threads + index, tasks, taken_ms);
+            let times = Arc::clone(&queue.times);
+            let work = move || work(threads + index, tasks, times);
             task::background_thread(&format!("annulet-migration-{index}"), work)?;
             workers.migrating.push(queue);
         }
@@ -96,14 +104,19 @@ impl Workers {
         self.serving.len()
     }
 
+    /// Returns for each worker how many microseconds it has not been idle, up to its latest [ping](Self::ping).
+    pub(crate) fn busy_micros(&self) -> Vec<u64> {
+        self.serving.iter().map(|queue| queue.times.busy_micros.load(Ordering::Relaxed)).collect()
+    }
+
     /// Gives an empty task to each worker that has taken all its tasks. Returns since when the slowest of the other workers has taken
     /// none, in boot milliseconds.
     pub(crate) fn ping(&self) -> Option<u64> {
         let ping = |queue: &TaskQueue| {
             if queue.tasks.capacity() < TASKS_QUEUED_MAX {
-                return Some(queue.taken_ms.load(Ordering::Relaxed));
+                return Some(queue.times.taken_ms.load(Ordering::Relaxed));
             }
-            queue.taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
+            queue.times.taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
             // Fails only if the queue has filled meanwhile, or the process ends.
             let _ = queue.tasks.try_send(Box::new(|_| Box::pin(async {})));
             None
@@ -132,8 +145,8 @@ impl Workers {
 impl TaskQueue {
     fn new() -> (Self, mpsc::Receiver<Task>) {
         let (sender, tasks) = mpsc::channel(TASKS_QUEUED_MAX);
-        let (connections, taken_ms) = Default::default();
-        (Self { tasks: sender, connections, taken_ms }, tasks)
+        let (connections, times) = Default::default();
+        (Self { tasks: sender, connections, times }, tasks)
     }
 
     /// Runs a task on the worker with the fewest. While that one's queue is full, the first one with room gets it.
@@ -145,7 +158,7 @@ impl TaskQueue {
         // Fails only when the process ends.
         let Some((queue, place)) = Self::place(queues).await else { return };
         if queue.tasks.capacity() + 1 == TASKS_QUEUED_MAX {
-            queue.taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
+            queue.times.taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
         }
         queue.connections.fetch_add(1, Ordering::Relaxed);
         let connections = Arc::clone(&queue.connections);
@@ -162,7 +175,7 @@ impl TaskQueue {
     /// Returns whether the worker has taken no task for a while although some are queued: it is busy with long work.
     fn is_behind(&self, now_ms: u64) -> bool {
         self.tasks.capacity() < TASKS_QUEUED_MAX
-            && now_ms.saturating_sub(self.taken_ms.load(Ordering::Relaxed)) > BEHIND_MS
+            && now_ms.saturating_sub(self.times.taken_ms.load(Ordering::Relaxed)) > BEHIND_MS
     }
 
     /// Waits for room in a queue, preferably that of the worker with the fewest connections.
@@ -186,11 +199,12 @@ impl TaskQueue {
     }
 }
 
-async fn work(index: usize, mut tasks: mpsc::Receiver<Task>, taken_ms: Arc<AtomicU64>) {
+async fn work(index: usize, mut tasks: mpsc::Receiver<Task>, times: Arc<WorkerTimes>) {
     set_worker(index);
     let worker = Rc::new(Worker { index, locals: RefCell::default() });
     while let Some(task) = tasks.recv().await {
-        taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
+        times.busy_micros.store(task::busy_micros(), Ordering::Relaxed);
+        times.taken_ms.store(clock::boot_millis(), Ordering::Relaxed);
         tokio::task::spawn_local(task(Rc::clone(&worker)));
     }
 }

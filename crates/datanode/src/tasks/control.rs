@@ -455,6 +455,7 @@ impl ControlLink<'_> {
             connections: node.clients.count() as u64,
             serves_clients: shutdown::serves_clients(node),
             commands_per_second: command_rate,
+            workload: node.stats.workload.lock().clone(),
             slots_leaving: stats::get(&node.migration.slots_leaving) as u32,
             slots_arriving: stats::get(&node.migration.slots_arriving) as u32,
             sent_keys_per_second: stats::get(&node.stats.sent_keys_per_second),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use annulet_cluster::message::WORKLOAD_WINDOW_MS;
 use annulet_commands::EventClass;
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
@@ -63,6 +64,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut version = node.topology.view().version();
     let mut last_seen_ms = BTreeMap::new();
     let mut access_reporter = AccessReporter::default();
+    let mut workload_window = WorkloadWindow::begin(&node);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
@@ -87,6 +89,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             last_activity = None;
         }
         access_reporter.step(&node.memory);
+        workload_window.end_if_due(&node);
         round += 1;
         // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.
         let is_leaving =
@@ -113,6 +116,38 @@ pub(crate) async fn run(node: Arc<Node>) {
             defrag_if_due(&node);
             remove_orphaned_watchers(&node, &mut last_seen_ms, now);
         }
+    }
+}
+
+/// The beginning of the window over which the node measures its workload for the NameNode.
+struct WorkloadWindow {
+    began_ms: u64,
+    /// For each worker, the microseconds for which it had not been idle.
+    busy_micros: Vec<u64>,
+}
+
+impl WorkloadWindow {
+    fn begin(node: &Node) -> Self {
+        Self { began_ms: clock::boot_millis(), busy_micros: node.workers.busy_micros() }
+    }
+
+    /// Publishes the workload and begins the next window, if this window is over.
+    fn end_if_due(&mut self, node: &Node) {
+        let window_ms = clock::boot_millis().saturating_sub(self.began_ms);
+        if window_ms < WORKLOAD_WINDOW_MS {
+            return;
+        }
+        let ended = std::mem::replace(self, Self::begin(node));
+        let mut workload =
+            node.stats.slot_loads.take(window_ms, |slot| node.slots.stats(slot).content_bytes);
+        let workers = self.busy_micros.iter().zip(ended.busy_micros);
+        let busy_micros =
+            workers.map(|(now, before)| now.saturating_sub(before)).max().unwrap_or(0);
+        // Slow commands run on other threads, while the workers are idle. They count as if the workers had shared them.
+        let load_per_worker = u64::from(workload.load) / node.workers.count() as u64;
+        let micros_per_second = (busy_micros * 1000 / window_ms).max(load_per_worker);
+        workload.busy_percent = (micros_per_second / 10_000).min(100) as u8;
+        *node.stats.workload.lock() = workload;
     }
 }
 

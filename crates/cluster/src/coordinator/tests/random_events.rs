@@ -99,6 +99,35 @@ pub(super) fn apply(world: &mut TestCluster, happening: &RandomEvent) {
     }
 }
 
+/// Ends all faults, and checks that the cluster settles with fair shares and all replicas.
+pub(super) fn assert_recovers(world: &mut TestCluster) {
+    // No more faults: every running process that may be a member is connected and follows, and there is at least
+    // one.
+    world.start("fresh");
+    world.run(5000);
+    for name in NAMES {
+        if world.processes.get(name).is_some_and(|process| process.running) {
+            world.process(name).obedient = true;
+            world.connect(name);
+        }
+    }
+    // Killed nodes with the last copy of a slot are still members.
+    world.run(5000);
+    for name in NAMES {
+        drop(super::failover::forget(world, name));
+    }
+    world.run(85_000);
+    world.settle();
+    let shared: Vec<&str> = NAMES
+        .into_iter()
+        .chain(["fresh"])
+        .filter(|name| world.state(name) == Some(MemberState::Active))
+        .collect();
+    let replicas = world.coordinator.policy().replicas.min(shared.len() - 1);
+    world.assert_replicated(&shared, replicas);
+    assert!(world.status().settled);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -112,30 +141,6 @@ proptest! {
         for happening in &history {
             apply(&mut world, happening);
         }
-        // No more faults: every running process that may be a member is connected and follows, and there is at least
-        // one.
-        world.start("fresh");
-        world.run(5000);
-        for name in NAMES {
-            if world.processes.get(name).is_some_and(|process| process.running) {
-                world.process(name).obedient = true;
-                world.connect(name);
-            }
-        }
-        // Killed nodes with the last copy of a slot are still members.
-        world.run(5000);
-        for name in NAMES {
-            drop(super::failover::forget(&mut world, name));
-        }
-        world.run(85_000);
-        world.settle();
-        let shared: Vec<&str> = NAMES
-            .into_iter()
-            .chain(["fresh"])
-            .filter(|name| world.state(name) == Some(MemberState::Active))
-            .collect();
-        let replicas = world.coordinator.policy().replicas.min(shared.len() - 1);
-        world.assert_replicated(&shared, replicas);
-        prop_assert!(world.status().settled);
+        assert_recovers(&mut world);
     }
 }

@@ -1,5 +1,7 @@
 //! Tests of rebalancing on request.
 
+mod by_load;
+
 use super::*;
 
 fn moved(rebalance: &RebalancePlan) -> usize {

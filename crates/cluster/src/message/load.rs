@@ -1,0 +1,146 @@
+//! The figures that a node sends with each heartbeat.
+
+use annulet_ring::{NodeId, Slot};
+use serde::{Deserialize, Serialize};
+
+use super::{HealthReport, SpillStats, Workload};
+
+/// The load of a node, sent with each heartbeat. `NODES` shows all of it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Load {
+    /// Keys in the slots that the node serves.
+    pub keys: u64,
+    /// Bytes of the keys in the slots that the node serves, including their spilled values.
+    pub used_bytes: u64,
+    /// Bytes that count towards the memory limit: of all slots, and of the buffers of clients.
+    pub memory_bytes: u64,
+    /// The memory limit in bytes; 0: none.
+    pub memory_bytes_max: u64,
+    /// Number of keys evicted since the node started.
+    pub evicted_keys: u64,
+    /// Client connections.
+    pub connections: u64,
+    /// Whether the node may still owe replies to clients. Until then it does not leave after a drain.
+    pub serves_clients: bool,
+    /// Recent number of commands per second from clients and other nodes.
+    pub commands_per_second: u64,
+    /// How busy the node is, and which slots cause that.
+    pub workload: Workload,
+    /// Slots that the node is sending now.
+    pub slots_leaving: u32,
+    /// Slots that the node is receiving now.
+    pub slots_arriving: u32,
+    /// Keys sent in the last second.
+    pub sent_keys_per_second: u64,
+    /// Bytes of keys sent in the last second.
+    pub sent_bytes_per_second: u64,
+    /// Bytes that still fit before the node evicts keys; `None`: it has no limit, or its policies evict none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub free_bytes: Option<u64>,
+    /// Members that the node cannot reach, or some of them if there are many.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unreachable: Vec<NodeId>,
+    /// The stalls of the node's disk, workers and process.
+    pub health: HealthReport,
+    /// The unsharded databases that the node serves, empty ones too.
+    pub databases: Vec<DatabaseLoad>,
+    /// Whether keys that the eviction policies may keep take nearly all of the memory limit.
+    pub is_full: bool,
+    /// CROSSSLOT replies, if the latest one is recent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub crossslot_errors: Option<RecentErrors>,
+    /// OOM replies, if the latest one is recent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oom_errors: Option<RecentErrors>,
+    /// The keys that the node cannot evict, and its room for such keys.
+    #[serde(skip_serializing_if = "UnevictableMemory::is_unknown")]
+    pub unevictable: UnevictableMemory,
+    /// Whether the process ends soon, so that keys which do not move are lost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_stopping: bool,
+    /// Whether the node asks to hand its slots to their replicas, because it is about to stop and keeps its data directory.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
+    /// The node's setting `min-replicas-to-write`.
+    pub min_replicas_to_write: usize,
+    /// Bytes of changes that the node's slowest replica has not acknowledged.
+    pub replication_lag_bytes: u64,
+    /// Whether the node holds replies for its replicas, and these have everything that it acknowledged before it did so.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub replicates_synchronously: bool,
+    /// Why the node cannot write to its data directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_error: Option<String>,
+    /// The position up to which the node's log is durable.
+    pub synced_position: u64,
+    /// Whether the node has a log and `fsync always`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub syncs_always: bool,
+    /// Whether the node has a log in which the topology of this heartbeat is not durable yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsynced_topology: bool,
+    /// Whether clients get `-LOADING`, or find the ports not open yet.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_loading: bool,
+    /// The node's spill file, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub spill: Option<Box<SpillStats>>,
+}
+
+/// The memory of the keys that a node cannot evict. Slots are placed by it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct UnevictableMemory {
+    /// Bytes that such keys may take; 0: not measured yet.
+    pub limit_bytes: u64,
+    /// Average bytes in a slot that is not among `large_slots`.
+    pub slot_bytes: u64,
+    /// Slots that are far above the average, such as those of unsharded databases.
+    pub large_slots: Vec<SlotSize>,
+}
+
+impl UnevictableMemory {
+    /// Returns whether the node has not measured its memory yet.
+    pub fn is_unknown(&self) -> bool {
+        self.limit_bytes == 0
+    }
+}
+
+/// The size of a slot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SlotSize {
+    /// The slot.
+    pub slot: Slot,
+    /// The memory of the unevictable keys.
+    pub bytes: u64,
+    /// The memory of the evictable keys, if the slot holds an unsharded database; else 0.
+    #[serde(default)]
+    pub evictable_bytes: u64,
+}
+
+impl SlotSize {
+    /// Returns the bytes that the slot needs if none of a database's keys is evicted.
+    pub fn total_bytes(&self) -> u64 {
+        self.bytes.saturating_add(self.evictable_bytes)
+    }
+}
+
+/// The size of an unsharded database.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DatabaseLoad {
+    /// The number that SELECT takes.
+    pub db: u8,
+    /// Number of keys.
+    pub keys: u64,
+    /// Bytes of the database's slot, which also has its share of the sharded keys; 0 for an empty database.
+    pub bytes: u64,
+}
+
+/// The error replies of a node with one error code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct RecentErrors {
+    /// Number of replies since the node started, or since CONFIG RESETSTAT.
+    pub count: u64,
+    /// Seconds since the latest reply.
+    pub seconds_ago: u64,
+}
