@@ -104,8 +104,10 @@ pub(crate) struct RoutingState {
     /// The value of this node's counter of slot and topology changes when the commands that wait for a retry were last tried. They are
     /// retried as soon as the counter differs. It is `u64::MAX` if no command waits for a retry.
     pub(crate) tried_at_change: Cell<u64>,
-    /// True if forwarding commands to other nodes is paused because the client has too many unread replies.
-    pub(crate) has_postponed_frames: Cell<bool>,
+    /// True if forwarding commands to other nodes is paused because too many replies wait for the client or for an earlier reply.
+    pub(crate) is_paused: Cell<bool>,
+    /// Wakes the tasks of paused multi-key commands. It is allocated when the first one pauses.
+    pub(crate) resumed: OnceCell<Box<Notify>>,
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
@@ -123,7 +125,8 @@ impl RoutingState {
             is_retrying: Cell::new(false),
             stalled: Signal::default(),
             tried_at_change: Cell::new(u64::MAX),
-            has_postponed_frames: Cell::new(false),
+            is_paused: Cell::new(false),
+            resumed: OnceCell::new(),
             has_queued_pop: Cell::new(false),
             coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),

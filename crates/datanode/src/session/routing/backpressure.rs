@@ -2,20 +2,16 @@
 //!
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
-use std::time::Duration;
-
 use annulet_net::clock;
 
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
 
-/// No command is forwarded while the client could read this many bytes of replies.
+/// Forwarding pauses while this many bytes of replies wait for the client to read them.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The limit on the replies that have arrived out of order, and wait for an earlier reply.
 const OUT_OF_ORDER_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// How often a paused multi-key command checks whether it may start.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The commands of a connection that may be forwarded now.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,16 +42,39 @@ impl SendWindow {
     }
 }
 
+/// Lets the paused commands of a connection check the window again. The pause does not count towards their timeouts.
+#[cold]
+pub(super) fn resume(shared: &ConnectionState) {
+    // Commands for an unreachable owner keep their deadlines. Otherwise they would time out one after another.
+    let unreachable = &shared.node.network.unreachable;
+    shared.order().extend_unsent_frames(new_deadline(shared), |link| {
+        unreachable.reason(link.peer()).is_none()
+    });
+    if let Some(resumed) = shared.routing.resumed.get() {
+        resumed.notify_waiters();
+    }
+}
+
 /// Waits until a command that runs as a task may be forwarded. The wait does not count towards its timeout. Returns false if the
 /// connection has ended meanwhile.
 pub(super) async fn wait_for_window(shared: &ConnectionState, command: &PendingCommand) -> bool {
-    while !SendWindow::of(shared).admits(command.reply_index) {
-        if shared.is_abandoned() {
-            return false;
-        }
-        Box::pin(tokio::time::sleep(RECHECK_INTERVAL)).await;
-        let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-        shared.order().extend(command, deadline);
+    let is_admitted = || SendWindow::of(shared).admits(command.reply_index);
+    if is_admitted() {
+        return true;
     }
+    while !is_admitted() {
+        // The window opens by a reply or by a write to the socket. After both, the connection's loop looks at this flag.
+        shared.routing.is_paused.set(true);
+        tokio::select! {
+            biased;
+            () = shared.abandoned() => return false,
+            () = shared.routing.resumed.get_or_init(Box::default).notified() => {}
+        }
+    }
+    shared.order().extend(command, new_deadline(shared));
     true
+}
+
+fn new_deadline(shared: &ConnectionState) -> u64 {
+    clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms
 }

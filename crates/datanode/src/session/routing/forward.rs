@@ -10,7 +10,7 @@ use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::backpressure::SendWindow;
+use super::backpressure::{self, SendWindow};
 use super::response::change;
 use super::{offload, outbox, split};
 use crate::exec::call::{Call, NotRun};
@@ -33,16 +33,16 @@ const REDIRECT_DELAY_MS: u64 = 100;
 
 /// Runs the connection's queued commands that can run now, and moves the frames for other nodes to the [outbox].
 pub(super) fn start(shared: &Rc<ConnectionState>) {
+    if shared.routing.is_paused.get() {
+        backpressure::resume(shared);
+    }
     advance(shared);
     let window = SendWindow::of(shared);
-    if shared.routing.has_postponed_frames.replace(window != SendWindow::Open) {
-        // A pause for backpressure does not count towards the timeout.
-        let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-        shared.order().extend_unsent_frames(deadline);
-    }
+    shared.routing.is_paused.set(window != SendWindow::Open);
     if shared.order().has_unsent_frames() {
         outbox::add_frames(shared, window);
-        // A command that is sent alone has put others back into their slot queues, where their deadlines would not be extended.
+        // `send_alone` has queued its frame's other commands again. They go into new frames, because a pause extends only the
+        // deadlines of frames.
         if window != SendWindow::Open {
             advance(shared);
         }

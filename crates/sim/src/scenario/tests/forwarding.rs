@@ -217,3 +217,22 @@ fn a_pipeline_pauses_while_large_replies_wait_for_an_earlier_one() {
         (0..READS).for_each(|_| _ = client.read().succeeds());
     }
 }
+
+#[test]
+fn commands_for_an_unreachable_owner_time_out_together_in_a_paused_pipeline() {
+    let [near, lost, fast] =
+        cluster::with().namenode_setting("cluster_node_timeout", "600000").start();
+    let key = fast.key();
+    fast.call(["SET", &key, &"v".repeat(1 << 20)]).ok();
+    let failing = vec![format!("GET {}", lost.key()); 20];
+    let mut client = near.connect();
+    client.call("PING").succeeds();
+    near.partition_from(lost);
+    client.send_all(
+        failing.into_iter().chain((0..40).map(|start| format!("GETRANGE {key} {start} -1"))),
+    );
+    run_for(Duration::from_secs(15));
+    assert_eq!(fast.info("keyspace_hits"), 40);
+    (0..20).for_each(|_| client.read().fails("TRYAGAIN"));
+    (0..40).for_each(|_| _ = client.read().succeeds());
+}

@@ -42,10 +42,11 @@ impl<O: PartialEq> CommandOrder<O> {
         Some(id)
     }
 
-    /// Extends the deadlines of all frames that have not been sent yet.
-    pub(crate) fn extend_unsent_frames(&mut self, deadline: u64) {
-        if let Some(&id) = self.open.front() {
-            self.extend_frame(id, deadline);
+    /// Extends the deadlines of the unsent frames for whose owner `is_chosen` returns true.
+    pub(crate) fn extend_unsent_frames(&mut self, deadline: u64, is_chosen: impl Fn(&O) -> bool) {
+        for frame in self.frames.iter_mut().flatten().filter(|it| !it.sent && is_chosen(&it.owner))
+        {
+            frame.deadline = frame.deadline.max(deadline);
         }
     }
 }
