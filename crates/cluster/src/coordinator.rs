@@ -380,6 +380,7 @@ impl Coordinator {
             self.settle_restored_copies(now_ms);
         }
         if !self.are_decisions_paused() {
+            self.cancel_aborted_swaps();
             self.finish_bootstrap(now_ms, is_tick);
             self.activate_joined_members();
             self.finish_drains();

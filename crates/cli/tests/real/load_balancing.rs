@@ -43,12 +43,17 @@ fn two_busy_unsharded_databases_of_one_node_end_up_on_two_nodes() {
     set_interval("0");
     let clients = [0, other_db].map(|db| std::thread::spawn(move || count_up(port, db, &STOP)));
 
-    wait::until("a dry run shows the swap", patience, || dry_run().contains(": swap slot"));
+    wait::until("a dry run shows the swap", patience, || dry_run().contains("in exchange for"));
     assert_eq!(owner(0), owner(other_db));
     set_interval("1000");
     wait::until("the databases are apart", patience, || owner(0) != owner(other_db));
     cluster.settle();
     cluster.assert_fair();
+    // A dry run ignores the cooldown, so it shows whether the databases would stay apart without it.
+    let verdict = wait::until_some("the load is known again", patience, || {
+        Some(dry_run()).filter(|it| !it.contains("not known"))
+    });
+    assert!(verdict.contains("nothing to migrate"), "{verdict}");
 
     STOP.store(true, Relaxed);
     clients.into_iter().for_each(|client| client.join().expect("every reply was right"));

@@ -3,7 +3,7 @@
 //! A hot slot is *swapped* for a cold slot of the node that receives it. Every node thus keeps its number of slots, and later plans
 //! have no reason to undo the move. The two moves of a swap are ordinary migrations.
 //!
-//! A steady load cannot oscillate, because after each swap both nodes have less load than the source had before.
+//! A steady load cannot oscillate, because after each swap both nodes have less load per weight than the source had before.
 
 mod history;
 
@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use annulet_ring::{DATABASES, NodeId, Ring, Slot, SlotSet};
+use annulet_ring::{DATABASES, NodeId, Ring, SLOT_COUNT, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use self::history::{INTERVALS, LoadHistory, LoadInterval};
@@ -31,10 +31,14 @@ const SLOT_FRACTION_MIN: f64 = 0.05;
 /// A slot may raise the load of its target by this fraction of the difference between the two nodes. With 1/2, noise would decide whether
 /// two equal slots are separated. With 1, noise would move a single hot slot back and forth.
 const GAP_FRACTION_MAX: f64 = 2.0 / 3.0;
-/// A slot that was chosen for its load does not move by itself again for this many intervals.
+/// After a swap, its hot slot is not moved automatically for this many intervals.
 const COOLDOWN_INTERVALS: u64 = 60;
 /// The most swaps that start together. All their migrations can start at once, so a new plan discards none of them.
 const SWAPS_MAX: usize = BATCHES_IN_FLIGHT_PER_SOURCE;
+/// A hot slot has at least this many times the load of the cold slot for which it is swapped.
+const HOT_FACTOR_MIN: u64 = 4;
+/// At most this many sources and as many targets are considered for a swap. That limits the work in a large cluster.
+const CANDIDATES_MAX: usize = 16;
 /// A hot slot may make its target evict keys of at most this percentage of its memory limit.
 const EVICTED_PERCENT_MAX: u64 = 10;
 /// With the hot slot, unevictable keys may take at most this percentage of the target's memory limit.
@@ -64,7 +68,7 @@ impl fmt::Display for SlotSwap {
         let Self { from, to, hot_slot, cold_slot, from_percent, to_percent, slot_percent } = self;
         write!(
             f,
-            "{from} has {from_percent}% of the load and {to} has {to_percent}%: swap {}, which has {slot_percent}%, for cold slot {cold_slot}",
+            "{} has {slot_percent}% of the load: move it from {from} ({from_percent}%) to {to} ({to_percent}%), in exchange for cold slot {cold_slot}",
             slot_name(*hot_slot)
         )
     }
@@ -76,7 +80,7 @@ impl fmt::Display for SlotSwap {
 pub struct LoadPlan {
     /// The swaps. There are at most three, and each has a different target.
     pub swaps: Vec<SlotSwap>,
-    /// If there are no swaps although the load may be uneven, sentences that say why.
+    /// The reasons why no swap is planned. It is empty if no node is overloaded.
     pub obstacles: Vec<String>,
 }
 
@@ -87,8 +91,23 @@ pub(super) struct LoadBalancer {
     history: Option<LoadHistory>,
     /// For each slot that was recently chosen for its load, the time of that choice in milliseconds.
     chosen_ms: BTreeMap<Slot, u64>,
-    /// The hot slots whose move is planned or in progress.
-    pub(super) moving: SlotSet,
+    /// The hot slots whose move is in progress.
+    moving: SlotSet,
+    /// The hot slots whose move has been aborted in the current step.
+    aborted: Vec<Slot>,
+}
+
+impl LoadBalancer {
+    /// Notes that the migration of some slots was committed.
+    pub(super) fn note_commit(&mut self, slots: &SlotSet) {
+        self.moving.difference_with(slots);
+    }
+
+    /// Notes that the migration of some slots was aborted.
+    pub(super) fn note_abort(&mut self, slots: &SlotSet) {
+        self.aborted.extend(self.moving.iter().filter(|&slot| slots.contains(slot)));
+        self.moving.difference_with(slots);
+    }
 }
 
 impl Coordinator {
@@ -138,7 +157,7 @@ impl Coordinator {
             && self.last_tick_ms >= history.valid_from_ms
             && self.is_steady();
         if !is_valid {
-            let obstacle = "the load is measured only when the cluster has been settled for some seconds; try again then";
+            let obstacle = "the load is not known until the cluster has been settled for 5 seconds; try again later";
             return LoadPlan { swaps: Vec::new(), obstacles: vec![obstacle.to_owned()] };
         }
         let mut latest = LoadInterval::default();
@@ -161,6 +180,21 @@ impl Coordinator {
         self.place_replicas();
         self.plan.reset_backoffs();
         self.plan_migrations();
+    }
+
+    /// Cancels the moves of hot slots that have been aborted. They are optional, and another attempt would burden an overloaded node.
+    pub(super) fn cancel_aborted_swaps(&mut self) {
+        if self.balancer.aborted.is_empty() {
+            return;
+        }
+        for slot in std::mem::take(&mut self.balancer.aborted) {
+            self.log_info(format!(
+                "rebalancing by load: the aborted move of {} is cancelled",
+                slot_name(slot)
+            ));
+        }
+        // The new plan starts from the present owners, and restores the numbers of slots.
+        self.replan();
     }
 
     /// Returns the latest reports of the members that should have slots.
@@ -189,12 +223,13 @@ impl Coordinator {
             let nodes = nodes.into_iter().map(|(_, id)| id);
             // A node that already takes part in a swap receives nothing more, because its reported memory is about to change.
             let is_free = |id: &&NodeId| swaps.iter().all(|it| it.to != **id && it.from != **id);
-            let targets: Vec<&NodeId> = nodes.clone().filter(is_free).collect();
+            let targets: Vec<&NodeId> =
+                nodes.clone().filter(is_free).take(CANDIDATES_MAX).collect();
 
             let weights: f64 =
                 nodes.clone().map(|id| f64::from(self.members[id].info.weight)).sum();
             let means: Vec<f64> =
-                intervals.iter().map(|it| it.total_load() as f64 / weights).collect();
+                intervals.iter().map(|it| it.total_load as f64 / weights).collect();
             let is_overloaded = |id: &&NodeId| {
                 intervals.iter().zip(&means).all(|(interval, mean)| {
                     let sums = interval.of(id);
@@ -202,7 +237,7 @@ impl Coordinator {
                         && self.per_weight(id, sums.load) > OVERLOAD_FACTOR_MIN * mean
                 })
             };
-            let swap = nodes.rev().filter(is_overloaded).find_map(|from| {
+            let swap = nodes.rev().filter(is_overloaded).take(CANDIDATES_MAX).find_map(|from| {
                 let swap = self.choose_swap(&intervals, from, &targets, &excluded);
                 swap.map_err(|why| obstacles.push(format!("{from} is overloaded, but {why}"))).ok()
             });
@@ -231,13 +266,21 @@ impl Coordinator {
             self.ring.owner(hot.slot) == Some(from)
                 && !excluded.contains(hot.slot)
                 && intervals.iter().all(|it| {
-                    it.slot_load(from, hot.slot) as f64
-                        >= SLOT_FRACTION_MIN * it.of(from).load as f64
+                    // In a large cluster, a node has so few slots that an average one is a large fraction of its load.
+                    it.slot_load(from, hot.slot) * SLOT_COUNT as u64
+                        >= HOT_FACTOR_MIN * it.total_load
+                        && it.slot_load(from, hot.slot) as f64
+                            >= SLOT_FRACTION_MIN * it.of(from).load as f64
                 })
         };
         let reported = &self.members[from].load.workload.hot_slots;
         let mut hot_slots: Vec<&SlotLoad> = reported.iter().filter(is_worth_moving).collect();
         hot_slots.sort_by_key(|hot| Reverse(sum(&|it| it.slot_load(from, hot.slot))));
+
+        // A node with little load may be saturated by forwarding or by its replicas. Such a node is the last choice.
+        let busy = |id: &NodeId| sum(&|it| it.of(id).busy_percent);
+        let mut targets = targets.to_vec();
+        targets.sort_by_key(|to| busy(to) > busy(from));
 
         let mut obstacle =
             hot_slots.first().map_or(SwapObstacle::NoHotSlot, |it| SwapObstacle::TooHot(it.slot));
@@ -252,9 +295,9 @@ impl Coordinator {
             for to in targets.iter().copied().filter(evens_out) {
                 obstacle = SwapObstacle::NoRoom(hot.slot);
                 if self.has_room_for(&self.members[to], hot)
-                    && let Some(cold_slot) = self.cold_slot(intervals, to, from, excluded)
+                    && let Some(cold_slot) = self.cold_slot(intervals, hot.slot, to, from, excluded)
                 {
-                    let total = sum(&LoadInterval::total_load);
+                    let total = sum(&|it| it.total_load);
                     return Ok(SlotSwap {
                         from: from.clone(),
                         to: to.clone(),
@@ -298,22 +341,29 @@ impl Coordinator {
         !target.is_impaired() && (fits || has_copy)
     }
 
-    /// Returns a slot of `owner` that is neither hot nor large, to be given to `receiver`. A slot next to the receiver's slots is
-    /// preferred, because it keeps the ring short. So a slot that is no longer hot returns to its former owner.
+    /// Returns a slot of `owner` that is neither hot nor large, which `receiver` gets for `hot_slot`. A slot among the receiver's slots
+    /// is preferred, because it keeps the ring short. So a slot that is no longer hot returns to its former owner.
     fn cold_slot(
         &self,
         intervals: &[LoadInterval],
+        hot_slot: Slot,
         owner: &NodeId,
         receiver: &NodeId,
         excluded: &SlotSet,
     ) -> Option<Slot> {
         let mut excluded = excluded.clone();
         excluded.extend((0..).map_while(Slot::of_database));
-        excluded.extend(self.members[owner].load.unevictable.large_slots.iter().map(|it| it.slot));
-        excluded.extend(intervals.iter().flat_map(|it| it.of(owner).slot_loads.keys().copied()));
+        excluded.extend(self.members[owner].load.oversized_slots.iter().copied());
+        for interval in intervals {
+            let load_max = interval.slot_load(receiver, hot_slot) / HOT_FACTOR_MIN;
+            let warm = interval.of(owner).slot_loads.iter().filter(|(_, load)| **load > load_max);
+            excluded.extend(warm.map(|(slot, _)| *slot));
+        }
+        // Two neighbours on each side count, so that a long arc grows, and not the arc of a single hot slot.
         let neighbours_at = |slot: Slot, id| {
-            let neighbours =
-                [slot.get().wrapping_sub(1), slot.get() + 1].into_iter().filter_map(Slot::new);
+            let neighbours = [-2, -1, 1, 2]
+                .into_iter()
+                .filter_map(|step| Slot::new(slot.get().wrapping_add_signed(step)));
             neighbours.filter(|&it| self.ring.owner(it) == Some(id)).count()
         };
         let cold = self.ring.owners().filter(|&(slot, id)| id == owner && !excluded.contains(slot));

@@ -216,7 +216,7 @@ impl Coordinator {
             self.decide(slot, record);
         }
         self.plan.done += batch.slots.len();
-        self.balancer.moving.difference_with(&batch.slots);
+        self.balancer.note_commit(&batch.slots);
         self.plan.reset_backoff(&batch.pair());
         self.plan.failed_slots.retain(|slot, _| !batch.slots.contains(*slot));
         let took_ms = now_ms.saturating_sub(batch.started_ms);
@@ -302,14 +302,6 @@ impl Coordinator {
         let target = batch.target.clone();
         let slots = batch.slots.clone();
         let reason = reason.escape_debug().to_string();
-        if slots.intersects(&self.balancer.moving) {
-            // The move is optional, and each further attempt would burden a node that is already overloaded.
-            self.log_info(format!(
-                "rebalancing by load: the move of slot {slots} to {target} is cancelled: {reason}"
-            ));
-            self.abort_slots_where(|number, _| number == attempt);
-            return self.replan();
-        }
         let max_ms = if self.is_restarting(sender) {
             HANDOVER_BACKOFF_MS
         } else if self.draining().is_empty() {
@@ -407,6 +399,7 @@ impl Coordinator {
             }
             !chosen
         });
+        self.balancer.note_abort(&slots);
         let all: Vec<Slot> = slots.iter().collect();
         for slot in all {
             self.raise_epoch(slot);

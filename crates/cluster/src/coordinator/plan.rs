@@ -348,10 +348,6 @@ impl Coordinator {
             return;
         }
         self.cancel_drains_without_target();
-        // A move by load that is not in progress is discarded like any other waiting migration.
-        let moving = self.plan.moving_slots();
-        self.balancer.moving =
-            self.balancer.moving.iter().filter(|it| moving.contains(*it)).collect();
         let (ring, placement) = self.place(None);
         if placement.redirected > 0 && ring != self.ring {
             self.log_info(format!(

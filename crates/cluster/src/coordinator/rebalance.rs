@@ -35,7 +35,7 @@ pub struct SlotShare {
     /// The member's percentage of the cluster's load in the last seconds.
     #[serde(default)]
     pub load_percent: u64,
-    /// The percentage of the last seconds in which the member's busiest worker thread was not idle.
+    /// [How busy](crate::message::Workload::busy_percent) the member was in the last seconds.
     #[serde(default)]
     pub busy_percent: u8,
 }

@@ -12,11 +12,12 @@ pub const WORKLOAD_WINDOW_MS: u64 = 2000;
 /// forwarding of commands nor the work of a replica.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Workload {
-    /// The percentage of the time in which the node's busiest worker thread was not idle.
+    /// The percentage of the time in which the node's busiest worker thread was not idle. If `load` per worker is higher, that counts
+    /// instead, because slow commands run on other threads.
     pub busy_percent: u8,
     /// The load of all slots of the node.
     pub load: u32,
-    /// The slots that each cause at least 1/32 of `load`.
+    /// Up to eight slots with the most load, each of which causes at least 1/32 of `load`.
     pub hot_slots: Vec<SlotLoad>,
 }
 

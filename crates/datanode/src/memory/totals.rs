@@ -17,6 +17,8 @@ pub(crate) struct OwnedSlotTotals {
     /// `bytes`, and the memory that the spilled values would take.
     pub(crate) content_bytes: u64,
     pub(crate) unevictable: UnevictableMemory,
+    /// The served slots that are far larger than the others.
+    pub(crate) oversized_slots: Vec<Slot>,
     /// By owner: the bytes of the slots of which this node is a replica.
     pub(crate) replica_bytes: BTreeMap<NodeRef, u64>,
 }
@@ -29,7 +31,7 @@ impl Memory {
         let me = self.topology.me();
         let capacity = ImportCapacity::of(self);
         let mut sizes = Vec::new();
-        let mut slots = 0;
+        let mut content_sizes = Vec::new();
         let has_replicas = view.policy().replicas > 0;
         let is_replica = |slot| has_replicas && view.replicas(slot).contains(&me);
         // In a large cluster most slots have nothing to count, and locking them would cost more than all the rest.
@@ -39,13 +41,18 @@ impl Memory {
                 served.keys += figures.keys;
                 served.bytes += figures.bytes;
                 served.content_bytes += figures.content_bytes;
-                slots += 1;
+                content_sizes.push((slot, figures.content_bytes));
                 let size = capacity.slot_size(slot, &figures);
                 sizes.extend((size.total_bytes() > 0).then_some(size));
             } else if let Some(owner) = view.owner(slot).filter(|_| is_replica(slot)) {
                 *served.replica_bytes.entry(owner.clone()).or_default() += figures.bytes;
             }
         }
+        let slots = content_sizes.len() as u64;
+        let usual_bytes_max =
+            (4 * served.content_bytes / slots.max(1)).max(served.content_bytes / 64);
+        let oversized = content_sizes.into_iter().filter(|(_, bytes)| *bytes > usual_bytes_max);
+        served.oversized_slots = oversized.map(|(slot, _)| slot).collect();
         served.unevictable = capacity.summary(&sizes, slots);
         served
     }

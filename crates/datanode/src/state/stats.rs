@@ -18,6 +18,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::message::{DatabaseLoad, Workload};
+use annulet_ring::Slot;
 
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
@@ -51,6 +52,8 @@ pub(crate) struct Stats {
     pub(crate) slot_loads: SlotLoads,
     /// The result of the last complete window of `slot_loads`, for heartbeats.
     pub(crate) workload: parking_lot::Mutex<Workload>,
+    /// The served slots that are far larger than the others, for heartbeats.
+    pub(crate) oversized_slots: parking_lot::Mutex<Vec<Slot>>,
     pub(crate) slow_log: SlowLog,
     pub(crate) spikes: LatencySpikes,
     /// The values of the counters at the last CONFIG RESETSTAT. The counters themselves only rise.

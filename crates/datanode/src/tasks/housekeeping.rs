@@ -222,6 +222,7 @@ fn measure(node: &Node) {
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
     let databases = database_sizes::database_loads(&node.memory);
     *node.stats.databases.lock() = databases;
+    *node.stats.oversized_slots.lock() = served.oversized_slots;
     *node.durability.replica.bytes_by_owner.lock() = served.replica_bytes;
     *node.memory.unevictable.lock() = served.unevictable;
     node.stats.used_bytes_peak.fetch_max(node.memory.used_bytes(), Relaxed);

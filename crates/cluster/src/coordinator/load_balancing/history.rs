@@ -21,6 +21,8 @@ pub(super) struct LoadSums {
 #[derive(Debug, Clone, Default, Hash)]
 pub(super) struct LoadInterval {
     pub(super) samples: u64,
+    /// The load of all members together.
+    pub(super) total_load: u64,
     nodes: BTreeMap<NodeId, LoadSums>,
 }
 
@@ -32,6 +34,7 @@ impl LoadInterval {
             let sums = self.nodes.entry(id.clone()).or_default();
             sums.busy_percent += u64::from(workload.busy_percent);
             sums.load += u64::from(workload.load);
+            self.total_load += u64::from(workload.load);
             for hot in &workload.hot_slots {
                 *sums.slot_loads.entry(hot.slot).or_default() += u64::from(hot.load);
             }
@@ -47,11 +50,6 @@ impl LoadInterval {
     /// Returns the load that a slot has caused on a member. It is 0 if the slot was not hot.
     pub(super) fn slot_load(&self, id: &NodeId, slot: Slot) -> u64 {
         self.of(id).slot_loads.get(&slot).copied().unwrap_or(0)
-    }
-
-    /// Returns the load of all members together.
-    pub(super) fn total_load(&self) -> u64 {
-        self.nodes.values().map(|sums| sums.load).sum()
     }
 
     /// Changes the loads to what they would have been if `to` had owned a slot of `from`.

@@ -1,5 +1,6 @@
 //! Estimates how much time the commands of each slot take, from the calls that are timed anyway. The NameNode places slots by it.
 
+use std::cmp::Reverse;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,6 +16,8 @@ const REQUEST_NANOS: u64 = 1000;
 const SAMPLED_NANOS_MAX: u64 = 10_000;
 /// A slot is reported if it causes at least the node's load divided by this number.
 const HOT_SLOT_DIVISOR: u64 = 32;
+/// At most this many slots are reported.
+const HOT_SLOTS_MAX: usize = 8;
 
 /// For each slot, the nanoseconds that its commands have taken in the current window.
 #[derive(Debug)]
@@ -36,14 +39,17 @@ impl SlotLoads {
     /// Ends a window that has lasted for `window_ms`, and returns its loads. `busy_percent` is left at 0.
     pub(crate) fn take(&self, window_ms: u64, slot_bytes: impl Fn(Slot) -> u64) -> Workload {
         let used = Slot::all().zip(&self.0).filter(|(_, nanos)| nanos.load(Relaxed) > 0);
-        let used: Vec<_> = used.map(|(slot, nanos)| (slot, nanos.swap(0, Relaxed))).collect();
+        let mut used: Vec<_> = used.map(|(slot, nanos)| (slot, nanos.swap(0, Relaxed))).collect();
         let total_nanos: u64 = used.iter().map(|(_, nanos)| nanos).sum();
         // Nanoseconds per millisecond are microseconds per second.
         let load = |nanos: u64| u32::try_from(nanos / window_ms.max(1)).unwrap_or(u32::MAX);
-        let hot_slots = used
-            .into_iter()
-            .filter(|&(_, nanos)| nanos * HOT_SLOT_DIVISOR >= total_nanos)
-            .map(|(slot, nanos)| SlotLoad { slot, load: load(nanos), bytes: slot_bytes(slot) });
+        used.retain(|&(_, nanos)| nanos * HOT_SLOT_DIVISOR >= total_nanos);
+        used.sort_by_key(|&(_, nanos)| Reverse(nanos));
+        let hot_slots = used.into_iter().take(HOT_SLOTS_MAX).map(|(slot, nanos)| SlotLoad {
+            slot,
+            load: load(nanos),
+            bytes: slot_bytes(slot),
+        });
         Workload { busy_percent: 0, load: load(total_nanos), hot_slots: hot_slots.collect() }
     }
 }

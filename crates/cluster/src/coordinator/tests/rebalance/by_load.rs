@@ -51,7 +51,7 @@ impl LoadedCluster {
             }
             self.world.run(1000);
         }
-        self.world.notes.iter().filter(|note| note.contains(": swap slot")).count()
+        self.world.notes.iter().filter(|note| note.contains("in exchange for")).count()
     }
 
     fn obstacles(&mut self) -> String {
@@ -65,7 +65,7 @@ fn two_hot_slots_are_separated_after_five_intervals_and_stay_apart() {
         let mut cluster = LoadedCluster::new(3, replicas, &[1000, 1000]);
         assert_eq!(cluster.run(9), 0);
         assert_eq!(cluster.run(1), 1);
-        assert!(cluster.world.has_note("a has 91% of the load and b has 4%: swap slot"));
+        assert!(cluster.world.has_note("has 43% of the load: move it from a (91%) to b (4%)"));
         assert_eq!(cluster.run(80), 1);
         cluster.world.assert_replicated(&["a", "b", "c"], replicas);
         assert!(cluster.world.copies_min > replicas);
@@ -148,19 +148,55 @@ fn with_the_setting_off_only_a_rebalance_swaps_and_does_what_the_dry_run_said() 
 
 #[test]
 fn an_aborted_move_is_cancelled_and_tried_again_after_the_cooldown() {
-    let mut cluster = LoadedCluster::new(2, 0, &[5000, 1000]);
-    let ring = cluster.world.coordinator.ring().clone();
-    cluster.world.process("a").obedient = false;
+    for is_frozen in [false, true] {
+        let mut cluster = LoadedCluster::new(2, 0, &[5000, 1000]);
+        cluster.world.process("a").obedient = false;
+        assert_eq!(cluster.run(10), 1);
+        let source = cluster.world.process("a");
+        source.obedient = true;
+        let (attempt, _, slots) = source.migrations().pop().unwrap();
+        let abort = match is_frozen {
+            true => ToNameNode::Query { attempt, slots: source.at_epoch(&slots) },
+            false => {
+                ToNameNode::Abort { attempt, reason: "no".to_owned(), cause: AbortCause::Other }
+            }
+        };
+        cluster.world.send("a", abort);
+        assert_eq!(cluster.run(58), 1);
+        assert!(cluster.world.has_note("is cancelled"));
+        cluster.world.assert_balanced(&["a", "b"]);
+        assert_eq!(cluster.owners(), ["a", "a"]);
+        assert_eq!(cluster.run(3), 2);
+    }
+}
+
+#[test]
+fn the_cold_slot_is_neither_large_nor_warm_and_a_saturated_target_is_the_last_choice() {
+    let mut cluster = LoadedCluster::new(3, 0, &[1000, 1000]);
+    cluster.run(7);
+    let mut swap_after = |change: &dyn Fn(&mut Load)| {
+        change(&mut cluster.world.process("b").load);
+        cluster.world.heartbeats();
+        cluster.world.rebalance(&[], true).unwrap().by_load.swaps.remove(0)
+    };
+    let slot = swap_after(&|_| {}).cold_slot;
+    let with_load = |load| vec![SlotLoad { slot, load, bytes: 0 }];
+    assert_ne!(swap_after(&|it| it.workload.hot_slots = with_load(300)).cold_slot, slot);
+    assert_eq!(swap_after(&|it| it.workload.hot_slots = with_load(10)).cold_slot, slot);
+    assert_ne!(swap_after(&|it| it.oversized_slots = vec![slot]).cold_slot, slot);
+    assert_eq!(swap_after(&|it| it.workload.busy_percent = 100).to.as_str(), "c");
+}
+
+#[test]
+fn three_equal_slots_on_two_nodes_stay_although_their_loads_vary() {
+    let mut cluster = LoadedCluster::new(2, 0, &[1000; 3]);
     assert_eq!(cluster.run(10), 1);
-    cluster.world.process("a").obedient = true;
-    let (attempt, ..) = cluster.world.process("a").migrations().pop().unwrap();
-    let abort = ToNameNode::Abort { attempt, reason: "no".to_owned(), cause: AbortCause::Other };
-    cluster.world.send("a", abort);
-    assert_eq!(cluster.run(58), 1);
-    assert!(cluster.world.has_note("is cancelled: no") && cluster.world.status().settled);
-    assert_eq!(cluster.world.coordinator.ring().shares(), ring.shares());
-    assert_eq!(cluster.owners(), ["a", "a"]);
-    assert_eq!(cluster.run(3), 2);
+    for phase in 0..27 {
+        for (hot, digit) in cluster.hot.iter_mut().zip([1, 3, 9]) {
+            hot.load = [850, 1000, 1150][phase / digit % 3];
+        }
+        assert_eq!(cluster.run(6), 1);
+    }
 }
 
 #[test]
