@@ -21,6 +21,8 @@ pub(crate) enum WaitReason {
     Unavailable,
     /// The node that owns the slot has refused the command, because too many commands are queued there already.
     Overloaded,
+    /// The command's connection has too many replies that the client has not read.
+    UnreadReplies,
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
     AwaitingCommit,
@@ -58,6 +60,9 @@ impl WaitReason {
             Self::Overloaded => {
                 Self::Unreachable("too many commands wait there".to_owned()).plain_error(slot)
             }
+            Self::UnreadReplies => Error::TryAgain {
+                reason: "Earlier replies are unread; the command did not run".to_owned(),
+            },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
             Self::Unreachable(reason) => Error::TryAgain {
                 reason: format!(
@@ -120,7 +125,7 @@ impl<'a> Retry<'a> {
                 self.renewals += 1;
                 self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
-            WaitReason::Overloaded => true,
+            WaitReason::Overloaded | WaitReason::UnreadReplies => true,
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         if !ends_by_itself {

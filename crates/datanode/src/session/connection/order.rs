@@ -414,15 +414,6 @@ impl<O: PartialEq> CommandOrder<O> {
         unsettled.into_iter().map(judge).collect()
     }
 
-    /// Extends the deadline of the forwarded batch `id`, because the receiving node is making progress. All batches that wait to be
-    /// sent get the same extension.
-    pub(crate) fn extend_frame(&mut self, id: FrameId, deadline: u64) {
-        for &id in self.open.iter().chain([&id]) {
-            let Some(Some(frame)) = self.frames.get_mut(id) else { continue };
-            frame.deadline = frame.deadline.max(deadline);
-        }
-    }
-
     /// Extends the deadline of a command that runs as a task, and of all commands that wait behind it for the same slots.
     pub(crate) fn extend(&mut self, command: &PendingCommand, deadline: u64) {
         command.deadline.set(command.deadline.get().max(deadline));
@@ -555,16 +546,30 @@ impl<O: PartialEq> CommandOrder<O> {
         std::mem::take(&mut self.newly_stalled)
     }
 
-    /// Marks all per-slot queues that wait for a retry as ready, so that their first commands are tried again.
-    pub(crate) fn resume_stalled(&mut self) {
-        for slot in std::mem::take(&mut self.stalled) {
-            if let Some(slot_queue) = self.slot_queues.get_mut(&slot)
-                && let SlotQueueState::Stalled = slot_queue.state
-            {
+    /// Marks slot queues that wait for a retry as ready, so that their first commands are tried again. `is_chosen` gets the reply
+    /// index of such a command, and why it waits. Returns whether any queue was chosen.
+    pub(crate) fn resume_stalled(
+        &mut self,
+        is_chosen: impl Fn(ReplyIndex, Option<&WaitReason>) -> bool,
+    ) -> bool {
+        let ready_before = self.ready.len();
+        self.stalled.retain(|slot| {
+            let slot_queue = self.slot_queues.get_mut(slot);
+            let Some(slot_queue) =
+                slot_queue.filter(|it| matches!(it.state, SlotQueueState::Stalled))
+            else {
+                return false;
+            };
+            let stays = slot_queue
+                .first()
+                .is_some_and(|it| !is_chosen(it.reply_index, slot_queue.wait_reason()));
+            if !stays {
                 slot_queue.state = SlotQueueState::Ready;
-                self.ready.push_back(slot);
+                self.ready.push_back(*slot);
             }
-        }
+            stays
+        });
+        self.ready.len() > ready_before
     }
 }
 

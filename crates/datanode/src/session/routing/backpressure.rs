@@ -3,10 +3,12 @@
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
 use annulet_net::clock;
+use annulet_ring::Slot;
 
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
+use crate::session::retry::WaitReason;
 
 /// Forwarding pauses while this many bytes of replies wait for the client to read them.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -55,6 +57,18 @@ pub(super) fn resume(shared: &ConnectionState) {
     }
 }
 
+/// Lets the commands on this node's own slots continue, if they have waited for room for their replies and have it now.
+#[cold]
+pub(super) fn resume_local(shared: &ConnectionState) {
+    let has_resumed = shared.order().resume_stalled(|reply_index, reason| {
+        matches!(reason, Some(WaitReason::UnreadReplies)) && shared.has_room_at(reply_index)
+    });
+    if has_resumed {
+        // The connection's loop has to send the new replies.
+        shared.wake.raise();
+    }
+}
+
 /// Waits until a command that runs as a task may be forwarded. The wait does not count towards its timeout. Returns false if the
 /// connection has ended meanwhile.
 pub(super) async fn wait_for_window(shared: &ConnectionState, command: &PendingCommand) -> bool {
@@ -71,8 +85,23 @@ pub(super) async fn wait_for_window(shared: &ConnectionState, command: &PendingC
             () = shared.routing.resumed.get_or_init(Box::default).notified() => {}
         }
     }
-    shared.order().extend(command, new_deadline(shared));
+    // As in `resume`, a command for an unreachable owner keeps its deadline.
+    if unreachable_slot(shared, command).is_none() {
+        shared.order().extend(command, new_deadline(shared));
+    }
     true
+}
+
+/// Returns a slot of a command whose owner is known to be unreachable, and the reason.
+pub(super) fn unreachable_slot(
+    shared: &ConnectionState,
+    command: &PendingCommand,
+) -> Option<(Slot, String)> {
+    let view = shared.node.topology.view();
+    command
+        .slots
+        .iter()
+        .find_map(|&slot| Some((slot, shared.node.network.unreachable.reason(view.owner(slot)?)?)))
 }
 
 fn new_deadline(shared: &ConnectionState) -> u64 {

@@ -380,7 +380,11 @@ impl CoalescedFrame {
         readers.retain_mut(|Reader { connection, frame: id, reads }| {
             let mut order = connection.order();
             if response.has_replies() {
-                order.extend_frame(*id, received_ms + node.settings.initial.forward_timeout_ms);
+                connection.extend_frame(
+                    &mut order,
+                    *id,
+                    received_ms + node.settings.initial.forward_timeout_ms,
+                );
             }
             let mut is_full = false;
             reads.retain(|read| {

@@ -36,6 +36,9 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
     if shared.routing.is_paused.get() {
         backpressure::resume(shared);
     }
+    if shared.routing.is_retrying.get() {
+        backpressure::resume_local(shared);
+    }
     advance(shared);
     let window = SendWindow::of(shared);
     shared.routing.is_paused.set(window != SendWindow::Open);
@@ -102,7 +105,7 @@ async fn retry(shared: Rc<ConnectionState>) {
         }
         tried_ms = clock::boot_millis();
         shared.routing.tried_at_change.set(now);
-        shared.order().resume_stalled();
+        shared.order().resume_stalled(|_, _| true);
         start(&shared);
         shared.wake.raise();
     }
@@ -121,7 +124,9 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
         }
         WaitReason::NoOwner => deadline,
         WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
-        WaitReason::Overloaded | WaitReason::Unreachable(_) => deadline.min(soon),
+        WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::Unreachable(_) => {
+            deadline.min(soon)
+        }
     });
     tries.min()
 }
@@ -158,11 +163,9 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         if !shared.has_room_at(command.reply_index)
             && node.topology.view().owner(slot) == Some(&node.topology.me())
         {
-            // This is backpressure. The command is tried again after a delay, for as long as the client needs to read its replies.
+            // This is backpressure. The command waits for as long as the client needs to read its replies.
             command.deadline.set(now + node.settings.initial.forward_timeout_ms);
-            return AttemptOutcome::Stalled(WaitReason::Unreachable(
-                "earlier replies are unread".to_owned(),
-            ));
+            return AttemptOutcome::Stalled(WaitReason::UnreadReplies);
         }
         let deadline = command.deadline.get();
         let is_late = now >= deadline;

@@ -42,7 +42,7 @@ impl ResponseHandler for ConnectionState {
     }
 
     fn waits_until(&self, id: usize, deadline: u64) {
-        self.order().extend_frame(id, deadline);
+        self.extend_frame(&mut self.order(), id, deadline);
     }
 
     fn note_overdue(&self) {
@@ -60,6 +60,21 @@ impl ConnectionState {
         self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
     }
 
+    /// Extends the deadline of the frame `id`, because its owner is making progress. The unsent frames get the same extension, because
+    /// they wait for the frames in flight. During a pause, [`resume`](super::backpressure::resume) extends those instead.
+    #[inline]
+    pub(super) fn extend_frame(
+        &self,
+        order: &mut CommandOrder<Rc<PeerLink>>,
+        id: FrameId,
+        deadline: u64,
+    ) {
+        if let Some(frame) = order.frame_mut(id) {
+            frame.deadline = frame.deadline.max(deadline);
+        }
+        order.extend_unsent_frames(deadline, |_| !self.routing.is_paused.get());
+    }
+
     /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run
     /// for a retry.
     fn settle_frame(&self, id: FrameId, response: ForwardResponse<'_>, received_ms: u64) {
@@ -72,7 +87,11 @@ impl ConnectionState {
                 frame.owner.queue_delay.add_sample(sent_ms, received_ms);
             }
             // The owner makes progress: the rest of a pipeline that it slows down must not time out.
-            order.extend_frame(id, received_ms + self.node.settings.initial.forward_timeout_ms);
+            self.extend_frame(
+                &mut order,
+                id,
+                received_ms + self.node.settings.initial.forward_timeout_ms,
+            );
         }
         let mut index = 0;
         for result in response.results() {
@@ -145,7 +164,7 @@ impl ConnectionState {
                     ForwardResult::Overloaded => {
                         // Backpressure: the owner is up, and the commands that wait there end.
                         let timeout_ms = self.node.settings.initial.forward_timeout_ms;
-                        order.extend_frame(id, clock::boot_millis() + timeout_ms);
+                        self.extend_frame(order, id, clock::boot_millis() + timeout_ms);
                         WaitReason::Overloaded
                     }
                     _ => WaitReason::Unreachable("it does not know the command".to_owned()),

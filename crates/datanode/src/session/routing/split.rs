@@ -14,7 +14,7 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::backpressure::wait_for_window;
+use super::backpressure::{unreachable_slot, wait_for_window};
 use super::merge::MergedReply;
 use super::owners::sort_by_owner;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
@@ -63,6 +63,13 @@ pub(crate) struct SplitRequest<'a> {
 }
 
 async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>) {
+    // Another attempt would wait for a connection, and so would each command that is queued behind this one.
+    if clock::boot_millis() >= command.deadline.get()
+        && let Some((slot, reason)) = unreachable_slot(shared, command)
+    {
+        let error = WaitReason::Unreachable(reason).error(&shared.node.network, slot);
+        return shared.fail(command.reply_index, command.head.spec, &error);
+    }
     let split = SplitRequest { head: command.head, args };
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);

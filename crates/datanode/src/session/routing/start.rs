@@ -198,7 +198,7 @@ pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
 pub(crate) fn resume_after_write(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
     shared.output.unsent_bytes.set(unsent_bytes);
     shared.output.progress.raise();
-    if shared.routing.is_paused.get() {
+    if shared.routing.is_paused.get() || shared.routing.is_retrying.get() {
         start_queued(shared, unsent_bytes);
     }
 }

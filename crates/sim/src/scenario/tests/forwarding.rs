@@ -224,15 +224,35 @@ fn commands_for_an_unreachable_owner_time_out_together_in_a_paused_pipeline() {
         cluster::with().namenode_setting("cluster_node_timeout", "600000").start();
     let key = fast.key();
     fast.call(["SET", &key, &"v".repeat(1 << 20)]).ok();
-    let failing = vec![format!("GET {}", lost.key()); 20];
+    let [lost_key, near_key] = [lost, near].map(|node| node.key());
+    let failing = [format!("GET {lost_key}"), format!("MGET {lost_key} {near_key}")];
     let mut client = near.connect();
     client.call("PING").succeeds();
     near.partition_from(lost);
     client.send_all(
-        failing.into_iter().chain((0..40).map(|start| format!("GETRANGE {key} {start} -1"))),
+        (0..60).flat_map(|at| [failing[at % 2].clone(), format!("GETRANGE {key} {at} -1")]),
     );
     run_for(Duration::from_secs(15));
-    assert_eq!(fast.info("keyspace_hits"), 40);
-    (0..20).for_each(|_| client.read().fails("TRYAGAIN"));
-    (0..40).for_each(|_| _ = client.read().succeeds());
+    assert_eq!(fast.info("keyspace_hits"), 60);
+    for _ in 0..60 {
+        client.read().fails("TRYAGAIN");
+        client.read().succeeds();
+    }
+}
+
+#[test]
+fn local_commands_that_have_waited_for_room_continue_without_a_retry_delay() {
+    let [near, far] = cluster::start();
+    let [small, remote] = [near, far].map(|node| node.key());
+    let owners = cluster::owners();
+    let large =
+        key_in(|slot| owners[slot.index()] == Some(near) && slot != Slot::of_key(small.as_bytes()));
+    near.call(["SET", &large, &"v".repeat(17 << 20)]).ok();
+    let mut client = near.connect();
+    client.call(["GET", &remote]).is(NIL);
+    let misses = near.info("keyspace_misses");
+    let pair = [format!("MGET {small} {remote}"), format!("GET {small}")];
+    client.send_all(pair.iter().cycle().take(200).cloned().chain([format!("GET {large}")]));
+    run_for(Duration::from_secs(1));
+    assert_eq!(near.info("keyspace_misses") - misses, 200);
 }

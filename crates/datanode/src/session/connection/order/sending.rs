@@ -44,8 +44,10 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Extends the deadlines of the unsent frames for whose owner `is_chosen` returns true.
     pub(crate) fn extend_unsent_frames(&mut self, deadline: u64, is_chosen: impl Fn(&O) -> bool) {
-        for frame in self.frames.iter_mut().flatten().filter(|it| !it.sent && is_chosen(&it.owner))
-        {
+        for &id in &self.open {
+            let Some(frame) = self.frames[id].as_mut().filter(|it| is_chosen(&it.owner)) else {
+                continue;
+            };
             frame.deadline = frame.deadline.max(deadline);
         }
     }

@@ -116,7 +116,7 @@ fn what_did_not_run_goes_before_what_came_later() {
     connection.order.settle(first, 0, FrameOutcome::Stalled(WaitReason::Unavailable));
     assert_eq!(connection.next_to_send(), None, "something is in the way");
     assert!(connection.order.take_newly_stalled());
-    connection.order.resume_stalled();
+    connection.order.resume_stalled(|_, _| true);
     assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("abc".to_owned()));
 }
 
@@ -180,7 +180,7 @@ fn a_command_has_as_much_time_as_the_one_before_it_on_its_slot() {
     connection.queue(&[1], "long");
     let (first, _) = connection.next_to_send().expect("a frame");
     connection.queue(&[1], "behind");
-    connection.order.extend_frame(first, 50);
+    connection.order.frame_mut(first).expect("a frame").deadline = 50;
     connection.order.settle(first, 0, FrameOutcome::Again);
     let (again, requests) = connection.next_to_send().expect("a frame");
     let deadline = connection.order.frame(again).expect("a frame").deadline;
@@ -194,7 +194,7 @@ fn a_command_has_as_much_time_as_one_before_it_that_has_waited_for_another_slot(
     connection.queue(&[1, 2], "both");
     connection.queue(&[2], "behind");
     let (first, _) = connection.next_to_send().expect("a frame");
-    connection.order.extend_frame(first, 50);
+    connection.order.frame_mut(first).expect("a frame").deadline = 50;
     connection.order.settle(first, 0, FrameOutcome::Answered);
     let mut starter = Starter(None);
     connection.order.advance(&mut starter);

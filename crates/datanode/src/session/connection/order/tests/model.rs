@@ -301,7 +301,7 @@ impl Model {
             Event::Break { node, runs } => self.lose(node, runs),
             Event::Crowd { node, is } => self.world.crowded[node] = is,
             Event::Unblock { connection } => {
-                self.order(connection).resume_stalled();
+                self.order(connection).resume_stalled(|_, _| true);
                 self.batch(connection);
             }
         }
