@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use annulet_cluster::coordinator::{RebalancePlan, Status};
+use annulet_cluster::coordinator::{RebalancePlan, SlotSwap, Status};
 use annulet_net::clock;
+use annulet_ring::SlotSet;
 
 use crate::admin_client::AdminClient;
 use crate::args::RebalanceArgs;
-use crate::error::CliResult;
+use crate::error::{CliError, CliResult};
 use crate::output::{Align, ProgressReporter, Style, Table, count, print};
 
 /// Pause between two requests for the progress; each probes every member.
@@ -32,11 +33,11 @@ pub(crate) async fn run(args: &RebalanceArgs) -> CliResult {
     if args.dry_run || rebalance.moves.is_empty() {
         return Ok(());
     }
-    follow(args, &mut namenode).await
+    follow(args, &mut namenode, &rebalance.by_load.swaps).await
 }
 
 /// Shows the progress until nothing is left to move.
-async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient) -> CliResult {
+async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient, swaps: &[SlotSwap]) -> CliResult {
     let began_ms = clock::boot_millis();
     let mut progress = ProgressReporter::new();
     loop {
@@ -46,6 +47,7 @@ async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient) -> CliResult {
         let seconds = (clock::boot_millis() - began_ms) as f64 / 1000.0;
         if left == 0 {
             drop(progress);
+            check_swaps(swaps, &namenode.query(&["TOPOLOGY"]).await?)?;
             return match args.admin.json {
                 true => Ok(()),
                 false => print(&format!("balanced after {seconds:.1} s")),
@@ -56,6 +58,21 @@ async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient) -> CliResult {
         progress.show(done, total, &describe(&status));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Fails if a hot slot is still on its former owner in the `topology`. The NameNode does not retry an aborted move of a hot slot.
+fn check_swaps(swaps: &[SlotSwap], topology: &serde_json::Value) -> CliResult {
+    let ranges = topology["ranges"].as_array().map_or(&[][..], Vec::as_slice);
+    for SlotSwap { hot_slot, from, to, .. } in swaps {
+        let owned = ranges.iter().filter(|range| range["owner"] == from.as_str());
+        let mut owned = owned.filter_map(|range| range["slots"].as_str()?.parse::<SlotSet>().ok());
+        if owned.any(|slots| slots.contains(*hot_slot)) {
+            return Err(CliError::Failed(format!(
+                "slot {hot_slot} has not moved from {from} to {to}, because its migration was aborted; see the NameNode's log, and try again"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the progress, and the reasons for waiting.
@@ -163,6 +180,17 @@ mod tests {
             describe(&status),
             "100 of 400 slots migrated; waiting: b has no link to this NameNode; 300 slots still to migrate"
         );
+    }
+
+    #[test]
+    fn a_cancelled_swap_is_an_error() {
+        let swaps = serde_json::json!([{
+            "from": "a", "to": "b", "hot_slot": 7, "cold_slot": 99, "from_percent": 90, "to_percent": 10, "slot_percent": 40,
+        }]);
+        let swaps: Vec<SlotSwap> = serde_json::from_value(swaps).expect("a swap");
+        let topology = |owner| serde_json::json!({"ranges": [{"slots": "5-7", "owner": owner}]});
+        assert!(check_swaps(&swaps, &topology("a")).is_err());
+        assert!(check_swaps(&swaps, &topology("b")).is_ok());
     }
 
     #[test]
