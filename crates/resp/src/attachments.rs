@@ -71,6 +71,16 @@ impl Attachments {
         self.parts.last().is_some_and(|part| part.position > position)
     }
 
+    /// Returns the length of the values behind the first `position` bytes of the output.
+    pub fn bytes_after(&self, position: usize) -> usize {
+        self.parts
+            .iter()
+            .rev()
+            .take_while(|part| part.position > position)
+            .map(|part| part.range.len())
+            .sum()
+    }
+
     /// Copies the values into `output`, each to its position. All positions are behind the first `start` bytes.
     pub fn copy_into(&mut self, output: &mut BytesMut, start: usize) {
         let between = output[start..].to_vec();

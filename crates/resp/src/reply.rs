@@ -120,6 +120,11 @@ impl<'a> Reply<'a> {
         &self.out[position..]
     }
 
+    /// Returns how many bytes were written since `position`, including attached values.
+    pub fn bytes_since(&self, position: usize) -> usize {
+        self.out.len() - position + self.attached.as_ref().map_or(0, |it| it.bytes_after(position))
+    }
+
     /// Returns what was written since `position`; `None` if a part of it is an attached value.
     pub fn whole_since(&self, position: usize) -> Option<&[u8]> {
         let has_attached = self.attached.as_ref().is_some_and(|it| it.has_any_after(position));

@@ -80,7 +80,7 @@ impl fmt::Display for SlotSwap {
 pub struct LoadPlan {
     /// The swaps. There are at most three, and each has a different target.
     pub swaps: Vec<SlotSwap>,
-    /// The reasons why no swap is planned. It is empty if no node is overloaded.
+    /// The reasons why no swap is planned. It is empty if the load is known and no node is overloaded.
     pub obstacles: Vec<String>,
 }
 
@@ -130,7 +130,7 @@ impl Coordinator {
         });
         history.next_sample_ms = now_ms + SAMPLE_MS;
 
-        let interval_ms = self.policy().load_rebalance_interval_ms;
+        let interval_ms = self.policy().load_rebalance_interval_ms.next_multiple_of(SAMPLE_MS);
         if interval_ms == 0 {
             history.current = LoadInterval::default();
             history.complete.clear();
@@ -189,7 +189,7 @@ impl Coordinator {
         }
         for slot in std::mem::take(&mut self.balancer.aborted) {
             self.log_info(format!(
-                "rebalancing by load: the aborted move of {} is cancelled",
+                "rebalancing by load: the aborted move of {} is cancelled instead of retried",
                 slot_name(slot)
             ));
         }
@@ -341,8 +341,9 @@ impl Coordinator {
         !target.is_impaired() && (fits || has_copy)
     }
 
-    /// Returns a slot of `owner` that is neither hot nor large, which `receiver` gets for `hot_slot`. A slot among the receiver's slots
-    /// is preferred, because it keeps the ring short. So a slot that is no longer hot returns to its former owner.
+    /// Returns a slot of `owner` that is neither hot nor large, which `receiver` gets in exchange for `hot_slot`. A slot among the
+    /// receiver's slots is preferred, because it keeps the ring short. So a slot that is no longer hot
+    /// returns to its former owner.
     fn cold_slot(
         &self,
         intervals: &[LoadInterval],
@@ -380,7 +381,7 @@ enum SwapObstacle {
     NoHotSlot,
     #[error("{} would overload any other node too", slot_name(*.0))]
     TooHot(Slot),
-    #[error("no healthy node with less load has memory for {}", slot_name(*.0))]
+    #[error("none of the healthy nodes with the least load has memory for {}", slot_name(*.0))]
     NoRoom(Slot),
 }
 

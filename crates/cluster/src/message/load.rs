@@ -27,7 +27,7 @@ pub struct Load {
     pub commands_per_second: u64,
     /// How busy the node is, and which slots cause that.
     pub workload: Workload,
-    /// The served slots that have at least four times the average size, and 1/64 of `used_bytes`. Evictable keys count too.
+    /// The served slots that have more than four times the average size, and more than 1/64 of `used_bytes`. Evictable keys count too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub oversized_slots: Vec<Slot>,
     /// Slots that the node is sending now.

@@ -17,7 +17,7 @@ pub struct Workload {
     pub busy_percent: u8,
     /// The load of all slots of the node.
     pub load: u32,
-    /// Up to eight slots with the most load, each of which causes at least 1/32 of `load`.
+    /// The slots that each cause at least 1/32 of `load`.
     pub hot_slots: Vec<SlotLoad>,
 }
 

@@ -205,7 +205,7 @@ impl<'n> Invocation<'n> {
         };
         self.report.timing = node.stats.calls.stop_timer(spec, call.args, began);
         if began != 0 {
-            self.sample_slot(call, began);
+            self.sample_slot(call, reply.bytes_since(start), began);
         }
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
@@ -279,13 +279,14 @@ impl<'n> Invocation<'n> {
 
     /// Counts a timed call towards the load of its slot, and towards the hot slots. Of several keys, a random one is counted.
     #[cold]
-    fn sample_slot(&self, call: &Call<'_>, began_nanos: u64) {
+    fn sample_slot(&self, call: &Call<'_>, reply_bytes: usize, began_nanos: u64) {
         let stats = &self.node.stats;
         let mut keys = call.keys();
         // The microseconds of the clock serve as a random number.
         let key = keys.nth((began_nanos >> 10) as usize % keys.len().max(1));
         if let Some(slot) = key.map(|key| call.db.slot_of(key)).or_else(|| call.db.slot()) {
-            stats.slot_loads.add(slot, self.report.timing);
+            let request_bytes: usize = call.args.iter().map(<[u8]>::len).sum();
+            stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
         }
         if let Some(key) = key.filter(|_| stats.hot_slots.is_sampling(began_nanos)) {
             stats.hot_slots.add(call.db, key, self.report.timing.weight, began_nanos);

@@ -1,6 +1,7 @@
 //! Runs a part of a SCAN on the slots of this node.
 
 use annulet_commands::{ScanArgs, ScanPage};
+use annulet_net::clock;
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
@@ -10,6 +11,7 @@ use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::node::Node;
 use crate::state::slots::busy::busy_error;
+use crate::state::stats::Timing;
 use crate::util::time_slice::TimeSlice;
 
 /// Bytes of keys that are compared with a pattern in one step.
@@ -34,11 +36,17 @@ pub(crate) async fn scan_local(
         && cursor.slot() <= last
         && !scan.is_done(page)
     {
+        // A scan of the sharded keyspace makes no slot hot, and has too many short steps to time them.
+        let began_nanos = call.db.is_unsharded().then(clock::monotonic_nanos);
         let mut invocation = Invocation::new(node);
         let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {
             locked.step(call, 0, 0, |slot| scan.step(slot, page))
         });
         hold.merge(&invocation.finish());
+        if let Some(began_nanos) = began_nanos {
+            let nanos = clock::monotonic_nanos() - began_nanos;
+            node.stats.slot_loads.add(cursor.slot(), Timing { nanos, weight: 1 }, 0);
+        }
         match stepped {
             Ok(()) => {}
             Err(_) if node.slots.busy.is_irrelevant_to(cursor.slot(), call.db) => {
