@@ -47,7 +47,8 @@ async fn follow(args: &RebalanceArgs, namenode: &mut AdminClient, swaps: &[SlotS
         let seconds = (clock::boot_millis() - began_ms) as f64 / 1000.0;
         if left == 0 {
             drop(progress);
-            check_swaps(swaps, &namenode.query(&["TOPOLOGY"]).await?)?;
+            let ask = async |namenode: &mut AdminClient| namenode.query(&["TOPOLOGY"]).await;
+            check_swaps(swaps, &namenode.retry(&args.admin, "the rebalance", ask).await?)?;
             return match args.admin.json {
                 true => Ok(()),
                 false => print(&format!("balanced after {seconds:.1} s")),
