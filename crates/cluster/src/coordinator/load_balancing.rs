@@ -327,9 +327,7 @@ impl Coordinator {
             None => load.memory_bytes.max(load.used_bytes),
             Some(_) => {
                 let id = &target.node().id;
-                let slots = (self.slots.owned(id) + self.slots.replicated(id)) as u64;
-                let large = memory.large_slots.iter().map(|size| size.bytes);
-                large.fold(memory.slot_bytes.saturating_mul(slots), u64::saturating_add)
+                memory.used_bytes(self.slots.owned(id) + self.slots.replicated(id))
             }
         };
         let evicted_bytes = load.free_bytes.map_or(0, |free| hot.bytes.saturating_sub(free));

@@ -164,10 +164,7 @@ impl Coordinator {
     /// size can hold as much.
     fn excess_bytes(&self) -> u64 {
         let excess = |member: &Member| {
-            let recovery = &member.load.unevictable;
-            let slots = self.slots.owned(&member.node().id) as u64;
-            let large = recovery.large_slots.iter().map(|size| size.bytes);
-            let bytes = large.fold(recovery.slot_bytes.saturating_mul(slots), u64::saturating_add);
+            let bytes = member.load.unevictable.used_bytes(self.slots.owned(&member.node().id));
             bytes.saturating_sub(limit_bytes(member)).max(self.plan.placement.excess_bytes)
         };
         let draining = self.members.values().filter(|it| it.info.state == MemberState::Draining);

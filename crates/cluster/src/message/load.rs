@@ -103,6 +103,12 @@ pub struct UnevictableMemory {
 }
 
 impl UnevictableMemory {
+    /// Estimates the bytes of the unevictable keys on a node that has this many slots.
+    pub fn used_bytes(&self, slots: usize) -> u64 {
+        let large = self.large_slots.iter().map(|size| size.bytes);
+        large.fold(self.slot_bytes.saturating_mul(slots as u64), u64::saturating_add)
+    }
+
     /// Returns whether the node has not measured its memory yet.
     pub fn is_unknown(&self) -> bool {
         self.limit_bytes == 0
