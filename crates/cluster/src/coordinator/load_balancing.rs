@@ -377,9 +377,9 @@ impl Coordinator {
 enum SwapObstacle {
     #[error("its load is spread over many slots; a lower weight would relieve it")]
     NoHotSlot,
-    #[error("{} would overload any other node too", slot_name(*.0))]
+    #[error("{} would overload any other node too; spread its keys over more databases or hash tags", slot_name(*.0))]
     TooHot(Slot),
-    #[error("none of the healthy nodes with the least load has memory for {}", slot_name(*.0))]
+    #[error("none of the healthy nodes with the least load has memory for {}; add a node, or raise maxmemory", slot_name(*.0))]
     NoRoom(Slot),
 }
 
