@@ -266,7 +266,8 @@ impl Coordinator {
             self.ring.owner(hot.slot) == Some(from)
                 && !excluded.contains(hot.slot)
                 && intervals.iter().all(|it| {
-                    // In a large cluster, a node has so few slots that an average one is a large fraction of its load.
+                    // The slot must also be hotter than the average slot of the cluster. In a large cluster, a node has so few
+                    // slots that each of them causes a large fraction of its load.
                     it.slot_load(from, hot.slot) * SLOT_COUNT as u64
                         >= HOT_FACTOR_MIN * it.total_load
                         && it.slot_load(from, hot.slot) as f64
@@ -340,8 +341,7 @@ impl Coordinator {
     }
 
     /// Returns a slot of `owner` that is neither hot nor large, which `receiver` gets in exchange for `hot_slot`. A slot among the
-    /// receiver's slots is preferred, because it keeps the ring short. So a slot that is no longer hot
-    /// returns to its former owner.
+    /// receiver's slots is preferred, because it keeps the ring short. So a slot that is no longer hot returns to its former owner.
     fn cold_slot(
         &self,
         intervals: &[LoadInterval],
@@ -358,7 +358,8 @@ impl Coordinator {
             let warm = interval.of(owner).slot_loads.iter().filter(|(_, load)| **load > load_max);
             excluded.extend(warm.map(|(slot, _)| *slot));
         }
-        // Two neighbours on each side count, so that a long arc grows, and not the arc of a single hot slot.
+        // Two neighbours on each side count, so that the cold slot joins a long arc. A hot slot has to stay alone in its arc, because
+        // later plans give such arcs away last.
         let neighbours_at = |slot: Slot, id| {
             let neighbours = [-2, -1, 1, 2]
                 .into_iter()

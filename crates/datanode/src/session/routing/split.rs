@@ -63,7 +63,8 @@ pub(crate) struct SplitRequest<'a> {
 }
 
 async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>) {
-    // Another attempt would wait for a connection, and so would each command that is queued behind this one.
+    // A command that has timed out in its queue fails at once if an owner is unreachable. Otherwise each queued command would wait
+    // for its own attempt to connect.
     if clock::boot_millis() >= command.deadline.get()
         && let Some((slot, reason)) = unreachable_slot(shared, command)
     {
