@@ -251,8 +251,9 @@ fn local_commands_that_have_waited_for_room_continue_without_a_retry_delay() {
     let mut client = near.connect();
     client.call(["GET", &remote]).is(NIL);
     let misses = near.info("keyspace_misses");
-    let pair = [format!("MGET {small} {remote}"), format!("GET {small}")];
-    client.send_all(pair.iter().cycle().take(200).cloned().chain([format!("GET {large}")]));
+    // Each local GET is first tried while the reply to the remote GET before it is missing, so it finds no room.
+    let round = [format!("MGET {small} {remote}"), format!("GET {remote}"), format!("GET {small}")];
+    client.send_all(round.iter().cycle().take(300).cloned().chain([format!("GET {large}")]));
     run_for(Duration::from_secs(1));
     assert_eq!(near.info("keyspace_misses") - misses, 200);
 }
