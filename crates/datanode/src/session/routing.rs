@@ -17,3 +17,4 @@ pub(super) mod owners;
 mod response;
 pub(super) mod split;
 pub(super) mod start;
+mod timeout;

@@ -33,6 +33,8 @@ pub(crate) struct SentCommand {
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     pub(crate) end: usize,
+    /// The deadline that the command got when it arrived, before any extension.
+    pub(crate) first_deadline: u64,
     /// True once the command has been answered, or has been queued again for a retry.
     pub(crate) settled: bool,
     /// True if the command is sent in a coalesced frame, together with identical reads. It is then left out of its own frame's message.
@@ -133,6 +135,7 @@ impl<O> ForwardFrame<O> {
         &mut self,
         slot: Slot,
         (reply_index, head): (ReplyIndex, RequestHead),
+        first_deadline: u64,
         write: impl FnOnce(&mut BytesMut),
     ) -> usize {
         let start = self.requests.len();
@@ -143,6 +146,7 @@ impl<O> ForwardFrame<O> {
             spec: head.spec,
             slot,
             end,
+            first_deadline,
             settled: false,
             is_coalesced: false,
             is_measured: false,

@@ -145,18 +145,19 @@ impl<O: PartialEq> CommandOrder<O> {
     /// [wait](Self::wait) in the slot's queue instead. That is so if an earlier command on the slot is unfinished and not in that
     /// batch, if the batch is full, or if `route` returns `None`.
     ///
-    /// `route` returns the slot's owner and the command's deadline. It is called only if the slot has no unfinished command.
+    /// `route` returns the slot's owner. It is called only if the slot has no unfinished command.
     pub(crate) fn join(
         &mut self,
         slot: Slot,
         (reply_index, head, length): (ReplyIndex, RequestHead, usize),
-        route: impl FnOnce() -> Option<(Route<O>, u64)>,
+        deadline: u64,
+        route: impl FnOnce() -> Option<Route<O>>,
         write: impl FnOnce(&mut BytesMut),
     ) -> bool {
         self.end_lone();
         let id = match self.slot_queues.get_mut(&slot) {
             None => {
-                let Some((route, deadline)) = route() else { return false };
+                let Some(route) = route() else { return false };
                 let id = self.open_frame(route, (head, length), deadline);
                 self.slot_queues
                     .insert(slot, SlotQueue::new(SlotQueueState::Frame { id, commands: 1 }));
@@ -173,7 +174,7 @@ impl<O: PartialEq> CommandOrder<O> {
         };
         if let Some(frame) = &mut self.frames[id] {
             self.len += 1;
-            self.bytes += frame.add(slot, (reply_index, head), write);
+            self.bytes += frame.add(slot, (reply_index, head), deadline, write);
         }
         true
     }
@@ -358,7 +359,7 @@ impl<O: PartialEq> CommandOrder<O> {
         {
             frame.deadline = frame.deadline.min(command.deadline.get());
             let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
-            frame.add(slot, (command.reply_index, command.head), write);
+            frame.add(slot, (command.reply_index, command.head), command.first_deadline, write);
             commands += 1;
         }
         slot_queue.state = SlotQueueState::Frame { id, commands };
@@ -454,6 +455,7 @@ impl<O: PartialEq> CommandOrder<O> {
                     slots: SmallVec::from_slice(&[sent.slot]),
                     request: frame.request(index).to_vec(),
                     deadline: Cell::new(deadline),
+                    first_deadline: sent.first_deadline,
                 }));
                 if let FrameOutcome::Stalled(wait_reason) = settled {
                     slot_queue.set_wait_reason(wait_reason);

@@ -3,7 +3,6 @@
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
 use annulet_net::clock;
-use annulet_ring::Slot;
 
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
@@ -47,11 +46,7 @@ impl SendWindow {
 /// Lets the paused commands of a connection check the window again. The pause does not count towards their timeouts.
 #[cold]
 pub(super) fn resume(shared: &ConnectionState) {
-    // Commands for an unreachable owner keep their deadlines. Otherwise they would time out one after another.
-    let unreachable = &shared.node.network.unreachable;
-    shared.order().extend_unsent_frames(new_deadline(shared), |link| {
-        unreachable.reason(link.peer()).is_none()
-    });
+    shared.order().extend_unsent_frames(new_deadline(shared));
     if let Some(resumed) = shared.routing.resumed.get() {
         resumed.notify_waiters();
     }
@@ -85,23 +80,8 @@ pub(super) async fn wait_for_window(shared: &ConnectionState, command: &PendingC
             () = shared.routing.resumed.get_or_init(Box::default).notified() => {}
         }
     }
-    // As in `resume`, a command for an unreachable owner keeps its deadline.
-    if unreachable_slot(shared, command).is_none() {
-        shared.order().extend(command, new_deadline(shared));
-    }
+    shared.order().extend(command, new_deadline(shared));
     true
-}
-
-/// Returns a slot of a command whose owner is known to be unreachable, and the reason.
-pub(super) fn unreachable_slot(
-    shared: &ConnectionState,
-    command: &PendingCommand,
-) -> Option<(Slot, String)> {
-    let view = shared.node.topology.view();
-    command
-        .slots
-        .iter()
-        .find_map(|&slot| Some((slot, shared.node.network.unreachable.reason(view.owner(slot)?)?)))
 }
 
 fn new_deadline(shared: &ConnectionState) -> u64 {

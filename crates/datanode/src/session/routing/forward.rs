@@ -12,7 +12,7 @@ use bytes::BytesMut;
 
 use super::backpressure::{self, SendWindow};
 use super::response::change;
-use super::{offload, outbox, split};
+use super::{offload, outbox, split, timeout};
 use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
@@ -210,9 +210,13 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 None => WaitReason::NoOwner,
             },
             (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
+                if let Err(error) = timeout::check_outages(shared, command, now) {
+                    shared.fail(command.reply_index, command.head.spec, &error);
+                    return AttemptOutcome::Settled;
+                }
                 match shared.route(&shared.node.topology.view(), slot) {
                     Some(route) if !is_late => return AttemptOutcome::NotOwner(route),
-                    Some(_) => last.cloned().unwrap_or_else(|| overdue(shared, slot)),
+                    Some(_) => last.cloned().unwrap_or_else(overdue),
                     None => WaitReason::NoOwner,
                 }
             }
@@ -244,11 +248,8 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
 
 /// Returns the reason to report when a command has timed out before it could be forwarded, because the slot's owner had not answered
 /// the connection's earlier commands.
-fn overdue(shared: &ConnectionState, slot: Slot) -> WaitReason {
-    let view = shared.node.topology.view();
-    let reason = view.owner(slot).and_then(|owner| shared.node.network.unreachable.reason(owner));
-    let silent = || "it has not answered the commands before this one".to_owned();
-    WaitReason::Unreachable(reason.unwrap_or_else(silent))
+fn overdue() -> WaitReason {
+    WaitReason::Unreachable("it has not answered the commands before this one".to_owned())
 }
 
 /// Returns whether this node has received all keys of a migrating slot, and only waits for the NameNode (the cluster's coordinator) to

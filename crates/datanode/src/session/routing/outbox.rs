@@ -140,14 +140,6 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     if count == 0 {
         return;
     }
-    // The frame has timed out during a pause, so it does not wait for another attempt to connect.
-    if now_ms >= frame.deadline
-        && let Some(reason) = connection.node.network.unreachable.reason(frame.owner.peer())
-    {
-        drop(order);
-        connection.answered(id, LinkResponse::Unsent(&reason));
-        return;
-    }
     frame.timed_since_ms = frame.only_reads.then_some(now_ms);
     let requests = if frame.coalesced == 0 {
         &frame.requests[..]

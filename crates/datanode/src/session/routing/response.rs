@@ -61,7 +61,7 @@ impl ConnectionState {
     }
 
     /// Extends the deadline of the frame `id`, because its owner is making progress. The unsent frames get the same extension, because
-    /// they wait for the frames in flight. During a pause, [`resume`](super::backpressure::resume) extends those instead.
+    /// they wait for the frames in flight.
     #[inline]
     pub(super) fn extend_frame(
         &self,
@@ -72,7 +72,7 @@ impl ConnectionState {
         if let Some(frame) = order.frame_mut(id) {
             frame.deadline = frame.deadline.max(deadline);
         }
-        order.extend_unsent_frames(deadline, |_| !self.routing.is_paused.get());
+        order.extend_unsent_frames(deadline);
     }
 
     /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run

@@ -14,9 +14,10 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::backpressure::{unreachable_slot, wait_for_window};
+use super::backpressure::wait_for_window;
 use super::merge::MergedReply;
 use super::owners::sort_by_owner;
+use super::timeout::check_outages;
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
@@ -63,12 +64,7 @@ pub(crate) struct SplitRequest<'a> {
 }
 
 async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>) {
-    // A command that has timed out in its queue fails at once if an owner is unreachable. Otherwise each queued command would wait
-    // for its own attempt to connect.
-    if clock::boot_millis() >= command.deadline.get()
-        && let Some((slot, reason)) = unreachable_slot(shared, command)
-    {
-        let error = WaitReason::Unreachable(reason).error(&shared.node.network, slot);
+    if let Err(error) = check_outages(shared, command, clock::boot_millis()) {
         return shared.fail(command.reply_index, command.head.spec, &error);
     }
     let split = SplitRequest { head: command.head, args };

@@ -148,10 +148,11 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     {
         let route =
             || match routing.worker.routes.borrow_mut().owner(&shared.node, &shared.worker, slot) {
-                SlotOwner::Remote(route) => Some((route, deadline)),
+                SlotOwner::Remote(route) => Some(route),
                 SlotOwner::Local | SlotOwner::Missing => None,
             };
-        if order.join(slot, (reply_index, head, length), route, |out| request.write(out)) {
+        if order.join(slot, (reply_index, head, length), deadline, route, |out| request.write(out))
+        {
             return;
         }
     }
@@ -163,6 +164,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
         slots: slots.into(),
         request: bytes.into(),
         deadline: Cell::new(deadline),
+        first_deadline: deadline,
     });
     if let Some(command) = ready {
         forward::spawn(shared, command);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulet_cluster::message::MemberInfo;
 use annulet_cluster::view::View;
+use annulet_net::clock;
 use annulet_ring::{NodeId, NodeRef};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -14,17 +15,30 @@ const NAMED_MAX: usize = 16;
 /// The members that could not be reached at the last attempt, with the reasons.
 #[derive(Debug, Default)]
 pub(crate) struct UnreachablePeers {
-    nodes: Mutex<BTreeMap<NodeRef, String>>,
+    nodes: Mutex<BTreeMap<NodeRef, Outage>>,
     /// The members that the NameNode asks this node to try.
     suspects: Mutex<Vec<NodeId>>,
     /// Notified when there is a new member to try.
     pub(crate) some: Notify,
 }
 
+/// Since when a member cannot be reached, and why.
+#[derive(Debug, Clone)]
+pub(crate) struct Outage {
+    /// The time of the first failed attempt, in milliseconds since boot.
+    pub(crate) since_ms: u64,
+    /// Why the latest attempt has failed.
+    pub(crate) reason: String,
+}
+
 impl UnreachablePeers {
     /// Notes that `member` cannot be reached, and logs it the first time. Returns whether this is the first time.
     pub(crate) fn add(&self, member: &MemberInfo, reason: &str) -> bool {
-        let known = self.nodes.lock().insert(member.node.clone(), reason.to_owned());
+        let mut nodes = self.nodes.lock();
+        let since_ms = nodes.get(&member.node).map_or_else(clock::boot_millis, |it| it.since_ms);
+        let known =
+            nodes.insert(member.node.clone(), Outage { since_ms, reason: reason.to_owned() });
+        drop(nodes);
         if known.is_none() {
             let peer = &member.node.id;
             let address = &member.addresses.peer;
@@ -66,6 +80,11 @@ impl UnreachablePeers {
 
     /// Returns why a node cannot be reached; `None`: it can, as far as is known.
     pub(crate) fn reason(&self, node: &NodeRef) -> Option<String> {
+        self.outage(node).map(|it| it.reason)
+    }
+
+    /// Returns the outage of a node, or `None` if the node can be reached as far as is known.
+    pub(crate) fn outage(&self, node: &NodeRef) -> Option<Outage> {
         self.nodes.lock().get(node).cloned()
     }
 

@@ -257,3 +257,22 @@ fn local_commands_that_have_waited_for_room_continue_without_a_retry_delay() {
     run_for(Duration::from_secs(1));
     assert_eq!(near.info("keyspace_misses") - misses, 200);
 }
+
+#[test]
+fn progress_on_a_healthy_slot_does_not_prolong_the_wait_for_an_unreachable_owner() {
+    let [near, lost, fast] =
+        cluster::with().namenode_setting("cluster_node_timeout", "600000").start();
+    let [lost_key, key] = [lost, fast].map(|node| node.key());
+    let mut client = near.connect();
+    client.call(["SET", &key, "0"]).ok();
+    near.partition_from(lost);
+    let round = [format!("MGET {lost_key} {key}"), format!("MGET {key} {}", near.key())];
+    client.send_all(round.iter().cycle().take(40).cloned());
+    run_for(Duration::from_secs(15));
+    for _ in 0..20 {
+        let began = now();
+        client.read().fails("TRYAGAIN");
+        client.read().succeeds();
+        assert!(now() - began < Duration::from_secs(1), "the commands time out one after another");
+    }
+}

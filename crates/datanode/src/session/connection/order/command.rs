@@ -21,6 +21,8 @@ pub(crate) struct PendingCommand {
     pub(crate) request: Vec<u8>,
     /// The time at which the command fails if it has not run, in milliseconds since this machine booted.
     pub(crate) deadline: Cell<u64>,
+    /// The deadline that the command got when it arrived, before any extension.
+    pub(crate) first_deadline: u64,
 }
 
 /// The outcome of trying to run, on this node, the first of a connection's commands that wait for one slot.

@@ -42,10 +42,10 @@ impl<O: PartialEq> CommandOrder<O> {
         Some(id)
     }
 
-    /// Extends the deadlines of the unsent frames for whose owner `is_chosen` returns true.
-    pub(crate) fn extend_unsent_frames(&mut self, deadline: u64, is_chosen: impl Fn(&O) -> bool) {
+    /// Extends the deadlines of the unsent frames to at least `deadline`.
+    pub(crate) fn extend_unsent_frames(&mut self, deadline: u64) {
         for &id in &self.open {
-            let Some(frame) = self.frames[id].as_mut().filter(|it| is_chosen(&it.owner)) else {
+            let Some(frame) = self.frames[id].as_mut() else {
                 continue;
             };
             frame.deadline = frame.deadline.max(deadline);

@@ -64,16 +64,17 @@ impl Connection {
         let reply_index = self.replies.reserve();
         let head = head("set");
         if let [number] = *numbers {
-            let route = || Some((Route { owner: 1, index: 1, topology: 1 }, 10));
+            let route = || Some(Route { owner: 1, index: 1, topology: 1 });
             let write = |out: &mut BytesMut| out.extend_from_slice(request.as_bytes());
-            if self.order.join(slot(number), (reply_index, head, 1), route, write) {
+            if self.order.join(slot(number), (reply_index, head, 1), 10, route, write) {
                 return reply_index;
             }
         }
         let request = request.as_bytes().to_vec();
         let slots = slots(numbers);
         let deadline = Cell::new(10);
-        let command = PendingCommand { reply_index, head, slots, request, deadline };
+        let command =
+            PendingCommand { reply_index, head, slots, request, deadline, first_deadline: 10 };
         assert!(self.order.wait(command).is_none(), "it waits for an earlier command");
         reply_index
     }
@@ -209,8 +210,14 @@ fn once_a_write_may_have_run_nothing_else_on_its_slot_is_sent_again() {
     let names = ["get", "set", "get", "get"];
     for (name, number) in names.into_iter().zip([1, 1, 1, 2]) {
         let reply_index = connection.replies.reserve();
-        let route = || Some((Route { owner: 1, index: 1, topology: 1 }, 10));
-        assert!(connection.order.join(slot(number), (reply_index, head(name), 1), route, |_| {}));
+        let route = || Some(Route { owner: 1, index: 1, topology: 1 });
+        assert!(connection.order.join(
+            slot(number),
+            (reply_index, head(name), 1),
+            10,
+            route,
+            |_| {}
+        ));
     }
     let (id, _) = connection.next_to_send().expect("a frame");
     let again: Vec<bool> =
@@ -223,10 +230,15 @@ fn a_frame_takes_no_request_that_would_make_it_too_long() {
     let mut connection = Connection::new();
     for (number, length) in [(1, 1000), (2, 1 << 30), (3, 1000)] {
         let reply_index = connection.replies.reserve();
-        let route = || Some((Route { owner: 1, index: 1, topology: 1 }, 10));
+        let route = || Some(Route { owner: 1, index: 1, topology: 1 });
         let write = |out: &mut BytesMut| out.extend_from_slice(number.to_string().as_bytes());
-        let joined =
-            connection.order.join(slot(number), (reply_index, head("set"), length), route, write);
+        let joined = connection.order.join(
+            slot(number),
+            (reply_index, head("set"), length),
+            10,
+            route,
+            write,
+        );
         assert!(joined, "in a frame of its own if need be");
     }
     let frames: Vec<String> =

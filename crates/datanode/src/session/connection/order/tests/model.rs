@@ -322,17 +322,23 @@ impl Model {
         self.connections[connection].places.insert(reply_index, number);
         let owner = self.world.owner(0, known.slot);
         let topology = self.world.heard[0] as u64;
-        let route = || (owner != 0).then_some((Route { owner, index: owner, topology }, 0));
+        let route = || (owner != 0).then_some(Route { owner, index: owner, topology });
         let write = |out: &mut BytesMut| out.extend_from_slice(&number.to_le_bytes());
-        if !self.order(connection).join(slot(known.slot), (reply_index, head, 1), route, write) {
+        if !self.order(connection).join(slot(known.slot), (reply_index, head, 1), 0, route, write) {
             self.wait(number, reply_index, head, slots(&[known.slot]));
         }
     }
 
     fn wait(&mut self, number: usize, reply_index: ReplyIndex, head: RequestHead, slots: Slots) {
         let request = number.to_le_bytes().to_vec();
-        let command =
-            PendingCommand { reply_index, head, slots, request, deadline: Cell::default() };
+        let command = PendingCommand {
+            reply_index,
+            head,
+            slots,
+            request,
+            deadline: Cell::default(),
+            first_deadline: 0,
+        };
         let started = self.order(self.world.commands[number].connection).wait(command);
         self.world.started.extend(started);
     }
