@@ -106,8 +106,8 @@ pub(crate) struct RoutingState {
     pub(crate) tried_at_change: Cell<u64>,
     /// True if forwarding commands to other nodes is paused because too many replies wait for the client or for an earlier reply.
     pub(crate) is_paused: Cell<bool>,
-    /// Wakes the tasks of paused multi-key commands. It is allocated when the first one pauses.
-    pub(crate) resumed: OnceCell<Box<Notify>>,
+    /// This is allocated when the first multi-key command has to wait before it is forwarded.
+    pub(crate) split_waits: OnceCell<Box<SplitWaits>>,
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
@@ -115,6 +115,14 @@ pub(crate) struct RoutingState {
     /// for lack of room, so that this happens to each read at most once.
     pub(crate) coalesces_from: Cell<u64>,
     offload_permit: OnceCell<Box<Semaphore>>,
+}
+
+/// What the tasks of a connection's multi-key commands wait for before they forward their parts.
+pub(crate) struct SplitWaits {
+    /// Wakes the tasks when a pause may have ended.
+    pub(crate) resumed: Notify,
+    /// Limits the number of commands that are forwarded at a time.
+    pub(crate) permits: Semaphore,
 }
 
 impl RoutingState {
@@ -126,7 +134,7 @@ impl RoutingState {
             stalled: Signal::default(),
             tried_at_change: Cell::new(u64::MAX),
             is_paused: Cell::new(false),
-            resumed: OnceCell::new(),
+            split_waits: OnceCell::new(),
             has_queued_pop: Cell::new(false),
             coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),

@@ -3,7 +3,9 @@
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
 use annulet_net::clock;
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
+use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
@@ -13,6 +15,8 @@ use crate::session::retry::WaitReason;
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The limit on the replies that have arrived out of order, and wait for an earlier reply.
 const OUT_OF_ORDER_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// In a long pipeline, at most this many reads of several slots, such as MGET, are forwarded at a time.
+const SPLIT_READS_MAX: usize = 32;
 
 /// The commands of a connection that may be forwarded now.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -47,8 +51,8 @@ impl SendWindow {
 #[cold]
 pub(super) fn resume(shared: &ConnectionState) {
     shared.order().extend_unsent_frames(new_deadline(shared));
-    if let Some(resumed) = shared.routing.resumed.get() {
-        resumed.notify_waiters();
+    if let Some(waits) = shared.routing.split_waits.get() {
+        waits.resumed.notify_waiters();
     }
 }
 
@@ -64,24 +68,44 @@ pub(super) fn resume_local(shared: &ConnectionState) {
     }
 }
 
-/// Waits until a command that runs as a task may be forwarded. The wait does not count towards its timeout. Returns false if the
+/// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
+pub(super) struct SendPermit<'a> {
+    _permit: Option<SemaphorePermit<'a>>,
+}
+
+/// Waits until a command that runs as a task may be forwarded. The wait does not count towards its timeout. Returns `None` if the
 /// connection has ended meanwhile.
-pub(super) async fn wait_for_window(shared: &ConnectionState, command: &PendingCommand) -> bool {
+pub(super) async fn wait_for_window<'a>(
+    shared: &'a ConnectionState,
+    command: &PendingCommand,
+) -> Option<SendPermit<'a>> {
     let is_admitted = || SendWindow::of(shared).admits(command.reply_index);
-    if is_admitted() {
-        return true;
+    // The replies to writes are small, and a short pipeline limits itself.
+    if is_admitted() && (command.head.spec.is_write() || shared.order().len() <= SPLIT_READS_MAX) {
+        return Some(SendPermit { _permit: None });
     }
-    while !is_admitted() {
-        // The window opens by a reply or by a write to the socket. After both, the connection's loop looks at this flag.
-        shared.routing.is_paused.set(true);
-        tokio::select! {
-            biased;
-            () = shared.abandoned() => return false,
-            () = shared.routing.resumed.get_or_init(Box::default).notified() => {}
+    let waits = shared.routing.split_waits.get_or_init(|| {
+        Box::new(SplitWaits { resumed: Notify::new(), permits: Semaphore::new(SPLIT_READS_MAX) })
+    });
+    while !shared.is_abandoned() {
+        if !is_admitted() {
+            // The window opens by a reply or by a write to the socket. After both, the connection's loop looks at this flag.
+            shared.routing.is_paused.set(true);
+            tokio::select! {
+                biased;
+                () = shared.abandoned() => {}
+                () = waits.resumed.notified() => {}
+            }
+            continue;
+        }
+        // No task keeps a permit while it waits for the window. So the command that all others wait for always gets one.
+        let permit = waits.permits.acquire().await.ok();
+        if is_admitted() && !shared.is_abandoned() {
+            shared.order().extend(command, new_deadline(shared));
+            return Some(SendPermit { _permit: permit });
         }
     }
-    shared.order().extend(command, new_deadline(shared));
-    true
+    None
 }
 
 fn new_deadline(shared: &ConnectionState) -> u64 {

@@ -47,7 +47,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut parser = RequestParser::new(LIMITS);
-        if !wait_for_window(&shared, &command).await {
+        let permit = wait_for_window(&shared, &command).await;
+        if permit.is_none() {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
         } else if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
             let args = parser.args(&command.request);

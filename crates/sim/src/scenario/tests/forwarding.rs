@@ -276,3 +276,21 @@ fn progress_on_a_healthy_slot_does_not_prolong_the_wait_for_an_unreachable_owner
         assert!(now() - began < Duration::from_secs(1), "the commands time out one after another");
     }
 }
+
+#[test]
+fn a_long_pipeline_forwards_a_limited_number_of_split_reads_at_a_time() {
+    let [near, far] = cluster::start();
+    let owners = cluster::owners();
+    let remote = Slot::all().filter(|slot| owners[slot.index()] == Some(far));
+    let keys: Vec<_> = remote.take(100).map(|slot| key_in(|it| it == slot)).collect();
+    assert_eq!(keys.len(), 100);
+    let mut client = near.connect();
+    client.call(["DEL", &keys[0]]).is(0);
+    let trap = Trap::set(far, near, "RES");
+    client.send_all(keys.chunks(2).map(|it| format!("MGET {} {}", it[0], it[1])));
+    let response = trap.wait();
+    run_for(Duration::from_millis(500));
+    assert_eq!(far.info("keyspace_misses"), 2 * 32);
+    response.release();
+    (0..50).for_each(|_| _ = client.read().succeeds());
+}
