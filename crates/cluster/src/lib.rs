@@ -132,6 +132,7 @@ pub mod migration;
 mod model;
 pub mod mutant;
 pub mod policy;
+pub mod read_lease;
 pub mod replication;
 pub mod settings;
 pub mod slot;

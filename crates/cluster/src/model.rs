@@ -9,7 +9,7 @@
 //! leader goes on.
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
-//! model, of replicas and failover. [`gate`] is a third one, of the reply gate alone.
+//! model, of replicas and failover. [`gate`] is a third one, of the reply gate alone, and [`read_leases`] checks the near cache.
 
 mod action;
 mod control_link;
@@ -19,6 +19,7 @@ mod gate;
 mod liveness;
 mod migration_stream;
 mod name_node;
+mod read_leases;
 mod replication;
 #[cfg(test)]
 mod tests;

@@ -52,6 +52,8 @@ pub struct LeaseGrants {
     departed: VecDeque<NodeRef>,
     /// When the leases end that an earlier process with this node's data directory may have granted.
     inherited_until_ms: u64,
+    /// The first time since the latest promotion at which no fenced owner was found to have a lease.
+    unleased_since_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -88,6 +90,7 @@ impl LeaseGrants {
     /// slot can be skipped.
     pub fn fence(&mut self, version: u64) {
         self.fence = self.fence.max(version);
+        self.unleased_since_ms = None;
     }
 
     /// Fences the nodes of `before` for which `is_member` is false, until they are members again. To be called before the slots are reassigned.
@@ -106,6 +109,17 @@ impl LeaseGrants {
         let fenced = self.latest.iter().filter(|(owner, it)| self.is_fenced(owner, it.version));
         let until_ms = fenced.map(|(_, it)| it.until_ms).fold(self.inherited_until_ms, u64::max);
         if mutant::is(Mutant::M4) { 0 } else { until_ms }
+    }
+
+    /// Returns the time before which promoted slots must not be served. If that is after `now_ms`, the caller has to ask again.
+    ///
+    /// A former owner grants [read leases](crate::read_lease) for as long as it has a lease from this node. `delay_ms` is how long
+    /// those may last, or 0 if the cluster has none (R29).
+    pub fn activation_ms(&mut self, now_ms: u64, delay_ms: u64) -> u64 {
+        match self.fenced_until_ms() {
+            until_ms if now_ms < until_ms => until_ms,
+            _ => *self.unleased_since_ms.get_or_insert(now_ms) + delay_ms,
+        }
     }
 
     fn is_fenced(&self, owner: &NodeRef, version: u64) -> bool {
