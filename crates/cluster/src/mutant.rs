@@ -60,11 +60,13 @@ pub enum Mutant {
     M30,
     /// The NameNode demotes no node.
     M31,
+    /// A write recalls the read leases on its keys, but does not wait for them.
+    M32,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -81,6 +83,7 @@ impl Mutant {
         Self::M19,
         Self::M30,
         Self::M31,
+        Self::M32,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

@@ -197,21 +197,30 @@ impl ReadLeaseTable {
         std::mem::take(&mut self.recalls)
     }
 
-    /// Ends a lease that its holder has given up. Returns false if its key has other leases, so that no write can run yet.
+    /// Ends a lease that its holder has given up. Returns false if its key still waits for other recalls, so that no write can run yet.
     pub fn release(&mut self, now_ms: u64, id: ReadLeaseId) -> bool {
         let Some(ReadLease { key, .. }) = self.leases.remove(&id) else { return true };
-        if let Some(known) = self.slots.get_mut(&key.slot).and_then(|it| it.keys.get_mut(&key.name))
-        {
-            known.ids.remove(&id);
-        }
-        !self.is_leased(now_ms, key.slot, &key.name)
+        let Some(known) = self.slots.get_mut(&key.slot).and_then(|it| it.keys.get_mut(&key.name))
+        else {
+            return true;
+        };
+        known.ids.remove(&id);
+        !known
+            .ids
+            .iter()
+            .map(|id| &self.leases[id])
+            .any(|it| it.is_recalled && now_ms < it.until_ms)
     }
 
     /// Forgets the leases and reservations that have ended. Calls `on_unused` for each slot that has none left.
     pub fn sweep(&mut self, now_ms: u64, mut on_unused: impl FnMut(Slot)) {
-        let ended = self.leases.iter().filter(|(_, it)| it.until_ms <= now_ms).map(|(id, _)| *id);
-        for id in ended.collect::<Vec<_>>() {
-            self.release(now_ms, id);
+        for (id, ReadLease { key, .. }) in self.leases.extract_if(.., |_, it| it.until_ms <= now_ms)
+        {
+            if let Some(known) =
+                self.slots.get_mut(&key.slot).and_then(|it| it.keys.get_mut(&key.name))
+            {
+                known.ids.remove(&id);
+            }
         }
         self.bytes = 0;
         self.slots.retain(|slot, known| {

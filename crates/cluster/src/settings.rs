@@ -62,6 +62,9 @@ pub fn watcher_line(user: &str, hash: &str) -> String {
 /// always [`DEFAULT`].
 pub const ACL_RECOVERED: &str = "acl-recovered";
 
+/// A setting that exists once a node of the cluster has turned its near cache on. Its value is always [`DEFAULT`].
+pub const READ_LEASES: &str = "read-leases";
+
 /// The limit that a change of the settings would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum SettingsLimitError {
@@ -129,6 +132,11 @@ impl Settings {
     /// Returns the topology version at which any setting was last decided; 0 if there is none.
     pub fn latest_version(&self) -> u64 {
         self.0.values().map(|setting| setting.version).max().unwrap_or(0)
+    }
+
+    /// Returns whether nodes may have granted [read leases](crate::read_lease).
+    pub fn has_read_leases(&self) -> bool {
+        self.0.contains_key(READ_LEASES)
     }
 
     /// Returns the password hashes with which a user may watch the topology.

@@ -30,6 +30,8 @@ mod invoke;
 mod load;
 mod locked_slots;
 pub(crate) mod offload;
+pub(crate) mod read_leases;
+mod recall;
 pub(crate) mod run;
 pub(crate) mod scan;
 mod supervisor;

@@ -491,7 +491,17 @@ impl Memory {
         lock: impl Fn(Slot) -> Option<SlotLock<'n>>,
     ) -> EvictionResult {
         let goal = EvictionGoal { bytes: bytes.min(ROUND_BYTES_MAX), samples: self.samples() };
-        evictor.round(self.slots.keyspace(), rule, UnixMillis(clock::unix_millis()), lock, goal)
+        let leases = &self.slots.read_leases;
+        let now = UnixMillis(clock::unix_millis());
+        let round =
+            evictor.round_except(self.slots.keyspace(), rule, now, lock, goal, |slot, key| {
+                leases.is_leased(slot, key)
+            });
+        if round.are_all_pinned {
+            // Keys in near caches are hot, so they are evicted last.
+            leases.recall_slots(Slot::all());
+        }
+        round
     }
 
     /// Marks the events of evictions as pending until they are published: their records are sealed before they are known.

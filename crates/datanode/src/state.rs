@@ -4,7 +4,7 @@
 //! the end of backpressure subscribes to [`slots::LocalSlots::changes`] *before* it tries. It tries again after each change.
 //!
 //! Lock order: a blocked request or the evictor, then slots in ascending order, then any one registry (busy slots, blocked clients,
-//! replication, log, pub/sub, clients). No such lock is held across an `await`.
+//! read leases, replication, log, pub/sub, clients). No such lock is held across an `await`.
 
 pub(crate) mod acl;
 pub(crate) mod buffer_budget;
@@ -12,6 +12,7 @@ pub(crate) mod clients;
 pub(crate) mod lifecycle;
 pub(crate) mod lock_time;
 pub(crate) mod migration;
+pub(crate) mod near_cache;
 pub(crate) mod network;
 pub(crate) mod scripts;
 pub(crate) mod settings;

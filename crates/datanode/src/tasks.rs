@@ -6,6 +6,7 @@
 //! | [`configured`] | control | reports the node's own settings, so that later edits of them are noticed |
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
+//! | [`near_cache`] | one worker | acquires, renews and recalls read leases |
 //! | [`persistence`] | two of its own | loads the data directory; writes the log and the snapshots |
 //! | [`drain`] | control | asks for all slots to be migrated away, closes the clients, leaves the cluster |
 //! | [`handover`] | control | hands the slots to their replicas before a planned restart |
@@ -20,6 +21,7 @@ pub(crate) mod drain;
 pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod migration;
+pub(crate) mod near_cache;
 pub(crate) mod persistence;
 pub(crate) mod replication;
 pub(crate) mod watchdog;

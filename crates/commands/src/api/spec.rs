@@ -199,6 +199,24 @@ impl Spec {
             && !matches!(self.keys, Keys::None)
     }
 
+    /// Returns whether the command's reply depends only on the value of its one key, so that a near cache may keep the reply. Reads of
+    /// hashes count, although they depend on the time too if a field has a deadline.
+    #[inline]
+    pub const fn is_near_cacheable(&self) -> bool {
+        self.is_coalescable()
+            && self.keys.is_single()
+            && matches!(
+                self.group,
+                Group::String
+                    | Group::Bitmap
+                    | Group::Hash
+                    | Group::List
+                    | Group::Set
+                    | Group::SortedSet
+                    | Group::Geo
+            )
+    }
+
     /// Returns whether the command may change keys or publish a message.
     pub const fn has_effects(&self) -> bool {
         self.is_write()

@@ -140,6 +140,8 @@ annulet_net::settings! {
         /// Bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
         /// the process may take, between 32 MiB and 1 GiB.
         maxmemory_clients: u64 = 0, client_buffers;
+        /// Bytes for the cached replies to hot reads on the keys of other nodes; 0 = no near cache.
+        near_cache_size: u64 = 0, size::limit;
         /// Writes to a slot with fewer in-sync replicas get `-NOREPLICAS`; 0 = never.
         min_replicas_to_write | min_slaves_to_write: usize = 0, integer::<usize>(0..=i32::MAX.into());
         /// Limit for the outgoing migration streams of this node, in bytes a second; 0 = none.

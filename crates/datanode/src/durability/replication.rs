@@ -427,7 +427,6 @@ impl Replication {
 
     /// Returns whether a slot has replicas, and each of them has granted a lease that is still valid. A lease is a promise not to take
     /// over the slot, so reads need no round trip to the replicas.
-    #[cfg(annulet_sim)]
     pub(crate) fn has_leases(&self, slot: Slot) -> bool {
         let state = self.slot(slot);
         let now_ms = clock::boot_millis();

@@ -8,6 +8,7 @@ use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
+use super::recall;
 use crate::durability::positions::DiskFault;
 use crate::exec::invoke::Invocation;
 use crate::memory::spill::{self, SpillRoom};
@@ -114,6 +115,9 @@ pub(super) fn admit<'n, T>(
         many = lock_all(node, call, slots).map_err(|it| counted(node, it))?;
         &mut many[..]
     };
+    if node.slots.read_leases.is_used() && recall::recall_for(node, call, slots) {
+        return Err(counted(node, stalled(Stall::LeaseRecall)));
+    }
     let mut locked = LockedSlots { guards, invocation };
     let result = work(&mut locked);
     locked.defer_work(call);

@@ -131,7 +131,7 @@ impl<'n> LockedSlots<'_, 'n> {
 
     /// Starts recording which keys change, if that is published. Any access can remove a key that has expired.
     #[inline]
-    fn collect_published_changes(&mut self) {
+    pub(super) fn collect_published_changes(&mut self) {
         if self.invocation.node.pubsub.publishes_changes() {
             self.collect_changes();
         }

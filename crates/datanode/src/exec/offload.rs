@@ -15,6 +15,7 @@ use tokio::sync::{AcquireError, OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 use super::admission::admit;
 use super::call::{NotRun, OwnedCall, Slots};
 use super::load::{self, PinnedValues};
+use super::recall;
 use crate::exec::call::Call;
 use crate::exec::invoke::Invocation;
 use crate::exec::locked_slots::LockedSlots;
@@ -56,6 +57,8 @@ pub(crate) async fn run(
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;
+        // The keys may have got new leases during the wait. If admission refused the command for them, it would lose its turn.
+        node.slots.wait_while(|| recall::recall_for(node, &call.call(), &slots)).await;
         turn
     };
     let OffloadTurn { queue, permit } = tokio::select! {

@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun};
+use super::recall;
 use crate::exec::invoke::Invocation;
 use crate::gated::Executed;
 use crate::memory::spill::Readmission;
@@ -50,6 +51,9 @@ pub(crate) fn execute(
         matches!(result, Ok(()) | Err(NotRun::NeedsOffload)) || invocation.hold.is_none(),
         "a command that was not admitted has a hold"
     );
+    if node.slots.read_leases.is_used() && call.spec.is_write() && result.is_ok() {
+        recall::note_write(node, call, slots);
+    }
     let executed = invocation.finish_in_place();
     result.map(|()| executed)
 }

@@ -100,7 +100,7 @@ impl ExpiryGrace {
 impl Memory {
     /// Continues the scheduled scan of a slot for a few buckets. Returns false if this node may not change the slot now.
     pub(crate) fn expire_due(&self, slot: Slot, now: UnixMillis) -> bool {
-        self.expire_in(slot, |entries| _ = entries.expire_due(now, BUCKETS_PER_LOCK_MAX))
+        self.expire_in(slot, now, |entries| _ = entries.expire_due(now, BUCKETS_PER_LOCK_MAX))
     }
 
     /// Runs one round of the search for expired keys, and returns the bytes that it has freed. Returns `None` if no slot has an expired
@@ -130,8 +130,9 @@ impl Memory {
             let mut progress = ExpiryProgress::default();
             while !progress.is_complete
                 && examined < BUCKETS_PER_ROUND
-                && self
-                    .expire_in(slot, |it| progress = it.remove_expired(now, BUCKETS_PER_LOCK_MAX))
+                && self.expire_in(slot, now, |it| {
+                    progress = it.remove_expired(now, BUCKETS_PER_LOCK_MAX)
+                })
             {
                 examined += progress.buckets.max(1) as i64;
                 freed += progress.bytes;
@@ -149,13 +150,19 @@ impl Memory {
     }
 
     /// Lets `remove` take expired keys out of a slot, and publishes their events. Returns false if this node may not change the slot now.
-    fn expire_in(&self, slot: Slot, remove: impl FnOnce(&mut Entries<'_>)) -> bool {
+    fn expire_in(
+        &self,
+        slot: Slot,
+        now: UnixMillis,
+        remove: impl FnOnce(&mut Entries<'_>),
+    ) -> bool {
         if self.pubsub.publishes_changes() && self.pubsub.is_publishing_paused() {
             return false;
         }
         measured(&self.stats, || {
             // Only owners expire (R12).
             let guard = self.slots.lock(slot).filter(|guard| guard.companion().may_write());
+            let guard = guard.filter(|_| !self.slots.read_leases.recall_expired(slot, now));
             guard.map(|mut guard| self.pubsub.expire_keys(&mut guard, remove)).is_some()
         })
     }

@@ -164,6 +164,7 @@ impl SharedEviction {
                     let _pending = memory.mark_evictions_pending();
                     let round = memory.select_and_evict(evictor, rule, bytes, lock);
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
+                    has_skipped.set(has_skipped.get() || round.are_all_pinned);
                     memory.dispose_of_evicted(round);
                 }
                 // A replica that is not full yet may only have asked for expired keys.

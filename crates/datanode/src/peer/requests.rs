@@ -13,6 +13,7 @@ mod disk;
 mod keyspace;
 mod peers;
 pub(crate) mod probe;
+mod read_leases;
 mod request;
 pub(crate) mod scripts;
 mod status;
@@ -20,6 +21,7 @@ mod status;
 pub(crate) use self::disk::DiskRequest;
 pub(crate) use self::keyspace::{CountDatabases, Gather, GatherPart, Scan};
 pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
+pub(crate) use self::read_leases::{AcquireLeases, LeasedRead, RecallLeases, RenewLeases};
 pub(crate) use self::request::PeerRequest;
 pub(crate) use self::status::{AppliedVersion, CountReplicas, LinkedVersion};
 

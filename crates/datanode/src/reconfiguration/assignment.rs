@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{AttemptId, ClusterId, CopyVersion};
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
-use annulet_cluster::settings::ACL_RECOVERED;
+use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
+use annulet_cluster::settings::{ACL_RECOVERED, READ_LEASES};
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
@@ -257,7 +258,7 @@ pub(crate) fn configure(
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
     let mut changed = before.settings().clone().learn(view.settings());
-    changed.retain(|(name, _)| *name != ACL_RECOVERED);
+    changed.retain(|(name, _)| !matches!(*name, ACL_RECOVERED | READ_LEASES));
     configured::remove_superseded(node, view.settings(), &mut changed);
     let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
@@ -268,6 +269,7 @@ pub(crate) fn configure(
     // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
     let mut invalidates_caches =
         has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
+    let has_read_leases = view.settings().has_read_leases();
     for change in &topology.slots {
         let is_new =
             |owner: &&NodeRef| change.slots.iter().any(|it| before.owner(it) != Some(owner));
@@ -280,7 +282,11 @@ pub(crate) fn configure(
             invalidates_caches |= change.failover.max(change.began) > before.epoch(slot);
             note_owner_failure(node, slot, change, &before, &view, &me);
             let mut guard = node.slots.keyspace().lock(slot);
-            let decision = Assignment::of(change, &me);
+            let mut decision = Assignment::of(change, &me);
+            if has_read_leases && decision.role == Role::Owner {
+                // A slot that starts empty waits like a promoted one, because near caches may still have its lost keys (R29).
+                decision.failover = decision.failover.max(decision.began);
+            }
             dropped.extend(assign_slot(node, &mut guard, decision, view.version(), &mut effects));
             if !effects.is_empty() && guard.companion().may_write() {
                 node.durability.replication.attach(&mut guard, &view, None);
@@ -297,6 +303,7 @@ pub(crate) fn configure(
     if invalidates_caches {
         // After the view, so that no later read goes to the former owner.
         node.pubsub.broker.invalidate_caches();
+        node.network.near_cache.clear();
     }
     node.slots.changed();
     node.pubsub.release_messages();
@@ -354,11 +361,13 @@ fn note_owner_failure(
 pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
     // No further promotion can come between the check and the slots.
     let _one_at_a_time = node.topology.configuring.lock();
-    let until_ms = node.durability.replica.grants.lock().fenced_until_ms();
-    if clock::boot_millis() < until_ms {
+    let view = node.topology.view();
+    let now_ms = clock::boot_millis();
+    let delay_ms = if view.settings().has_read_leases() { READ_LEASE_GRACE_PERIOD_MS } else { 0 };
+    let until_ms = node.durability.replica.grants.lock().activation_ms(now_ms, delay_ms);
+    if now_ms < until_ms {
         return Err(until_ms);
     }
-    let view = node.topology.view();
     let me = node.topology.me();
     let mut effects = Vec::new();
     let mut count = 0;
@@ -389,7 +398,7 @@ pub(crate) fn activate_promoted_slots(node: &Node) -> Result<(), u64> {
     if count > 0 || is_complete {
         node.slots.changed();
         tracing::info!(
-            "promoted: this node serves {count} slots that it had as a replica or on its disk"
+            "promoted: this node serves {count} slots that it has taken over after a failure or a restart"
         );
     }
     if is_complete { Ok(()) } else { Err(u64::MAX) }

@@ -15,7 +15,8 @@ use annulet_cluster::message::ToNameNode;
 use annulet_cluster::policy::ClusterPolicy;
 use annulet_cluster::settings::VERSION_CONFLICT;
 use annulet_cluster::settings::{
-    CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, SENTINEL_CLIENTS, Settings, is_sensitive,
+    CLIENT_PAUSE, DEFAULT, FUNCTIONS, FUNCTIONS_BYTES_MAX, READ_LEASES, SENTINEL_CLIENTS, Settings,
+    is_sensitive,
 };
 use annulet_commands::{EventClasses, FunctionLibraries, Mode, Users};
 use annulet_net::settings::{Setting, SettingsTable};
@@ -73,6 +74,9 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
                 .min_replicas_to_write
                 .store(new.min_replicas_to_write, Relaxed)
         },
+        "near-cache-size" => {
+            |node, new| node.network.near_cache.set_bytes_max(new.near_cache_size as usize)
+        }
         "notify-keyspace-events" => |node, new| {
             let classes = EventClasses::parse(&new.notify_keyspace_events).unwrap_or_default();
             node.pubsub.key_events.set_classes(classes);
@@ -192,6 +196,11 @@ impl ConfigChange {
     /// Returns the change that stores the state of CLIENT PAUSE.
     pub(crate) fn of_pause(text: String) -> Self {
         Self { values: [(CLIENT_PAUSE.to_owned(), text)].into(), ..Self::default() }
+    }
+
+    /// Returns the change that announces that nodes may grant read leases from now on.
+    pub(crate) fn of_read_leases() -> Self {
+        Self { values: [(READ_LEASES.to_owned(), DEFAULT.to_owned())].into(), ..Self::default() }
     }
 
     /// Checks all new values that a client on a port of this mode has sent; changes nothing.

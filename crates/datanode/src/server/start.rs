@@ -31,7 +31,9 @@ use crate::state::network::CONTROL_QUEUE_MESSAGES_MAX;
 use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
-use crate::tasks::{configured, control, drain, handover, housekeeping, replication, watchdog};
+use crate::tasks::{
+    configured, control, drain, handover, housekeeping, near_cache, replication, watchdog,
+};
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
 
@@ -411,6 +413,8 @@ async fn open(
     tokio::spawn(replication::leases::renew_all(Arc::clone(&node)));
     let replicating = Arc::clone(&node);
     node.workers.spawn(move |_| replication::run(replicating)).await;
+    let caching = Arc::clone(&node);
+    node.workers.spawn(move |worker| near_cache::run(caching, worker)).await;
     let publishing = Arc::clone(&node);
     node.workers.spawn(move |worker| peer::pubsub_sender::run(publishing, worker)).await;
     let early = async {

@@ -11,6 +11,7 @@ pub(super) mod chunked;
 mod coalesce;
 pub(super) mod forward;
 pub(super) mod merge;
+mod near_cache;
 pub(super) mod offload;
 mod outbox;
 pub(super) mod owners;

@@ -15,6 +15,7 @@ use tokio::sync::{Notify, mpsc, watch};
 
 use self::pending_changes::PendingConfigChanges;
 use self::unreachable_peers::UnreachablePeers;
+use super::near_cache::NearCache;
 
 /// Capacity of the queue of the control link. Senders wait when it is full.
 pub(crate) const CONTROL_QUEUE_MESSAGES_MAX: usize = 256;
@@ -38,6 +39,8 @@ pub(crate) struct Network {
     pub(crate) unreachable: UnreachablePeers,
     /// The members to which no client should be sent, by the NameNode's latest answer to a heartbeat.
     pub(crate) unavailable: Mutex<Vec<NodeId>>,
+    /// The replies that other nodes have leased to this one.
+    pub(crate) near_cache: NearCache,
 }
 
 /// The state of the link to the NameNode.
@@ -71,6 +74,7 @@ impl Network {
             peers_inbound: AtomicUsize::new(0),
             unreachable: UnreachablePeers::default(),
             unavailable: Mutex::default(),
+            near_cache: NearCache::default(),
         }
     }
 

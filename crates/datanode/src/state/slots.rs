@@ -3,6 +3,7 @@
 pub(crate) mod busy;
 pub(crate) mod fence;
 pub(crate) mod paused;
+mod read_leases;
 pub(crate) mod slot_stats;
 
 use std::sync::OnceLock;
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use self::busy::{BusySlots, busy_error};
 use self::fence::OwnershipFence;
 use self::paused::PausedSlots;
+use self::read_leases::ReadLeases;
 use self::slot_stats::SlotStats;
 use super::lifecycle::Lifecycle;
 
@@ -31,6 +33,7 @@ pub(crate) struct LocalSlots {
     pub(crate) busy: BusySlots,
     pub(crate) paused: PausedSlots,
     pub(crate) fence: OwnershipFence,
+    pub(crate) read_leases: ReadLeases,
     changes: watch::Sender<u64>,
 }
 
@@ -72,6 +75,12 @@ impl LocalSlots {
     /// Wakes all tasks that wait for a slot or for the view.
     pub(crate) fn changed(&self) {
         self.changes.send_modify(|count| *count += 1);
+    }
+
+    /// Waits until `must_wait` returns false. It is called again after each [change](Self::changes).
+    pub(crate) async fn wait_while(&self, must_wait: impl Fn() -> bool) {
+        let mut changes = self.changes();
+        while must_wait() && changes.changed().await.is_ok() {}
     }
 
     /// Locks a slot to use its entries outside of a command; `None` if it is busy.

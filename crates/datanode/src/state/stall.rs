@@ -27,11 +27,13 @@ pub(crate) enum Stall {
     Spill = 9,
     /// Too many messages wait for subscribers on other nodes, or for replicas.
     Subscribers = 10,
+    /// The near caches of other nodes have a key that the command may change, and their leases are being recalled.
+    LeaseRecall = 11,
 }
 
 impl Stall {
     /// All stalls, in the order of their numbers.
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::Migration,
         Self::Promotion,
         Self::Busy,
@@ -43,6 +45,7 @@ impl Stall {
         Self::TooFewReplicas,
         Self::Spill,
         Self::Subscribers,
+        Self::LeaseRecall,
     ];
 
     /// Returns whether the stall ends without a repair. A command waits for such a stall beyond its deadline.
@@ -55,7 +58,8 @@ impl Stall {
             | Self::LogBacklog
             | Self::ReplicaBacklog
             | Self::Spill
-            | Self::Subscribers => true,
+            | Self::Subscribers
+            | Self::LeaseRecall => true,
             Self::DiskFault | Self::ReplicaUnresponsive | Self::TooFewReplicas => false,
         }
     }
@@ -74,6 +78,7 @@ impl Stall {
             Self::TooFewReplicas => "too_few_replicas",
             Self::Spill => "spill",
             Self::Subscribers => "subscribers",
+            Self::LeaseRecall => "lease_recall",
         }
     }
 
@@ -93,6 +98,7 @@ impl Stall {
             Self::TooFewReplicas => "has fewer replicas than min-replicas-to-write",
             Self::Spill => "waits for its owner to spill values to disk",
             Self::Subscribers => "waits for published messages to be delivered",
+            Self::LeaseRecall => "waits for the near caches of other nodes to drop a key",
         }
     }
 }

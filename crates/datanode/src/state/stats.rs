@@ -65,6 +65,10 @@ pub(crate) struct Stats {
     pub(crate) forwarded: AtomicU64,
     /// The number of forwarded reads that have got a copy of the reply to an identical read.
     pub(crate) coalesced_reads: AtomicU64,
+    /// The number of read leases that this node has recalled.
+    pub(crate) lease_recalls: AtomicU64,
+    /// The number of recalled leases whose holder has not answered, so that they had to end by themselves.
+    pub(crate) lease_recall_timeouts: AtomicU64,
     pub(crate) peer_commands_received: AtomicU64,
     /// Number of commands that wait for a slot or for another node.
     pub(crate) waiting: AtomicU64,
@@ -123,6 +127,7 @@ struct WorkerCounters {
     writes: AtomicU64,
     hits: AtomicU64,
     misses: AtomicU64,
+    near_cache_hits: AtomicU64,
 }
 
 /// Counts of connections: of one since it last added them up, or of all.
@@ -169,6 +174,19 @@ impl Stats {
         line.misses.store(get(&line.misses) + u64::from(misses), Relaxed);
     }
 
+    /// Counts a read that the near cache has answered on this worker, with the hits and misses of its key.
+    pub(crate) fn count_near_cache_hit(&self, (hits, misses): (u32, u32)) {
+        self.count_lookups(hits, misses);
+        if let Some(line) = self.workers.get(calls::worker()).or(self.workers.first()) {
+            add(&line.near_cache_hits, 1);
+        }
+    }
+
+    /// Returns the number of reads that the near cache has answered.
+    pub(crate) fn near_cache_hits(&self) -> u64 {
+        self.workers.iter().map(|line| get(&line.near_cache_hits)).sum()
+    }
+
     /// Returns the sums over all connections since the start.
     pub(crate) fn tally(&self) -> ConnectionCounters {
         let mut sums = [0; 7];
@@ -200,7 +218,7 @@ impl Stats {
 
 impl WorkerCounters {
     const fn counters(&self) -> [&AtomicU64; 7] {
-        let Self { commands, input_bytes, output_bytes, reads, writes, hits, misses } = self;
+        let Self { commands, input_bytes, output_bytes, reads, writes, hits, misses, .. } = self;
         [commands, input_bytes, output_bytes, reads, writes, hits, misses]
     }
 }

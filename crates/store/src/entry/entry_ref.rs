@@ -56,7 +56,7 @@ impl<'e> Value<'e> {
     }
 
     /// Returns whether the value is a hash with fields that expire.
-    pub(crate) fn has_field_deadlines(self) -> bool {
+    pub fn has_field_deadlines(self) -> bool {
         self.view::<Hash>().is_some_and(|hash| hash.next_deadline().is_some())
     }
 

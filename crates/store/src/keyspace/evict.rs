@@ -78,6 +78,8 @@ pub struct EvictionResult {
     pub is_exhausted: bool,
     /// Whether the round has skipped a slot that could not be changed, so that more may be evictable later.
     pub has_skipped: bool,
+    /// Whether the round is exhausted, and only [pinned](Evictor::round_except) keys are left to evict. It then counts as having skipped.
+    pub are_all_pinned: bool,
     /// The number of slots that the round has finished or skipped. Above [`SLOT_COUNT`] it has seen entries more than once.
     pub slots: u64,
     /// The bytes of the examined entries that the rule allows to evict, however valuable they were.
@@ -122,6 +124,8 @@ pub struct Evictor {
     slots_without_eviction: usize,
     /// Slots visited since the last entry that the rule allows to evict, however valuable it was.
     slots_without_candidate: usize,
+    /// Whether a pinned key was skipped since the last entry that could be evicted.
+    has_met_pinned: bool,
 }
 
 impl Evictor {
@@ -145,6 +149,7 @@ impl Evictor {
             has_evicted: false,
             slots_without_eviction: 0,
             slots_without_candidate: 0,
+            has_met_pinned: false,
         }
     }
 
@@ -165,6 +170,19 @@ impl Evictor {
         now: UnixMillis,
         lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
         goal: EvictionGoal,
+    ) -> EvictionResult {
+        self.round_except(keyspace, rule, now, lock, goal, |_, _| false)
+    }
+
+    /// Runs a [round](Self::round) that evicts no key for which `is_pinned` returns true. It is called with the key's slot locked.
+    pub fn round_except<'k, S>(
+        &mut self,
+        keyspace: &'k Keyspace<S>,
+        rule: EvictionRule,
+        now: UnixMillis,
+        lock: impl Fn(Slot) -> Option<SlotGuard<'k, S>>,
+        goal: EvictionGoal,
+        is_pinned: impl Fn(Slot, &[u8]) -> bool,
     ) -> EvictionResult {
         let is_fresh = |(latest, at): (EvictionRule, UnixMillis)| {
             latest == rule && now.0.abs_diff(at.0) < FORGOTTEN_AFTER_MS
@@ -192,7 +210,7 @@ impl Evictor {
                 continue;
             };
             let mut entries = guard.entries();
-            let next = self.examine(&mut entries, position, &mut round);
+            let next = self.examine(&mut entries, position, &mut round, |key| is_pinned(slot, key));
             if entries.is_empty() && self.spills.is_none() {
                 // The empty tables of all slots take megabytes, which a small cache needs for keys.
                 drop(entries.take_all(None));
@@ -209,6 +227,8 @@ impl Evictor {
         round.evicted.is_exhausted = self.slots_without_candidate > SLOT_COUNT;
         if round.evicted.is_exhausted {
             (self.slots_without_eviction, self.slots_without_candidate) = (0, 0);
+            round.evicted.are_all_pinned = std::mem::take(&mut self.has_met_pinned);
+            round.evicted.has_skipped |= round.evicted.are_all_pinned;
         }
         self.heat_tuner.adjust(keyspace.shared.heat(self.kind));
         round.evicted
@@ -221,6 +241,7 @@ impl Evictor {
         slot: &mut Entries<'_>,
         from: usize,
         round: &mut EvictionRound,
+        is_pinned: impl Fn(&[u8]) -> bool,
     ) -> Option<usize> {
         // The slot may have millions of keys that the rule does not evict.
         if self.spills.is_none() && !self.has_candidates(slot, round.rule) {
@@ -234,7 +255,7 @@ impl Evictor {
         while position < end && round.evicted.bytes < round.goal.bytes {
             prefetch::head_ahead_of(rows, position);
             if let Some(entry) = bucket::get(rows, position)
-                && self.evicts(slot, entry, round)
+                && self.evicts(slot, entry, round, &is_pinned)
             {
                 self.found.push(index_of(number, position));
             }
@@ -278,7 +299,13 @@ impl Evictor {
 
     /// Returns whether to evict an entry, and updates the statistics.
     #[inline]
-    fn evicts(&mut self, slot: &Entries<'_>, entry: &Entry, round: &mut EvictionRound) -> bool {
+    fn evicts(
+        &mut self,
+        slot: &Entries<'_>,
+        entry: &Entry,
+        round: &mut EvictionRound,
+        is_pinned: impl Fn(&[u8]) -> bool,
+    ) -> bool {
         let EvictionRound { rule, now, .. } = *round;
         round.entries += 1;
         let is_candidate = match &self.spills {
@@ -293,6 +320,10 @@ impl Evictor {
         if rule.volatile_only && deadline.is_none()
             || rule.skips_spilled && entry.spilled().is_some()
         {
+            return false;
+        }
+        self.has_met_pinned = is_pinned(entry.key());
+        if self.has_met_pinned {
             return false;
         }
         self.slots_without_candidate = 0;

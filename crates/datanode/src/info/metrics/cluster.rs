@@ -155,6 +155,16 @@ pub(super) const ANNULET: &[MetricRow] = &[
             "annulet_coalesced_reads_total",
             "Forwarded reads that were not sent, because they shared the reply to an identical read",
         ),
+    MetricRow::counter("annulet_near_cache_hits", |it| it.node.stats.near_cache_hits())
+        .exported("annulet_near_cache_hits_total", "Reads that the near cache has answered"),
+    MetricRow::gauge("annulet_near_cache_bytes", |it| it.node.network.near_cache.memory_bytes() as u64)
+        .exported("annulet_near_cache_bytes", "Memory of the near cache"),
+    MetricRow::gauge("annulet_read_leases", |it| it.node.slots.read_leases.with(|table, _| table.keys().len() as u64))
+        .exported("annulet_read_leases", "Leases that the near caches of other nodes have on keys of this node"),
+    MetricRow::counter("annulet_lease_recalls", |it| get(&it.node.stats.lease_recalls))
+        .exported("annulet_lease_recalls_total", "Read leases that this node has recalled"),
+    MetricRow::counter("annulet_lease_recall_timeouts", |it| get(&it.node.stats.lease_recall_timeouts))
+        .exported("annulet_lease_recall_timeouts_total", "Recalled leases whose holder has not answered in time"),
     MetricRow::counter("annulet_peer_commands_received", |it| {
         get(&it.node.stats.peer_commands_received)
     })

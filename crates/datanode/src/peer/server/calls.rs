@@ -12,8 +12,8 @@ use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
 use crate::peer::requests::{
-    AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather, LinkedVersion, PeerRequest,
-    Scan, codec,
+    AcquireLeases, AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather,
+    LinkedVersion, PeerRequest, RecallLeases, RenewLeases, Scan, codec,
 };
 
 /// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
@@ -29,6 +29,7 @@ pub(super) fn serve(
 ) -> Option<()> {
     let serve = match call.name {
         LinkedVersion::NAME => serve_as::<LinkedVersion>,
+        AcquireLeases::NAME => serve_as::<AcquireLeases>,
         AppliedVersion::NAME => serve_as::<AppliedVersion>,
         CountDatabases::NAME => serve_as::<CountDatabases>,
         CountReplicas::NAME => serve_as::<CountReplicas>,
@@ -39,6 +40,8 @@ pub(super) fn serve(
         KillScripts::NAME => serve_as::<KillScripts>,
         ListScripts::NAME => serve_as::<ListScripts>,
         LongestFunction::NAME => serve_as::<LongestFunction>,
+        RecallLeases::NAME => serve_as::<RecallLeases>,
+        RenewLeases::NAME => serve_as::<RenewLeases>,
         Scan::NAME => serve_as::<Scan>,
         StoreScript::NAME => serve_as::<StoreScript>,
         _ => return None,

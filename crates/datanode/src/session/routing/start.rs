@@ -11,7 +11,7 @@ use annulet_store::UnixMillis;
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use super::forward;
+use super::{forward, near_cache};
 use crate::exec::accounting::{RequestArgs, record};
 use crate::exec::call::Call;
 use crate::exec::run;
@@ -72,6 +72,12 @@ pub(crate) fn run_or_queue(
                 return;
             }
         }
+    }
+    if node.network.near_cache.bytes_max() > 0
+        && request.is_remote
+        && near_cache::answer(connection, node, request, slots)
+    {
+        return;
     }
     queue(&connection.shared, slots, request);
 }

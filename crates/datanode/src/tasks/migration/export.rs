@@ -188,6 +188,17 @@ impl<'a> BatchExport<'a> {
         Ok(())
     }
 
+    /// Waits until the slots have no read leases, of which their next owner would not know (R29). Call this after [`Self::start`],
+    /// because from then on the slots grant none. A full sync does not wait, since it changes no owner.
+    pub(super) async fn recall_read_leases(&self) {
+        let slots = &self.node.slots;
+        if self.kind != MigrationKind::FullSync {
+            slots
+                .wait_while(|| slots.read_leases.recall_slots(self.slots.iter().map(|it| it.slot)))
+                .await;
+        }
+    }
+
     /// Begins a round, in which each slot sends its entries or its changes once.
     pub(super) fn begin_round(&mut self) {
         (self.next, self.round_bytes) = (0, 0);

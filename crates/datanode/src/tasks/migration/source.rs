@@ -207,6 +207,7 @@ impl SourceTask<'_> {
                 if let Err(error) = stream.export.start(&stream.target) {
                     return Some(failed(error));
                 }
+                stream.export.recall_read_leases().await;
                 stream.begin(None);
             }
             MigrationEffect::SendChanges { mark } => stream.begin(Some(mark)),
