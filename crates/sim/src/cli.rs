@@ -54,6 +54,9 @@ struct Args {
     /// Whether the DataNodes spill every value after every command; by default the seed chooses, and with --mutants they do not.
     #[arg(long, value_name = "true|false")]
     spill: Option<bool>,
+    /// Whether the near cache is on, and clients read hot keys; by default the seed chooses, and with --mutants it is on only for M32.
+    #[arg(long)]
+    near_cache: Option<bool>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -75,8 +78,9 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let Args { replicas, replication, data_dirs, etcd, spill, .. } = args;
-    let mut options = RunOptions { faults, replicas, replication, data_dirs, etcd, spill };
+    let Args { replicas, replication, data_dirs, etcd, spill, near_cache, .. } = args;
+    let mut options =
+        RunOptions { faults, replicas, replication, data_dirs, etcd, spill, near_cache };
     let outcome = match args.seed {
         Some(seed) => {
             let mutant = chosen.first().copied();
@@ -84,6 +88,7 @@ pub(crate) fn main() -> ExitCode {
             options.data_dirs = data_dirs.or(mutant.map(Mutant::needs_data_dir));
             options.etcd = etcd.or(mutant.map(Mutant::needs_etcd));
             options.spill = spill.or(mutant.map(|_| false));
+            options.near_cache = near_cache.or(mutant.map(|it| it == Mutant::M32));
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {

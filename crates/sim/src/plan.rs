@@ -20,6 +20,10 @@ const REPLICATION_STREAM: u64 = 0x4e_911c;
 const SPILL_STREAM: u64 = 0x59_1110;
 /// Percentage of seeds in which values are spilled.
 const SPILL_PERCENT: u64 = 20;
+/// The stream of random numbers that decides about the near cache.
+const NEAR_CACHE_STREAM: u64 = 0x4e_a2ca;
+/// Percentage of seeds in which the near cache is on.
+const NEAR_CACHE_PERCENT: u64 = 30;
 
 /// The largest number of DataNodes of a run.
 pub(crate) const NODES_MAX: usize = 5;
@@ -99,6 +103,8 @@ pub struct RunOptions {
     pub etcd: Option<bool>,
     /// Whether the DataNodes spill every value after every command; `None`: the seed chooses.
     pub spill: Option<bool>,
+    /// Whether the near cache is on, and clients read hot keys; `None`: the seed chooses.
+    pub near_cache: Option<bool>,
 }
 
 /// The plan of a run. Times count from the moment at which the clients begin.
@@ -116,6 +122,8 @@ pub(crate) struct RunPlan {
     pub(crate) has_etcd: bool,
     /// Whether the DataNodes spill every value after every command.
     pub(crate) spills: bool,
+    /// Whether the near cache is on, and clients read hot keys.
+    pub(crate) has_near_cache: bool,
     /// The kind of the fault, if the only event is one fault of a settled cluster. A single crash has synchronous replicas.
     pub(crate) single_fault: Option<FaultKind>,
     /// Joins, and the requests of an administrator.
@@ -150,6 +158,9 @@ impl RunPlan {
         plan.add_gray_failures(seed, options);
         plan.spills =
             options.spill.unwrap_or(Random::new(seed, SPILL_STREAM).percent(SPILL_PERCENT));
+        plan.has_near_cache = options
+            .near_cache
+            .unwrap_or(Random::new(seed, NEAR_CACHE_STREAM).percent(NEAR_CACHE_PERCENT));
         plan
     }
 
@@ -252,6 +263,7 @@ impl RunPlan {
             persistence: None,
             has_etcd: false,
             spills: false,
+            has_near_cache: false,
             single_fault: None,
             changes,
             faults,

@@ -162,6 +162,9 @@ impl Simulation<'_> {
         if let Some(plan) = self.plan.persistence {
             self.client(move |world, host| workload::request_snapshots(world, host, plan));
         }
+        if self.plan.has_near_cache {
+            self.client(workload::use_hot_keys);
+        }
         self.work();
         self.until(RETRANSMISSION_MAX, "I25: all late bytes have arrived", |_| {
             !firewall::has_late_bytes()
@@ -429,7 +432,11 @@ impl Simulation<'_> {
             None => "",
         };
         let spill = if self.plan.spills { ", spilling" } else { "" };
-        format!("{replicas}{} {mode} replicas{fsync}{spill}", change.unwrap_or_default())
+        let near_cache = if self.plan.has_near_cache { ", near cache" } else { "" };
+        format!(
+            "{replicas}{} {mode} replicas{fsync}{spill}{near_cache}",
+            change.unwrap_or_default()
+        )
     }
 
     fn report(&mut self) -> Report {

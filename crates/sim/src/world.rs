@@ -81,6 +81,7 @@ pub(crate) struct SimCluster {
     pub(crate) persistence: Option<PersistencePlan>,
     /// Whether the DataNodes spill every value after every command.
     spills: bool,
+    has_near_cache: bool,
     pub(crate) durability: RefCell<DurabilityChecker>,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
@@ -170,6 +171,7 @@ impl SimCluster {
             replication,
             persistence,
             spills,
+            has_near_cache: plan.has_near_cache,
             durability: RefCell::default(),
             processes: RefCell::default(),
             initial_nodes,
@@ -345,6 +347,9 @@ async fn serve(
         config.data_dir = Some("data".into());
         config.fsync = if plan.syncs_always { "always" } else { "everysec" }.to_owned();
         config.compaction_min_size = plan.compaction_min_size;
+    }
+    if world.has_near_cache {
+        config.near_cache_size = 1 << 20;
     }
     if world.spills {
         config.spill_dir = Some("spill".into());

@@ -50,6 +50,7 @@ class Settings:
     fsync: str = "everysec"
     delay_ms: int = 0
     tls: bool = False
+    near_cache: bool = False
     etcd: bool = False
     # The number of further DataNodes, which are not started.
     spares: int = 0
@@ -285,6 +286,8 @@ class Cluster:
         node.argv = [self._annulet, "datanode", "--id", node.name, "--listen", f"{node.host.ip}:{SHARDED_PORT}",
                      "--metrics-listen", f"{node.host.ip}:{METRICS_PORT}", "--threads", self.settings.threads,
                      "--maxmemory", "1gb", "--maxmemory-policy", "noeviction"]
+        if self.settings.near_cache:
+            node.argv += ["--near-cache-size", "16mb"]
         if self.settings.storage != "memory":
             node.argv += ["--data-dir", node.data_dir, "--fsync", self.settings.fsync, "--compaction-min-size", COMPACTION_MIN_BYTES]
         if self.settings.storage == "disk":

@@ -1,6 +1,7 @@
 """The clients that produce a history. Each one is a thread that stays with one DataNode and pauses between its requests."""
 import collections
 import contextlib
+import functools
 import itertools
 import random
 import threading
@@ -24,6 +25,10 @@ KEY_LIFETIME_S = 8
 BLPOP_TIMEOUT_S = 0.2
 PIPELINE_LENGTH = 3
 FINAL_READ_ATTEMPTS = 3
+# A client of a hot key sends bursts of this many requests, with this pause between them. This share of the requests writes.
+HOT_BURST = 15
+HOT_PAUSE_S = 0.015
+HOT_WRITE_SHARE = 0.03
 
 APPEND_SCRIPT = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
 TRANSFER_SCRIPT = """
@@ -169,6 +174,18 @@ class Client:
         for workload in ("append", "counter", "register"):
             self._read(workload, self._choose_key(workload))
 
+    def use_hot_key(self, index):
+        """Reads a register many times and seldom sets it, so that near caches keep it."""
+        key = Key(None, f"hot:{index}:{int(now() / KEY_LIFETIME_S)}")
+        for _ in range(HOT_BURST):
+            if self._load.stopped.wait(HOT_PAUSE_S):
+                return
+            if self._random.random() < HOT_WRITE_SHARE:
+                value = self._load.unique_value()
+                self._run("register", key, "write", ["SET", key.name, value], value)
+            else:
+                self._read("register", key)
+
     def _choose_key(self, workload):
         keyspaces = KEYSPACES if self._port == SHARDED_PORT else KEYSPACES[:KEYSPACES.count(None)]
         index = self._random.randrange(len(keyspaces))
@@ -250,6 +267,8 @@ STEPS = {
                    Client.acquire, Client.expire, Client.read),
     CLUSTER_PORT: (Client.append, Client.acquire, Client.read),
 }
+# Further clients of the sharded port, if the near cache is on. Each has one key at a time.
+HOT_STEPS = tuple(functools.partial(Client.use_hot_key, index=index) for index in range(3))
 
 
 class Load:
@@ -265,7 +284,8 @@ class Load:
         self._crashes = []
         self._threads = []
         for node, (port, steps) in itertools.product(cluster.nodes, STEPS.items()):
-            for index, step in enumerate(steps):
+            hot_steps = HOT_STEPS if cluster.settings.near_cache and port == SHARDED_PORT else ()
+            for index, step in enumerate(steps + hot_steps):
                 client = Client(self, node, port, f"{seed} {node} {port} {index}")
                 self._threads.append(threading.Thread(target=self._run_client, args=(client, step), daemon=True))
 

@@ -83,6 +83,7 @@ impl ClusterBuilder {
             persistence: self.persistence,
             has_etcd: false,
             spills: false,
+            has_near_cache: false,
             single_fault: None,
             changes: Vec::new(),
             faults: Vec::new(),

@@ -14,6 +14,7 @@ mod join;
 mod migration_faults;
 mod monitor;
 mod namenode_outage;
+mod near_cache;
 mod notifications;
 mod persistence;
 mod pubsub;

@@ -18,14 +18,17 @@ impl<'a> RecordingClient<'a> {
         world: &'a SimCluster,
         random: &mut Random,
     ) -> Result<Self, String> {
-        let node = node_name(world.choose_entry_node(random));
+        Self::connect_to(world, &node_name(world.choose_entry_node(random))).await
+    }
+
+    /// Connects to the node on the host with this name.
+    pub(super) async fn connect_to(world: &'a SimCluster, node: &str) -> Result<Self, String> {
         Ok(Self { world, wire: RawClient::connect(&format!("{node}:7001")).await? })
     }
 
     /// Opens another connection to the same node. Other clients come and go, so it may or may not get the same worker.
     pub(super) async fn connect_again(&self) -> Result<Self, String> {
-        let wire = RawClient::connect(&format!("{}:7001", self.wire.host())).await?;
-        Ok(Self { world: self.world, wire })
+        Self::connect_to(self.world, self.wire.host()).await
     }
 
     /// Sends one request; the first of `values`, if any, is the value that it writes. `None`: the connection is
