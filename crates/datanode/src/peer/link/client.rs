@@ -127,6 +127,8 @@ struct LinkState {
     receiving_until_ms: u64,
     /// Whether this node has sent a health check (`PROBE`) on this connection and has received nothing since.
     probed: bool,
+    /// Whether a request has timed out while a `PROBE` was unanswered. The connection then does not count as idle.
+    is_suspect: bool,
     /// The reason why the connection has ended, or `None` while it works.
     broken: Option<String>,
 }
@@ -135,6 +137,7 @@ impl LinkState {
     fn heard(&mut self, now_ms: u64) {
         self.heard_ms = now_ms;
         self.probed = false;
+        self.is_suspect = false;
     }
 
     /// Queues a timestamp (a `TIME` message) unless one was queued recently. The receiving node uses it to detect requests that the
@@ -271,7 +274,7 @@ impl PeerLink {
         {
             return Err(SendError::Full(self.to.id.clone()));
         }
-        if state.pending.is_empty() {
+        if state.pending.is_empty() && !state.is_suspect {
             state.heard(now_ms);
         }
         let timeout_ms = deadline.saturating_sub(now_ms) + ANSWER_GRACE_MS;
@@ -505,6 +508,7 @@ impl PeerLink {
         for id in late {
             let (in_flight, unsent) = {
                 let mut state = self.state.borrow_mut();
+                state.is_suspect = state.probed;
                 (state.pending.remove(id), state.output.cancel(id))
             };
             if let Some(in_flight) = in_flight {

@@ -294,3 +294,19 @@ fn a_long_pipeline_forwards_a_limited_number_of_split_reads_at_a_time() {
     response.release();
     (0..50).for_each(|_| _ = client.read().succeeds());
 }
+
+#[test]
+fn a_silent_link_is_given_up_although_each_request_times_out_before_it() {
+    let [near, far] = cluster::with()
+        .namenode_setting("cluster_node_timeout", "600000")
+        .setting("forward_timeout_ms", "1000")
+        .start();
+    let mut client = near.connect();
+    client.call(["GET", &far.key()]).is(NIL);
+    let trap = Trap::set(near, far, "FWD");
+    client.send(["GET", &far.key()]);
+    trap.wait().swallow();
+    client.read().fails("TRYAGAIN");
+    (0..4).for_each(|_| _ = client.call(["GET", &far.key()]));
+    client.call(["GET", &far.key()]).is(NIL);
+}
