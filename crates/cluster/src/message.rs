@@ -19,6 +19,7 @@ pub use member_update::MemberUpdate;
 pub use migration_order::MigrationOrder;
 pub use refusal::Refusal;
 pub use spill_stats::SpillStats;
+pub use traffic::{HotKey, Traffic};
 pub use version::{IncompatibleRelease, PROTOCOL_VERSION, RELEASE, check_protocol};
 pub use workload::{SlotLoad, WORKLOAD_WINDOW_MS, Workload};
 
@@ -455,6 +456,7 @@ mod member_update;
 mod migration_order;
 mod refusal;
 mod spill_stats;
+mod traffic;
 mod version;
 mod wire;
 mod workload;

@@ -91,6 +91,20 @@ function showDatabases({ status, nodes }) {
   show("databases", used.length ? table(used, usedColumns) : "", unused.length ? table(unused, unusedColumns) : "");
 }
 
+function showTraffic({ status: { traffic } }) {
+  const share = (rate) => percent((100 * rate) / traffic.reads_per_second);
+  const summary = [];
+  if (traffic.reads_per_second) summary.push(`${share(traffic.coalesced_reads_per_second)} of all reads coalesced`, `${share(traffic.near_cache_hits_per_second)} from near caches`);
+  if (traffic.cross_zone_bytes_per_second) summary.push(`${bytes(traffic.cross_zone_bytes_per_second)}/s between zones`);
+  show("traffic", summary.join(" · "));
+  show("hot-keys", !traffic.hot_keys.length ? note("No key is hot.") : table(traffic.hot_keys, [
+    ["Key", "fill", (it) => keyName(it.key)],
+    ["DB", "", (it) => `${it.db}${it.is_unsharded ? " (unsharded)" : ""}`],
+    ["Owner", "", (it) => nodeLabel(it.node)],
+    ["Requests/s", "number", (it) => count(it.commands_per_second)],
+  ]));
+}
+
 function showActivity({ events, hot_slots, slow_commands }) {
   const time = (ms) => {
     const date = new Date(ms);
@@ -133,6 +147,7 @@ async function refresh() {
     showHeader(overview);
     showNodes();
     showDatabases(overview);
+    showTraffic(overview);
     showActivity(cluster);
   }
   return cluster.error && `The leading NameNode does not answer (${cluster.error}).`;

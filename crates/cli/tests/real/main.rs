@@ -38,6 +38,7 @@ mod failover;
 mod forwarding;
 mod functions;
 mod hash_migration;
+mod hot_keys;
 mod join;
 mod large_migrations;
 mod load_balancing;

@@ -13,7 +13,7 @@ use super::{
     ReplicationStatus, RequestId, STATUS_REQUESTS_MAX, StoreState,
 };
 use crate::message::{
-    Addresses, ClusterId, DatabaseLoad, HealthProblem, Load, MemberState, RecentErrors,
+    Addresses, ClusterId, DatabaseLoad, HealthProblem, Load, MemberState, RecentErrors, Traffic,
 };
 
 /// Whether the cluster is settled, and why not.
@@ -50,6 +50,9 @@ pub struct Status {
     /// The unsharded databases that have an owner, by number.
     #[serde(default)]
     pub databases: Vec<DatabaseRow>,
+    /// The hot keys of the cluster, and how its reads are served.
+    #[serde(default)]
+    pub traffic: Box<Traffic>,
     /// Recent deaths of members, newest first.
     #[serde(default)]
     pub losses: Vec<NodeLoss>,
@@ -235,6 +238,11 @@ impl Coordinator {
         let mut warnings = self.warnings();
         let replicas = self.policy().replicas;
         warnings.extend(fault_tolerance.iter().flat_map(|it| it.warnings(replicas)));
+        let mut traffic = Box::<Traffic>::default();
+        // The last heartbeat of a failed member is out of date.
+        let live =
+            self.members.values().filter(|it| it.link.is_some() && it.failure_checked_ms.is_none());
+        live.for_each(|member| traffic.add(&member.load.traffic));
         Status {
             namenodes: match self.namenodes.len() {
                 ..=1 => Vec::new(),
@@ -253,6 +261,7 @@ impl Coordinator {
             replication: self.replication_status(),
             fault_tolerance,
             databases: self.databases(),
+            traffic,
             losses: self.recent_losses(),
             settings: self.settings.overrides(),
         }

@@ -3,7 +3,7 @@
 use annulet_ring::{NodeId, Slot};
 use serde::{Deserialize, Serialize};
 
-use super::{HealthReport, SpillStats, Workload};
+use super::{HealthReport, SpillStats, Traffic, Workload};
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -27,6 +27,9 @@ pub struct Load {
     pub commands_per_second: u64,
     /// How busy the node is, and which slots cause that.
     pub workload: Workload,
+    /// The hot keys of the node, and how its reads are served.
+    #[serde(skip_serializing_if = "Traffic::is_idle")]
+    pub traffic: Box<Traffic>,
     /// The served slots that have more than four times the average size, and more than 1/64 of `used_bytes`. Evictable keys count too.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub oversized_slots: Vec<Slot>,

@@ -37,6 +37,8 @@ annulet_net::settings! {
         drain_allow_remote: bool = false, boolean;
         /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
         metrics_listen: Option<String> = None, string;
+        /// Lets `/metrics` name the hottest keys.
+        metrics_key_names: bool = false, boolean;
         /// `host:port` for clients that are configured for Redis Sentinel; none by default.
         sentinel_listen: Option<String> = None, string;
         /// The name under which Sentinel clients find the sharded port. With `-db0` to `-db15` after it, they find an unsharded database.

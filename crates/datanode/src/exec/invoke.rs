@@ -277,7 +277,7 @@ impl<'n> Invocation<'n> {
         outcome
     }
 
-    /// Counts a timed call towards the load of its slot, and towards the hot slots. Of several keys, a random one is counted.
+    /// Counts a timed call towards the load of its slot, and towards the hot keys. Of several keys, a random one is counted.
     #[cold]
     fn sample_slot(&self, call: &Call<'_>, reply_bytes: usize, began_nanos: u64) {
         let stats = &self.node.stats;
@@ -287,9 +287,9 @@ impl<'n> Invocation<'n> {
         if let Some(slot) = key.map(|key| call.db.slot_of(key)).or_else(|| call.db.slot()) {
             let request_bytes: usize = call.args.iter().map(<[u8]>::len).sum();
             stats.slot_loads.add(slot, self.report.timing, request_bytes + reply_bytes);
-        }
-        if let Some(key) = key.filter(|_| stats.hot_slots.is_sampling(began_nanos)) {
-            stats.hot_slots.add(call.db, key, self.report.timing.weight, began_nanos);
+            if let Some(key) = key {
+                stats.sample_key(slot, call.db, key, self.report.timing.weight, began_nanos);
+            }
         }
     }
 

@@ -130,10 +130,7 @@ pub(crate) fn renew(node: &Node, id: ReadLeaseId, hits: u32) -> bool {
             &key.name,
             if is_lfu { hits.min(ACCESSES_MAX) as u16 } else { 1 },
         );
-        let now_nanos = clock::monotonic_nanos();
-        if node.stats.hot_slots.is_sampling(now_nanos) {
-            node.stats.hot_slots.add(db, &key.name, hits.into(), now_nanos);
-        }
+        node.stats.sample_key(key.slot, db, &key.name, hits.into(), clock::monotonic_nanos());
     }
     // The reply need not pass the gate: the value has passed it with the grant, and has not changed since.
     may_lease(node, &guard, &key, now) && leases.with(|table, now_ms| table.renew(now_ms, id))

@@ -249,9 +249,7 @@ fn count_duplicates(
         if count == 0 || node.topology.is_remote(slot) {
             continue;
         }
-        if node.stats.hot_slots.is_sampling(now_nanos) {
-            node.stats.hot_slots.add(frame.db, first_key, count.into(), now_nanos);
-        }
+        node.stats.sample_key(slot, frame.db, first_key, count.into(), now_nanos);
         // Commands such as TTL, OBJECT FREQ and MEMORY USAGE only describe a key, which is no access.
         if !is_lfu || spec.flags.contains(Flags::KEYSPACE) || spec.group == Group::Server {
             continue;

@@ -65,6 +65,8 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
             |node, new| node.memory.set_policy(DbKind::Sharded, &new.maxmemory_policy)
         }
         "maxmemory-samples" => |node, new| node.memory.set_samples(new.maxmemory_samples),
+        // Each request for the metrics reads the current settings.
+        "metrics-key-names" => |_, _| {},
         "migration-rate-limit" => {
             |node, new| node.migration.rate_limiter.set(new.migration_rate_limit)
         }

@@ -4,6 +4,7 @@
 
 mod calls;
 mod errors;
+mod hot_keys;
 mod hot_slots;
 mod latency_spikes;
 pub(crate) mod monitored_calls;
@@ -15,13 +16,15 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use annulet_cluster::message::{DatabaseLoad, Workload};
+use annulet_cluster::message::{DatabaseLoad, Traffic, Workload};
 use annulet_ring::Slot;
+use annulet_store::Db;
 
 pub(crate) use self::calls::{CommandCounters, CommandStats, set_worker};
 pub(crate) use self::errors::ErrorCounts;
+use self::hot_keys::HotKeys;
 pub(crate) use self::hot_slots::HotSlots;
 pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{
@@ -35,6 +38,8 @@ use crate::util::histogram::Histogram;
 
 /// A command that is always short exceeds this only when its thread had to wait for a processor.
 const SHORT_COMMAND_MICROS_MAX: u64 = 1000;
+/// The fewest calls that a sample of a key stands for. Some commands are always timed, and their calls are thinned out to this.
+const SAMPLE_WEIGHT_MIN: u64 = 32;
 
 /// The values of the counters at the last CONFIG RESETSTAT, by the names of their lines.
 pub(crate) type CounterBaseline = HashMap<&'static str, u64>;
@@ -49,6 +54,11 @@ pub(crate) struct Stats {
     /// For each [`Stall`], the number of attempts to run a command that it has delayed.
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
+    pub(crate) hot_keys: HotKeys,
+    /// The hot keys and the rates of the last complete window, for heartbeats and metrics.
+    pub(crate) traffic: parking_lot::Mutex<Traffic>,
+    /// The bytes that were sent and received on the connections which this node has opened to nodes in other zones.
+    pub(crate) cross_zone_bytes: Arc<AtomicU64>,
     pub(crate) slot_loads: SlotLoads,
     /// The result of the last complete window of `slot_loads`, for heartbeats.
     pub(crate) workload: parking_lot::Mutex<Workload>,
@@ -172,6 +182,19 @@ impl Stats {
         // Only this thread writes its line.
         line.hits.store(get(&line.hits) + u64::from(hits), Relaxed);
         line.misses.store(get(&line.misses) + u64::from(misses), Relaxed);
+    }
+
+    /// Counts `weight` calls on a key towards the hot keys and the hot slots. `now_nanos` is the monotonic time.
+    pub(crate) fn sample_key(&self, slot: Slot, db: Db, key: &[u8], weight: u64, now_nanos: u64) {
+        // The Fibonacci hash of the clock serves as a random number.
+        if (now_nanos.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % SAMPLE_WEIGHT_MIN >= weight {
+            return;
+        }
+        let calls = weight.max(SAMPLE_WEIGHT_MIN);
+        self.hot_keys.add(slot, db, key, calls);
+        if self.hot_slots.is_sampling(now_nanos) {
+            self.hot_slots.add(slot, key, calls);
+        }
     }
 
     /// Counts a read that the near cache has answered on this worker, with the hits and misses of its key.

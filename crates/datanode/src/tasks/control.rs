@@ -456,6 +456,7 @@ impl ControlLink<'_> {
             serves_clients: shutdown::serves_clients(node),
             commands_per_second: command_rate,
             workload: node.stats.workload.lock().clone(),
+            traffic: Box::new(node.stats.traffic.lock().clone()),
             oversized_slots: node.stats.oversized_slots.lock().clone(),
             slots_leaving: stats::get(&node.migration.slots_leaving) as u32,
             slots_arriving: stats::get(&node.migration.slots_arriving) as u32,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::message::WORKLOAD_WINDOW_MS;
+use annulet_cluster::message::{Traffic, WORKLOAD_WINDOW_MS};
 use annulet_commands::EventClass;
 use annulet_net::{clock, process, task};
 use annulet_ring::Slot;
@@ -119,25 +119,49 @@ pub(crate) async fn run(node: Arc<Node>) {
     }
 }
 
-/// The beginning of the window over which the node measures its workload for the NameNode.
+/// The beginning of the window over which the node measures its workload and its traffic for the NameNode.
 struct WorkloadWindow {
     began_ms: u64,
     /// For each worker, the microseconds for which it had not been idle.
     busy_micros: Vec<u64>,
+    reads: u64,
+    coalesced_reads: u64,
+    near_cache_hits: u64,
+    cross_zone_bytes: u64,
 }
 
 impl WorkloadWindow {
     fn begin(node: &Node) -> Self {
-        Self { began_ms: clock::boot_millis(), busy_micros: node.workers.busy_micros() }
+        let tally = node.stats.tally();
+        Self {
+            began_ms: clock::boot_millis(),
+            busy_micros: node.workers.busy_micros(),
+            reads: tally.hits + tally.misses,
+            coalesced_reads: stats::get(&node.stats.coalesced_reads),
+            near_cache_hits: node.stats.near_cache_hits(),
+            cross_zone_bytes: stats::get(&node.stats.cross_zone_bytes),
+        }
     }
 
-    /// Publishes the workload and begins the next window, if this window is over.
+    /// Publishes the workload and the traffic, and begins the next window, if this window is over.
     fn end_if_due(&mut self, node: &Node) {
         let window_ms = clock::boot_millis().saturating_sub(self.began_ms);
         if window_ms < WORKLOAD_WINDOW_MS {
             return;
         }
         let ended = std::mem::replace(self, Self::begin(node));
+        let rate =
+            |count: fn(&Self) -> u64| count(self).saturating_sub(count(&ended)) * 1000 / window_ms;
+        let mut traffic = Traffic {
+            reads_per_second: rate(|it| it.reads),
+            coalesced_reads_per_second: rate(|it| it.coalesced_reads),
+            near_cache_hits_per_second: rate(|it| it.near_cache_hits),
+            cross_zone_bytes_per_second: rate(|it| it.cross_zone_bytes),
+            hot_keys: Vec::new(),
+        };
+        traffic.add_hot_keys(node.stats.hot_keys.take(&node.topology.me().id, window_ms));
+        *node.stats.traffic.lock() = traffic;
+
         let mut workload =
             node.stats.slot_loads.take(window_ms, |slot| node.slots.stats(slot).content_bytes);
         let workers = self.busy_micros.iter().zip(ended.busy_micros);

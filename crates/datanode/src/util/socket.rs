@@ -9,6 +9,9 @@ mod output_queue;
 use std::future::Future;
 use std::io;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -50,6 +53,8 @@ pub(crate) struct Socket {
     /// Bytes to be sent before the output: what the kernel has not taken yet.
     output_queue: OutputQueue,
     pub(crate) traffic: IoCounters,
+    /// A shared counter to which all sent and received bytes are added.
+    pub(crate) meter: Option<Arc<AtomicU64>>,
 }
 
 /// What a socket has received and sent since its owner last took these counts.
@@ -71,6 +76,7 @@ pub(crate) struct BufferPool {
 /// A connection that is moved to another thread.
 pub(crate) struct DetachedSocket {
     stream: DetachedStream,
+    meter: Option<Arc<AtomicU64>>,
     input: BytesMut,
     output: BytesMut,
 }
@@ -106,6 +112,7 @@ impl Socket {
             attached: Attachments::default(),
             output_queue: OutputQueue::default(),
             traffic: IoCounters::default(),
+            meter: None,
         }
     }
 
@@ -126,7 +133,7 @@ impl Socket {
         );
         let input = std::mem::take(&mut self.input);
         let output = std::mem::take(&mut self.output);
-        Ok(DetachedSocket { stream: self.stream.detach()?, input, output })
+        Ok(DetachedSocket { stream: self.stream.detach()?, meter: self.meter, input, output })
     }
 
     /// The number of bytes that wait to be sent.
@@ -251,6 +258,9 @@ impl Socket {
     fn sent(&mut self, count: usize) {
         self.traffic.writes += 1;
         self.traffic.output_bytes += count as u64;
+        if let Some(meter) = &self.meter {
+            meter.fetch_add(count as u64, Relaxed);
+        }
         let count = self.output_queue.sent(count);
         // `clear` keeps the beginning of the buffer, which `advance` would move.
         match count == self.output.len() {
@@ -323,6 +333,9 @@ impl Socket {
         };
         self.traffic.reads += 1;
         self.traffic.input_bytes += count as u64;
+        if let Some(meter) = &self.meter {
+            meter.fetch_add(count as u64, Relaxed);
+        }
         Poll::Ready(Ok(if count == 0 { IoOutcome::Closed } else { IoOutcome::Progress }))
     }
 
@@ -368,8 +381,8 @@ impl DetachedSocket {
     /// # Errors
     /// When it is broken.
     pub(crate) fn attach(self) -> io::Result<Socket> {
-        let Self { stream, input, output } = self;
-        Ok(Socket { input, output, ..Socket::new(stream.attach()?) })
+        let Self { stream, meter, input, output } = self;
+        Ok(Socket { input, output, meter, ..Socket::new(stream.attach()?) })
     }
 }
 

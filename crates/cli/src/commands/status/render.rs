@@ -3,7 +3,7 @@
 use annulet_cluster::coordinator::{
     DatabaseRow, FaultTolerance, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
 };
-use annulet_cluster::message::MemberState;
+use annulet_cluster::message::{HotKey, MemberState, Traffic};
 use annulet_cluster::policy::ReplicationMode;
 use annulet_ring::SLOT_COUNT;
 
@@ -74,6 +74,10 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     {
         text += &format!("{line}\n");
     }
+    text += &describe_traffic(&status.traffic);
+    if !status.traffic.hot_keys.is_empty() {
+        text += &format!("\n{}", hot_keys(&status.traffic.hot_keys, style));
+    }
     if nodes.iter().any(|node| node.load.spill.is_some()) {
         text += &format!("\n{}", spill_files(nodes, style));
     }
@@ -87,6 +91,39 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         }
     }
     text
+}
+
+/// Returns one line on the reads and one on the bytes between zones, if there are any.
+fn describe_traffic(traffic: &Traffic) -> String {
+    let mut text = String::new();
+    let reads = traffic.reads_per_second;
+    if reads > 0 {
+        text += &format!(
+            "{}/s: {} coalesced, {} from near caches\n",
+            count(reads, "read"),
+            percent(traffic.coalesced_reads_per_second, reads),
+            percent(traffic.near_cache_hits_per_second, reads)
+        );
+    }
+    if traffic.cross_zone_bytes_per_second > 0 {
+        text += &format!("{}/s between zones\n", size(traffic.cross_zone_bytes_per_second));
+    }
+    text
+}
+
+/// Returns the table of the hottest keys.
+fn hot_keys(keys: &[HotKey], style: Style) -> String {
+    let mut table = Table::new(&[
+        ("COMMANDS/S", Align::Right),
+        ("OWNER", Align::Left),
+        ("DB", Align::Left),
+        ("HOT KEY", Align::Left),
+    ]);
+    for key in keys {
+        let db = format!("{}{}", key.db, if key.is_unsharded { " (unsharded)" } else { "" });
+        table.row([key.commands_per_second.to_string(), key.node.clone(), db, key.key.clone()]);
+    }
+    table.render(style)
 }
 
 /// Returns how many copies the slots have, and how far behind they are.

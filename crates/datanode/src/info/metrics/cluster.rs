@@ -165,6 +165,8 @@ pub(super) const ANNULET: &[MetricRow] = &[
         .exported("annulet_lease_recalls_total", "Read leases that this node has recalled"),
     MetricRow::counter("annulet_lease_recall_timeouts", |it| get(&it.node.stats.lease_recall_timeouts))
         .exported("annulet_lease_recall_timeouts_total", "Recalled leases whose holder has not answered in time"),
+    MetricRow::counter("annulet_cross_zone_bytes", |it| get(&it.node.stats.cross_zone_bytes))
+        .exported("annulet_cross_zone_bytes_total", "Bytes in both directions on this node's connections to other zones"),
     MetricRow::counter("annulet_peer_commands_received", |it| {
         get(&it.node.stats.peer_commands_received)
     })

@@ -33,6 +33,7 @@ fn databases(snapshot: &MetricsSnapshot, mode: Mode) -> impl Iterator<Item = (St
 /// Appends all metrics with labels.
 pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
     write_instance(snapshot, exposition);
+    write_hot_keys(snapshot, exposition);
     let mut write_keys = |name, help, count: fn(KeyCounts) -> u64| {
         exposition.family(name, Kind::Gauge, help);
         for (mode, keyspace) in [(Mode::Standalone, "sharded"), (Mode::Unsharded, "unsharded")] {
@@ -49,6 +50,24 @@ pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposit
     let databases = snapshot.node.stats.databases.lock().clone();
     for database in databases {
         exposition.sample(name, &[("db", &format!("db{}", database.db))], database.bytes as f64);
+    }
+}
+
+/// Appends the rates of this node's hottest keys. The keys are named only if the setting `metrics-key-names` allows that.
+fn write_hot_keys(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
+    let name = "annulet_hot_key_commands_per_second";
+    exposition.family(name, Kind::Gauge, "Estimated commands on the hottest keys of this node");
+    let shows_names = snapshot.node.settings.current.lock().metrics_key_names;
+    let keys = snapshot.node.stats.traffic.lock().hot_keys.clone();
+    for (rank, key) in (1_u8..).zip(keys) {
+        let labels = [
+            ("rank", &*rank.to_string()),
+            ("db", &format!("db{}", key.db)),
+            ("keyspace", if key.is_unsharded { "unsharded" } else { "sharded" }),
+            ("slot", &key.slot.to_string()),
+            ("key", if shows_names { &key.key } else { "" }),
+        ];
+        exposition.sample(name, &labels, key.commands_per_second as f64);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Opens a connection to the peer port of another node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::message::{MemberInfo, PROTOCOL_VERSION};
@@ -31,6 +32,10 @@ pub(crate) async fn open(
     tcp::limit_unsent(&stream)?;
     let stream = node.network.tls.handshake(&member.addresses.peer, stream).await;
     let mut socket = Socket::new(stream?);
+    // This side counts both directions, because the other node may not know this node's zone yet.
+    if member.domain.zone != node.settings.initial.zone.as_deref().unwrap_or_default() {
+        socket.meter = Some(Arc::clone(&node.stats.cross_zone_bytes));
+    }
     let greeting =
         PeerGreeting { protocol: PROTOCOL_VERSION, cluster_id, node: node.topology.me(), purpose };
     if let Some(secret) = &node.network.secret {

@@ -9,7 +9,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::activity::HotSlot;
 use annulet_ring::Slot;
-use annulet_store::Db;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -18,8 +17,6 @@ const SECOND_NANOS: u64 = 1_000_000_000;
 const SAMPLING_NANOS: u64 = 30 * SECOND_NANOS;
 /// The shortest time over which a rate is computed.
 const WINDOW_NANOS_MIN: u64 = 3 * SECOND_NANOS;
-/// The fewest calls that a sample stands for. Some commands are always timed, and their calls are thinned out to this.
-const WEIGHT_MIN: u64 = 32;
 /// The fewest samples of a slot that is reported; fewer may be chance.
 const SAMPLES_MIN: u64 = 4;
 /// The largest number of slots that are reported.
@@ -59,18 +56,12 @@ impl HotSlots {
         now_nanos < self.sampling_until_nanos.load(Relaxed)
     }
 
-    /// Adds a timed call that stands for `weight` calls.
-    pub(crate) fn add(&self, db: Db, key: &[u8], weight: u64, now_nanos: u64) {
-        // The Fibonacci hash of the clock serves as a random number.
-        if (now_nanos.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % WEIGHT_MIN >= weight {
-            return;
-        }
-        let slot = db.slot_of(key);
+    /// Adds a sample that stands for `calls` calls.
+    pub(super) fn add(&self, slot: Slot, key: &[u8], calls: u64) {
         let key = &key[..key.len().min(KEY_BYTES_MAX)];
         let Some(mut window) = self.window.try_lock() else { return };
         let samples = window.slots.entry(slot).or_default();
         samples.count += 1;
-        let calls = weight.max(WEIGHT_MIN);
         samples.calls += calls;
         if *samples.key == *key {
             samples.key_votes += calls;
@@ -115,30 +106,37 @@ impl SampleWindow {
 
 #[cfg(test)]
 mod tests {
+    use annulet_store::Db;
+
     use super::*;
+    use crate::state::stats::Stats;
+
+    fn add(stats: &Stats, key: &[u8], weight: u64, now_nanos: u64) {
+        stats.sample_key(Slot::of_key(key), Db::default(), key, weight, now_nanos);
+    }
 
     #[test]
     fn a_sample_votes_for_its_key_with_all_calls_that_it_stands_for() {
-        let hot = HotSlots::default();
-        let db = Db::new(0).expect("a database");
+        let stats = Stats::default();
+        let hot = &stats.hot_slots;
         hot.hottest(0);
-        hot.add(db, b"{a}coalesced", 700, 0);
-        (0..5).for_each(|call| hot.add(db, b"{a}other", 64, call));
+        add(&stats, b"{a}coalesced", 700, 0);
+        (0..5).for_each(|call| add(&stats, b"{a}other", 64, call));
         assert_eq!(hot.hottest(WINDOW_NANOS_MIN)[0].key, "{a}coalesced");
     }
 
     #[test]
     fn rates_and_majority_keys_are_estimated_only_after_a_query() {
-        let hot = HotSlots::default();
-        let db = Db::new(0).expect("a database");
+        let stats = Stats::default();
+        let hot = &stats.hot_slots;
         assert!(!hot.is_sampling(1));
         assert_eq!(hot.hottest(0), []);
         assert!(hot.is_sampling(1) && !hot.is_sampling(SAMPLING_NANOS));
         for call in 0..30_000 {
-            hot.add(db, if call % 3 == 2 { b"{a}rare" } else { b"{a}usual" }, 64, call);
-            hot.add(db, b"always timed", 1, call * 1000);
+            add(&stats, if call % 3 == 2 { b"{a}rare" } else { b"{a}usual" }, 64, call);
+            add(&stats, b"always timed", 1, call * 1000);
         }
-        hot.add(db, b"once", 64, 0);
+        add(&stats, b"once", 64, 0);
         let slots = hot.hottest(WINDOW_NANOS_MIN);
         let [first, second] = &slots[..] else { panic!("{slots:?}") };
         assert_eq!((first.key.as_str(), first.commands_per_second), ("{a}usual", 640_000));
