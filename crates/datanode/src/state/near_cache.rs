@@ -6,16 +6,19 @@
 //! | A task acquires leases for the reads that miss repeatedly, renews them, and sends this node's recalls. | `tasks/near_cache.rs` |
 //! | The owner grants leases, and makes writes wait for them. | `exec/read_leases.rs`, `exec/recall.rs` |
 //!
-//! A lease on a key that is often written costs more than it saves. Two rules limit that cost. An entry that loses its lease after few
-//! hits backs off. And new leases need *credit*, which hits earn and recalls use up. Neither rule matters for consistency.
+//! A lease on a key that is often written costs more than it saves. Three rules limit that cost. None of them matters for consistency.
+//!
+//! - Keys that this node's own clients often write bypass the cache.
+//! - An entry that loses its lease after few hits backs off.
+//! - New leases need *credit*, which hits earn, and which renewals and recalls use up.
 
 #[cfg(test)]
 mod tests;
 
 use std::hash::BuildHasher;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU8, AtomicUsize};
 
 use annulet_cluster::read_lease::READ_LEASE_MS;
 use annulet_net::random;
@@ -43,21 +46,28 @@ const ACQUISITIONS_MAX: usize = 8;
 /// The memory of an entry without its request and its reply, in bytes.
 const ENTRY_BYTES: usize = 256;
 /// A read gets an entry when it misses twice within this many ticks.
-const ADMISSION_TICKS: u16 = 5;
+const ADMISSION_TICKS: u16 = 3;
 /// An entry is removed when it has not been read for this many ticks.
-const IDLE_TICKS_MAX: u16 = 10;
+const IDLE_TICKS_MAX: u16 = 6;
 /// An entry backs off if it loses its lease after fewer hits than this.
 const HITS_MIN: u32 = 4;
+/// A key bypasses the cache if the clients of this node read it fewer times than this for each write.
+const READS_PER_WRITE_MIN: u8 = 30;
+/// The number of counters for that rule. Keys share them by their hashes.
+const WRITE_COUNTERS: usize = 1024;
 /// The longest back-off, in milliseconds.
 const BACKOFF_MS_MAX: u64 = 4096;
 
-// The unit of credit is one hit. A hit saves about twice as much as it earns, so that keys which are often written cannot use up
-// all that the other keys save.
-const ACQUISITION_COST: i32 = 2;
-const RECALL_COST: i32 = 16;
-const CREDIT_PER_TICK: i32 = 2;
-const CREDIT_MIN: i32 = -64;
-const CREDIT_MAX: i32 = 256;
+// A hit saves about twice as much CPU time as it earns. So keys that are often written cannot use up all that the other keys save.
+const CREDIT_PER_HIT: i32 = 512;
+// Misses and time earn a little credit too, so that a shard without any can try again.
+const CREDIT_PER_MISS: i32 = 1;
+const CREDIT_PER_TICK: i32 = CREDIT_PER_HIT / 32;
+const ACQUISITION_COST: i32 = 2 * CREDIT_PER_HIT;
+const RENEWAL_COST: i32 = CREDIT_PER_HIT / 4;
+const RECALL_COST: i32 = 16 * CREDIT_PER_HIT;
+const CREDIT_MIN: i32 = -RECALL_COST;
+const CREDIT_MAX: i32 = 256 * CREDIT_PER_HIT;
 
 /// A read request, with all that its reply depends on besides the value of its key.
 #[derive(Debug, Clone, Copy)]
@@ -108,6 +118,8 @@ pub(crate) struct NearCache {
 struct ShardTable {
     hasher: FixedState,
     shards: [Mutex<Shard>; SHARDS],
+    /// A write adds [`READS_PER_WRITE_MIN`] to the counter of its key, and a read subtracts 1. Concurrent updates may be lost.
+    write_counters: [AtomicU8; WRITE_COUNTERS],
 }
 
 struct Shard {
@@ -135,7 +147,7 @@ struct CacheEntry {
     read_at: u16,
     /// The number of hits since the lease was acquired.
     hits: u32,
-    /// The number of hits since the last tick.
+    /// The number of hits that the owner has not been told of.
     recent_hits: u32,
     /// The number of hits and misses, which is halved at each tick.
     recent_reads: u32,
@@ -164,12 +176,29 @@ impl NearCache {
         if bytes > 0 {
             self.table.get_or_init(|| {
                 let shards = std::array::from_fn(|index| Mutex::new(Shard::new(index)));
-                Box::new(ShardTable { hasher: FixedState::with_seed(random::u64()), shards })
+                Box::new(ShardTable {
+                    hasher: FixedState::with_seed(random::u64()),
+                    shards,
+                    write_counters: [const { AtomicU8::new(0) }; WRITE_COUNTERS],
+                })
             });
             self.wanted.notify_one();
         }
         self.bytes_max.store(bytes, Relaxed);
         self.clear();
+    }
+
+    /// Counts a client's command on a key of another node. Returns whether the key is written seldom enough to be cached.
+    pub(crate) fn note_command(&self, key: &[u8], is_write: bool) -> bool {
+        let Some(table) = self.table.get() else { return false };
+        let counter = &table.write_counters[table.hasher.hash_one(key) as usize % WRITE_COUNTERS];
+        let count = counter.load(Relaxed);
+        if is_write {
+            counter.store(count.saturating_add(READS_PER_WRITE_MIN), Relaxed);
+        } else if count > 0 {
+            counter.store(count - 1, Relaxed);
+        }
+        count <= READS_PER_WRITE_MIN
     }
 
     /// Passes the cached reply to a read to `on_hit`, and returns true. Returns false if there is no reply with a valid lease.
@@ -185,6 +214,7 @@ impl NearCache {
         let CacheKey { slot, db, version, request } = key;
         let hash = table.hasher.hash_one((request, db.code(), version == Version::Resp3));
         let shard = &mut *table.shards[hash as usize % SHARDS].lock();
+        shard.add_credit(CREDIT_PER_MISS);
         let may_acquire = shard.credit > 0 && shard.acquisitions < ACQUISITIONS_MAX;
         if let Some(entry) = shard.entries.get_mut(&hash) {
             if (&*entry.key.request, entry.key.db, entry.key.version) != (request, db, version) {
@@ -198,7 +228,7 @@ impl NearCache {
                     on_hit(reply);
                     entry.hits = entry.hits.saturating_add(1);
                     entry.recent_hits = entry.recent_hits.saturating_add(1);
-                    shard.add_credit(1);
+                    shard.add_credit(CREDIT_PER_HIT);
                     return true;
                 }
                 EntryState::Unleased { retry_ms } if may_acquire && clock() >= *retry_ms => {}
@@ -272,12 +302,13 @@ impl NearCache {
         let mut renewals = Vec::new();
         for mut shard in self.shards() {
             shard.ticks = shard.ticks.wrapping_add(1);
-            shard.add_credit(CREDIT_PER_TICK);
             shard.evict(now_ms);
+            let leases = shard.leases.len() as i32;
+            shard.add_credit(CREDIT_PER_TICK - leases * RENEWAL_COST);
             for entry in shard.entries.values_mut() {
                 entry.recent_reads /= 2;
-                let hits = std::mem::take(&mut entry.recent_hits);
                 if let EntryState::Leased { number, .. } = entry.state {
+                    let hits = std::mem::take(&mut entry.recent_hits);
                     renewals.push((entry.key.slot, Renewal { number, hits }));
                 }
             }
@@ -316,7 +347,7 @@ impl Shard {
             leases: IndexMap::default(),
             latest_number: index as u64,
             bytes: 0,
-            credit: RECALL_COST,
+            credit: 2 * RECALL_COST,
             acquisitions: 0,
             ticks: ADMISSION_TICKS,
             is_full: false,
@@ -366,21 +397,18 @@ impl Shard {
         self.acquisitions += 1;
         self.latest_number += SHARDS as u64;
         let number = self.latest_number;
-        let (recent_reads, backoff_ms) =
-            self.entries.get(&hash).map_or((2, 1), |it| (it.recent_reads, it.backoff_ms));
-        let state = EntryState::Acquiring { number };
-        self.entries.insert(
-            hash,
-            CacheEntry {
-                key: key.clone(),
-                state,
-                read_at: self.ticks,
-                hits: 0,
-                recent_hits: 0,
-                recent_reads,
-                backoff_ms,
-            },
-        );
+        let read_at = self.ticks;
+        let entry = self.entries.entry(hash).or_insert_with(|| CacheEntry {
+            key: key.clone(),
+            state: EntryState::Unleased { retry_ms: 0 },
+            read_at,
+            hits: 0,
+            recent_hits: 0,
+            recent_reads: 2,
+            backoff_ms: 1,
+        });
+        entry.state = EntryState::Acquiring { number };
+        entry.hits = 0;
         self.leases.insert(number, hash);
         Acquisition { number, key }
     }

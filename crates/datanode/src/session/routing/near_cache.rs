@@ -17,9 +17,13 @@ pub(super) fn answer(
     request: &Request<'_>,
     slots: &[Slot],
 ) -> bool {
-    let Request { spec, db, version, .. } = *request;
+    let Request { spec, args, db, version, .. } = *request;
     let (Some(encoded), &[slot]) = (request.encoded, slots) else { return false };
-    if !spec.is_near_cacheable()
+    let cache = &node.network.near_cache;
+    let is_seldom_written =
+        spec.keys.first(args).is_some_and(|at| cache.note_command(args.at(at), spec.is_write()));
+    if !is_seldom_written
+        || !spec.is_near_cacheable()
         || encoded.len() > REQUEST_BYTES_MAX
         || connection.shared.mode == Mode::Cluster
         // A client with CLIENT TRACKING has a cache of its own, which is kept consistent with the replies of owners.
@@ -32,7 +36,7 @@ pub(super) fn answer(
         return false;
     }
     let key = CacheKey { slot, db, version, request: encoded };
-    node.network.near_cache.look_up(key, clock::boot_millis, |cached| {
+    cache.look_up(key, clock::boot_millis, |cached| {
         connection.reply(|reply| reply.raw(&cached.bytes));
         node.stats.calls.count(number(spec), 1);
         node.stats.count_near_cache_hit(cached.lookups);

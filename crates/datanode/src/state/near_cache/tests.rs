@@ -47,7 +47,6 @@ fn a_lease_counts_from_its_request_and_from_that_of_its_latest_renewal() {
 #[test]
 fn a_reply_that_its_recall_has_overtaken_fills_no_entry() {
     let cache = new_cache();
-    (0..10).for_each(|_| _ = cache.tick(0));
     let first = ask(&cache, 1, 0).unwrap();
     cache.recall(first, 0);
     let second = ask(&cache, 1, 10).unwrap();
@@ -61,8 +60,7 @@ fn a_reply_that_its_recall_has_overtaken_fills_no_entry() {
 
 #[test]
 fn keys_that_are_written_between_all_reads_get_few_leases() {
-    // The back-off limits the leases of one key, and the credit those of many keys.
-    for (keys, leases_max) in [(1, 9), (1000, 220)] {
+    for (keys, leases_max) in [(1, 9), (1000, 50)] {
         let cache = new_cache();
         let mut leases = 0;
         for now_ms in 0..10_000 {
@@ -97,4 +95,13 @@ fn a_full_cache_keeps_its_limit_takes_a_hotter_key_and_empties_when_idle() {
     assert!(read(&cache, HOT, 200 * TICK_MS));
     (0..=IDLE_TICKS_MAX).for_each(|_| _ = cache.tick(0));
     assert_eq!(cache.memory_bytes(), 0);
+}
+
+#[test]
+fn a_key_bypasses_the_cache_while_local_clients_write_it_often() {
+    let cache = new_cache();
+    let cached_reads =
+        |period| (0..1000).filter(|it| cache.note_command(b"key", it % period == 0)).count();
+    assert!(cached_reads(10) < 20);
+    assert!(cached_reads(100) > 600);
 }
