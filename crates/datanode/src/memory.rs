@@ -11,6 +11,7 @@
 //! take (decision 0045).
 
 pub(crate) mod access_reports;
+mod background;
 pub(crate) mod capacity;
 pub(crate) mod database_sizes;
 mod expiry;
@@ -37,9 +38,7 @@ use annulet_store::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use self::expiry::{ExpiredSearch, ExpiryGrace};
-use self::headroom::EvictionHeadroom;
-use self::replicas::SharedEviction;
+use self::expiry::ExpiredSearch;
 use self::resident::ResidentMemory;
 use self::spill::Spill;
 use self::usage::{MemoryUsage, RESERVE_SHARE};
@@ -50,7 +49,6 @@ use crate::pubsub::PubSub;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
 use crate::state::buffer_budget::{AUTO_PERCENT, BufferBudget, BufferClass};
 use crate::state::clients::Clients;
-use crate::state::lifecycle::Lifecycle;
 use crate::state::settings::NodeSettings;
 use crate::state::slots::LocalSlots;
 use crate::state::slots::SlotLock;
@@ -58,7 +56,6 @@ use crate::state::stats;
 use crate::state::stats::Stats;
 use crate::state::topology::LocalTopology;
 use crate::util::lazy_free::{LazyFree, free_here};
-use crate::util::notify;
 
 /// How often the background thread checks for free memory, if nothing wakes it before.
 const INTERVAL: Duration = Duration::from_millis(10);
@@ -94,7 +91,7 @@ pub(crate) struct Memory {
     evictions: [KeyspaceEviction; 2],
     samples: AtomicU32,
     expired_search: Mutex<ExpiredSearch>,
-    /// Whether the background thread [evicts nothing yet](ExpiryGrace), and the owners of replicas should remove only expired keys.
+    /// Whether the background thread [evicts nothing yet](expiry::ExpiryGrace), and the owners of replicas should remove only expired keys.
     awaits_expiry: AtomicBool,
     /// The [reports of accesses](access_reports) have covered the time before this one, in Unix milliseconds.
     accesses_reported_until: AtomicU64,
@@ -518,68 +515,6 @@ impl Memory {
         stats::add(&self.evicted_bytes, round.bytes);
         self.pubsub.publish_evicted(round.garbage.evicted());
         free_here(vec![round.garbage]);
-    }
-
-    /// Keeps memory free for writes, until the node stops.
-    pub(crate) async fn run_background_eviction(&self, lifecycle: &Lifecycle) {
-        if !self.slots.joined(lifecycle).await {
-            return;
-        }
-        let mut stop = lifecycle.stop.subscribe();
-        let mut headroom = EvictionHeadroom::default();
-        self.resident.note_empty(process::resident_bytes());
-        let mut key_bytes = 0;
-        let mut active_at = clock::boot_millis();
-        let mut woken_at = active_at;
-        let mut expiry_grace = ExpiryGrace::default();
-        let mut shared_eviction = SharedEviction::default();
-        loop {
-            let is_idle = Duration::from_millis(clock::boot_millis() - active_at) >= IDLE_INTERVAL;
-            let pause = if is_idle { IDLE_INTERVAL } else { INTERVAL };
-            tokio::select! {
-                biased;
-                _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(notify::until(woken_at + pause.as_millis() as u64)) => {}
-                () = self.shortage.notified(), if is_idle => active_at = clock::boot_millis(),
-                () = self.clients.large_requests() => {}
-            }
-            woken_at = clock::boot_millis();
-            if self.clients.pause.is_on(clock::unix_millis()) {
-                continue;
-            }
-            if shared_eviction.run(self) {
-                active_at = woken_at;
-            }
-            let max = self.max();
-            if max == 0 {
-                self.resident.set_wasted(0);
-                continue;
-            }
-            // Growth during a long pause, an import or loading is no measure of the write rate.
-            if is_idle | self.has_imported.swap(false, Relaxed) | lifecycle.is_loading() {
-                headroom = EvictionHeadroom::default();
-            }
-            self.check_resident_memory(max);
-            let before = std::mem::replace(&mut key_bytes, self.slots.keyspace().used_bytes());
-            if key_bytes != before {
-                active_at = woken_at;
-            }
-            let target = max - headroom.bytes(key_bytes + stats::get(&self.evicted_bytes), max);
-            expiry_grace.update(self, target);
-            let started_ms = clock::boot_millis();
-            while !spill::is_active(self) && !self.awaits_expiry.load(Relaxed) {
-                let usage = MemoryUsage::for_eviction(self);
-                // The target is valid only for the limit from which it was computed.
-                if usage.max != max || !self.evict(usage, target) {
-                    break;
-                }
-                active_at = woken_at;
-                if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
-                    tokio::task::yield_now().await;
-                    break;
-                }
-            }
-        }
     }
 }
 

@@ -1,3 +1,5 @@
+//! Tests of the near cache alone. The test plays the owner and the clock.
+
 use super::*;
 
 const SIZE: usize = 1 << 20;
