@@ -67,20 +67,21 @@ pub(crate) async fn run(node: Arc<Node>) {
             expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
             prune_expired_state(&node);
         }
-        let is_used = node.durability.replication.is_enabled()
+        let mut needs_timer = node.durability.replication.is_enabled()
             || !node.durability.replica.inbound.lock().is_empty();
         let mut wake_ms = expiry_ms;
         if node.durability.replica.is_promoting.load(SeqCst)
             && let Err(until_ms) = assignment::activate_promoted_slots(&node)
         {
             wake_ms = until_ms.min(clock::boot_millis() + PROMOTION_POLL_MS);
+            needs_timer = true;
         }
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
             _ = changes.changed() => {}
             // A pending timer costs the worker time whenever it parks.
-            () = tokio::time::sleep(notify::until(wake_ms)), if is_used || wake_ms < expiry_ms => {}
+            () = tokio::time::sleep(notify::until(wake_ms)), if needs_timer => {}
         }
     }
 }
