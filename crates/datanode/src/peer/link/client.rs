@@ -332,7 +332,7 @@ impl PeerLink {
                     }
                     time_slice::turn().await;
                 }
-                () = &mut sweep, if !self.state.borrow().pending.is_empty() => {
+                () = &mut sweep, if !self.is_idle() || self.state.borrow().is_suspect => {
                     self.sweep();
                     let heard = socket.traffic.reads != std::mem::replace(&mut reads, socket.traffic.reads);
                     self.check_silence(&mut socket, heard)?;
