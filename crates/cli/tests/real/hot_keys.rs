@@ -1,6 +1,8 @@
-//! What operators see of hot keys. The simulator's scenarios cover the consistency of the near cache.
+//! Hot keys where they need real sockets and programs. The simulator's scenarios cover the consistency of the near cache.
 
 use std::time::Duration;
+
+use rustix::process::Signal;
 
 use crate::metrics::page;
 use crate::support::cluster::{Cluster, address, info, key_of_each, text};
@@ -64,4 +66,33 @@ fn status_and_metrics_show_a_hot_key_its_cached_reads_and_the_bytes_between_zone
             .text()
             .contains(&format!("cmdstat_get:calls={reads},"))
     );
+}
+
+#[test]
+fn a_write_that_waits_for_a_recall_runs_although_its_client_resets_the_connection() {
+    let mut cluster = Cluster::start_patient(2);
+    let [owner, holder] = cluster.ports()[..] else { panic!("two nodes") };
+    let key = &key_of_each(&cluster)[&owner];
+    let mut reader = Client::connect(holder);
+    assert_eq!(reader.call(&["CONFIG", "SET", "near-cache-size", "1mb"]), Value::ok());
+    let set = |value| request(&["SET", key, value]);
+    for (value, requests) in
+        [("1", set("1")), ("2", [request(&["MULTI"]), set("2"), request(&["EXEC"])].concat())]
+    {
+        let hits = info(holder, "annulet_near_cache_hits");
+        wait::until("the key is cached", Duration::from_secs(60), || {
+            (0..50).for_each(|_| _ = reader.call(&["GET", key]));
+            info(holder, "annulet_near_cache_hits") > hits
+        });
+        cluster.node(holder).pause();
+        let mut writer = Client::connect(owner);
+        writer.send(&[request(&["PING"]), requests].concat()).unwrap();
+        // Closing a socket with an unread reply resets its connection.
+        writer.socket().peek(&mut [0]).unwrap();
+        drop(writer);
+        wait::until("the write has run", Duration::from_secs(60), || {
+            Client::connect(owner).call(&["GET", key]) == Value::bulk(value)
+        });
+        cluster.node(holder).signal(Signal::CONT);
+    }
 }

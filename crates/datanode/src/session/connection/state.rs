@@ -28,7 +28,9 @@ use crate::gated::{Executed, ReplyState};
 use crate::node::Node;
 use crate::peer::PeerLink;
 use crate::peer::requests::Peers;
+use crate::session::retry::WaitReason;
 use crate::state::clients::Client;
+use crate::state::stall::Stall;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::state::workers::Worker;
@@ -196,9 +198,20 @@ impl ConnectionState {
     /// Returns whether the connection's unfinished commands may still run after the client has disconnected. A [pop](Spec::may_pop)
     /// such as LPOP must not run, because the popped data would be lost. A write that waits for a retry must not run either, because
     /// it could overwrite a later write that the same client sends on a new connection.
+    ///
+    /// Commands that only wait for read leases are the exception. Without the near cache they would have run already.
     pub(crate) fn may_outlive_client(&self) -> bool {
         let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
-        !self.blocking.is_blocked.get() && (!is_unsafe || !self.has_any_queued())
+        !self.blocking.is_blocked.get()
+            && (!is_unsafe || !self.has_any_queued() || self.only_awaits_recalls())
+    }
+
+    /// Returns whether some commands wait for a retry, and all of those wait for the recall of read leases.
+    fn only_awaits_recalls(&self) -> bool {
+        let order = self.order();
+        let mut reasons = order.wait_reasons().peekable();
+        reasons.peek().is_some()
+            && reasons.all(|(reason, _)| *reason == WaitReason::Stalled(Stall::LeaseRecall))
     }
 
     /// Records that the connection has ended, and wakes the tasks that wait for that.
