@@ -137,6 +137,7 @@ async fn wait_for_element(
     drop((request, turn, pinned));
     let request = &waiter.request;
     let _guard = WaiterGuard { node, waiter: &waiter };
+    let mut state_changes = node.slots.state_changes();
     let mut is_due = false;
     let mut is_woken = false;
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
@@ -165,7 +166,9 @@ async fn wait_for_element(
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
             () = &mut timeout, if !is_delayed => break,
             () = request.cancellation.cancelled() => break,
-            _ = changes.changed() => {}
+            _ = state_changes.changed() => {}
+            // The request may wait for read leases too, if it was not admitted.
+            _ = changes.changed(), if is_due => {}
             () = tokio::time::sleep(CHECK_INTERVAL) => is_due = true,
         }
         if predates_replica(node, slot, request) {

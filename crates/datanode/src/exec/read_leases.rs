@@ -28,6 +28,7 @@ pub(crate) fn is_granting(node: &Node, holder: u64) -> bool {
     node.network.near_cache.bytes_max() > 0
         && view.settings().has_read_leases()
         && is_reachable
+        && !node.slots.read_leases.overdue_holders.lock().contains(&holder)
         && !node.pubsub.key_events.has_misses()
 }
 
@@ -78,8 +79,8 @@ fn leasable_key(
         name: name.into(),
         expires_at,
     };
-    // A blocked client has recalled the leases on its keys when it arrived. It must not meet new ones when its element comes, because
-    // another client could take the element during the recall.
+    // A slot with a blocked client grants no lease. Otherwise serving that client could wait for a recall, and another client could take
+    // its element meanwhile.
     (may_lease(node, guard, &key, call.now) && !node.blocked.has(slot)).then_some(key)
 }
 

@@ -32,7 +32,7 @@ const TICK_MS: u64 = 100;
 /// Starts one task for each other node, including nodes that join later. The task sends pub/sub messages to that node. Returns when
 /// this node stops.
 pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
-    let mut changes = node.slots.changes();
+    let mut changes = node.slots.state_changes();
     let mut stop = node.lifecycle.stop.subscribe();
     // Dropping the set ends its tasks.
     let mut tasks = tokio::task::JoinSet::new();

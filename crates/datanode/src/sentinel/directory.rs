@@ -109,7 +109,7 @@ impl Sentinel {
     /// the others itself.
     async fn follow_cluster(&self, peers: Peers<'_>) {
         let Node { slots, network, .. } = &*self.node;
-        let mut changes = slots.changes();
+        let mut changes = slots.state_changes();
         // The time span in which this node's own probes count.
         let mut probed_ms = 0..0;
         // When this node first found another one with a later topology.

@@ -35,6 +35,7 @@ pub(crate) struct LocalSlots {
     pub(crate) fence: OwnershipFence,
     pub(crate) read_leases: ReadLeases,
     changes: watch::Sender<u64>,
+    state_changes: watch::Sender<()>,
 }
 
 impl LocalSlots {
@@ -67,13 +68,24 @@ impl LocalSlots {
         }
     }
 
-    /// Returns a receiver that changes whenever a slot changes its state or the view is replaced.
+    /// Returns a receiver that changes whenever a slot changes its state, the view is replaced, or recalled leases have ended.
     pub(crate) fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
+    /// Returns a receiver like [`Self::changes`] that ignores the end of recalled leases, which may be frequent.
+    pub(crate) fn state_changes(&self) -> watch::Receiver<()> {
+        self.state_changes.subscribe()
+    }
+
     /// Wakes all tasks that wait for a slot or for the view.
     pub(crate) fn changed(&self) {
+        self.changes.send_modify(|count| *count += 1);
+        self.state_changes.send_replace(());
+    }
+
+    /// Wakes the commands that wait for a slot, because recalled leases have ended.
+    pub(crate) fn leases_ended(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 

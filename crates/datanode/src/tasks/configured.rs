@@ -36,7 +36,7 @@ pub(crate) async fn start(node: &Arc<Node>) {
 
 async fn run(node: &Node, stored: oneshot::Sender<()>) {
     let latest_version = || node.topology.view().settings().latest_version();
-    let mut changes = node.slots.changes();
+    let mut changes = node.slots.state_changes();
     let mut version = latest_version();
     store(node, true).await;
     acl::warn_if_overridden(&node.acl, &node.settings.initial);

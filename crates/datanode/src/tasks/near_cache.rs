@@ -127,27 +127,32 @@ fn recall(node: &Arc<Node>, peers: Peers<'_>) {
     for ids in recalls.chunk_by(|a, b| a.holder == b.holder) {
         let holder = ids[0].holder;
         let request = RecallLeases(ids.iter().map(|id| id.number).collect());
-        let response = ask(
-            node,
-            peers,
-            view.members().iter().find(|it| it.node.inc.0 as u64 == holder),
-            &request,
-        );
+        let member = view.members().iter().find(|it| it.node.inc.0 as u64 == holder);
+        // The request stays open after its leases have ended, so that a dead link is noticed and replaced.
+        let call = member.map(|it| peers.send(it, &request, peers.usual_deadline()));
         let node = Arc::clone(node);
         spawn_local(async move {
-            if response.await.is_none() {
+            let mut response = pin!(async { call?.response().await.ok() });
+            let outcome = timeout(notify::until(ended_ms), &mut response).await;
+            if outcome != Ok(Some(())) {
                 stats::add(&node.stats.lease_recall_timeouts, request.0.len() as u64);
                 while clock::boot_millis() < ended_ms {
                     sleep(notify::until(ended_ms)).await;
                 }
             }
-            let frees_a_key = node.slots.read_leases.with(|table, now_ms| {
+            let leases = &node.slots.read_leases;
+            let frees_a_key = leases.with(|table, now_ms| {
                 request.0.iter().fold(false, |any, &number| {
                     any | table.release(now_ms, ReadLeaseId { holder, number })
                 })
             });
             if frees_a_key {
-                node.slots.changed();
+                node.slots.leases_ended();
+            }
+            if outcome.is_err() {
+                leases.overdue_holders.lock().push(holder);
+                response.await;
+                leases.overdue_holders.lock().extract_if(.., |it| *it == holder).next();
             }
         });
     }

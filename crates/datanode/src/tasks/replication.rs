@@ -47,7 +47,7 @@ const PROMOTION_POLL_MS: u64 = 5;
 
 /// Starts the sender of each new stream and completes promotions, until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut changes = node.slots.changes();
+    let mut changes = node.slots.state_changes();
     let mut stop = node.lifecycle.stop.subscribe();
     let mut expiry_ms = clock::boot_millis() + EXPIRY_INTERVAL_MS;
     let mut started = 0;

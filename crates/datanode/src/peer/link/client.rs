@@ -364,7 +364,7 @@ impl PeerLink {
     /// That is when the other node has left the cluster or is out of service, or when this node stops or rejoins the cluster as a new
     /// member. Unless the other node has failed, it first gets a short time to send its last answers.
     async fn retired(&self, node: &Node) {
-        let mut changes = node.slots.changes();
+        let mut changes = node.slots.state_changes();
         let mut stop = node.lifecycle.stop.subscribe();
         while !*stop.borrow()
             && node.topology.me() == self.from

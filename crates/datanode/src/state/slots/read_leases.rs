@@ -25,6 +25,8 @@ pub(crate) struct ReadLeases {
     used_slots: Box<[AtomicU64]>,
     /// No leased key expires before this Unix time in milliseconds.
     first_expiry: AtomicU64,
+    /// The holders of the recalls that are overdue and still unanswered, once for each such recall.
+    pub(crate) overdue_holders: Mutex<Vec<u64>>,
     /// Wakes the task that sends the recalls.
     pub(crate) recalled: Notify,
 }
@@ -36,6 +38,7 @@ impl Default for ReadLeases {
             is_used: AtomicBool::new(false),
             used_slots: (0..SLOT_COUNT.div_ceil(64)).map(|_| AtomicU64::new(0)).collect(),
             first_expiry: AtomicU64::new(u64::MAX),
+            overdue_holders: Mutex::default(),
             recalled: Notify::new(),
         }
     }

@@ -28,7 +28,7 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Renews the leases of all streams until the node stops. Must be called inside the control runtime.
 pub(crate) async fn renew_all(node: Arc<Node>) {
-    let mut changes = node.slots.changes();
+    let mut changes = node.slots.state_changes();
     let mut stop = node.lifecycle.stop.subscribe();
     // Dropping the set ends its tasks.
     let mut tasks = tokio::task::JoinSet::new();
