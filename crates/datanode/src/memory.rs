@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use annulet_cluster::message::UnevictableMemory;
+use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
 use annulet_commands::{CommandLimits, Mode};
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
@@ -139,6 +140,8 @@ struct KeyspaceEviction {
     backoff_until_ms: AtomicU64,
     /// Whether the latest round has skipped a busy or migrating slot.
     has_skipped: AtomicBool,
+    /// If the latest round has found only keys with read leases, this is the boot time in milliseconds by which those leases end.
+    leased_until_ms: AtomicU64,
 }
 
 impl KeyspaceEviction {
@@ -148,6 +151,7 @@ impl KeyspaceEviction {
             evictor: Mutex::new(Evictor::new(kind, random::u64())),
             backoff_until_ms: AtomicU64::new(0),
             has_skipped: AtomicBool::new(false),
+            leased_until_ms: AtomicU64::new(0),
         }
     }
 }
@@ -415,6 +419,11 @@ impl Memory {
         }
     }
 
+    /// Returns whether more keys can be evicted as soon as their read leases have been recalled.
+    pub(crate) fn awaits_recalls(&self) -> bool {
+        self.evictions.iter().any(|it| clock::boot_millis() < it.leased_until_ms.load(Relaxed))
+    }
+
     /// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
     /// evicted, or none can be.
     fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
@@ -473,6 +482,12 @@ impl Memory {
         let rest_ms = if round.is_exhausted { INTERVAL.as_millis() as u64 } else { 0 };
         eviction.backoff_until_ms.store(clock::boot_millis() + rest_ms, Relaxed);
         eviction.has_skipped.store(round.has_skipped, Relaxed);
+        let leased_until_ms = if round.are_all_pinned {
+            clock::boot_millis() + READ_LEASE_GRACE_PERIOD_MS
+        } else {
+            0
+        };
+        eviction.leased_until_ms.store(leased_until_ms, Relaxed);
         drop(evictor);
         let is_exhausted = round.is_exhausted;
         self.dispose_of_evicted(round);
@@ -494,9 +509,9 @@ impl Memory {
             evictor.round_except(self.slots.keyspace(), rule, now, lock, goal, |slot, key| {
                 leases.is_leased(slot, key)
             });
-        if round.are_all_pinned {
-            // Keys in near caches are hot, so they are evicted last.
-            leases.recall_slots(Slot::all());
+        // Keys in near caches are hot, so they are evicted last. Their leases may have ended by themselves just now.
+        if round.are_all_pinned && !leases.recall_slots(Slot::all()) {
+            self.slots.leases_ended();
         }
         round
     }

@@ -235,6 +235,9 @@ fn make_room(
         SpillRoom::Pending => return Err(stalled(Stall::Spill)),
         SpillRoom::Exhausted => node.memory.evict_to_fit(call.db, Some(call.args)),
     };
+    if !fits && node.memory.awaits_recalls() && !call.is_blocked {
+        return Err(stalled(Stall::LeaseRecall));
+    }
     let is_full =
         !fits || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind());
     // Scripts and transactions decide by their own commands and flags, before their first write.
