@@ -106,8 +106,10 @@ struct SlotLeases {
 #[derive(Debug, Clone, Default, Hash)]
 struct KeyLeases {
     ids: BTreeSet<ReadLeaseId>,
-    /// The key gets no lease before this time, unless it is written first.
+    /// The key gets no lease before this time.
     reserved_until_ms: u64,
+    /// A write ends the reservation, but not before this time. A command with several keys may still wait for another key until then.
+    kept_until_ms: u64,
 }
 
 impl ReadLeaseTable {
@@ -146,25 +148,31 @@ impl ReadLeaseTable {
         known.is_some_and(|it| it.ids.iter().any(|id| now_ms < self.leases[id].until_ms))
     }
 
-    /// Recalls the leases of a key, and reserves the key for a write. Returns whether the write has to wait.
-    pub fn recall_key(&mut self, now_ms: u64, slot: Slot, key: &[u8]) -> bool {
+    /// Recalls the leases of a key for a write. Returns whether the write has to wait, and then reserves the key. `is_only_key` is
+    /// false if the write has other keys too.
+    pub fn recall_key(&mut self, now_ms: u64, slot: Slot, key: &[u8], is_only_key: bool) -> bool {
         let Some(known) = self.slots.get_mut(&slot).and_then(|it| it.keys.get_mut(key)) else {
             return false;
         };
-        known.reserved_until_ms = now_ms + RESERVATION_MS;
-        recall(now_ms, known.ids.iter(), &mut self.leases, &mut self.recalls)
+        let waits = recall(now_ms, known.ids.iter(), &mut self.leases, &mut self.recalls);
+        if waits {
+            known.reserved_until_ms = now_ms + RESERVATION_MS;
+            if !is_only_key {
+                known.kept_until_ms = known.reserved_until_ms;
+            }
+        }
+        waits
     }
 
-    /// Recalls all leases of a slot, and reserves the slot. Returns whether a change of the slot has to wait.
+    /// Recalls all leases of a slot. Returns whether a change of the slot has to wait, and then reserves the slot.
     pub fn recall_slot(&mut self, now_ms: u64, slot: Slot) -> bool {
         let Some(known) = self.slots.get_mut(&slot) else { return false };
-        known.reserved_until_ms = now_ms + RESERVATION_MS;
-        recall(
-            now_ms,
-            known.keys.values().flat_map(|it| &it.ids),
-            &mut self.leases,
-            &mut self.recalls,
-        )
+        let ids = known.keys.values().flat_map(|it| &it.ids);
+        let waits = recall(now_ms, ids, &mut self.leases, &mut self.recalls);
+        if waits {
+            known.reserved_until_ms = now_ms + RESERVATION_MS;
+        }
+        waits
     }
 
     /// Recalls the leases of a slot's keys that have expired by `unix_ms`. There are such leases only if the wall clock has jumped
@@ -183,7 +191,7 @@ impl ReadLeaseTable {
     /// Ends the reservation of a key, because a write to it has run.
     pub fn note_write(&mut self, slot: Slot, key: &[u8]) {
         if let Some(known) = self.slots.get_mut(&slot).and_then(|it| it.keys.get_mut(key)) {
-            known.reserved_until_ms = 0;
+            known.reserved_until_ms = known.kept_until_ms;
         }
     }
 
@@ -271,4 +279,32 @@ fn recall<'a>(
         }
     }
     is_leased
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_ends_a_reservation_unless_that_is_for_a_command_with_several_keys() {
+        let slot = Slot::FIRST;
+        let key =
+            LeasedKey { slot, epoch: Epoch(1), db: 0, name: b"k"[..].into(), expires_at: u64::MAX };
+        let [first, second] = [1, 2].map(|number| ReadLeaseId { holder: 1, number });
+        for is_only_key in [true, false] {
+            let mut table = ReadLeaseTable::default();
+            assert!(
+                table.grant(0, first, key.clone()) && table.recall_key(0, slot, b"k", is_only_key)
+            );
+            assert!(table.release(1, first) && !table.grant(1, second, key.clone()));
+            table.note_write(slot, b"k");
+            assert_eq!(table.grant(1, second, key.clone()), is_only_key);
+            // Writes that find no lease reserve nothing.
+            assert!(
+                !table.recall_slot(900, slot) && !table.recall_key(900, slot, b"k", is_only_key)
+            );
+            table.sweep(RESERVATION_MS, drop);
+            assert_eq!(table.memory_bytes(), 0);
+        }
+    }
 }

@@ -52,7 +52,7 @@ pub struct LeaseGrants {
     departed: VecDeque<NodeRef>,
     /// When the leases end that an earlier process with this node's data directory may have granted.
     inherited_until_ms: u64,
-    /// The first time since the latest promotion at which no fenced owner was found to have a lease.
+    /// When this node first saw, after its latest promotion, that all leases of fenced owners had ended.
     unleased_since_ms: Option<u64>,
 }
 

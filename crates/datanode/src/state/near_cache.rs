@@ -58,7 +58,7 @@ const WRITE_COUNTERS: usize = 1024;
 /// The longest back-off, in milliseconds.
 const BACKOFF_MS_MAX: u64 = 4096;
 
-// A hit saves about twice as much CPU time as it earns. So keys that are often written cannot use up all that the other keys save.
+// The costs are rough estimates of CPU time, compared with the time that a hit saves.
 const CREDIT_PER_HIT: i32 = 512;
 // Misses and time earn a little credit too, so that a shard without any can try again.
 const CREDIT_PER_MISS: i32 = 1;
