@@ -77,6 +77,9 @@ fn a_cached_reply_goes_only_to_equal_requests_that_overtake_nothing() {
     let (mut client, key, get) = cached_key(near, far);
     near.connect().pipeline(["SELECT 1", &get])[1].is(NIL);
     near.connect_to(Port::Cluster).call(&*get).fails("MOVED");
+    let hits = near.info(HITS);
+    near.connect().pipeline(["CLIENT TRACKING ON", &get])[1].is("old");
+    assert_eq!(near.info(HITS), hits);
     let began = now();
     let [before, _, after] = client.pipeline([&*get, &format!("SET {key} new"), &get]);
     before.is("old");
@@ -188,7 +191,7 @@ fn a_migration_waits_for_the_leases_of_its_slots() {
     let trap = Trap::set(far, near, "RecallLeases");
     far.begin_drain();
     let recall = trap.wait();
-    run_for(Duration::from_millis(100));
+    run_for(Duration::from_millis(140));
     assert_eq!(cluster::owner(&key), far);
     recall.release();
     far.wait_until_left();
@@ -221,10 +224,80 @@ fn an_owner_renews_no_lease_while_its_replica_may_be_promoted() {
     let holder = nodes.into_iter().find(|it| ![owner, replica].contains(it)).unwrap();
     let (mut client, _, get) = cached_key(holder, owner);
     owner.partition_from(replica);
-    run_for(Duration::from_millis(700));
-    let hits = holder.info(HITS);
-    client.send(&*get);
-    assert_eq!(holder.info(HITS), hits);
+    let cut = now();
+    wait_until("a read is forwarded", || {
+        let hits = holder.info(HITS);
+        client.send(&*get);
+        let is_hit = holder.info(HITS) > hits;
+        if is_hit {
+            client.read().is("old");
+        }
+        !is_hit
+    });
+    assert!(now() - cut < Duration::from_millis(650), "{:?}", now() - cut);
     cluster::heal();
     client.read().is("old");
+}
+
+#[test]
+fn a_takeover_completes_also_if_its_wait_includes_the_periodic_pruning() {
+    let [near, far] = with_near_cache().start();
+    let (mut client, _, get) = cached_key(near, far);
+    // The task that completes takeovers prunes old state every ten seconds.
+    run_for(Duration::from_millis(9400) - now());
+    far.kill();
+    far.wait_until_removed();
+    assert!(now() < Duration::from_secs(10), "the takeover has begun too late, at {:?}", now());
+    run_for(Duration::from_millis(50));
+    client.call(&*get).is(NIL);
+    assert!(now() < Duration::from_millis(10_500));
+}
+
+#[test]
+fn a_holder_that_gets_no_recalls_delays_only_one_write() {
+    let [near, far] = with_near_cache().start();
+    let (mut client, key, get) = cached_key(near, far);
+    let mut writer = far.connect();
+    let trap = Trap::set(far, near, "RecallLeases");
+    writer.send(["SET", &key, "new"]);
+    trap.wait().swallow();
+    writer.read().ok();
+    // The read is cached again only when the owner has replaced its dead link.
+    warm(near, &mut client, &get);
+    writer.call(["SET", &key, "newer"]).ok();
+    assert_eq!(
+        ["annulet_lease_recalls", "annulet_lease_recall_timeouts"].map(|it| far.info(it)),
+        [2, 1]
+    );
+}
+
+#[test]
+fn a_transaction_and_a_write_to_several_slots_wait_for_leases() {
+    let [near, far] = with_near_cache().start();
+    let owners = cluster::owners();
+    let other =
+        key_in(|it| owners[it.index()] == Some(far) && it != Slot::of_key(far.key().as_bytes()));
+    for requests in [&["MULTI", "SET K new", "EXEC"][..], &[&format!("MSET {other} 1 K new")]] {
+        let (mut client, key, get) = cached_key(near, far);
+        let change = || {
+            far.connect()
+                .call_all(requests.iter().map(|it| it.replace('K', &key)))
+                .iter()
+                .for_each(Reply::succeeds)
+        };
+        assert_outlasts_lease(near, &mut client, &get, change).is("new");
+    }
+}
+
+#[test]
+fn a_write_waits_for_memory_while_all_evictable_keys_are_leased() {
+    let [near, far] = with_near_cache().setting("maxmemory_policy", "volatile-lru").start();
+    let key = far.key();
+    far.call(["SETRANGE", &key, "3000000", "v"]).succeeds();
+    far.call(["EXPIRE", &key, "1000"]).is(1);
+    warm(near, &mut near.connect(), &format!("STRLEN {key}"));
+    near.isolate();
+    far.connect_to(Port::Cluster).call("CONFIG SET maxmemory 2mb").ok();
+    far.call(format!("SET {{{key}}}other v")).ok();
+    cluster::heal();
 }
