@@ -77,5 +77,4 @@ fn may_be_full(node: &Node, db: Db) -> bool {
         || !node.memory.is_below_limit(db, None)
             && matches!(spill::room_for_write(&node.memory), SpillRoom::Exhausted)
             && !node.memory.evict_to_fit(db, None)
-            && !node.memory.awaits_recalls()
 }
