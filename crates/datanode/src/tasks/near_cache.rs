@@ -47,7 +47,10 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
                 tick.set(sleep(Duration::from_millis(TICK_MS)));
                 renew(&node, peers);
                 leases.sweep();
-                if !node.topology.view().settings().has_read_leases()
+                // A new cluster assigns its slots first, so that they do not wait for leases that cannot exist.
+                let view = node.topology.view();
+                if !view.settings().has_read_leases()
+                    && view.owner(Slot::FIRST).is_some()
                     && announcement.as_ref().is_none_or(JoinHandle::is_finished)
                 {
                     announcement = Some(spawn_local(announce(Arc::clone(&node))));

@@ -15,7 +15,7 @@ fn with_near_cache() -> cluster::ClusterBuilder {
 fn warm(node: Node, client: &mut Connection, read: &str) {
     let hits = node.info(HITS);
     wait_until("the read is cached", || {
-        client.call(read).succeeds();
+        (0..10).for_each(|_| client.call(read).succeeds());
         node.info(HITS) > hits + 20
     });
 }
