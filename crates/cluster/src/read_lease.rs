@@ -148,20 +148,25 @@ impl ReadLeaseTable {
         known.is_some_and(|it| it.ids.iter().any(|id| now_ms < self.leases[id].until_ms))
     }
 
-    /// Recalls the leases of a key for a write. Returns whether the write has to wait, and then reserves the key. `is_only_key` is
-    /// false if the write has other keys too.
-    pub fn recall_key(&mut self, now_ms: u64, slot: Slot, key: &[u8], is_only_key: bool) -> bool {
+    /// Recalls the leases of a key for a write. Returns whether the write has to wait, and then reserves the key.
+    pub fn recall_key(&mut self, now_ms: u64, slot: Slot, key: &[u8]) -> bool {
         let Some(known) = self.slots.get_mut(&slot).and_then(|it| it.keys.get_mut(key)) else {
             return false;
         };
         let waits = recall(now_ms, known.ids.iter(), &mut self.leases, &mut self.recalls);
         if waits {
             known.reserved_until_ms = now_ms + RESERVATION_MS;
-            if !is_only_key {
-                known.kept_until_ms = known.reserved_until_ms;
-            }
         }
         waits
+    }
+
+    /// Keeps a key that has had leases from getting new ones, for a write that may still wait for another of its keys. Other writes do
+    /// not end this reservation.
+    pub fn keep_reserved(&mut self, now_ms: u64, slot: Slot, key: &[u8]) {
+        if let Some(known) = self.slots.get_mut(&slot).and_then(|it| it.keys.get_mut(key)) {
+            known.reserved_until_ms = now_ms + RESERVATION_MS;
+            known.kept_until_ms = known.reserved_until_ms;
+        }
     }
 
     /// Recalls all leases of a slot. Returns whether a change of the slot has to wait, and then reserves the slot.
@@ -293,16 +298,15 @@ mod tests {
         let [first, second] = [1, 2].map(|number| ReadLeaseId { holder: 1, number });
         for is_only_key in [true, false] {
             let mut table = ReadLeaseTable::default();
-            assert!(
-                table.grant(0, first, key.clone()) && table.recall_key(0, slot, b"k", is_only_key)
-            );
+            assert!(table.grant(0, first, key.clone()) && table.recall_key(0, slot, b"k"));
+            if !is_only_key {
+                table.keep_reserved(0, slot, b"k");
+            }
             assert!(table.release(1, first) && !table.grant(1, second, key.clone()));
             table.note_write(slot, b"k");
             assert_eq!(table.grant(1, second, key.clone()), is_only_key);
             // Writes that find no lease reserve nothing.
-            assert!(
-                !table.recall_slot(900, slot) && !table.recall_key(900, slot, b"k", is_only_key)
-            );
+            assert!(!table.recall_slot(900, slot) && !table.recall_key(900, slot, b"k"));
             table.sweep(RESERVATION_MS, drop);
             assert_eq!(table.memory_bytes(), 0);
         }

@@ -277,7 +277,7 @@ impl LeaseWorld {
                     && !self.is(LeaseMutant::ReadOfExpiredKeyDoesNotWait)
             }
             _ => {
-                self.table.recall_key(self.now_ms, SLOT, KEY, true)
+                self.table.recall_key(self.now_ms, SLOT, KEY)
                     && !self.is(LeaseMutant::WriteDoesNotWait)
                     && (self.table.has_recalls()
                         || !self.is(LeaseMutant::WriteWaitsOnlyForItsOwnRecall))
@@ -428,11 +428,11 @@ impl TransitionSystem for LeaseWorld {
     /// A write runs after one grace period, however often the holder asks and even if it acknowledges nothing.
     fn liveness_violation(&self) -> Option<String> {
         let mut table = self.table.clone();
-        let key = self.leasable_key().filter(|_| table.recall_key(self.now_ms, SLOT, KEY, true))?;
+        let key = self.leasable_key().filter(|_| table.recall_key(self.now_ms, SLOT, KEY))?;
         table.renew(self.now_ms + 1, id(self.acquired));
         table.grant(self.now_ms + 1, id(self.acquired + 1), key);
         table
-            .recall_key(self.now_ms + READ_LEASE_GRACE_PERIOD_MS, SLOT, KEY, true)
+            .recall_key(self.now_ms + READ_LEASE_GRACE_PERIOD_MS, SLOT, KEY)
             .then(|| "a write starves".to_owned())
     }
 

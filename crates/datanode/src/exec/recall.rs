@@ -25,10 +25,14 @@ pub(super) fn recall_for(node: &Node, call: &Call<'_>, slots: &[Slot]) -> bool {
         // Scripts and flushes change keys that they do not name.
         waits |= leases.recall_slots(slots.iter().copied());
     } else {
-        let is_only_key = call.keys().len() == 1 && slots.len() == 1;
         for_covered_keys(node, call, slots, |slot, key| {
-            waits |= leases.with(|table, now_ms| table.recall_key(now_ms, slot, key, is_only_key));
+            waits |= leases.with(|table, now_ms| table.recall_key(now_ms, slot, key));
         });
+        if waits && (call.keys().len() > 1 || slots.len() > 1) {
+            for_covered_keys(node, call, slots, |slot, key| {
+                leases.with(|table, now_ms| table.keep_reserved(now_ms, slot, key))
+            });
+        }
     }
     waits && !mutant::is(Mutant::M32)
 }

@@ -39,6 +39,7 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
     let mut stop = node.lifecycle.stop.subscribe();
     let mut tick = pin!(sleep(Duration::ZERO));
     let mut announcement: Option<JoinHandle<()>> = None;
+    let mut awaited_recalls = false;
     loop {
         tokio::select! {
             biased;
@@ -47,10 +48,14 @@ pub(crate) async fn run(node: Arc<Node>, worker: Rc<Worker>) {
                 tick.set(sleep(Duration::from_millis(TICK_MS)));
                 renew(&node, peers);
                 leases.sweep();
+                // A write may wait for memory although the recalls for an eviction are already over.
+                if std::mem::replace(&mut awaited_recalls, node.memory.awaits_recalls()) {
+                    node.slots.leases_ended();
+                }
                 // A new cluster assigns its slots first, so that they do not wait for leases that cannot exist.
                 let view = node.topology.view();
                 if !view.settings().has_read_leases()
-                    && view.owner(Slot::FIRST).is_some()
+                    && Slot::all().any(|slot| view.owner(slot).is_some())
                     && announcement.as_ref().is_none_or(JoinHandle::is_finished)
                 {
                     announcement = Some(spawn_local(announce(Arc::clone(&node))));

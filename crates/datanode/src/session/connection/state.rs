@@ -199,7 +199,8 @@ impl ConnectionState {
     /// such as LPOP must not run, because the popped data would be lost. A write that waits for a retry must not run either, because
     /// it could overwrite a later write that the same client sends on a new connection.
     ///
-    /// Commands that only wait for read leases are the exception. Without the near cache they would have run already.
+    /// Commands that only wait for read leases are the exception. Without the near cache they would have run already, so they
+    /// count like commands that are on their way to another node.
     pub(crate) fn may_outlive_client(&self) -> bool {
         let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
         !self.blocking.is_blocked.get()
