@@ -28,7 +28,7 @@ FINAL_READ_ATTEMPTS = 3
 # A client of a hot key sends bursts of this many requests, with this pause between them. This share of the requests writes.
 HOT_BURST = 15
 HOT_PAUSE_S = 0.015
-HOT_WRITE_SHARE = 0.03
+HOT_WRITE_SHARE = 0.01
 
 APPEND_SCRIPT = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
 TRANSFER_SCRIPT = """

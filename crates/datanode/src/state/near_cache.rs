@@ -62,7 +62,8 @@ const BACKOFF_MS_MAX: u64 = 4096;
 const CREDIT_PER_HIT: i32 = 512;
 // Misses and time earn a little credit too, so that a shard without any can try again.
 const CREDIT_PER_MISS: i32 = 1;
-const CREDIT_PER_TICK: i32 = CREDIT_PER_HIT / 32;
+// The simulator has ample credit, so that its faults meet many leases although its clients read little.
+const CREDIT_PER_TICK: i32 = if cfg!(annulet_sim) { CREDIT_MAX } else { CREDIT_PER_HIT / 32 };
 const ACQUISITION_COST: i32 = 2 * CREDIT_PER_HIT;
 const RENEWAL_COST: i32 = CREDIT_PER_HIT / 4;
 const RECALL_COST: i32 = 16 * CREDIT_PER_HIT;

@@ -10,7 +10,7 @@ use crate::world::SimCluster;
 const HOT_KEYS: u64 = 3;
 /// The number of clients of each key. A client has one key, so that it never waits for the owner of another key.
 const CLIENTS_PER_KEY: u64 = 4;
-const WRITE_PERCENT: u64 = 3;
+const WRITE_PERCENT: u64 = 2;
 
 /// Runs the clients until the run stops them.
 pub(crate) async fn use_hot_keys(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
