@@ -183,9 +183,12 @@ impl NearCache {
                     write_counters: [const { AtomicU8::new(0) }; WRITE_COUNTERS],
                 })
             });
-            self.wanted.notify_one();
         }
         self.bytes_max.store(bytes, Relaxed);
+        if bytes > 0 {
+            // The size is stored first, because the task starts its timer only if it finds the cache on.
+            self.wanted.notify_one();
+        }
         self.clear();
     }
 
