@@ -1,7 +1,7 @@
 //! The rules of read leases, which keep the near caches of other nodes consistent (R28, R29, decision 0086).
 //!
 //! A *read lease* is an owner's promise that a key does not change for a short time. The node that gets it is the *holder*, and
-//! answers one read request from its near cache meanwhile. Before the owner changes the key, it *recalls* the key's leases. It then
+//! answers repetitions of one read from its near cache meanwhile. Before the owner changes the key, it *recalls* the key's leases. It then
 //! waits until each holder has acknowledged the recall, or until the lease has ended by itself.
 //!
 //! ```text

@@ -123,7 +123,7 @@ pub(crate) fn renew(node: &Node, id: ReadLeaseId, hits: u32) -> bool {
     let mut guard = node.slots.keyspace().lock(key.slot);
     let now = UnixMillis(clock::unix_millis());
     if hits > 0 && !guard.is_checked_out() {
-        // Other eviction policies count one access per second.
+        // Only LFU counts every access. For the other eviction policies, one access is enough.
         let is_lfu = node.slots.keyspace().is_tracking_frequency(db.kind());
         guard.entries().add_accesses(
             now,
