@@ -176,6 +176,9 @@ fn an_edited_acl_file_counts_at_the_next_start_and_an_unchanged_one_does_not() {
     run(observer, "ACL SETUSER unsaved");
     start(Some(second), &new, &["default", "later", "new", "unsaved"]);
     start(Some(first), &old, &["default", "old"]);
+    run(first, "ACL LOAD");
+    std::fs::write(&old, "user edited on >pw\n").unwrap();
+    start(Some(first), &old, &["default", "edited"]);
 }
 
 #[test]

@@ -173,3 +173,13 @@ fn a_client_that_came_in_with_the_users_of_a_backup_is_closed_at_the_rebuild() {
     repair(&mut cluster);
     assert_eq!(anonymous.read().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
 }
+
+#[test]
+fn a_store_that_was_truncated_to_nothing_is_rebuilt() {
+    let Fixture { mut cluster, data, .. } = Fixture::begin();
+    cluster.namenode().kill();
+    fs::write(data.join("namenode.redb"), "").expect("the store");
+    cluster.restart_namenode();
+    cluster.settle();
+    assert_holds(cluster.ports()[0], "k", KEYS);
+}

@@ -39,3 +39,19 @@ fn a_transaction_may_be_larger_than_64_mib() {
     let mut replies = Client::connect(cluster.ports()[0] + UNSHARDED).pipeline(&requests.concat());
     assert_eq!(replies.pop().map(Value::items), Some(vec![Value::ok(); 70]));
 }
+
+#[test]
+fn a_transaction_evicts_what_it_needs_in_a_full_cache() {
+    let cluster = Cluster::start(1);
+    let mut client = Client::connect(cluster.ports()[0]);
+    assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "64mb"]), Value::ok());
+    let page = "x".repeat(10_000);
+    for number in 0..7000 {
+        assert_eq!(client.call(&["SET", &format!("page:{number}"), &page]), Value::ok());
+    }
+    client.call(&["MULTI"]);
+    for day in 0..20 {
+        client.call(&["SETBIT", &format!("{{seen}}:{day}"), "8000000", "1"]);
+    }
+    assert_eq!(client.call(&["EXEC"]).items(), vec![Value::Integer(0); 20]);
+}

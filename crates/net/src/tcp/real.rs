@@ -37,7 +37,11 @@ pub struct ReservedPort {
 pub fn reserve(address: &str) -> io::Result<ReservedPort> {
     let resolved = std::net::ToSocketAddrs::to_socket_addrs(address)
         .map_err(|error| listen_error(address, &error))?;
-    let mut resolved: Vec<SocketAddr> = resolved.collect();
+    reserve_all(address, resolved.collect())
+}
+
+/// Binds each of the addresses to which `address` resolves.
+fn reserve_all(address: &str, mut resolved: Vec<SocketAddr>) -> io::Result<ReservedPort> {
     resolved.sort_by_key(SocketAddr::is_ipv6);
     resolved.dedup();
     let mut sockets = Vec::new();
@@ -170,5 +174,25 @@ impl DetachedTcpStream {
     /// When the connection is broken.
     pub fn attach(self) -> io::Result<TcpStream> {
         TcpStream::from_std(self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Other systems have only one IPv4 loopback address.
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_name_is_bound_on_each_of_its_addresses_that_the_machine_has() {
+        // This listener keeps other tests off the port.
+        let holder = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = holder.local_addr().unwrap().port();
+        let resolved =
+            [[192, 0, 2, 1], [127, 0, 9, 1], [127, 0, 9, 2]].map(|ip| SocketAddr::from((ip, port)));
+        let _listener = reserve_all("name", resolved.to_vec()).unwrap().listen().unwrap();
+        for address in &resolved[1..] {
+            std::net::TcpStream::connect(address).unwrap();
+        }
     }
 }

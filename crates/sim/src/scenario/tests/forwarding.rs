@@ -310,3 +310,11 @@ fn a_silent_link_is_given_up_although_each_request_times_out_before_it() {
     (0..4).for_each(|_| _ = client.call(["GET", &far.key()]));
     client.call(["GET", &far.key()]).is(NIL);
 }
+
+#[test]
+fn the_error_for_an_unreachable_owner_names_that_node() {
+    let [near, lost] = cluster::start();
+    let key = lost.key();
+    near.partition_from(lost);
+    near.call(["GET", &key]).fails_with("cannot be reached (no connection from a:7001 to b:7001");
+}

@@ -197,3 +197,16 @@ fn clients_subscribe_and_publish_without_the_namenode() {
     a.call("PUBLISH news text").is(1);
     subscriber.read().is(["message", "news", "text"]);
 }
+
+#[test]
+fn a_pipeline_of_publish_without_subscribers_waits_for_no_other_node() {
+    let [near, far] = cluster::start();
+    let mut client = near.connect();
+    client.call("PUBLISH news first").is(0);
+    run_for(Duration::from_millis(500));
+    far.pause();
+    let began = now();
+    client.send_all(["PUBLISH news text"; 1000]);
+    (0..1000).for_each(|_| client.read().is(0));
+    assert!(now() - began < Duration::from_millis(100), "it took {:?}", now() - began);
+}

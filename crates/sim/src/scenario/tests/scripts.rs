@@ -111,3 +111,12 @@ fn a_script_that_was_loaded_while_a_node_was_isolated_runs_there_after_it_has_re
     isolated.call(evalsha).is(1);
     a.call(evalsha).is(2);
 }
+
+#[test]
+fn random_numbers_differ_between_runs_and_between_nodes() {
+    let nodes: [Node; 3] = cluster::start();
+    let draw =
+        |node: &Node| node.call(["EVAL", "return math.random(2e9)", "1", &node.key()]).integer();
+    let numbers: std::collections::BTreeSet<i64> = nodes.iter().chain(&nodes).map(draw).collect();
+    assert_eq!(numbers.len(), 6);
+}
