@@ -291,7 +291,12 @@ impl Coordinator {
             is_established: stored.is_established,
             led_since_ms: now_ms,
             refusals: RecentRefusals::new(),
-            startup: Startup { started_ms: now_ms, awaits_members, obeyed: false },
+            startup: Startup {
+                started_ms: now_ms,
+                stored_version: awaits_members.then_some(stored.version),
+                awaits_members,
+                obeyed: false,
+            },
             rebuild: Rebuild::new(now_ms),
             members_rank: stored.members_rank,
             settings: stored.settings,

@@ -16,6 +16,7 @@ use annulet_store::{Db, SlotGuard, UnixMillis, Value};
 
 use crate::memory::spill;
 use crate::node::Node;
+use crate::state::network::ControlLinkState;
 use crate::state::stats;
 
 thread_local! {
@@ -206,6 +207,12 @@ impl NodeInspector {
     /// Returns whether the node refuses clients because the NameNode has told it to.
     pub fn is_suspended(&self) -> bool {
         self.0.upgrade().is_some_and(|node| node.lifecycle.suspension.is_active())
+    }
+
+    /// Returns whether the NameNode refuses the node because it knows another history of the cluster.
+    pub fn has_diverged(&self) -> bool {
+        let state = self.0.upgrade().map(|node| node.network.control_link.borrow().clone());
+        state == Some(ControlLinkState::Diverged)
     }
 
     /// A number that rises whenever a slot begins or ceases to be served.

@@ -31,7 +31,7 @@ pub(crate) use durability::{DurabilityChecker, check_start_error, note_outage};
 pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
 pub(crate) use objects::check as check_objects;
-pub(crate) use quiescence::{is_settled, leftovers};
+pub(crate) use quiescence::{awaits_operator, is_settled, leftovers};
 pub(crate) use replicas::{check_no_client_errors, replica_differences, watch_leases};
 pub(crate) use stable_keys::check as check_what_stays;
 pub(crate) use takeover::{TakeoverChecker, check_no_failover, takeover_limit};

@@ -25,6 +25,8 @@ pub(crate) struct DiskContent {
     options: ClusterPolicy,
     /// How often the content was replaced by an earlier state.
     restores: u32,
+    /// The decisions that a restored backup lacked.
+    undone: Vec<(Slot, Epoch)>,
     /// Whether writes fail.
     pub(crate) full: bool,
     /// Every decision about every slot that was ever durable, including those lost when the disk was rolled back.
@@ -148,8 +150,21 @@ impl DiskContent {
             && self.stored.as_ref().is_some_and(|it| it.store_state == StoreState::Stale)
     }
 
+    /// Whether the node on a host has received a decision that a restored backup lacked.
+    pub(crate) fn has_heard_undone_decision(&self, host: u32) -> bool {
+        let mut undone =
+            self.undone.iter().filter_map(|(slot, epoch)| self.decided.get(slot)?.get(epoch));
+        undone.any(|it| it.heard_by.contains(&host))
+    }
+
     /// Replaces the content by an earlier state, or by nothing.
     pub(crate) fn restore_backup(&mut self, copy: Option<DurableState>) {
+        if let Some(backup) = &copy {
+            for (&slot, history) in &self.decided {
+                let later = history.keys().filter(|epoch| **epoch > backup.slots[slot].epoch);
+                self.undone.extend(later.map(|&epoch| (slot, epoch)));
+            }
+        }
         self.stored = copy;
         self.restores += 1;
     }

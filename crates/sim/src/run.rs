@@ -170,7 +170,7 @@ impl Simulation<'_> {
             !firewall::has_late_bytes()
         });
         self.settle();
-        if !self.world.disk.content().is_known_stale() {
+        if !check::awaits_operator(&self.world) {
             self.check_clients();
         }
     }
@@ -211,7 +211,7 @@ impl Simulation<'_> {
     /// Runs until the cluster is settled (I25), or waits for an operator with a stale store. False after a violation.
     fn settle(&mut self) -> bool {
         self.until(SETTLE_MAX, "I25: the cluster is settled", |run| {
-            check::is_settled(&run.world) || run.world.disk.content().is_known_stale()
+            check::is_settled(&run.world) || check::awaits_operator(&run.world)
         })
     }
 

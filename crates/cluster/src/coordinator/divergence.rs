@@ -1,8 +1,8 @@
 //! Refuses nodes whose history of the cluster has diverged from the one that is being served (R21).
 //!
 //! A NameNode that does not notice that its store is stale goes on from there, so there may be two histories in which clients have
-//! written to the same slot. Neither is newer. They are not merged: the one that the NameNode knows first stays, the directories of the
-//! other one stay unchanged, and the operator chooses.
+//! written to the same slot. Neither is newer. They are not merged: the one that the NameNode knows first stays, the nodes of the
+//! other one keep their keys, and the operator chooses.
 
 use annulet_ring::{Epoch, NodeRef, Slot};
 
@@ -40,17 +40,39 @@ impl Coordinator {
                 .or_else(|| self.slots_with_excluded_holders(registration)),
             false => self
                 .slots_diverged_from_store(registration)
-                .or_else(|| self.slots_overridden_by_store(registration)),
+                .or_else(|| self.slots_overridden_by_store(registration))
+                .or_else(|| self.slots_diverged_since_start(registration)),
         }?;
         let (subject, advice) = match registration.disk {
-            Some(_) => {
-                ("data directory", "move this directory aside, and start the node without it")
-            }
-            None => ("node", "copy the keys that you need from this node, and then restart it"),
+            Some(_) => (
+                "data directory",
+                "The NameNode cannot tell which state is wanted, and either choice goes on without the writes of the other, so keep all directories. To keep this node's state: stop the other nodes and the NameNode, delete the NameNode's store, start this node and those that ran with it last, and then the others, with their directories moved aside. To keep the state of the members in \"annulet status\": move this directory aside, and start the node without it",
+            ),
+            None => (
+                "node",
+                "This node has its keys only in memory, so copy the keys that you need before you restart it or the NameNode. To keep only the keys on the refused nodes, and lose all others: leave the refused nodes running, stop the other nodes and the NameNode, delete the NameNode's store, start the NameNode, and then start the other nodes without their data. To keep the state of the members in \"annulet status\": restart this node",
+            ),
         };
         Some(format!(
-            "this {subject} and the cluster have diverged in {slots} slots, after the NameNode's directory was lost or restored from a backup. The NameNode cannot tell which state is wanted, and either choice goes on without the writes of the other, so keep all directories. To keep this node's state: stop the other nodes and the NameNode, delete the NameNode's store, start this node and those that ran with it last, and then the others, with their directories moved aside. To keep the state of the members in \"annulet status\": {advice}. Either way, \"annulet forget\" the nodes that the status then waits for in vain"
+            "this {subject} and the cluster have diverged in {slots} slots, after the NameNode's directory was lost or restored from a backup. {advice}. Either way, \"annulet forget\" the nodes that the status then waits for in vain"
         ))
+    }
+
+    /// Counts the slots in which a node without a data directory would lose writes, because this NameNode has started on a backup and
+    /// gone on without the node. Returns `None` if there are none.
+    ///
+    /// A node that is still a member is not refused, because the cluster needs its other slots. It shows the store to be stale instead.
+    fn slots_diverged_since_start(&self, registration: &Registration) -> Option<usize> {
+        if self.is_from_member(registration) || !self.knows_lost_version(registration) {
+            return None;
+        }
+        count_slots(registration, |slot, reported| {
+            let stored = self.slots.get(slot);
+            let is_owner = reported.owner.as_ref().is_some_and(|it| is_reporter(registration, it));
+            overrides(stored, reported)
+                && loses_copy(registration, reported, stored)
+                && (is_owner || was_promoted_or_emptied_since(stored, reported.epoch))
+        })
     }
 
     /// Counts the slots that were promoted or emptied in a stored timeline which the report lacks, and in which the report would override
@@ -82,7 +104,7 @@ impl Coordinator {
     /// that at the cost of the node's copy or its writes. Returns `None` if there are none.
     fn slots_overridden_by_store(&self, registration: &Registration) -> Option<usize> {
         let branch = registration.timelines.first_not_in(&self.timelines);
-        // A node without a data directory is refused only for a timeline, so that clusters without disks refuse none.
+        // A node without a data directory is refused here only for a timeline, since a rebuild does not wait for all such nodes.
         if branch.is_none() && registration.disk.is_none() {
             return None;
         }

@@ -23,6 +23,8 @@ pub(super) const EPOCHS_SKIPPED: u64 = 1 << 24;
 #[derive(Debug, Clone, Hash)]
 pub(super) struct Startup {
     pub(super) started_ms: u64,
+    /// The topology version that the store had at the start; `None` if it had no members.
+    pub(super) stored_version: Option<u64>,
     /// Whether this NameNode has just started, and not all members have returned.
     pub(super) awaits_members: bool,
     /// Whether a node follows this NameNode since its start.
@@ -145,7 +147,9 @@ impl Coordinator {
         if self.is_outranked_by(registration) {
             return Some(format!("has followed generation {generation_max} of another NameNode"));
         }
-        if *version > self.version {
+        if *version > self.version
+            || (self.is_from_member(registration) && self.knows_lost_version(registration))
+        {
             return Some(format!("has applied version {version}"));
         }
         if *epoch_max > self.slots.epoch_max().max(self.epoch_floor) {
@@ -166,6 +170,19 @@ impl Coordinator {
         };
         let slot = reported_slots(registration, is_later).iter().next()?;
         Some(format!("knows a later decision about slot {slot}"))
+    }
+
+    /// Whether the registering process is a member.
+    pub(super) fn is_from_member(&self, registration: &Registration) -> bool {
+        self.members.get(&registration.node.id).is_some_and(|it| *it.node() == registration.node)
+    }
+
+    /// Whether a node without a data directory has a version from an earlier NameNode that the store lacked at this start. The store
+    /// may have passed that version since. With data directories, timelines show this.
+    pub(super) fn knows_lost_version(&self, registration: &Registration) -> bool {
+        registration.disk.is_none()
+            && registration.instance != self.identity.instance
+            && self.startup.stored_version.is_some_and(|stored| registration.version > stored)
     }
 
     /// Returns a reported persistent member of which this store has no record, and to which slots may have migrated. Versions alone miss

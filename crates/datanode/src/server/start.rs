@@ -332,7 +332,7 @@ impl DataNode {
         self.close_clients().await;
         let has_started = matches!(
             *self.node.network.control_link.borrow(),
-            ControlLinkState::Linked | ControlLinkState::Unreachable
+            ControlLinkState::Linked | ControlLinkState::Unreachable | ControlLinkState::Diverged
         );
         let Some(log) = self
             .node

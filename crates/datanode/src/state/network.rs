@@ -52,6 +52,8 @@ pub(crate) enum ControlLinkState {
     Linked,
     /// The link is broken.
     Unreachable,
+    /// The NameNode refuses this running node because it knows another history of the cluster (R21). The node keeps its keys.
+    Diverged,
     /// The NameNode refuses this node, which has never served a slot: it cannot start.
     Refused(String),
     /// The data directory cannot be loaded or written: the node cannot start.

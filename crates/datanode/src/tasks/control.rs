@@ -64,6 +64,8 @@ enum DisconnectReason {
     Rejoin,
     /// The NameNode refused this node, and would refuse it again.
     Refused(String),
+    /// The NameNode refused this node, which has been a member, because it knows another history of the cluster.
+    Diverged(String),
     /// The data directory cannot be written.
     Disk(String),
     /// The node has left the cluster.
@@ -107,6 +109,10 @@ pub(crate) async fn run(
         *node.lifecycle.health.verdict.lock() = None;
         node.network.unreachable.set_suspects(Vec::new());
         let joined = *control_link.borrow() != ControlLinkState::New;
+        let state = match ended {
+            DisconnectReason::Diverged(_) => ControlLinkState::Diverged,
+            _ => ControlLinkState::Unreachable,
+        };
         let reason = match ended {
             DisconnectReason::Left => return,
             DisconnectReason::Rejoin => {
@@ -132,11 +138,12 @@ pub(crate) async fn run(
                 return;
             }
             DisconnectReason::Refused(reason)
+            | DisconnectReason::Diverged(reason)
             | DisconnectReason::Disk(reason)
             | DisconnectReason::Broken(reason) => reason,
         };
         if joined {
-            control_link.send_replace(ControlLinkState::Unreachable);
+            control_link.send_replace(state);
             // Commands stop waiting without a deadline for slots in doubt.
             node.slots.changed();
         }
@@ -256,6 +263,9 @@ impl ControlLink<'_> {
                     self.node.pubsub.broker.invalidate_caches();
                 }
                 DisconnectReason::Broken(format!("this node has stopped serving: {reason}"))
+            }
+            Refusal::DataLoss if *self.control_link.borrow() != ControlLinkState::New => {
+                DisconnectReason::Diverged(reason)
             }
             Refusal::OtherCluster
             | Refusal::OtherProtocol

@@ -133,6 +133,12 @@ async fn drain(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
 /// Asks for the drain and shows its progress, to the last line.
 async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result<bool> {
     let mut state = node.lifecycle.drain.subscribe();
+    if *node.network.control_link.borrow() == ControlLinkState::Diverged {
+        let line =
+            "refused: this node and the cluster have diverged; \"annulet status\" says what to do";
+        write_line(stream, line).await?;
+        return Ok(false);
+    }
     if *node.network.control_link.borrow() != ControlLinkState::Linked {
         let namenode = &node.settings.initial.namenode;
         let reason = "and only it can place this node's slots; try again when it is back";

@@ -9,6 +9,18 @@ use annulet_ring::{NodeRef, Slot};
 
 use crate::world::SimCluster;
 
+/// Whether only an operator can go on after the NameNode's store was restored from a backup. Either the NameNode has found the store
+/// stale (R10), or it refuses a node without a data directory that knows later decisions (R21).
+pub(crate) fn awaits_operator(world: &SimCluster) -> bool {
+    let content = world.disk.content();
+    content.is_known_stale()
+        || world.processes.borrow().iter().any(|(&host, process)| {
+            world.persistence.is_none()
+                && process.inspector.as_ref().is_some_and(|it| it.has_diverged())
+                && content.has_heard_undone_decision(host)
+        })
+}
+
 /// Whether every slot is at its owner by the ring, that node serves it, it has as many replicas as it should
 /// and can have, and no other node has any of its entries. Every member has to be in service, also one without slots.
 pub(crate) fn is_settled(world: &SimCluster) -> bool {

@@ -212,3 +212,66 @@ fn a_log_position_from_an_earlier_heartbeat_is_not_written_to_a_stale_store() {
     world.run(2 * RECOVERY_WAIT_MS);
     assert!(world.stored == halted);
 }
+
+/// Connects a node without a data directory that has run beyond a partition, and checks that it is refused and keeps its copies.
+fn assert_has_diverged(world: &mut TestCluster, name: &'static str, view: View) {
+    (world.process(name).running, world.process(name).view) = (true, view);
+    world.connect(name);
+    assert_eq!(world.process(name).refusal(), Some(Refusal::DataLoss));
+    assert!(world.status().warnings.iter().any(|it| it.contains("have diverged")));
+}
+
+#[test]
+fn a_node_that_took_over_after_the_backup_keeps_its_keys_when_it_returns_late() {
+    let mut world = TestCluster::replicated(&["a", "b"], 1);
+    let backup = world.stored.clone();
+    let view_of_b = world.process("b").view.clone();
+    world.kill("b");
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_eq!(world.owned("a").len(), SLOT_COUNT);
+    let view_of_a = world.process("a").view.clone();
+    world.kill("a");
+    restore(&mut world, backup, 0);
+    (world.process("b").running, world.process("b").view) = (true, view_of_b);
+    world.connect("b");
+    // The joins take the store's version beyond that of a.
+    ["c", "d", "e"].into_iter().for_each(|name| world.start(name));
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_has_diverged(&mut world, "a", view_of_a);
+
+    // The operator keeps the state of a, as the refusal describes.
+    ["b", "c", "d", "e"].into_iter().for_each(|name| world.kill(name));
+    world.lose_store();
+    world.connect("a");
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_eq!((world.owned("a").len(), world.emptied().len()), (SLOT_COUNT, 0));
+}
+
+#[test]
+fn a_node_that_got_slots_after_the_backup_keeps_them_when_they_were_emptied_without_it() {
+    let mut world = TestCluster::replicated(&["a", "b"], 2);
+    let backup = world.stored.clone();
+    world.start("c");
+    world.settle();
+    let view = world.process("c").view.clone();
+    ["a", "b", "c"].into_iter().for_each(|name| world.kill(name));
+    restore(&mut world, backup, 0);
+    ["a", "b"].into_iter().for_each(|name| world.start(name));
+    world.run(2 * RECOVERY_WAIT_MS);
+    assert_has_diverged(&mut world, "c", view);
+}
+
+#[test]
+fn a_late_member_shows_that_the_store_is_stale_after_the_store_has_passed_its_version() {
+    let (mut world, _) = with_a_migration_that_only_the_target_knows_of();
+    let late = world.registration("b");
+    world.connect("a");
+    world.run(2 * RECOVERY_WAIT_MS);
+    while world.coordinator.version() <= late.version {
+        world.start("c");
+        world.kill("c");
+        world.run(RECOVERY_WAIT_MS);
+    }
+    let evidence = world.coordinator.stale_store_evidence(&late);
+    assert_eq!(evidence, Some(format!("has applied version {}", late.version)));
+}
