@@ -4,7 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, DATA_DIRS, address, assert_holds, fill, text};
+use rustix::process::Signal;
+
+use crate::support::cluster::{Cluster, DATA_DIRS, ONE_REPLICA, address, assert_holds, fill, text};
 use crate::support::load::ClusterChange;
 use crate::support::{Client, Load, wait};
 
@@ -30,14 +32,20 @@ struct Fixture {
 impl Fixture {
     /// Starts the nodes, fills them, and copies the data of the NameNode, which is restarted for that.
     fn begin() -> Self {
-        let mut cluster = Cluster::start(3);
+        let mut fixture = Self::back_up(Cluster::start(3));
+        fixture.cluster.namenode().kill();
+        fixture.cluster.restart_namenode();
+        fixture.cluster.settle();
+        fixture
+    }
+
+    /// Fills a running cluster, pauses its NameNode, and copies the NameNode's data.
+    fn back_up(mut cluster: Cluster) -> Self {
         fill(cluster.ports()[0], "k", KEYS);
         let data = cluster.directory.path().join("data");
         let copied = cluster.directory.path().join("copy");
-        cluster.namenode().kill();
+        cluster.namenode().pause();
         copy(&data, &copied);
-        cluster.restart_namenode();
-        cluster.settle();
         Self { cluster, data, copy: copied }
     }
 
@@ -182,4 +190,56 @@ fn a_store_that_was_truncated_to_nothing_is_rebuilt() {
     cluster.restart_namenode();
     cluster.settle();
     assert_holds(cluster.ports()[0], "k", KEYS);
+}
+
+#[test]
+fn a_node_that_took_over_after_the_backup_keeps_its_keys_although_it_was_declared_dead() {
+    return_after_a_restore(|cluster| cluster.namenode().signal(Signal::CONT));
+}
+
+#[test]
+fn a_node_that_took_over_under_a_later_namenode_keeps_its_keys_although_it_was_declared_dead() {
+    return_after_a_restore(|cluster| {
+        cluster.namenode().kill();
+        cluster.restart_namenode();
+    });
+}
+
+/// Lets a node take over after a backup, and return only when the restored NameNode has declared it dead. `resume_namenode` ends the
+/// pause in which the backup was made.
+fn return_after_a_restore(resume_namenode: impl FnOnce(&mut Cluster)) {
+    let mut fixture = Fixture::back_up(Cluster::start_with(2, &[ONE_REPLICA]));
+    let [late, other] = fixture.cluster.ports()[..] else { panic!("two nodes") };
+    let wait_for_sole_owner = |cluster: &Cluster, port| {
+        wait::until("one node owns all slots", WITHIN, || {
+            cluster.owners().iter().all(|it| *it == Some(port))
+        });
+    };
+    // The other node learns nothing after the backup, so it cannot show that the restored store is stale.
+    fixture.cluster.node(other).pause();
+    resume_namenode(&mut fixture.cluster);
+    wait_for_sole_owner(&fixture.cluster, late);
+    fill(late, "later", 100);
+    fixture.cluster.node(late).pause();
+    fixture.restore();
+    let cluster = &mut fixture.cluster;
+    cluster.node(other).signal(Signal::CONT);
+    wait_for_sole_owner(cluster, other);
+
+    cluster.node(late).signal(Signal::CONT);
+    wait::until("the status reports the conflict", WITHIN, || {
+        text(&cluster.annulet(&["status"])).contains("have diverged")
+    });
+    assert_holds(late, "later", 100);
+
+    // The operator keeps the state of the refused node.
+    cluster.take_node(other).kill();
+    cluster.namenode().kill();
+    fs::remove_file(fixture.data.join("namenode.redb")).expect("the store");
+    cluster.restart_namenode();
+    wait_for_sole_owner(cluster, late);
+    cluster.start_node(other);
+    cluster.settle();
+    assert_holds(other, "k", KEYS);
+    assert_holds(other, "later", 100);
 }

@@ -44,7 +44,14 @@ impl Coordinator {
         if let Some(theirs) = self.other_cluster(&registration) {
             return self.refuse_other_cluster(link, &registration, theirs);
         }
-        if let Some(reason) = self.rejection_reason(now_ms, &registration) {
+        if self.is_superseded_by(now_ms, &registration) {
+            let reason = format!(
+                "the node has followed generation {} of another NameNode and this one is {}. If two NameNodes run, stop the wrong one. If this NameNode was restored from a backup, the node and the cluster may have diverged: copy the keys that you need from the node, and then restart it",
+                registration.generation_max, self.identity.generation
+            );
+            return self.refuse_with_warning(link, &registration.node, Refusal::Invalid, reason);
+        }
+        if let Some(reason) = self.rejection_reason(&registration) {
             return self.refuse(link, &registration.node, Refusal::Invalid, reason);
         }
         if registration.cluster_id.is_none() && self.awaits_survivors(now_ms) {
@@ -114,14 +121,9 @@ impl Coordinator {
     }
 
     /// Returns why the registration is not valid, whichever node sends it.
-    fn rejection_reason(&self, now_ms: u64, registration: &Registration) -> Option<String> {
-        let Registration { addresses, weight, generation_max, .. } = registration;
-        let ours = self.identity.generation;
-        let invalid = if self.is_superseded_by(now_ms, registration) {
-            format!(
-                "the node has followed generation {generation_max} of another NameNode and this one is {ours}: two NameNodes run; stop the wrong one"
-            )
-        } else if let Some(address) =
+    fn rejection_reason(&self, registration: &Registration) -> Option<String> {
+        let Registration { addresses, weight, .. } = registration;
+        let invalid = if let Some(address) =
             [&addresses.cluster, &addresses.unsharded, &addresses.drain, &addresses.sentinel]
                 .into_iter()
                 .filter(|optional| !optional.is_empty())
