@@ -218,7 +218,9 @@ fn return_after_a_restore(resume_namenode: impl FnOnce(&mut Cluster)) {
     // The other node learns nothing after the backup, so it cannot show that the restored store is stale.
     fixture.cluster.node(other).pause();
     resume_namenode(&mut fixture.cluster);
-    wait_for_sole_owner(&fixture.cluster, late);
+    wait::until("the node has taken over", WITHIN, || {
+        fixture.cluster.node(late).log().contains("promoted:")
+    });
     fill(late, "later", 100);
     fixture.cluster.node(late).pause();
     fixture.restore();
@@ -228,11 +230,11 @@ fn return_after_a_restore(resume_namenode: impl FnOnce(&mut Cluster)) {
 
     cluster.node(late).signal(Signal::CONT);
     wait::until("the status reports the conflict", WITHIN, || {
-        text(&cluster.annulet(&["status"])).contains("have diverged")
+        text(&cluster.annulet(&["status"])).contains("have diverged in")
     });
     assert_holds(late, "later", 100);
 
-    // The operator keeps the state of the refused node.
+    // The operator keeps the state of the refused node, as the status describes.
     cluster.take_node(other).kill();
     cluster.namenode().kill();
     fs::remove_file(fixture.data.join("namenode.redb")).expect("the store");

@@ -45,8 +45,11 @@ impl Coordinator {
             return self.refuse_other_cluster(link, &registration, theirs);
         }
         if self.is_superseded_by(now_ms, &registration) {
+            let otherwise = self.divergence_reason(&registration).unwrap_or_else(|| {
+                format!("the store is stale: keep the node running, copy the keys that you need from it, and then {}", self.options.store_deletion_step)
+            });
             let reason = format!(
-                "the node has followed generation {} of another NameNode and this one is {}. If two NameNodes run, stop the wrong one. If this NameNode was restored from a backup, the node and the cluster may have diverged: copy the keys that you need from the node, and then restart it",
+                "the node has followed generation {} of another NameNode and this one is {}. If two NameNodes run, stop the wrong one. Otherwise {otherwise}",
                 registration.generation_max, self.identity.generation
             );
             return self.refuse_with_warning(link, &registration.node, Refusal::Invalid, reason);
