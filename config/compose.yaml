@@ -80,7 +80,7 @@ services:
   datanode-1:
     <<: *datanode
     command: datanode --host machine-1 --id datanode-1 --announce datanode-1
-    ports: ["127.0.0.1:7001:7001", "127.0.0.1:7401:7401"]
+    ports: ["127.0.0.1:7001:7001"]
     volumes: ["datanode-1:/var/lib/annulet"]
 
   etcd-2:
@@ -97,7 +97,7 @@ services:
   datanode-2:
     <<: *datanode
     command: datanode --host machine-2 --id datanode-2 --announce datanode-2
-    ports: ["127.0.0.1:7002:7001", "127.0.0.1:7402:7401"]
+    ports: ["127.0.0.1:7002:7001"]
     volumes: ["datanode-2:/var/lib/annulet"]
 
   etcd-3:
@@ -114,7 +114,7 @@ services:
   datanode-3:
     <<: *datanode
     command: datanode --host machine-3 --id datanode-3 --announce datanode-3
-    ports: ["127.0.0.1:7003:7001", "127.0.0.1:7403:7401"]
+    ports: ["127.0.0.1:7003:7001"]
     volumes: ["datanode-3:/var/lib/annulet"]
 
 networks:

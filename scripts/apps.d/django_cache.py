@@ -1,12 +1,12 @@
-"""Django on port 7001: its cache, and sessions in the cache."""
+"""Django: its cache, and sessions in the cache."""
 import django
 from django.conf import settings
-from harness import HOST, SHARDED, changing, check, together
+from harness import CACHE_DB, HOST, PORT, changing, check, together
 
 settings.configure(
     ALLOWED_HOSTS=["*"],
     ROOT_URLCONF="__main__",
-    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"redis://{HOST}:{SHARDED}"}},
+    CACHES={"default": {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": f"redis://{HOST}:{PORT}/{CACHE_DB}"}},
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"],
 )

@@ -3,9 +3,9 @@ import { RedisStore } from "connect-redis";
 import express from "express";
 import session from "express-session";
 import { createClient } from "redis";
-import { changing, check, fail, host, sharded } from "./harness.mjs";
+import { cacheDb, changing, check, fail, host, port } from "./harness.mjs";
 
-const client = createClient({ url: `redis://${host}:${sharded}` });
+const client = createClient({ url: `redis://${host}:${port}/${cacheDb}` });
 client.on("error", (error) => fail(`an error reached node-redis: ${error.stack}`));
 await client.connect();
 

@@ -4,9 +4,11 @@ import path from "node:path";
 
 const folder = process.env.APP_FOLDER;
 export const host = "127.0.0.1";
-export const sharded = Number(process.env.SHARDED_PORT);
+export const port = Number(process.env.CLIENT_PORT);
 export const cluster = Number(process.env.CLUSTER_PORT);
-export const unsharded = Number(process.env.UNSHARDED_PORT);
+// The database for caches and sessions may be sharded. The unsharded database is for queues, locks and transactions.
+export const cacheDb = Number(process.env.CACHE_DB);
+export const unshardedDb = Number(process.env.UNSHARDED_DB);
 
 // Whether to go on working. The first call says that the application is at work: then a node joins, and another drains.
 export function changing() {

@@ -4,7 +4,9 @@ import pathlib
 from concurrent.futures import ThreadPoolExecutor
 
 HOST = "127.0.0.1"
-SHARDED, CLUSTER, UNSHARDED = (int(os.environ[name]) for name in ("SHARDED_PORT", "CLUSTER_PORT", "UNSHARDED_PORT"))
+PORT, CLUSTER = int(os.environ["CLIENT_PORT"]), int(os.environ["CLUSTER_PORT"])
+# The database for caches and sessions may be sharded. The unsharded database is for queues, locks and transactions.
+CACHE_DB, UNSHARDED_DB = int(os.environ["CACHE_DB"]), int(os.environ["UNSHARDED_DB"])
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 
 

@@ -1,6 +1,6 @@
 // ioredis, plain and Cluster: pipelines, MULTI, scripts, blocking pops, messages, streams.
 import Redis from "ioredis";
-import { changing, check, cluster, fail, host, sharded, unsharded } from "./harness.mjs";
+import { cacheDb, changing, check, cluster, fail, host, port, unshardedDb } from "./harness.mjs";
 
 const connections = [];
 function connect(client) {
@@ -61,8 +61,8 @@ async function listen(publisher, subscriber) {
   return sent;
 }
 
-const one = () => connect(new Redis(unsharded, host));
-const [simple, smart] = [connect(new Redis(sharded, host)), connect(new Redis.Cluster([{ host, port: cluster }]))];
+const one = () => connect(new Redis({ host, port, db: unshardedDb }));
+const [simple, smart] = [connect(new Redis({ host, port, db: cacheDb })), connect(new Redis.Cluster([{ host, port: cluster }]))];
 const users = [0, 1, 2, 3].map((number) => cache(number % 2 ? simple : smart, number));
 const done = await Promise.all([transfer(one()), queue(one(), one()), listen(one(), one()), ...users]);
 const [moved, pushed, sent, ...rounds] = done;

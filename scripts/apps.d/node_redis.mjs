@@ -1,6 +1,6 @@
 // node-redis, plain and cluster: strings, hashes, MULTI, WATCH, blocking pops, messages.
 import { createClient, createCluster, WatchError } from "redis";
-import { changing, check, cluster, fail, host, sharded, unsharded } from "./harness.mjs";
+import { cacheDb, changing, check, cluster, fail, host, port, unshardedDb } from "./harness.mjs";
 
 const clients = [];
 async function connect(client) {
@@ -8,7 +8,7 @@ async function connect(client) {
   clients.push(client);
   return client.connect();
 }
-const to = (port) => connect(createClient({ url: `redis://${host}:${port}` }));
+const to = (db) => connect(createClient({ url: `redis://${host}:${port}/${db}` }));
 
 async function cache(client, number) {
   let rounds = 0;
@@ -65,9 +65,9 @@ async function listen(publisher, subscriber) {
   return sent;
 }
 
-const simple = await to(sharded);
+const simple = await to(cacheDb);
 const smart = await connect(createCluster({ rootNodes: [{ url: `redis://${host}:${cluster}` }] }));
-const [accounts, producer, consumer, publisher, subscriber] = await Promise.all([1, 2, 3, 4, 5].map(() => to(unsharded)));
+const [accounts, producer, consumer, publisher, subscriber] = await Promise.all([1, 2, 3, 4, 5].map(() => to(unshardedDb)));
 const users = [0, 1, 2, 3].map((number) => cache(number % 2 ? simple : smart, number));
 const done = await Promise.all([transfer(accounts), queue(producer, consumer), listen(publisher, subscriber), ...users]);
 const [moved, pushed, sent, ...rounds] = done;

@@ -1,17 +1,17 @@
 // The client-side cache of node-redis: it has no stale value once a write is acknowledged.
 import { createClient } from "redis";
-import { changing, check, host, sharded, unsharded } from "./harness.mjs";
+import { cacheDb, changing, check, host, port, unshardedDb } from "./harness.mjs";
 
-const KEYS = Array.from({ length: 200 }, (_, number) => `cached:${number}`);
-
-async function run(port) {
+async function run(database) {
+  // As in Redis, a write invalidates its key's name in all databases.
+  const names = Array.from({ length: 200 }, (_, number) => `cached:${database}:${number}`);
   const socket = { host, port };
-  const reader = await createClient({ socket, RESP: 3, clientSideCache: { ttl: 0, maxEntries: 0 } }).connect();
-  const writer = await createClient({ socket }).connect();
-  const expected = new Map(KEYS.map((key) => [key, null]));
+  const reader = await createClient({ socket, database, RESP: 3, clientSideCache: { ttl: 0, maxEntries: 0 } }).connect();
+  const writer = await createClient({ socket, database }).connect();
+  const expected = new Map(names.map((key) => [key, null]));
   const write = async (key) => expected.set(key, String(await writer.incr(key)));
   for (let roundsLeft = 100; roundsLeft > 0; roundsLeft -= changing() ? 0 : 1) {
-    const keys = Array.from({ length: 5 }, () => KEYS[Math.floor(Math.random() * KEYS.length)]);
+    const keys = Array.from({ length: 5 }, () => names[Math.floor(Math.random() * names.length)]);
     // The reads in between race with the second writes.
     await Promise.all(keys.map(write));
     await Promise.all(keys.flatMap((key) => [reader.get(key), write(key)]));
@@ -28,4 +28,4 @@ async function run(port) {
   return `${hitCount} hits, ${missCount} misses`;
 }
 
-console.log(`${(await Promise.all([...new Set([sharded, unsharded])].map(run))).join("; ")}; none stale`);
+console.log(`${(await Promise.all([...new Set([cacheDb, unshardedDb])].map(run))).join("; ")}; none stale`);

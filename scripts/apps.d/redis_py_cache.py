@@ -2,21 +2,23 @@
 import random
 
 import redis
-from harness import HOST, SHARDED, UNSHARDED, changing, check
+from harness import CACHE_DB, HOST, PORT, UNSHARDED_DB, changing, check
 from redis.cache import CacheConfig
 
-KEYS = [f"cached:{number}" for number in range(200)]
+KEYS = 200
 
 
 class Cache:
-    def __init__(self, port):
-        self.reader = redis.Redis(host=HOST, port=port, protocol=3, cache_config=CacheConfig())
-        self.writer, self.expected = redis.Redis(host=HOST, port=port), dict.fromkeys(KEYS, b"0")
+    def __init__(self, db):
+        # As in Redis, a write invalidates its key's name in all databases.
+        self.keys = [f"cached:{db}:{number}" for number in range(KEYS)]
+        self.reader = redis.Redis(host=HOST, port=PORT, db=db, protocol=3, cache_config=CacheConfig())
+        self.writer, self.expected = redis.Redis(host=HOST, port=PORT, db=db), dict.fromkeys(self.keys, b"0")
         # redis-py does not cache that a key is missing.
         self.writer.mset(self.expected)
 
     def write_and_read(self):
-        for key in random.sample(KEYS, 5):
+        for key in random.sample(self.keys, 5):
             self.expected[key] = b"%d" % self.writer.incr(key)
         # Invalidations and the writer's reply travel on different connections. This reply comes behind the invalidations.
         self.reader.ping()
@@ -28,12 +30,12 @@ def server_reads():
     return caches[0].writer.info("commandstats").get("cmdstat_get", {"calls": 0})["calls"]
 
 
-caches = [Cache(port) for port in {SHARDED, UNSHARDED}]
+caches = [Cache(db) for db in {CACHE_DB, UNSHARDED_DB}]
 reads, before, rounds_left = 0, server_reads(), 100
 while rounds_left:
     for cache in caches:
         cache.write_and_read()
-        reads += len(KEYS)
+        reads += KEYS
     rounds_left -= not changing()
 misses = server_reads() - before
 check(misses < reads / 5, f"{misses} of {reads} reads went to the server")

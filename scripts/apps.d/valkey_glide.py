@@ -1,12 +1,12 @@
 """valkey-glide, its plain client: strings, hashes, batches, scripts, messages."""
 import asyncio
 
-from harness import HOST, SHARDED, UNSHARDED, changing, check
+from harness import CACHE_DB, HOST, PORT, UNSHARDED_DB, changing, check
 from glide import Batch, GlideClient, GlideClientConfiguration, NodeAddress, Script
 
 
-async def connect(port, **options):
-    return await GlideClient.create(GlideClientConfiguration([NodeAddress(HOST, port)], request_timeout=6000, **options))
+async def connect(db):
+    return await GlideClient.create(GlideClientConfiguration([NodeAddress(HOST, PORT)], request_timeout=6000, database_id=db))
 
 
 async def cache(client, number):
@@ -40,7 +40,7 @@ async def transfer(client):
 
 
 async def main():
-    plain, shared = await connect(SHARDED), await connect(UNSHARDED)
+    plain, shared = await connect(CACHE_DB), await connect(UNSHARDED_DB)
     *rounds, moved = await asyncio.gather(*[cache(plain, number) for number in range(8)], transfer(shared))
     await plain.close()
     await shared.close()

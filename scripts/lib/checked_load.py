@@ -5,9 +5,9 @@ import random
 import threading
 
 from . import Failed, wait_until
-from .servers import UNSHARDED_OFFSET
 
-WRITERS = 4
+# The numbers of the writers of each kind. A writer of a list uses the unsharded database with its number.
+WRITERS = range(1, 5)
 INITIAL_KEYS = 20_000
 BATCH_KEYS = 1000
 PAUSE_S = 0.02
@@ -23,22 +23,22 @@ def value_of(key):
 
 
 class CheckedLoad:
-    """Sets and reads keys on the sharded port, and appends to a list in each of several unsharded databases.
+    """Sets and reads keys in the sharded database 0, and appends to a list in each of several unsharded databases.
 
-    `connect(offset)` returns a `Connection` to the port at this offset from the sharded port of any node. No write is retried.
+    `connect()` returns a `Connection` to the client port of any node. No write is retried.
     """
 
     def __init__(self, connect):
         self.connect = connect
         self.keys = [f"initial:{number}" for number in range(INITIAL_KEYS)]
-        self.lists = [[] for _ in range(WRITERS)]
+        self.lists = {writer: [] for writer in WRITERS}
         self._errors, self._wrong_reads, self._stopped = [], [], threading.Event()
         self._successes = collections.Counter()
-        self._threads = [threading.Thread(target=self._write, args=(offset, writer), daemon=True)
-                         for offset in (0, UNSHARDED_OFFSET) for writer in range(WRITERS)]
+        self._threads = [threading.Thread(target=self._write, args=(writes_list, writer), daemon=True)
+                         for writes_list in (False, True) for writer in WRITERS]
 
     def __enter__(self):
-        connection = self.connect(0)
+        connection = self.connect()
         for keys in self._batches():
             connection.pipeline([["SET", key, value_of(key)] for key in keys])
         for thread in self._threads:
@@ -51,7 +51,7 @@ class CheckedLoad:
     def _batches(self):
         return [self.keys[first:first + BATCH_KEYS] for first in range(0, len(self.keys), BATCH_KEYS)]
 
-    def _write(self, offset, writer):
+    def _write(self, writes_list, writer):
         connection = None
         for number in itertools.count():
             if self._stopped.wait(PAUSE_S):
@@ -60,8 +60,8 @@ class CheckedLoad:
                 if not connection or (writer % 2 and number % REQUESTS_PER_CONNECTION == 0):
                     # Forgotten first, so that a failure counts as `UNREACHABLE`.
                     connection = None
-                    connection = self.connect(offset)
-                if offset:
+                    connection = self.connect()
+                if writes_list:
                     connection.query("SELECT", writer)
                     connection.query("RPUSH", "list", number)
                     self.lists[writer].append(number)
@@ -80,11 +80,11 @@ class CheckedLoad:
 
     def verify(self, connect):
         """Reads every acknowledged write. Raises `Failed` if one is missing, was missing at some time, or has run twice."""
-        connection, lost = connect(0), list(self._wrong_reads)
+        connection, lost = connect(), list(self._wrong_reads)
         for keys in self._batches():
             lost += [key for key, value in zip(keys, connection.query("MGET", *keys), strict=True) if value != value_of(key)]
-        connection = connect(UNSHARDED_OFFSET)
-        for writer, acknowledged in enumerate(map(set, self.lists)):
+        for writer in WRITERS:
+            acknowledged = set(self.lists[writer])
             connection.query("SELECT", writer)
             found = list(map(int, connection.query("LRANGE", "list", 0, -1)))
             lost += [f"list:{writer}:{number}" for number in acknowledged - set(found)]
@@ -105,4 +105,4 @@ class CheckedLoad:
         errors, self._errors = dict(collections.Counter(self._errors)), []
         if set(errors) - {DISCONNECTED, *allowed_errors}:
             raise Failed(f"clients saw errors: {errors}")
-        return f"{len(self.keys) + sum(map(len, self.lists)):,} writes, none lost; errors: {errors or 'none'}"
+        return f"{len(self.keys) + sum(map(len, self.lists.values())):,} writes, none lost; errors: {errors or 'none'}"

@@ -5,13 +5,14 @@ from . import ROOT, programs
 from .processes import START_TIMEOUT_S, free_port, run
 from .resp import SLOTS, Connection
 
-# The other ports of a DataNode, as offsets from its sharded port.
-CLUSTER_OFFSET, PEER_OFFSET, DRAIN_OFFSET, UNSHARDED_OFFSET, METRICS_OFFSET = 100, 200, 300, 400, 500
+# The other ports of a DataNode, as offsets from its client port.
+CLUSTER_OFFSET, PEER_OFFSET, DRAIN_OFFSET, METRICS_OFFSET = 100, 200, 300, 500
 
 
 def free_node_ports(count=1):
-    """Consecutive sharded ports for DataNodes. The port before the first is free too."""
-    base = free_port([-1, *(node + offset for node in range(count) for offset in range(0, METRICS_OFFSET + 1, 100))])
+    """Consecutive client ports for DataNodes. The port before the first is free too."""
+    offsets = (0, CLUSTER_OFFSET, PEER_OFFSET, DRAIN_OFFSET, METRICS_OFFSET)
+    base = free_port([-1, *(node + offset for node in range(count) for offset in offsets)])
     return list(range(base, base + count))
 
 
@@ -23,7 +24,7 @@ def start_together(nodes):
 class Cluster:
     """A NameNode and DataNodes with `threads` workers each, as separate processes.
 
-    `nodes` has the DataNodes that were not drained, by sharded port, oldest first; `processes` has all that were started.
+    `nodes` has the DataNodes that were not drained, by client port, oldest first; `processes` has all that were started.
     DataNodes get the variables of `env`.
     With `container_bytes`, each has a cgroup with that memory limit.
     """
@@ -43,11 +44,11 @@ class Cluster:
 
     @property
     def port(self):
-        """The sharded port of the oldest node."""
+        """The client port of the oldest node."""
         return next(iter(self.nodes))
 
     def start_node(self, port=None, env=None, flags=(), wrapper=()):
-        """Starts a DataNode, under the command `wrapper` if there is one. Returns its sharded port, which may not be open yet."""
+        """Starts a DataNode, under the command `wrapper` if there is one. Returns its client port, which may not be open yet."""
         port = port or free_node_ports()[0]
         container = self._processes.cgroup(self._container_bytes).wrapper if self._container_bytes else ()
         argv = [*container, *wrapper, *self._datanode, "--listen", f"127.0.0.1:{port}", *flags]
@@ -56,7 +57,7 @@ class Cluster:
         return port
 
     def join(self, port=None, env=None):
-        """Starts a DataNode, waits until it has its slots, and returns its sharded port."""
+        """Starts a DataNode, waits until it has its slots, and returns its client port."""
         port = self.start_node(port, env)
         self.settle()
         return port

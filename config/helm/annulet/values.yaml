@@ -15,6 +15,11 @@ replication:
   # sync or async; see docs/guarantees.md.
   mode: sync
 
+# The databases whose keys are spread over all DataNodes: numbers with commas, as in "0,2", or none or all. Each other database lives on
+# one DataNode and behaves like a single Redis. This sets the modes of a new cluster. An existing cluster ignores it.
+# On the command line, a comma needs a backslash: --set 'shardedDatabases=0\,2'.
+shardedDatabases: "0"
+
 auth:
   # A Secret with the keys `password` (for clients), `cluster-secret` (16 bytes or more) and `dashboard-password`.
   # Default: one is generated at the installation, and kept.

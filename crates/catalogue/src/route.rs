@@ -29,7 +29,7 @@ pub enum Route {
     Owners(MergePolicy),
     /// Any node can run the command.
     Anywhere,
-    /// The command is about all keys, as DBSIZE. Any node can run it on its sharded port, where it covers the whole cluster.
+    /// The command is about all keys, as DBSIZE. Any node can run it on its client port, where it covers the whole cluster.
     Whole,
     /// Any node, on a connection that may be kept waiting.
     Waiting,

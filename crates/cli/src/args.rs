@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use annulet_cluster::policy::{REPLICAS_MAX, ReplicationMode};
 use annulet_net::leader::parse_addresses;
 use annulet_net::settings::SettingsTable;
+use annulet_ring::ShardedDatabases;
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use crate::kubernetes::StatefulSetPod;
@@ -50,7 +51,7 @@ pub(crate) enum Command {
     Watch(WatchArgs),
     /// Delete all users and passwords that ACL and CONFIG SET have stored, if you are locked out
     ResetUsers(AdminArgs),
-    /// Write all keys to RDB files, one for each keyspace
+    /// Write all databases, or some, to an RDB file
     Backup(BackupArgs),
     /// Load RDB files of annulet, Redis or Valkey
     Restore(RestoreArgs),
@@ -85,6 +86,9 @@ pub(crate) struct DevArgs {
     /// sync: replies wait for the replicas; async: they do not [default: sync]
     #[arg(long, value_name = "MODE")]
     pub(crate) replication: Option<ReplicationMode>,
+    /// Databases of a new cluster whose keys are spread over all nodes: numbers with commas, none or all [default: 0]
+    #[arg(long, value_name = "LIST")]
+    pub(crate) sharded_databases: Option<ShardedDatabases>,
     /// Directory in which the cluster keeps its data; without one nothing is kept
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,

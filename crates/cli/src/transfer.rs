@@ -1,6 +1,7 @@
 //! What `backup`, `restore` and `import` share. They are clients of one DataNode (docs/decisions/0057).
 
 pub(crate) mod args;
+pub(crate) mod databases;
 pub(crate) mod deadlines;
 pub(crate) mod functions;
 pub(crate) mod load;
@@ -22,14 +23,8 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::error::{CliError, CliResult};
 use crate::signals::{HangupAction, StopSignals};
 
-/// The aux fields in a backup that name its keyspace, and the run of `annulet backup` that has written it.
-pub(crate) const KEYSPACE_AUX_FIELD: &str = "annulet-keyspace";
-pub(crate) const BACKUP_ID_AUX_FIELD: &str = "annulet-backup-id";
-
-/// Returns the file for the unsharded keyspace of a backup: `dump.unsharded.rdb` for `dump.rdb`.
-pub(crate) fn unsharded_file(file: &Path) -> PathBuf {
-    file.with_extension("unsharded").with_added_extension(file.extension().unwrap_or_default())
-}
+/// The aux field that lists the databases of a backup that was made with `--db`.
+pub(crate) const DATABASES_AUX_FIELD: &str = "annulet-databases";
 
 /// Returns the `name:value` lines of a reply to INFO.
 pub(crate) fn info_fields(reply: &Value) -> impl Iterator<Item = (&str, &str)> {
@@ -102,17 +97,5 @@ impl StopRequest {
     /// Fails if a signal has arrived.
     pub(crate) fn check(&self) -> CliResult {
         if self.is_requested() { Err(CliError::Failed("interrupted".to_owned())) } else { Ok(()) }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_second_file_keeps_the_extension() {
-        for (file, second) in [("a/b.1.rdb", "a/b.1.unsharded.rdb"), ("b", "b.unsharded")] {
-            assert_eq!(unsharded_file(Path::new(file)), Path::new(second));
-        }
     }
 }

@@ -10,7 +10,7 @@ async fn main() -> Result<(), Error> {
 }
 
 pub(crate) async fn run(address: &str) -> Result<(), Error> {
-    let client = Options::new().unsharded(3).connect([address]).await?;
+    let client = Options::new().database(3).connect([address]).await?;
 
     client.pipeline().set("draft", "hello").incr("edits").exec().await?;
     client.cmd(["RENAME", "draft", "published"]).await?;

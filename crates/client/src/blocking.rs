@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use crate::command::BlockingRequest;
 use crate::retry::{RetryBudget, is_transient};
+use crate::router::Port;
 use crate::{Client, Command, Error, Value};
 
 /// First and longest pause before CLIENT UNBLOCK is repeated: it may arrive before the blocking command.
@@ -27,8 +28,9 @@ impl Client {
         let mut budget = RetryBudget::new(self.timeout);
         loop {
             let knows_members = self.topology().generation() > 0;
-            let (mut connection, id) =
-                self.checkout(slot, Command::new("CLIENT").arg("ID"), &mut budget).await?;
+            let (mut connection, id) = self
+                .checkout(Port::Client, slot, Command::new("CLIENT").arg("ID"), &mut budget)
+                .await?;
             let node = connection.address.clone();
             let sent = now();
             let elapsed = sent - *first_sent.get_or_insert(sent);
@@ -72,9 +74,10 @@ impl Client {
             .topology()
             .members()
             .iter()
-            .any(|it| self.forwarding_port(it) == address && !it.is_out_of_service)
+            .any(|it| it.client == address && !it.is_out_of_service)
         {
-            let stays = self.forwarding_ports(None).iter().any(|port| port == address);
+            let stays =
+                self.forwarding_ports(Port::Client, None).iter().any(|port| port == address);
             let Some(id) = id.filter(|_| !stays) else {
                 // The sender lives as long as `self`.
                 let _ = changes.changed().await;

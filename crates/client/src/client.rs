@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_catalogue::MergePolicy;
+use annulet_ring::DATABASES;
 use tokio::sync::watch;
 
 use crate::command::{CommandRequests, EncodedCommand, SlotRequest};
@@ -58,10 +59,9 @@ impl Client {
     }
 
     pub(crate) async fn open(addresses: Vec<String>, options: Options) -> Result<Self, Error> {
-        let is_unsharded = options.database.is_some();
-        let refused = |reason| Err(Error::Refused { command: "SELECT".to_owned(), reason });
-        if is_unsharded && options.database_slot().is_none() {
-            return refused("the unsharded databases have the numbers 0 to 15");
+        if options.database >= DATABASES {
+            let reason = "the databases have the numbers 0 to 15";
+            return Err(Error::Refused { command: "SELECT".to_owned(), reason });
         }
         let (open, closed) = watch::channel(());
         let timeout = options.timeout;
@@ -69,14 +69,7 @@ impl Client {
         let sources = discovery::find(&shared, addresses).await?;
         shared.spawn(shared.clone().run_ticks());
         shared.spawn(discovery::listen(shared.clone(), sources.clone()));
-        // DataNodes report their cluster ports only, which have the other keyspace.
-        if !is_unsharded {
-            shared.spawn(discovery::poll_when_stale(shared.clone(), sources));
-        } else if shared.topology.borrow().members().iter().all(|it| it.unsharded.is_empty()) {
-            return refused(
-                "no unsharded port is known; connect by a NameNode, and check unsharded_listen",
-            );
-        }
+        shared.spawn(discovery::poll_when_stale(shared.clone(), sources));
         Ok(Self { shared, timeout, _open: Arc::new(open) })
     }
 
@@ -105,8 +98,8 @@ impl Client {
         self.run(Command::from_args(args)).await
     }
 
-    /// Runs a command. Those whose keys are in several slots are split, if their replies can be merged: MGET, MSET,
-    /// DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not.
+    /// Runs a command. In a sharded database, a command whose keys are in several slots is split, if the replies can be merged:
+    /// MGET, MSET, DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not.
     ///
     /// A blocking command, such as BLPOP, waits on a connection of its own, for its own timeout plus that of the client.
     /// Dropping its future closes that connection and ends the wait, but an element that the node pops before it notices is
@@ -128,10 +121,10 @@ impl Client {
         }
     }
 
-    /// Converts a command to requests for the keyspace and the ports that this client has.
+    /// Converts a command to requests for the database and the ports that this client has.
     pub(crate) fn requests(&self, command: Command) -> Result<CommandRequests, Error> {
-        let has_sharded_port = || self.shared.route(|router| !router.sharded_ports().is_empty());
-        command.into_requests(self.shared.options.database_slot(), has_sharded_port)
+        let has_client_port = || self.shared.route(|router| !router.client_ports().is_empty());
+        command.into_requests(self.shared.database_slot(), has_client_port)
     }
 
     /// Starts a pipeline: commands that are sent together, or run as a transaction.

@@ -23,7 +23,7 @@ enum DiscoveredServer {
     /// A NameNode, with its topology.
     NameNode(Topology),
     /// A DataNode, with its knowledge of the cluster and the NameNode that it names.
-    DataNode { topology: Topology, is_sharded: bool, namenode: Option<NameNode> },
+    DataNode { topology: Topology, is_client_port: bool, namenode: Option<NameNode> },
 }
 
 /// The address of a NameNode, or of several with commas.
@@ -53,8 +53,8 @@ pub(crate) struct SeedAddresses {
     pub(crate) namenodes: Vec<NameNode>,
     /// DataNodes that were given by the user.
     pub(crate) datanodes: Vec<String>,
-    /// DataNode addresses that are sharded ports.
-    pub(crate) sharded: Vec<String>,
+    /// DataNode addresses that are client ports.
+    pub(crate) client_ports: Vec<String>,
 }
 
 /// Asks each address until one belongs to a cluster; the others are kept for later.
@@ -101,17 +101,17 @@ pub(crate) async fn find(
                 shared.set_listening(true);
                 accept(shared, Arc::new(topology));
             }
-            DiscoveredServer::DataNode { topology, is_sharded, namenode } => {
-                if is_sharded {
-                    sources.sharded.push(address.clone());
+            DiscoveredServer::DataNode { topology, is_client_port, namenode } => {
+                if is_client_port {
+                    sources.client_ports.push(address.clone());
                 }
                 sources.datanodes.insert(0, address);
                 match ask_namenode(namenode.as_ref(), &shared.options).await {
                     Some(topology) => accept(shared, Arc::new(topology)),
                     None => {
                         let others = untried.iter().flat_map(|list| entries(list)).collect();
-                        sources.sharded.extend(sharded_ports(others, &shared.options).await);
-                        apply_node_report(shared, topology, 0, &sources.sharded);
+                        sources.client_ports.extend(client_ports(others, &shared.options).await);
+                        apply_node_report(shared, topology, 0, &sources.client_ports);
                     }
                 }
                 // The NameNode may be down for now.
@@ -127,13 +127,13 @@ pub(crate) async fn find(
     Err(Error::NoCluster { tried })
 }
 
-/// Returns the addresses that answer as sharded ports. Without a NameNode the client learns of no others.
-async fn sharded_ports(addresses: Vec<String>, options: &Options) -> Vec<String> {
+/// Returns the addresses that answer as client ports. Without a NameNode the client learns of no others.
+async fn client_ports(addresses: Vec<String>, options: &Options) -> Vec<String> {
     let servers = join_all(addresses.iter().map(|address| identify(address, options))).await;
-    let sharded = addresses.into_iter().zip(servers).filter(|(_, server)| {
-        matches!(server, Ok(DiscoveredServer::DataNode { is_sharded: true, .. }))
+    let client_ports = addresses.into_iter().zip(servers).filter(|(_, server)| {
+        matches!(server, Ok(DiscoveredServer::DataNode { is_client_port: true, .. }))
     });
-    sharded.map(|(address, _)| address).collect()
+    client_ports.map(|(address, _)| address).collect()
 }
 
 /// Finds out which kind of server listens at an address.
@@ -195,27 +195,28 @@ fn is_unknown(error: &ServerError) -> bool {
 
 /// Applies the NameNode's topology: first to the routes, then to the watchers.
 fn accept(shared: &Arc<ClientState>, topology: Arc<Topology>) {
-    shared.route(|router| match shared.options.database {
-        None => router.apply(&topology),
-        Some(_) => router.apply_unsharded(&topology),
-    });
-    shared.topology.send_replace(topology);
+    shared.route(|router| router.apply(&topology));
+    shared.update_topology(|_| Some(topology));
 }
 
 /// Applies what DataNodes report: to the routes as a hint, and to the topology only until a NameNode has answered.
+/// The modes of the databases are applied whenever the NameNode's channel is closed.
 fn apply_node_report(
     shared: &Arc<ClientState>,
     topology: Topology,
     asked_at: u64,
-    sharded: &[String],
+    client_ports: &[String],
 ) {
-    shared.route(|router: &mut Router| router.apply_hints(&topology, asked_at, sharded));
-    shared.topology.send_if_modified(|known| {
-        let is_new = known.generation() == 0
-            && (known.members != topology.members || known.slots != topology.slots);
-        if is_new {
-            *known = Arc::new(Topology { version: known.version() + 1, ..topology });
+    shared.route(|router: &mut Router| router.apply_hints(&topology, asked_at, client_ports));
+    shared.update_topology(|known| {
+        let sharded_databases = topology.sharded_databases;
+        let has_new_modes = sharded_databases != known.sharded_databases && !shared.is_listening();
+        if known.generation() > 0 {
+            return has_new_modes
+                .then(|| Arc::new(Topology { sharded_databases, ..known.clone() }));
         }
-        is_new
+        let is_new =
+            has_new_modes || known.members != topology.members || known.slots != topology.slots;
+        is_new.then(|| Arc::new(Topology { version: known.version() + 1, ..topology }))
     });
 }

@@ -127,7 +127,7 @@ impl fmt::Display for Error {
             }
             Self::CrossSlot { command } => write!(
                 f,
-                "{command}: its keys are in several slots; give them a common {{hash tag}}"
+                "{command}: its keys are in several slots; give them a common {{hash tag}}, or use an unsharded database"
             ),
             Self::Refused { command, reason } => write!(f, "{command}: {reason}"),
             Self::NoCluster { tried } => {

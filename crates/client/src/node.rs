@@ -59,8 +59,8 @@ pub(crate) async fn open(address: &str, options: &Options) -> Result<Stream, Cal
         Connection::connect_with(address, &options.tls, options.connect_timeout).await?;
     let connection = connection.with_call_timeout(options.connect_timeout);
     let mut connection = handshake(connection, options).await?;
-    if let Some(database @ 1..) = options.database {
-        connection.call(&["SELECT", &database.to_string()]).await?;
+    if options.database != 0 {
+        connection.call(&["SELECT", &options.database.to_string()]).await?;
     }
     Ok(connection.into_stream())
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use annulet_net::secret::{Secret, SecretError};
 use annulet_net::tls::TlsContext;
 
-use crate::{Client, Error, Slot};
+use crate::{Client, Error};
 
 /// Options of a [`Client`], each with a sensible default.
 ///
@@ -26,8 +26,7 @@ pub struct Options {
     pub(crate) timeout: Duration,
     pub(crate) connect_timeout: Duration,
     pub(crate) silence: Duration,
-    /// The number of the unsharded database; `None` for the sharded keyspace.
-    pub(crate) database: Option<u8>,
+    pub(crate) database: u8,
     pub(crate) queue_bytes: usize,
     pub(crate) reply_bytes: usize,
     pub(crate) credentials: Option<Credentials>,
@@ -66,7 +65,7 @@ impl Default for Options {
             timeout: Duration::from_millis(TIMEOUT_MS),
             connect_timeout: Duration::from_millis(CONNECT_TIMEOUT_MS),
             silence: Duration::from_millis(SILENCE_MS),
-            database: None,
+            database: 0,
             queue_bytes: QUEUE_BYTES,
             reply_bytes: REPLY_BYTES,
             credentials: None,
@@ -83,22 +82,19 @@ impl Options {
         Self::default()
     }
 
-    /// Selects the unsharded database with this number (0 to 15) instead of the sharded keyspace. It is on one node, so any
-    /// of its keys can be used together. The client needs a NameNode, which tells it the unsharded ports.
+    /// Selects the database with this number (0 to 15). The default is 0.
+    ///
+    /// The client learns from the cluster whether the database is sharded. By default only database 0 is. An unsharded database
+    /// is on one node, so any of its keys can be used together.
     ///
     /// # Examples
     /// ```no_run
     #[doc = include_str!("../examples/unsharded.rs")]
     /// ```
     #[must_use]
-    pub fn unsharded(mut self, database: u8) -> Self {
-        self.database = Some(database);
+    pub fn database(mut self, number: u8) -> Self {
+        self.database = number;
         self
-    }
-
-    /// Returns the slot of the unsharded database, if one is selected.
-    pub(crate) fn database_slot(&self) -> Option<Slot> {
-        self.database.and_then(Slot::of_database)
     }
 
     /// Sets the timeout of a call, which includes waiting for room in the queue, for a connection, for a slot, and for
@@ -196,7 +192,7 @@ impl Options {
     ///
     /// # Errors
     /// [`Error::NoCluster`] when no address belongs to a cluster; [`Error::Refused`] when the
-    /// [unsharded](Self::unsharded) database cannot be used.
+    /// [database](Self::database) does not exist.
     pub async fn connect<A: AsRef<str>>(
         self,
         addresses: impl IntoIterator<Item = A>,

@@ -1,6 +1,6 @@
 //! Dedicated connections, each used by one transaction, blocking command or subscriber at a time.
 //!
-//! They go to the sharded or unsharded port of a node, which forwards commands, so they need not follow slot migrations.
+//! They go to a port that forwards their commands, so they need not follow slot migrations.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -8,8 +8,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use annulet_net::random;
 use tokio::sync::Semaphore;
 
-use crate::command::NO_SHARDED_PORT;
+use crate::command::NO_CLIENT_PORT;
 use crate::retry::{RetryBudget, is_transient};
+use crate::router::Port;
 use crate::{CallError, Client, Command, Connection, Error, Member, Slot, Value, node};
 
 /// The most idle connections to all nodes, and the most concurrent transactions without WATCH.
@@ -82,18 +83,19 @@ impl Client {
     /// [`Error::TimedOut`] with `sent: false`; [`Error::Refused`] when no port is known.
     pub(crate) async fn checkout(
         &self,
+        port: Port,
         slot: Option<Slot>,
         first: Command,
         budget: &mut RetryBudget,
     ) -> Result<(DedicatedConnection, Value), Error> {
         let mut failed = Vec::new();
         loop {
-            let ports = self.forwarding_ports(slot);
+            let ports = self.forwarding_ports(port, slot);
             if ports.iter().all(|port| failed.contains(port)) {
                 failed.clear();
             }
             let address = ports.into_iter().find(|port| !failed.contains(port));
-            let address = address.ok_or_else(|| first.refused(NO_SHARDED_PORT))?;
+            let address = address.ok_or_else(|| first.refused(NO_CLIENT_PORT))?;
             let attempt = self.checkout_at(&address, first.clone());
             let failure = match budget.prepare(&address, attempt).await? {
                 Ok((_, Value::Error(error))) if is_transient(&error.clone().into()) => {
@@ -131,19 +133,14 @@ impl Client {
         Ok((DedicatedConnection { address: address.to_owned(), connection }, reply))
     }
 
-    /// Returns the member's port that accepts every key of this client's keyspace; empty when it is not known.
-    pub(crate) fn forwarding_port<'a>(&self, member: &'a Member) -> &'a str {
-        if self.shared.options.database.is_some() { &member.unsharded } else { &member.client }
-    }
-
     /// Returns the addresses for dedicated connections, first that of the owner of `slot`, or else a random one. Nodes that
     /// drain are left out, unless there are no others.
-    pub(crate) fn forwarding_ports(&self, slot: Option<Slot>) -> Vec<String> {
+    pub(crate) fn forwarding_ports(&self, port: Port, slot: Option<Slot>) -> Vec<String> {
         let topology = self.topology();
         let mut members: Vec<&Member> = topology.members().iter().collect();
-        members.retain(|member| !self.forwarding_port(member).is_empty());
+        members.retain(|member| !member.address(port).is_empty());
         if members.is_empty() {
-            return self.shared.route(|router| router.sharded_ports().to_vec());
+            return self.shared.route(|router| router.client_ports().to_vec());
         }
         let stays = |member: &&Member| !member.is_leaving();
         if members.iter().any(stays) {
@@ -153,6 +150,6 @@ impl Client {
         let first = members.iter().position(|member| Some(*member) == owner);
         let first = first.unwrap_or_else(|| random::u64() as usize % members.len());
         members.rotate_left(first);
-        members.into_iter().map(|member| self.forwarding_port(member).to_owned()).collect()
+        members.into_iter().map(|member| member.address(port).to_owned()).collect()
     }
 }

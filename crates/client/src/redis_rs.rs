@@ -42,7 +42,7 @@ impl ConnectionLike for RedisConnection {
     }
 
     fn get_db(&self) -> i64 {
-        self.0.shared.options.database.map_or(0, i64::from)
+        self.0.shared.options.database.into()
     }
 }
 

@@ -7,7 +7,7 @@ use annulet_net::Backoff;
 use tokio::time::{Sleep, sleep};
 
 use crate::Error;
-use crate::router::{RetryableError, refusal};
+use crate::router::refusal;
 
 /// First and longest pause between two attempts.
 const PAUSE_FIRST_MS: u64 = 4;
@@ -81,5 +81,5 @@ impl RetryBudget {
 
 /// Returns whether the server has said that the command did not run, and may run later.
 pub(crate) fn is_transient(error: &Error) -> bool {
-    matches!(error, Error::Server(error) if refusal(error) == Some(RetryableError::Wait))
+    matches!(error, Error::Server(error) if refusal(error).is_some())
 }

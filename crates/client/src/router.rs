@@ -130,6 +130,11 @@ impl Router {
                 if let Some(owner) = self.nodes.find_moved(node, &address) {
                     self.routes.hint(slot, owner);
                 }
+                // The request was routed for an unsharded database. In the queue of its key's slot it would be out of order.
+                if request.slot() != Some(slot) {
+                    let error = ServerError::new("TRYAGAIN the database has become sharded");
+                    return self.finish(request, Err(Error::Server(error)));
+                }
             }
             Some(RetryableError::Wait) => self.counts.told_to_wait += 1,
         }
@@ -199,25 +204,10 @@ impl Router {
     pub(crate) fn apply(&mut self, topology: &Topology) {
         let clusters = topology.members().iter().map(|member| member.cluster.as_str());
         let nodes: Vec<NodeIndex> = self.nodes.set_members(clusters);
-        self.nodes.set_sharded(topology.members().iter().map(|member| member.client.as_str()));
+        self.nodes.set_client_ports(topology.members().iter().map(|member| member.client.as_str()));
         for member in topology.members().iter().filter(|member| member.is_leaving()) {
-            self.nodes.avoid_sharded(&member.client);
+            self.nodes.avoid_client_port(&member.client);
         }
-        self.apply_owners(topology, &nodes);
-    }
-
-    /// Applies a topology for a client of an unsharded database, for which the unsharded ports take the role of the cluster
-    /// ports. If the owner's port is off, another node forwards.
-    pub(crate) fn apply_unsharded(&mut self, topology: &Topology) {
-        let ports = topology.members().iter().map(|member| member.unsharded.as_str());
-        let fallback = ports.clone().find(|port| !port.is_empty()).unwrap_or_default();
-        let nodes =
-            self.nodes.set_members(ports.map(|port| if port.is_empty() { fallback } else { port }));
-        self.apply_owners(topology, &nodes);
-    }
-
-    /// Routes each slot to its owner; `nodes` are in the order of the members.
-    fn apply_owners(&mut self, topology: &Topology, nodes: &[NodeIndex]) {
         let owner_of = |owner: u16| nodes.get(usize::from(owner)).copied();
         let is_member = |node: NodeIndex| self.nodes.is_member(node);
         let changed = self.routes.apply(topology, owner_of, is_member);
@@ -226,11 +216,16 @@ impl Router {
 
     /// Applies the owners that DataNodes have reported, in answer to a question sent at `asked_at` (see
     /// [`Self::hints`]).
-    pub(crate) fn apply_hints(&mut self, topology: &Topology, asked_at: u64, sharded: &[String]) {
+    pub(crate) fn apply_hints(
+        &mut self,
+        topology: &Topology,
+        asked_at: u64,
+        client_ports: &[String],
+    ) {
         let clusters = topology.members().iter().map(|member| member.cluster.as_str());
         let nodes = self.nodes.set_members(clusters);
-        if !sharded.is_empty() {
-            self.nodes.set_sharded(sharded.iter().map(String::as_str));
+        if !client_ports.is_empty() {
+            self.nodes.set_client_ports(client_ports.iter().map(String::as_str));
         }
         let owner_of = |owner: u16| nodes.get(usize::from(owner)).copied();
         let changed = self.routes.apply_hints(topology, owner_of, asked_at);
@@ -276,9 +271,9 @@ impl Router {
         !self.routes.name(node) && self.nodes.retire(node)
     }
 
-    /// Returns the known sharded ports.
-    pub(crate) fn sharded_ports(&self) -> &[String] {
-        self.nodes.sharded_ports()
+    /// Returns the known client ports.
+    pub(crate) fn client_ports(&self) -> &[String] {
+        self.nodes.client_ports()
     }
 
     /// Returns addresses for cluster clients, those of connected nodes first.

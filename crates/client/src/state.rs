@@ -4,6 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use annulet_ring::Slot;
+use futures_util::FutureExt;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::node;
@@ -66,6 +68,36 @@ impl ClientState {
             self.waiting.notify_one();
         }
         result
+    }
+
+    /// Returns the slot of the client's database, if that database is unsharded.
+    pub(crate) fn database_slot(&self) -> Option<Slot> {
+        let database = self.options.database;
+        Slot::of_database(database).filter(|_| !self.topology.borrow().is_sharded(database))
+    }
+
+    /// Replaces the topology, if `update` returns a new one for the known one.
+    pub(crate) fn update_topology(&self, update: impl FnOnce(&Topology) -> Option<Arc<Topology>>) {
+        self.topology.send_if_modified(|known| {
+            let Some(new) = update(known) else { return false };
+            // A new mode gives each key another slot queue, and the router keeps no order between slot queues.
+            if new.is_sharded(self.options.database) != known.is_sharded(self.options.database) {
+                self.insert_barrier();
+            }
+            *known = new;
+            true
+        });
+    }
+
+    /// Makes new requests wait until all earlier requests have ended.
+    fn insert_barrier(&self) {
+        let all = u32::try_from(self.options.queue_bytes).unwrap_or(u32::MAX);
+        let barrier = self.room.clone().acquire_many_owned(all).map(drop);
+        // The semaphore is fair, and the first poll takes a place in its queue.
+        let mut barrier = Box::pin(tokio::task::unconstrained(barrier));
+        if barrier.as_mut().now_or_never().is_none() {
+            self.spawn(barrier);
+        }
     }
 
     /// Requests the owners of slots from DataNodes, unless the NameNode's channel is open.

@@ -10,6 +10,7 @@ use tokio::time::Interval;
 use crate::node::{SILENT_TICKS_MAX, ticks};
 use crate::pool::DedicatedConnection;
 use crate::retry::RetryBudget;
+use crate::router::Port;
 use crate::{CallError, Client, Command, Error, Message, Value};
 
 /// The most memory for messages that arrive ahead of a confirmation, in bytes. More end the connection.
@@ -224,7 +225,7 @@ impl SubscriberLink {
         let mut budget = RetryBudget::new(client.timeout);
         loop {
             let (mut dedicated, _) =
-                client.checkout(None, Command::new("PING"), &mut budget).await?;
+                client.checkout(Port::Client, None, Command::new("PING"), &mut budget).await?;
             match budget
                 .prepare("a confirmation", resubscribe(&mut dedicated, &subscriptions))
                 .await?

@@ -7,8 +7,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
+use annulet_ring::{SLOT_COUNT, ShardedDatabases, Slot, SlotSet};
 use serde::Deserialize;
+
+use crate::router::Port;
 
 pub use change::{Change, MigratedSlots};
 pub(crate) use document::{ApplyResult, Message};
@@ -22,14 +24,11 @@ pub struct Member {
     /// A random number of each start of its process; if it differs, the process has started again, empty.
     #[serde(default)]
     pub incarnation: String,
-    /// The node's sharded port ("host:port"), which accepts every key; empty when only its cluster port is known.
+    /// The node's client port ("host:port"), which accepts every key; empty when only its cluster port is known.
     #[serde(default)]
     pub client: String,
     /// The node's cluster port ("host:port"), which accepts its own keys.
     pub cluster: String,
-    /// The node's unsharded port ("host:port"); empty when it is off or not known.
-    #[serde(default)]
-    pub unsharded: String,
     /// The node's state.
     #[serde(default)]
     pub state: MemberState,
@@ -42,6 +41,14 @@ pub struct Member {
 }
 
 impl Member {
+    /// Returns the address of one of the node's ports; empty when it is not known.
+    pub(crate) fn address(&self, port: Port) -> &str {
+        match port {
+            Port::Client => &self.client,
+            Port::Cluster => &self.cluster,
+        }
+    }
+
     /// Returns whether new requests should avoid the node: it drains, has drained, or is out of service.
     pub(crate) fn is_leaving(&self) -> bool {
         matches!(self.state, MemberState::Draining | MemberState::Drained) || self.is_out_of_service
@@ -73,6 +80,7 @@ pub struct Topology {
     pub(crate) cluster_id: String,
     pub(crate) generation: u64,
     pub(crate) version: u64,
+    pub(crate) sharded_databases: ShardedDatabases,
     pub(crate) members: Arc<[Member]>,
     pub(crate) slots: Vec<Ownership>,
 }
@@ -91,6 +99,7 @@ impl Topology {
             cluster_id: String::new(),
             generation: 0,
             version: 0,
+            sharded_databases: ShardedDatabases::default(),
             members: Arc::new([]),
             slots: vec![Ownership::default(); SLOT_COUNT],
         }
@@ -120,6 +129,11 @@ impl Topology {
         self.version
     }
 
+    /// Returns whether the database with this number is sharded. An unsharded database lies in [one slot](Slot::of_database).
+    pub fn is_sharded(&self, database: u8) -> bool {
+        self.sharded_databases.contains(database)
+    }
+
     /// Returns the members, in the order of the NameNode.
     pub fn members(&self) -> &[Member] {
         &self.members
@@ -130,7 +144,7 @@ impl Topology {
         self.members.get(usize::from(self.slots[slot.index()].owner?))
     }
 
-    /// Returns the owner of a key's slot.
+    /// Returns the owner of a key in a sharded database.
     pub fn owner_of_key(&self, key: impl AsRef<[u8]>) -> Option<&Member> {
         self.owner(Slot::of_key(key.as_ref()))
     }

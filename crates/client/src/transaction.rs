@@ -7,6 +7,7 @@ use annulet_catalogue::Keys;
 use crate::client::unexpected;
 use crate::pool::DedicatedConnection;
 use crate::retry::{RetryBudget, is_transient};
+use crate::router::Port;
 use crate::{Client, Command, Error, Pipeline, Slot, Value};
 
 /// The results of the commands of a transaction that has run.
@@ -16,6 +17,8 @@ type CommandResults = Vec<Result<Value, Error>>;
 #[derive(Debug)]
 pub struct WatchedKeys {
     pub(crate) client: Client,
+    /// The slot of the database, if it was unsharded at the time of WATCH.
+    database: Option<Slot>,
     slot: Option<Slot>,
     /// `None` after the transaction.
     connection: Option<DedicatedConnection>,
@@ -38,12 +41,12 @@ impl Client {
     ) -> Result<WatchedKeys, Error> {
         let watch = Command::new("WATCH").args(keys);
         watch.check()?;
-        let slot =
-            watch.slot(Keys::Every { first: 1, step: 1 }, self.shared.options.database_slot())?;
+        let database = self.shared.database_slot();
+        let slot = watch.slot(Keys::Every { first: 1, step: 1 }, database)?;
         let (connection, reply) =
-            self.checkout(slot, watch, &mut RetryBudget::new(self.timeout)).await?;
+            self.checkout(Port::Client, slot, watch, &mut RetryBudget::new(self.timeout)).await?;
         reply.into_result()?;
-        Ok(WatchedKeys { client: self.clone(), slot, connection: Some(connection) })
+        Ok(WatchedKeys { client: self.clone(), database, slot, connection: Some(connection) })
     }
 
     /// Runs a transaction without WATCH. It is sent again only when a reply says that it did not run.
@@ -51,38 +54,26 @@ impl Client {
         &self,
         commands: Vec<Command>,
     ) -> Result<CommandResults, Error> {
-        let slot = self.transaction_slot(None, &commands)?;
+        let (port, slot) =
+            match (transaction_slot(None, None, &commands), self.shared.database_slot()) {
+                // If the database has just become sharded, the client port would split this transaction. The cluster port refuses it.
+                (Err(Error::CrossSlot { .. }), database @ Some(_)) => {
+                    (Port::Cluster, transaction_slot(database, None, &commands)?)
+                }
+                (slot, database) => (Port::Client, database.or(slot?)),
+            };
         let mut budget = RetryBudget::new(self.timeout);
         let permit = budget.prepare("other transactions", self.shared.pool.transactions.acquire());
         let _permit = permit.await?.map_err(|_| Error::Closed)?;
         loop {
             let (connection, reply) =
-                self.checkout(slot, Command::new("MULTI"), &mut budget).await?;
+                self.checkout(port, slot, Command::new("MULTI"), &mut budget).await?;
             reply.into_result()?;
             match budget.send(self.commit(connection, &commands)).await? {
                 Err(error) if is_transient(&error) => budget.back_off(error.to_string()).await?,
                 outcome => return outcome?.ok_or_else(|| unexpected(&Value::Null)),
             }
         }
-    }
-
-    /// Checks the commands, and returns the slot that they and the watched keys have in common. The sharded port would
-    /// accept several slots, but not run them atomically.
-    fn transaction_slot(
-        &self,
-        watched: Option<Slot>,
-        commands: &[Command],
-    ) -> Result<Option<Slot>, Error> {
-        commands.iter().try_fold(watched, |common, command| {
-            command.check()?;
-            let keys = command.shareable_route()?.keys;
-            match (common, command.slot(keys, self.shared.options.database_slot())?) {
-                (Some(common), Some(slot)) if common != slot => {
-                    Err(Error::CrossSlot { command: "EXEC".to_owned() })
-                }
-                (common, slot) => Ok(common.or(slot)),
-            }
-        })
     }
 
     /// Sends the commands and EXEC on a connection that has accepted MULTI. Returns `None` when a watched key has changed.
@@ -114,6 +105,25 @@ impl Client {
     }
 }
 
+/// Checks the commands, and returns the slot that they and the watched keys have in common. The client port would accept several
+/// slots, but not run them atomically. `database` is the slot of the client's database, if that database is unsharded.
+fn transaction_slot(
+    database: Option<Slot>,
+    watched: Option<Slot>,
+    commands: &[Command],
+) -> Result<Option<Slot>, Error> {
+    commands.iter().try_fold(watched, |common, command| {
+        command.check()?;
+        let keys = command.shareable_route()?.keys;
+        match (common, command.slot(keys, database)?) {
+            (Some(common), Some(slot)) if common != slot => {
+                Err(Error::CrossSlot { command: "EXEC".to_owned() })
+            }
+            (common, slot) => Ok(common.or(slot)),
+        }
+    })
+}
+
 impl WatchedKeys {
     /// Runs the commands as a transaction, and returns one result for each. Returns `None` when nothing has run, because a
     /// watched key has changed or the WATCH was lost with its node: watch and read the keys again.
@@ -133,7 +143,7 @@ impl WatchedKeys {
         let Some(mut connection) = self.connection.take() else {
             return Err(multi.refused("a WATCH holds for one transaction; watch the keys again"));
         };
-        self.client.transaction_slot(self.slot, &pipeline.commands)?;
+        transaction_slot(self.database, self.slot, &pipeline.commands)?;
         let mut budget = RetryBudget::new(self.client.timeout);
         let Ok(reply) = budget.prepare("the answer to MULTI", connection.call(multi)).await? else {
             return Ok(None);

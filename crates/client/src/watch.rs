@@ -9,8 +9,8 @@ use crate::topology::{Change, Topology};
 /// Reports every change of the topology to one reader; made by [`Client::watch`](crate::Client::watch).
 ///
 /// A change is the difference between the topology that this reader saw last and the present one. So there are no gaps:
-/// a slow reader gets fewer, larger changes, and memory does not grow. While the NameNode is down there are no changes;
-/// afterwards they are reported as one.
+/// a slow reader gets fewer, larger changes, and memory does not grow. While the NameNode is down only the modes of
+/// databases are updated; afterwards all other changes are reported as one.
 #[derive(Debug, Clone)]
 pub struct Watch {
     topologies: watch::Receiver<Arc<Topology>>,

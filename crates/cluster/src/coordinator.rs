@@ -49,6 +49,7 @@ mod replicas;
 mod restored_copies;
 mod second_cluster;
 mod settings;
+mod sharding;
 mod slot_table;
 mod stale_store;
 mod status;
@@ -56,7 +57,7 @@ mod step_output;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT, SlotMap};
+use annulet_ring::{Epoch, Generation, NodeId, Ring, SLOT_COUNT, ShardedDatabases, SlotMap};
 
 use crate::message::{ClusterId, ToNameNode};
 use crate::policy::ClusterPolicy;
@@ -162,6 +163,8 @@ pub struct Options {
     pub heartbeat_ms: u64,
     /// The number of replicas and their mode, unless CONFIG SET has changed them.
     pub replication: ClusterPolicy,
+    /// The sharded databases of a new cluster. An existing cluster keeps its own.
+    pub sharded_databases: ShardedDatabases,
     /// Whether other machines can reach the NameNode. Then an empty store may be that of a machine that was set up again.
     pub is_on_network: bool,
     /// How an operator deletes the store, as an instruction for messages.
@@ -177,6 +180,7 @@ impl Default for Options {
             bootstrap_nodes: 0,
             heartbeat_ms: 200,
             replication: ClusterPolicy::default(),
+            sharded_databases: ShardedDatabases::default(),
             is_on_network: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),
             limits_settings_rate: false,
@@ -316,6 +320,7 @@ impl Coordinator {
         if coordinator.options.is_on_network {
             coordinator.await_running_nodes(now_ms);
         }
+        coordinator.log_ignored_modes();
         coordinator.plan_migrations();
         coordinator
     }

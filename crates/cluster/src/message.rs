@@ -45,13 +45,10 @@ impl fmt::Display for AttemptId {
 /// The addresses of a DataNode, each as `host:port`. Those of ports that are off are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Addresses {
-    /// The sharded port (default 7001).
+    /// The client port (default 7001).
     pub client: String,
     /// Cluster clients (client port + 100).
     pub cluster: String,
-    /// The unsharded port (client port + 400).
-    #[serde(default)]
-    pub unsharded: String,
     /// Other nodes and the NameNode's probes (client port + 200).
     pub peer: String,
     /// Telnet drain port (client port + 300).

@@ -7,6 +7,7 @@ mod configured;
 
 use std::collections::BTreeMap;
 
+use annulet_ring::ShardedDatabases;
 use serde::{Deserialize, Serialize};
 
 pub use self::configured::{ConfiguredValues, OverriddenSetting, SourceChange, UserSource};
@@ -64,6 +65,9 @@ pub const ACL_RECOVERED: &str = "acl-recovered";
 
 /// A setting that exists once a node of the cluster has turned its near cache on. Its value is always [`DEFAULT`].
 pub const READ_LEASES: &str = "read-leases";
+
+/// The setting with the [`ShardedDatabases`]. Only the NameNode changes it. It is absent in a new cluster with the default modes.
+pub const SHARDED_DATABASES: &str = "sharded-databases";
 
 /// The limit that a change of the settings would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -139,6 +143,11 @@ impl Settings {
         self.0.contains_key(READ_LEASES)
     }
 
+    /// Returns which databases are sharded.
+    pub fn sharded_databases(&self) -> ShardedDatabases {
+        self.get(SHARDED_DATABASES).and_then(|text| text.parse().ok()).unwrap_or_default()
+    }
+
     /// Returns the password hashes with which a user may watch the topology.
     pub fn watcher_hashes(&self, user: &[u8]) -> impl Iterator<Item = &str> {
         let lines = self
@@ -157,10 +166,11 @@ impl Settings {
     /// Returns the names and values of the settings that override those of the nodes: all that are neither [`DEFAULT`] nor
     /// [sensitive](is_sensitive).
     pub fn overrides(&self) -> BTreeMap<String, String> {
-        let set =
-            self.0.iter().filter(|(name, _)| *name != CLIENT_PAUSE).filter(|(name, it)| {
-                !is_sensitive(name) && !it.value.eq_ignore_ascii_case(DEFAULT)
-            });
+        let set = self
+            .0
+            .iter()
+            .filter(|(name, _)| !matches!(name.as_str(), CLIENT_PAUSE | SHARDED_DATABASES))
+            .filter(|(name, it)| !is_sensitive(name) && !it.value.eq_ignore_ascii_case(DEFAULT));
         set.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
     }
 
@@ -194,6 +204,11 @@ impl Settings {
         }
         *self = next;
         Ok(())
+    }
+
+    /// Changes one of the NameNode's own short settings. The limits do not apply, so that no other setting can prevent the change.
+    pub(crate) fn set_reserved(&mut self, name: &str, value: String, version: u64) {
+        self.0.insert(name.to_owned(), Setting { value, version });
     }
 
     fn users_bytes(&self) -> usize {

@@ -99,7 +99,7 @@ function showTraffic({ status: { traffic } }) {
   show("traffic", summary.join(" · "));
   show("hot-keys", !traffic.hot_keys.length ? note("No key is hot.") : table(traffic.hot_keys, [
     ["Key", "fill", (it) => keyName(it.key)],
-    ["DB", "", (it) => `${it.db}${it.is_unsharded ? " (unsharded)" : ""}`],
+    ["DB", "", (it) => String(it.db)],
     ["Owner", "", (it) => nodeLabel(it.node)],
     ["Requests/s", "number", (it) => count(it.commands_per_second)],
   ]));

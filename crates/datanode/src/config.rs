@@ -24,16 +24,14 @@ pub use self::table::Config;
 /// The value of `maxmemory` by which a node works out its limit itself.
 const AUTO: &str = "auto";
 
-/// Distance of the cluster port from the sharded port.
+/// Distance of the cluster port from the client port.
 const CLUSTER_PORT_OFFSET: u16 = 100;
-/// Distance of the peer port from the sharded port.
+/// Distance of the peer port from the client port.
 const PEER_PORT_OFFSET: u16 = 200;
-/// Distance of the drain port from the sharded port.
+/// Distance of the drain port from the client port.
 const DRAIN_PORT_OFFSET: u16 = 300;
-/// Distance of the port for unsharded databases from the sharded port.
-const UNSHARDED_PORT_OFFSET: u16 = 400;
 
-/// The value of `cluster_listen`, `unsharded_listen`, `drain_listen`, `metrics_listen` or `sentinel_listen` that turns the port off.
+/// The value of `cluster_listen`, `drain_listen`, `metrics_listen` or `sentinel_listen` that turns the port off.
 const PORT_OFF: &str = "off";
 
 /// A setting that cannot be used.
@@ -177,12 +175,10 @@ pub struct ResolvedAddresses {
 /// The addresses on which a node listens; `None` for a port that is off.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListenAddresses {
-    /// The address of the sharded port.
+    /// The address of the client port.
     pub client: String,
     /// The address for cluster clients.
     pub cluster: Option<String>,
-    /// The address for clients of the unsharded databases.
-    pub unsharded: Option<String>,
     /// The address for other nodes.
     pub peer: String,
     /// The address for telnet, to drain the node.
@@ -230,12 +226,6 @@ impl Config {
         let ports = ListenAddresses {
             client: self.listen.clone(),
             cluster: optional("cluster_listen", &self.cluster_listen, host, CLUSTER_PORT_OFFSET)?,
-            unsharded: optional(
-                "unsharded_listen",
-                &self.unsharded_listen,
-                host,
-                UNSHARDED_PORT_OFFSET,
-            )?,
             peer: follow("peer_listen", &self.peer_listen, host, PEER_PORT_OFFSET)?,
             drain: optional("drain_listen", &self.drain_listen, "127.0.0.1", DRAIN_PORT_OFFSET)?,
             metrics: self.metrics_listen.clone().filter(|address| address != PORT_OFF),
@@ -244,7 +234,6 @@ impl Config {
         let named = [
             ("listen", Some(&ports.client)),
             ("cluster_listen", ports.cluster.as_ref()),
-            ("unsharded_listen", ports.unsharded.as_ref()),
             ("peer_listen", Some(&ports.peer)),
             ("drain_listen", ports.drain.as_ref()),
             ("metrics_listen", ports.metrics.as_ref()),
@@ -286,18 +275,9 @@ impl Config {
         let sentinel = listen.sentinel.as_ref().map(|address| {
             follow("sentinel_announce", &self.sentinel_announce, "sentinel_listen", address)
         });
-        // This address has no setting of its own, so a port that cannot be derived does not keep the node from starting.
-        let unsharded = listen.unsharded.as_ref().map(|address| {
-            let has_same_host = address
-                .rsplit_once(':')
-                .is_some_and(|(it, _)| it == listen_host || is_every_address(it));
-            let announced = follow("unsharded_listen", &None, "unsharded_listen", address);
-            announced.ok().filter(|_| has_same_host).unwrap_or_else(|| address.clone())
-        });
         Ok(Addresses {
             client: format!("{host}:{port}"),
             cluster: cluster.transpose()?.unwrap_or_default(),
-            unsharded: unsharded.unwrap_or_default(),
             peer: follow("peer_announce", &self.peer_announce, "peer_listen", &listen.peer)?,
             drain: listen.drain.clone().unwrap_or_default(),
             sentinel: sentinel.transpose()?.unwrap_or_default(),

@@ -7,7 +7,7 @@
 //!
 //! A node that [spills](spill) evicts only when that frees no memory.
 //!
-//! The sharded and the unsharded keyspace share the limit. Each has its own policy, and a reserve that the other cannot
+//! The sharded and the unsharded databases share the limit. Each kind has its own policy, and a reserve that the other cannot
 //! take (decision 0045).
 
 pub(crate) mod access_reports;
@@ -29,7 +29,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::UnevictableMemory;
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
-use annulet_commands::{CommandLimits, Mode};
+use annulet_commands::CommandLimits;
 use annulet_net::{clock, process, random};
 use annulet_resp::{Args, REPLY_BYTES_MAX};
 use annulet_ring::Slot;
@@ -88,7 +88,7 @@ pub(crate) struct Memory {
     pub(crate) lazy_free: LazyFree,
     /// The limits that commands read.
     pub(crate) commands: CommandLimits,
-    /// The eviction of each keyspace, by its [`DbKind`].
+    /// The eviction of each kind of database, by its [`DbKind`].
     evictions: [KeyspaceEviction; 2],
     samples: AtomicU32,
     expired_search: Mutex<ExpiredSearch>,
@@ -131,7 +131,7 @@ pub(crate) struct MemoryDependencies {
     pub(crate) pubsub: Arc<PubSub>,
 }
 
-/// The eviction policy of one keyspace, and the progress of its eviction.
+/// The eviction policy of one kind of database, and the progress of its eviction.
 #[derive(Debug)]
 struct KeyspaceEviction {
     policy: AtomicU8,
@@ -243,14 +243,9 @@ impl Memory {
         self.clients.follow_memory_limit(usable(bytes));
     }
 
-    /// Returns the eviction policy of a keyspace.
+    /// Returns the eviction policy of a kind of database.
     pub(crate) fn policy(&self, kind: DbKind) -> EvictionPolicy {
         EvictionPolicy::from_repr(self.evictions[kind as usize].policy.load(Relaxed))
-    }
-
-    /// Returns the eviction policy for the databases of a port.
-    pub(crate) fn policy_of(&self, mode: Mode) -> EvictionPolicy {
-        self.policy(mode.first_db().kind())
     }
 
     /// Returns with how many random entries an evicted one is compared, in effect.
@@ -262,7 +257,7 @@ impl Memory {
         self.samples.store(samples, Relaxed);
     }
 
-    /// Sets the eviction policy of one keyspace. The node must have joined a cluster.
+    /// Sets the eviction policy of one kind of database. The node must have joined a cluster.
     pub(crate) fn set_policy(&self, kind: DbKind, name: &str) {
         let policy = EvictionPolicy::parse(name).unwrap_or_default();
         let eviction = &self.evictions[kind as usize];
@@ -424,7 +419,7 @@ impl Memory {
         self.evictions.iter().any(|it| clock::boot_millis() < it.leased_until_ms.load(Relaxed))
     }
 
-    /// Evicts some entries towards a limit of `target` bytes, from the larger keyspace if possible. False: no key has to be
+    /// Evicts some entries towards a limit of `target` bytes, from the larger kind of database if possible. False: no key has to be
     /// evicted, or none can be.
     fn evict(&self, usage: MemoryUsage, target: u64) -> bool {
         let evict = |kind, target| {
@@ -447,7 +442,7 @@ impl Memory {
         )
     }
 
-    /// Removes some expired keys, or else runs one round of eviction in a keyspace that should lose `bytes`. False: none of its keys has
+    /// Removes some expired keys, or else runs one round of eviction in a kind of database that should lose `bytes`. False: none of its keys has
     /// to be evicted, or none can be. `measure` returns the present value of `bytes`.
     fn evict_from(
         &self,

@@ -70,7 +70,7 @@ pub(crate) struct Credentials {
 
 /// The reply to an unknown command, which most likely was meant for a DataNode.
 const NO_SUCH_COMMAND: &str = "ERR this is the NameNode, which has no such command and no keys; \
-    connect to a DataNode (sharded port 7001 or unsharded port 7401 by default; NODES lists them)";
+    connect to a DataNode (port 7001 by default; NODES lists them)";
 
 impl Command {
     /// Parses a request that is not empty.

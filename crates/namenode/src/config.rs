@@ -14,6 +14,7 @@ use annulet_net::secret::{Secret, SecretError};
 use annulet_net::settings::{ValueError, boolean, duration, integer, path, string};
 use annulet_net::tls::{ClientAuth, TlsConfigError, TlsContext};
 use annulet_net::{process, tcp};
+use annulet_ring::{ParseDatabasesError, ShardedDatabases};
 
 use crate::StoreService;
 use crate::kubernetes::ServiceAccountError;
@@ -79,6 +80,8 @@ annulet_net::settings! {
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
         replication: String = ReplicationMode::default().to_string(), replication_mode;
+        /// The databases of a new cluster whose keys are spread over all nodes: numbers with commas, "none" or "all".
+        sharded_databases: String = ShardedDatabases::default().to_string(), databases;
         /// File with the cluster secret.
         secret_file: Option<PathBuf> = None, path;
         /// PEM file with the certificate of this process, followed by intermediate ones. With it, connections use TLS.
@@ -208,6 +211,7 @@ impl Config {
                 rebuild_delay_ms: self.replica_rebuild_delay,
                 load_rebalance_interval_ms: self.load_rebalance_interval,
             },
+            sharded_databases: self.sharded_databases.parse().unwrap_or_default(),
             is_on_network: !tcp::is_loopback(&self.listen).unwrap_or(false),
             ..Options::default()
         }
@@ -260,6 +264,10 @@ fn rebuild_delay(text: &str) -> Result<u64, ValueError> {
 
 fn rebalance_interval(text: &str) -> Result<u64, ValueError> {
     integer::<u64>(0..=LOAD_REBALANCE_INTERVALS_MS.end().cast_signed())(text)
+}
+
+fn databases(text: &str) -> Result<String, ParseDatabasesError> {
+    text.parse::<ShardedDatabases>().map(String::from)
 }
 
 fn replication_mode(text: &str) -> Result<String, PolicyError> {

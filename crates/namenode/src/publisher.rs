@@ -12,9 +12,10 @@ use annulet_cluster::coordinator::{
 use annulet_cluster::message::{
     ClusterId, Config, MemberInfo, MemberState, MemberUpdate, SlotsConfig,
 };
+use annulet_cluster::settings::SHARDED_DATABASES;
 use annulet_cluster::view::View;
 use annulet_net::clock;
-use annulet_ring::{Generation, NodeId, Slot};
+use annulet_ring::{Generation, NodeId, ShardedDatabases, Slot};
 use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::broadcast;
@@ -185,6 +186,7 @@ struct TopologyJson<'a> {
     cluster_id: &'a str,
     generation: Generation,
     version: u64,
+    sharded_databases: ShardedDatabases,
     members: Vec<MemberJson<'a>>,
     ranges: Vec<SlotRangeJson<'a>>,
 }
@@ -214,7 +216,6 @@ struct MemberJson<'a> {
     incarnation: String,
     client: &'a str,
     cluster: &'a str,
-    unsharded: &'a str,
     peer: &'a str,
     drain: &'a str,
     state: MemberState,
@@ -231,7 +232,6 @@ impl<'a> From<&'a MemberInfo> for MemberJson<'a> {
             incarnation: info.node.inc.to_string(),
             client: &info.addresses.client,
             cluster: &info.addresses.cluster,
-            unsharded: &info.addresses.unsharded,
             peer: &info.addresses.peer,
             drain: &info.addresses.drain,
             state: info.state,
@@ -247,14 +247,19 @@ fn document_json(cluster_id: &str, view: &View) -> Bytes {
         cluster_id,
         generation: view.generation(),
         version: view.version(),
+        sharded_databases: view.settings().sharded_databases(),
         members: view.members().iter().map(MemberJson::from).collect(),
         ranges: ranges(view),
     })
 }
 
-/// Returns a delta as watchers get it; `None` for a complete configuration, which follows a rebuild of the store.
+/// Returns a delta as watchers get it. Returns `None` if they need the whole document: after a rebuild of the store, and when
+/// the mode of a database changes.
 fn delta_json(change: &Config, committed_us: u64) -> Option<Bytes> {
     let from_version = change.from_version?;
+    if change.settings.names().any(|name| name == SHARDED_DATABASES) {
+        return None;
+    }
     let MemberUpdate::Delta { changed, departed } = &change.members else { return None };
     let owned = |part: &SlotsConfig| (part.slots.to_string(), part.epoch.0);
     let changes = change.slots.iter().map(|part| {

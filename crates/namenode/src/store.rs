@@ -20,9 +20,9 @@ pub use self::redb::RedbStore;
 use crate::RemoteError;
 
 /// Version of the stored state, in every kind of store.
-const FORMAT: u32 = 7;
+const FORMAT: u32 = 8;
 // The format also stands for the cluster's protocol: that keeps a NameNode from leading nodes that it would all refuse.
-const _: () = assert!(FORMAT == 7 && annulet_cluster::message::PROTOCOL_VERSION == 24);
+const _: () = assert!(FORMAT == 8 && annulet_cluster::message::PROTOCOL_VERSION == 25);
 
 /// A service in which several NameNodes share a store and elect their leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -68,7 +68,7 @@ mod delta_tests;
 #[cfg(test)]
 mod tests {
     use annulet_cluster::message::{Config, MemberUpdate};
-    use annulet_cluster::settings::Settings;
+    use annulet_cluster::settings::{SHARDED_DATABASES, Settings};
     use annulet_ring::Generation;
 
     use super::*;
@@ -115,6 +115,20 @@ mod tests {
                 assert_eq!(number(&told, "committed_us"), Some(5));
             }
         });
+    }
+
+    #[test]
+    fn a_change_of_the_sharded_databases_is_sent_as_the_whole_document() {
+        let modes = |json: Bytes| {
+            serde_json::from_slice::<serde_json::Value>(&json).unwrap()["sharded_databases"].take()
+        };
+        let publisher = start();
+        let (mut watcher, document) = TopologyWatcher::new(Arc::clone(&publisher));
+        assert_eq!(modes(document), "0");
+        let mut switch = change(0);
+        switch.settings.set([(SHARDED_DATABASES.to_owned(), "0,2".to_owned())].into(), 1).unwrap();
+        publisher.publish(&switch, 5);
+        assert_eq!(modes(watcher.next_ready().unwrap()), "0,2");
     }
 
     #[test]

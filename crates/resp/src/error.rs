@@ -104,7 +104,17 @@ pub enum Error {
         option: String,
     },
     /// The keys are in several slots.
-    CrossSlot,
+    CrossSlot {
+        /// The number of the selected database.
+        db: u8,
+    },
+    /// A script or a transaction in a sharded database has a command on all keys, such as SCAN.
+    NeedsAllSlots {
+        /// The name of the command.
+        command: &'static str,
+        /// The number of the selected database.
+        db: u8,
+    },
     /// The slot is served elsewhere.
     Moved {
         /// The slot of the key: 0 to 16383.
@@ -239,7 +249,7 @@ impl Error {
     /// Returns whether a single Redis would have run the command that has failed with this error. No script or transaction is
     /// prepared for such an error, so it must not leave one half applied.
     pub fn is_restriction(&self) -> bool {
-        matches!(self, Self::Restriction(_) | Self::CrossSlot)
+        matches!(self, Self::Restriction(_) | Self::CrossSlot { .. } | Self::NeedsAllSlots { .. })
     }
 
     /// Returns the error for an unknown command, with the beginning of the request.

@@ -16,7 +16,7 @@ mod slot_map;
 mod slot_set;
 mod text;
 
-pub use database::DATABASES;
+pub use database::{DATABASES, ParseDatabasesError, ShardedDatabases};
 pub use epoch::{Epoch, Generation};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
 pub use plan::{Member, SlotMigration, balance, migrations, without_crashed};

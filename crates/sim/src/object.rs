@@ -16,7 +16,7 @@ pub(crate) use model::ObjectState;
 
 /// Number of fields of a hash, of possible members of a set or sorted set, and of accounts of a bank.
 pub(crate) const MEMBERS: u8 = 3;
-/// Number of objects of each kind on each port.
+/// Number of objects of each kind in sharded databases, and also in unsharded ones.
 const OBJECTS_PER_KIND: u8 = 3;
 
 /// The type of an object, and how clients use it.
@@ -55,9 +55,9 @@ impl ObjectKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Object {
     pub(crate) kind: ObjectKind,
-    /// Whether the object is on the unsharded port.
+    /// Whether the object is in an unsharded database.
     pub(crate) is_unsharded: bool,
-    /// Distinguishes objects of one kind. On the unsharded port it is also the number of the database.
+    /// Distinguishes objects of one kind.
     pub(crate) number: u8,
 }
 
@@ -73,7 +73,12 @@ impl Object {
         all
     }
 
-    /// Returns the object's key, or the prefix of its keys. Only on the sharded port is it a hash tag.
+    /// Returns the number of the object's database: 0 for a sharded object, and 1 to 3 for an unsharded one.
+    pub(crate) fn database(self) -> u8 {
+        if self.is_unsharded { 1 + self.number } else { 0 }
+    }
+
+    /// Returns the object's key, or the prefix of its keys. Only in a sharded database is it a hash tag.
     pub(crate) fn key(self) -> String {
         let Self { kind, is_unsharded, number } = self;
         if is_unsharded { format!("{kind:?}:{number}") } else { format!("{{{kind:?}:{number}}}") }
@@ -81,14 +86,13 @@ impl Object {
 
     /// Returns the slot of the object's keys.
     pub(crate) fn slot(self) -> Slot {
-        let database = Slot::of_database(self.number).filter(|_| self.is_unsharded);
+        let database = Slot::of_database(self.database()).filter(|_| self.is_unsharded);
         database.unwrap_or_else(|| Slot::of_key(self.key().as_bytes()))
     }
 }
 
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let port = if self.is_unsharded { "unsharded" } else { "sharded" };
-        write!(f, "{} ({port}, slot {})", self.key(), self.slot())
+        write!(f, "{} (database {}, slot {})", self.key(), self.database(), self.slot())
     }
 }

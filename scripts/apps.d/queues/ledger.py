@@ -7,9 +7,9 @@ import pathlib
 import time
 
 import redis
-from harness import HOST, UNSHARDED, changing
+from harness import HOST, PORT, UNSHARDED_DB, changing
 
-URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{UNSHARDED}/0")
+URL = os.environ.get("QUEUE_URL", f"redis://{HOST}:{PORT}/{UNSHARDED_DB}")
 _FOLDER = pathlib.Path(os.environ["APP_FOLDER"])
 _JOB_BYTES = int(os.environ["JOB_BYTES"])
 JOB_SECONDS = float(os.environ.get("JOB_SECONDS", "0"))

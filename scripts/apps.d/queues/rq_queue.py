@@ -4,12 +4,13 @@ import sys
 
 import ledger
 import redis
-from harness import HOST, UNSHARDED
+from harness import HOST, PORT, UNSHARDED_DB
 from rq import Queue, Worker
 
 # redis-py reconnects and retries unless the client is made from a URL. Without that, only an idle worker survives a closed
 # connection, on Valkey too.
-queue = Queue(connection=redis.Redis(HOST, UNSHARDED) if os.environ["SCENARIO"] == "haproxy" else redis.Redis.from_url(ledger.URL))
+connection = redis.Redis(HOST, PORT, UNSHARDED_DB) if os.environ["SCENARIO"] == "haproxy" else redis.Redis.from_url(ledger.URL)
+queue = Queue(connection=connection)
 if sys.argv[1] == "work":
     Worker([queue]).work(logging_level="WARNING")
 else:

@@ -29,8 +29,13 @@ class Application:
         return result(process, timeout_s)
 
 
+def environment(port, cluster_port=0, cache_db=0, unsharded_db=1):
+    """Returns the variables that tell an application its ports and databases. A port that it must not use is 0."""
+    return {"CLIENT_PORT": port, "CLUSTER_PORT": cluster_port, "CACHE_DB": cache_db, "UNSHARDED_DB": unsharded_db}
+
+
 def start(processes, path, folder, env, *arguments):
-    """Starts a program of scripts/apps.d. Files in `folder` are the signals between it and the runner; `env` has its ports."""
+    """Starts a program of scripts/apps.d. Files in `folder` are the signals between it and the runner; `env` has its variables."""
     if path.suffix == ".py":
         argv = [packages.ARQ_PYTHON if path.stem.startswith("arq") else packages.PYTHON, path]
     elif path.suffix == ".rb":

@@ -6,7 +6,8 @@ import ssl
 
 from ..processes import free_port
 from ..resp import Connection
-from ..servers import CLUSTER_OFFSET, UNSHARDED_OFFSET, Cluster, create_certificates, free_node_ports, start_etcd
+from ..servers import CLUSTER_OFFSET, Cluster, create_certificates, free_node_ports, start_etcd
+from .applications import environment
 from .deployments import NODES, REPLICAS
 
 NAMENODES = 3
@@ -24,6 +25,7 @@ class ChaosCluster(Cluster):
 
     def __init__(self, processes, annulet):
         self._processes, self._annulet, self._cores, self._env = processes, annulet, None, {}
+        self._container_bytes = None
         folder = processes.folder()
         create_certificates(folder)
         (folder / "secret").touch(0o600)
@@ -54,7 +56,7 @@ class ChaosCluster(Cluster):
         return json.loads(self.admin("status", "--json"))
 
     def client(self, user=None, port=None):
-        """A TLS connection, by default to the sharded port of the oldest node."""
+        """A TLS connection, by default to the client port of the oldest node."""
         client = Connection(port or self.port, tls=ssl.create_default_context(cafile=self._ca))
         if user:
             client.query("AUTH", user, self._passwords[user])
@@ -63,13 +65,12 @@ class ChaosCluster(Cluster):
     def connect(self):
         """The environment of one queue, with a database of its own that is not on the node of its clients."""
         self.databases.append(next(db for db, owner in self.owners().items() if owner != self.port and db not in self.databases))
-        unsharded = self.port + UNSHARDED_OFFSET
-        return {"SHARDED_PORT": self.port, "CLUSTER_PORT": self.port + CLUSTER_OFFSET, "UNSHARDED_PORT": unsharded,
-                "QUEUE_URL": f"rediss://jobs:{self._passwords['jobs']}@127.0.0.1:{unsharded}/{self.databases[-1]}?ssl_cert_reqs=required",
+        return {**environment(self.port, self.port + CLUSTER_OFFSET, unsharded_db=self.databases[-1]),
+                "QUEUE_URL": f"rediss://jobs:{self._passwords['jobs']}@127.0.0.1:{self.port}/{self.databases[-1]}?ssl_cert_reqs=required",
                 "SSL_CERT_FILE": self._ca, "NODE_EXTRA_CA_CERTS": self._ca}
 
     def owners(self):
-        """The sharded port of the owner of each unsharded database."""
+        """The client port of the owner of each unsharded database."""
         return {row["db"]: int(row["node"].rpartition(":")[2]) for row in self.status()["databases"]}
 
     def watch(self):

@@ -1,9 +1,10 @@
-"""What applications run on. A deployment has `connect` for its ports, `change`, and `panics`."""
+"""What applications run on. A deployment has `connect` for the environment of an application, `change`, and `panics`."""
 import time
 
 from .. import Failed, programs
 from ..resp import Connection
-from ..servers import CLUSTER_OFFSET, UNSHARDED_OFFSET, Cluster, start_redis
+from ..servers import CLUSTER_OFFSET, Cluster, start_redis
+from .applications import environment
 
 NODES = 3
 REPLICAS = 1
@@ -19,10 +20,10 @@ class SingleValkey:
         Connection(self._cluster_port).query("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
 
     def connect(self):
-        """The ports for applications, in an empty database."""
+        """Empties both servers, and returns the environment of an application."""
         for port in (self._port, self._cluster_port):
             Connection(port).query("FLUSHALL")
-        return {"SHARDED_PORT": self._port, "CLUSTER_PORT": self._cluster_port, "UNSHARDED_PORT": self._port}
+        return environment(self._port, self._cluster_port)
 
     def change(self):
         """Gives the application time to work."""
@@ -35,39 +36,42 @@ class SingleValkey:
 class ResizedCluster(Cluster):
     """A cluster that a node joins and another leaves while an application uses it."""
 
+    def __init__(self, processes, annulet, sharded_databases, cache_db):
+        super().__init__(processes, annulet, NODES, namenode_flags=["--sharded-databases", sharded_databases] if sharded_databases else [])
+        self._cache_db, self._unsharded_db = cache_db, 0 if sharded_databases == "none" else 1
+
     def connect(self, owner=False):
-        """The ports of a node that the next `change` does not drain, in an empty cluster; or those of the one that it does."""
+        """Empties the cluster. Returns the environment for a node that stays, or with `owner` for the node that `change` drains."""
         port = next(port for port in self.nodes if (port == self._owner()) == owner)
-        for offset in (0, UNSHARDED_OFFSET):
-            Connection(port + offset).query("FLUSHALL")
-        return {"SHARDED_PORT": port, "CLUSTER_PORT": port + CLUSTER_OFFSET, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}
+        Connection(port).query("FLUSHALL")
+        return environment(port, port + CLUSTER_OFFSET, self._cache_db, self._unsharded_db)
 
     def change(self):
-        """A node joins; when it has its share, the owner of unsharded database 0 drains."""
+        """A node joins; when it has its share, the owner of the applications' unsharded database drains."""
         owner = self._owner()
         self.join()
         self.drain(owner)
 
     def _owner(self):
-        """The sharded port of the owner of unsharded database 0."""
+        """The client port of the owner of the applications' unsharded database."""
         for port in self.nodes:
-            client = Connection(port + UNSHARDED_OFFSET)
-            client.query("SET", "scripts/apps", 1)
-            if "0" in client.info()["annulet_databases"].split(","):
+            client = Connection(port)
+            client.pipeline([["SELECT", self._unsharded_db], ["SET", "scripts/apps", 1]])
+            if str(self._unsharded_db) in client.info()["annulet_databases"].split(","):
                 return port
-        raise Failed("no node owns unsharded database 0")
+        raise Failed(f"no node owns unsharded database {self._unsharded_db}")
 
 
 class FailoverCluster(ResizedCluster):
     """A cluster with replicas that loses a node while an application uses it."""
 
-    def __init__(self, processes, annulet, nodes):
-        super().__init__(processes, annulet, nodes)
+    def __init__(self, processes, annulet, sharded_databases, cache_db):
+        super().__init__(processes, annulet, sharded_databases, cache_db)
         Connection(self.port).query("CONFIG", "SET", "replicas", REPLICAS)
         self.settle()
 
     def change(self):
-        """Sends SIGKILL to the owner of unsharded database 0, and waits until the other nodes have replaced its copies."""
+        """Sends SIGKILL to the owner of the applications' unsharded database, and waits until the other nodes have replaced its copies."""
         owner = self._owner()
         self.nodes.pop(owner).kill()
         self.namenode.wait_for("remove the killed node", lambda: f"127.0.0.1:{owner}" not in self.admin("nodes"))

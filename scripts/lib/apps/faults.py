@@ -48,7 +48,7 @@ class Faults:
             yield description
 
     def drain_by_telnet(self):
-        """Types `k` at the drain port of a node, and waits for its exit; returns its sharded port."""
+        """Types `k` at the drain port of a node, and waits for its exit; returns its client port."""
         port = self._victim("drain", "DataNode")
         with socket.create_connection(("127.0.0.1", port + DRAIN_OFFSET)) as terminal:
             terminal.sendall(b"k\r\n")

@@ -5,7 +5,8 @@ import time
 from .. import ROOT, Failed, programs, wait_until
 from ..processes import free_port
 from ..resp import Connection
-from ..servers import METRICS_OFFSET, UNSHARDED_OFFSET, Cluster, free_node_ports
+from ..servers import METRICS_OFFSET, Cluster, free_node_ports
+from .applications import environment
 from .deployments import NODES, SingleValkey
 
 DOCUMENTED_PORT = 7001
@@ -24,12 +25,12 @@ class BalancedCluster(Cluster):
         base = self._addresses[0]
         for _ in range(nodes):
             self._add_node()
-        self._ports = _start_haproxy(processes, lambda index, offset, check_offset:
-                                     f"127.0.0.1:{base + index + offset} check port {base + index + check_offset}")
+        self._proxy_port = _start_haproxy(processes, lambda index, offset, check_offset:
+                                          f"127.0.0.1:{base + index + offset} check port {base + index + check_offset}")
 
     def connect(self):
-        """The ports of HAProxy."""
-        return self._ports
+        """The environment of an application that connects to HAProxy."""
+        return environment(self._proxy_port)
 
     def change(self):
         """Replaces every node in turn: a new one starts, then the old one gets SIGTERM."""
@@ -51,11 +52,11 @@ class BalancedValkey(SingleValkey):
 
     def __init__(self, processes):
         super().__init__(processes)
-        self._ports = _start_haproxy(processes, lambda *_: f"127.0.0.1:{self._port}")
+        self._proxy_port = _start_haproxy(processes, lambda *_: f"127.0.0.1:{self._port}")
 
     def connect(self):
-        """The ports of HAProxy."""
-        return self._ports
+        """The environment of an application that connects to HAProxy."""
+        return environment(self._proxy_port)
 
     def change(self):
         """Closes all connections, once for each node of a cluster."""
@@ -67,14 +68,13 @@ class BalancedValkey(SingleValkey):
 
 
 def _start_haproxy(processes, server):
-    """Starts HAProxy and returns its ports. `server(index, offset, check_offset)` returns the address and check of a server."""
+    """Starts HAProxy and returns its port. `server(index, offset, check_offset)` returns the address and check of a server."""
     [text] = re.findall(r"```haproxy\n(.*?)```", (ROOT / "docs" / "deployment.md").read_text(), re.DOTALL)
-    port = free_port((0, UNSHARDED_OFFSET))
+    port = free_port()
     text = re.sub(r"bind :(\d+)", lambda it: f"bind 127.0.0.1:{port + int(it[1]) - DOCUMENTED_PORT}", text)
     text = re.sub(r"10\.0\.0\.(\d):(\d+) check port (\d+)",
                   lambda it: server(int(it[1]) - 1, int(it[2]) - DOCUMENTED_PORT, int(it[3]) - DOCUMENTED_PORT), text)
     path = processes.folder() / "haproxy.cfg"
     path.write_text(text)
     processes.start([*programs.from_debian("haproxy", "haproxy"), "-db", "-f", path], port)
-    # Cluster clients do not use a load balancer.
-    return {"SHARDED_PORT": port, "CLUSTER_PORT": 0, "UNSHARDED_PORT": port + UNSHARDED_OFFSET}
+    return port

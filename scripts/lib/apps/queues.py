@@ -44,7 +44,7 @@ class QueueRun:
 
     def __init__(self, queue, processes, cluster, timeout_s):
         self._queue, self._processes, self._cluster, self._timeout_s = queue, processes, cluster, timeout_s
-        self._folder, self._ports = processes.folder(), cluster.connect()
+        self._folder, self._env = processes.folder(), cluster.connect()
         self.started, self._workers, self._restarts = [], [], 0
         for name in ("accepted", "workers", "done"):
             (self._folder / name).touch()
@@ -96,7 +96,7 @@ class QueueRun:
 
     def _fill(self):
         """Holds the workers back until the server refuses a job for lack of memory."""
-        Connection(self._ports["UNSHARDED_PORT"]).query("CONFIG", "SET", "maxmemory", MAXMEMORY)
+        Connection(self._env["CLIENT_PORT"]).query("CONFIG", "SET", "maxmemory", MAXMEMORY)
         (self._folder / "hold").touch()
         self._wait_for_producer(self._start("produce", job_bytes=100_000, backlog_max=10_000))
         (self._folder / "hold").unlink()
@@ -141,7 +141,7 @@ class QueueRun:
         return (self._queue.scenario, self._queue.name) in EXITS_ON_VALKEY
 
     def _start(self, role, job_bytes=100, backlog_max=30):
-        env = {**self._ports, "JOB_BYTES": job_bytes, "BACKLOG_MAX": backlog_max, "FIRST_JOB": len(self.started) * 1_000_000,
+        env = {**self._env, "JOB_BYTES": job_bytes, "BACKLOG_MAX": backlog_max, "FIRST_JOB": len(self.started) * 1_000_000,
                "SCENARIO": self._queue.scenario}
         self.started.append(applications.start(self._processes, self._queue.path, self._folder, env, role))
         return self.started[-1]
@@ -158,7 +158,7 @@ class ContinuousRun(QueueRun):
 
     def __init__(self, queue, processes, cluster, timeout_s):
         super().__init__(queue, processes, cluster, timeout_s)
-        self._ports["JOB_SECONDS"] = SLOW_JOB_S
+        self._env["JOB_SECONDS"] = SLOW_JOB_S
         self._workers = [self._start("work") for _ in range(WORKERS)]
         self._producer = self._start("produce", job_bytes=2000)
         with self.checked():

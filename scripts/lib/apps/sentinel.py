@@ -16,7 +16,7 @@ from .sentinel_deployments import SentinelCluster, SentinelValkey
 CLIENTS = {"redis-py": ("redis_py_jobs.py", 4), "redis-py-asyncio": ("redis_py_asyncio_jobs.py", 4), "ioredis": ("node_jobs.mjs", 4),
            "ioredis-detector": ("node_jobs.mjs", 4), "node-redis": ("node_jobs.mjs", 4),
            "celery": ("celery_jobs.py", 1), "sidekiq": ("sidekiq_jobs.rb", 4)}
-# These need the unsharded port. The other clients also run on the sharded port.
+# These need an unsharded database. The other clients also run on the sharded database 0.
 FRAMEWORKS = ("celery", "sidekiq")
 SECURE_CLIENTS = ("redis-py", "ioredis-detector", "node-redis")
 # A producer pauses after each job for this long per other application, so that together they leave the servers some processor time.
@@ -32,18 +32,18 @@ PRODUCER = WORKERS
 
 
 class SentinelQueue:
-    """A client with a master: that of an unsharded `database`, or with None the sharded one.
+    """A client with the master of a `database`. Only database 0 is sharded.
 
     With `is_secure`, there are TLS, announced host names, and different passwords for the Sentinels and the master.
     """
 
     scenario = "sentinel"
 
-    def __init__(self, name, client, database=None, is_secure=False):
+    def __init__(self, name, client, database=0, is_secure=False):
         self.name, self.client, self.database, self.is_secure = name, client, database, is_secure
         file, self.pops = CLIENTS[client]
         self.path = SOURCES / "sentinel" / file
-        self.summary = ("a producer and two workers on " + ("the sharded port" if database is None else f"unsharded database {database}")
+        self.summary = (f"a producer and two workers on database {database}"
                         + (", with TLS, host names and passwords" if is_secure else ""))
 
 
@@ -52,7 +52,7 @@ def found():
     libraries = [client for client in CLIENTS if client not in FRAMEWORKS]
     queues = [*(SentinelQueue(client, client) for client in libraries),
               *(SentinelQueue(client if client in FRAMEWORKS else f"{client}-db", client, database)
-                for database, client in enumerate(CLIENTS)),
+                for database, client in enumerate(CLIENTS, 1)),
               *(SentinelQueue(f"{client}-tls", client, is_secure=True) for client in SECURE_CLIENTS)]
     return {queue.name: queue for queue in queues}
 
@@ -140,8 +140,8 @@ class SentinelRun(QueueRun):
     def __init__(self, queue, processes, cluster, timeout_s, pause_s):
         super().__init__(queue, processes, cluster, timeout_s)
         self.name = queue.name
-        self._ports |= {"NAME": queue.name, "CLIENT": queue.client, "POPS": queue.pops, "PAUSE_SECONDS": pause_s,
-                        "MASTER_NAME": cluster.master_name(queue.database), "DATABASE": queue.database or 0}
+        self._env |= {"NAME": queue.name, "CLIENT": queue.client, "POPS": queue.pops, "PAUSE_SECONDS": pause_s,
+                      "MASTER_NAME": cluster.master_name(queue.database), "DATABASE": queue.database}
         # The jobs that earlier faults have lost; how many the present fault may lose, and the highest number that these may have.
         self._lost, self._losses_max, self._last_job = set(), 0, 0
         self._all_losses_max, self._repeats_max = 0, 0
@@ -157,9 +157,8 @@ class SentinelRun(QueueRun):
 
     def users(self, node):
         """The numbers of the processes that are connected to a node as their master."""
-        port = self._cluster.master_port(node, self._queue.database)
         return {number for number, process in enumerate([*self._workers, self._producer])
-                if not process.has_exited() and port in process.remote_ports()}
+                if not process.has_exited() and node in process.remote_ports()}
 
     def spared(self, fault):
         """The numbers of the processes whose master no fault of this kind has struck yet."""

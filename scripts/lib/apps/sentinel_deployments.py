@@ -1,6 +1,6 @@
 """Servers with Sentinel addresses: a cluster of annulet, and Valkey with real Sentinels to compare.
 
-Both have `nodes` by port, `connect`, `master_name`, `master_port`, `drain`, `kill`, `wait_for_failover`, `restart` and `panics`.
+Both have `nodes` by port, `connect`, `master_name`, `drain`, `kill`, `wait_for_failover`, `restart` and `panics`.
 """
 import contextlib
 import secrets
@@ -9,7 +9,8 @@ import ssl
 from .. import Failed, programs, require, wait_until
 from ..processes import START_TIMEOUT_S, free_port
 from ..resp import Connection
-from ..servers import UNSHARDED_OFFSET, Cluster, create_certificates, free_node_ports
+from ..servers import Cluster, create_certificates, free_node_ports
+from .applications import environment
 from .deployments import NODES, REPLICAS
 
 MASTER_NAME = "mymaster"
@@ -36,8 +37,7 @@ class Access:
 
     def environment(self, sentinel_ports):
         """The variables of an application. The ports that other applications connect to are 0."""
-        env = {"SHARDED_PORT": 0, "CLUSTER_PORT": 0, "UNSHARDED_PORT": 0,
-               "SENTINEL_HOST": self.host, "SENTINEL_PORTS": ",".join(map(str, sentinel_ports))}
+        env = {**environment(port=0), "SENTINEL_HOST": self.host, "SENTINEL_PORTS": ",".join(map(str, sentinel_ports))}
         if self.is_secure:
             env |= {"CA_FILE": self.folder / "ca.crt", "PASSWORD": self.password, "SENTINEL_PASSWORD": self.sentinel_password}
         return env
@@ -96,12 +96,8 @@ class SentinelCluster(Cluster):
         return self._access.environment(self._sentinels.values())
 
     def master_name(self, database):
-        """The name of the master of an unsharded database, or with None of the sharded one."""
-        return MASTER_NAME if database is None else f"{MASTER_NAME}-db{database}"
-
-    def master_port(self, port, database):
-        """The port of a node to which the Sentinels send the clients of that master."""
-        return port if database is None else port + UNSHARDED_OFFSET
+        """The name of the master of a database. Only database 0 is sharded."""
+        return MASTER_NAME if database == 0 else f"{MASTER_NAME}-db{database}"
 
     def drain(self, port):
         """Drains a node, with `annulet drain` and with SIGTERM in turn, and waits for its exit."""
@@ -145,9 +141,6 @@ class SentinelValkey:
 
     def master_name(self, _database):
         return MASTER_NAME
-
-    def master_port(self, port, _database):
-        return port
 
     def drain(self, port):
         """Sends SIGTERM, on which a master lets its replicas catch up before it exits, and waits for the failover.

@@ -101,10 +101,10 @@ class Servers:
             process = start_redis(self._processes, program, "--maxclients", 20000, "--io-threads", threads, *arguments, cores=cores)
         return Server(series, [process.port], [process])
 
-    def annulet_cluster(self, series, nodes, cores):
+    def annulet_cluster(self, series, nodes, cores, namenode_flags=()):
         """A `Cluster`, with a sync replica for each slot if the series has replicas."""
         [program] = self._program(series.program)
-        flags = ["--replicas", series.replicas, "--replication", "sync", *start_together(nodes)]
+        flags = ["--replicas", series.replicas, "--replication", "sync", *start_together(nodes), *namenode_flags]
         return Cluster(self._processes, program, nodes, cores, namenode_flags=flags)
 
     def valkey_cluster(self, series, primaries, cores, arguments=()):

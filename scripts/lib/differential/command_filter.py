@@ -22,7 +22,7 @@ READ_BY_C = re.compile(rb"\(?([-+]?0x|\s).*", re.DOTALL)
 NO_CLIENT = b"987654321"
 
 
-def is_comparable(command, is_in_template, unsharded):
+def is_comparable(command, is_in_template, sharded_databases):
     """Whether the comparison can go on after a command. `is_in_template`: others of the same template come before or after it."""
     is_alone = nested_commands.called(command) is command and not is_in_template
     command = nested_commands.called(command)
@@ -82,16 +82,16 @@ def is_comparable(command, is_in_template, unsharded):
             )
         case [b"sort" | b"sort_ro", _, *rest]:
             # Patterns of keys in other slots are refused by annulet alone, and texts that C takes for numbers by Valkey 9.
-            is_in_slot = unsharded or all(b"*" not in word or word.startswith(b"{t}") for word in rest)
+            is_in_slot = sharded_databases == "none" or all(b"*" not in word or word.startswith(b"{t}") for word in rest)
             return is_in_slot and (b"store" not in rest or b"alpha" in rest)
         case [b"lset", _, index, *_]:
             # Redis takes the last 32 bits of an index, and so finds an element.
             return len(index) < 10
         case [b"move" | b"flushall", *_]:
-            # annulet has locked one unsharded database only for a transaction or a script.
-            return is_alone or not unsharded
+            # A transaction or a script cannot span two databases if one of them is unsharded.
+            return is_alone or sharded_databases == "all"
         case [b"copy", *rest]:
-            return is_alone or not unsharded or b"db" not in rest
+            return is_alone or sharded_databases == "all" or b"db" not in rest
     return True
 
 

@@ -7,7 +7,7 @@ from .. import Failed, resp
 
 SHOWN_BYTES_MAX = 400
 TEXT_COMPARED = 128
-# Begin the reply to a command whose keys are in several slots, on the port for sharded databases.
+# Begin the reply to a command whose keys are in several slots, in a sharded database.
 CROSS_SLOT = (b"-CROSSSLOT", b"-ERR BY option of SORT denied in cluster", b"-ERR GET option of SORT denied in cluster")
 
 

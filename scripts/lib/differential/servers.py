@@ -1,7 +1,7 @@
 """The two servers that are compared."""
 from .. import programs
 from ..resp import Connection
-from ..servers import UNSHARDED_OFFSET, Cluster, start_redis
+from ..servers import Cluster, start_redis
 
 # Each process runs in a folder of its own.
 SPILL_EAGERLY = {"ANNULET_DATANODE__SPILL_DIR": ".", "ANNULET_DATANODE__SPILL_MAX": "8gb",
@@ -12,7 +12,7 @@ class ServerPair:
     """annulet and the reference server (the oracle), both empty."""
 
     def __init__(self, processes, options):
-        self.unsharded = options.unsharded
+        self.sharded_databases = options.sharded_databases
         is_known = options.oracle in programs.VERSIONS
         oracle = programs.reference_server(options.oracle) if is_known else programs.installed(options.oracle, "redis-server")
         self.oracle_port = start_redis(processes, oracle, "--hz", 500).port
@@ -22,9 +22,9 @@ class ServerPair:
             self.name, self.annulet_ports = self.oracle_name, [start_redis(processes, oracle, "--hz", 500).port]
         else:
             cluster = Cluster(processes, programs.annulet(options.annulet), options.nodes, threads=2,
-                              env=SPILL_EAGERLY if options.spill else None)
-            self.name = f"annulet (nodes: {options.nodes}{', spilling' * options.spill})"
-            self.annulet_ports = [port + UNSHARDED_OFFSET * self.unsharded for port in cluster.nodes]
+                              env=SPILL_EAGERLY if options.spill else None, namenode_flags=["--sharded-databases", self.sharded_databases])
+            self.name = f"annulet (nodes: {options.nodes}, sharded databases: {self.sharded_databases}{', spilling' * options.spill})"
+            self.annulet_ports = list(cluster.nodes)
 
     def __str__(self):
         return f"{self.name} and {self.oracle_name}"

@@ -17,6 +17,7 @@ from .. import ROOT, TARGET, containers, programs, require, wait_until
 from ..processes import run
 from ..resp import Connection
 
+CLIENT_PORT = 7001
 CHART = ROOT / "config" / "helm" / "annulet"
 STATE = TARGET / "kubernetes"
 TIMEOUT_S = 300
@@ -175,14 +176,14 @@ class Release:
         return {key: base64.b64decode(value).decode() for key, value in self.get("secret", name)["data"].items()}
 
     def connector(self, pod=None):
-        """A function that connects to a port of the Service, or of one pod, with the credentials of this moment."""
+        """A function that connects to the client port of the Service, or of one pod, with the credentials of this moment."""
         host = self.pods()[pod]["status"]["podIP"] if pod else self.get("service", NAME)["spec"]["clusterIP"]
         password = self.secret(self.values.get("auth.existingSecret", NAME))["password"]
         ca = self.values.get("tls.enabled") and self.secret(self.values.get("tls.existingSecret", f"{NAME}-tls"))["ca.crt"]
         context = ca and ssl.create_default_context(cadata=ca)
 
-        def connect(port):
-            connection = Connection(port, timeout_s=20, host=host, tls=context, server_name=f"{NAME}.{self.namespace}.svc")
+        def connect():
+            connection = Connection(CLIENT_PORT, timeout_s=20, host=host, tls=context, server_name=f"{NAME}.{self.namespace}.svc")
             connection.query("AUTH", password)
             return connection
 

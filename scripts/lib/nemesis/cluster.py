@@ -15,16 +15,15 @@ import threading
 from .. import Failed, programs, require
 from ..processes import run
 from ..resp import Connection, slot_of
-from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, UNSHARDED_OFFSET, create_certificates
+from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, create_certificates
 from .disk import Disk
-from .history import Key
+from .history import SHARDED_DATABASE, Key
 from .network import Network
 
 NAMENODE_PORT = 7000
-SHARDED_PORT = 7001
-CLUSTER_PORT = SHARDED_PORT + CLUSTER_OFFSET
-UNSHARDED_PORT = SHARDED_PORT + UNSHARDED_OFFSET
-METRICS_PORT = SHARDED_PORT + METRICS_OFFSET
+CLIENT_PORT = 7001
+CLUSTER_PORT = CLIENT_PORT + CLUSTER_OFFSET
+METRICS_PORT = CLIENT_PORT + METRICS_OFFSET
 ETCD_PORT = 2379
 ADMIN_TIMEOUT_S = 10
 # The name in the certificate of docs/tls.md.
@@ -179,9 +178,8 @@ class Cluster:
         """Returns the DataNodes that are not stopped on purpose."""
         return [node for node in self.nodes if node.process]
 
-    def connect(self, node, database=None, port=SHARDED_PORT, timeout_s=ADMIN_TIMEOUT_S):
-        """Returns a connection to a port of a DataNode. With a database, it returns one to the unsharded port."""
-        port = port if database is None else UNSHARDED_PORT
+    def connect(self, node, database=SHARDED_DATABASE, port=CLIENT_PORT, timeout_s=ADMIN_TIMEOUT_S):
+        """Returns a connection to a port of a DataNode, with a database selected."""
         connection = Connection(port, timeout_s, node.host.ip, self._tls, TLS_SERVER_NAME)
         if database:
             connection.query("SELECT", database)
@@ -244,11 +242,11 @@ class Cluster:
         if not slots:
             return []
         names = (f"{prefix}:{number}" for number in itertools.count())
-        return [Key(None, name) for name in itertools.islice((name for name in names if slot_of(name.encode()) in slots), count)]
+        return list(itertools.islice((Key(SHARDED_DATABASE, name) for name in names if slot_of(name.encode()) in slots), count))
 
     def databases_of(self, node):
         """Returns the numbers of the unsharded databases that a DataNode owns now."""
-        ids = (node.name, f"{node.host.ip}:{SHARDED_PORT}")
+        ids = (node.name, f"{node.host.ip}:{CLIENT_PORT}")
         return [row["db"] for row in json.loads(self.admin("status", "--json"))["databases"] if row["node"] in ids]
 
     def _add_service(self, name):
@@ -283,7 +281,7 @@ class Cluster:
 
     def _create_datanode(self, index):
         node = self._add_service(f"node-{chr(ord('a') + index)}")
-        node.argv = [self._annulet, "datanode", "--id", node.name, "--listen", f"{node.host.ip}:{SHARDED_PORT}",
+        node.argv = [self._annulet, "datanode", "--id", node.name, "--listen", f"{node.host.ip}:{CLIENT_PORT}",
                      "--metrics-listen", f"{node.host.ip}:{METRICS_PORT}", "--threads", self.settings.threads,
                      "--maxmemory", "1gb", "--maxmemory-policy", "noeviction"]
         if self.settings.near_cache:

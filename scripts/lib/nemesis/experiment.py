@@ -6,7 +6,7 @@ import time
 
 from .. import TARGET, Failed, require, wait_until
 from . import checker, now
-from .history import OK
+from .history import OK, SHARDED_DATABASE
 from .workloads import DATABASES, Load, exchange_with
 
 RESULTS = TARGET / "nemesis"
@@ -68,9 +68,9 @@ class Experiment:
         """Returns whether every started DataNode runs writes to many slots and to the unsharded databases."""
         try:
             for node in self.cluster.started_nodes():
-                for database in (None, *DATABASES):
+                for database in DATABASES:
                     with contextlib.closing(self.cluster.connect(node, database, timeout_s=1)) as connection:
-                        count = PROBED_SLOTS if database is None else 1
+                        count = PROBED_SLOTS if database == SHARDED_DATABASE else 1
                         connection.pipeline([["SET", f"served:{number}", 1] for number in range(count)])
         except (Failed, OSError):
             return False

@@ -4,7 +4,7 @@ import signal
 
 from .. import wait_until
 from ..servers import PEER_OFFSET
-from .cluster import NAMENODE_PORT, SHARDED_PORT
+from .cluster import CLIENT_PORT, NAMENODE_PORT
 from .network import DROP, RESET, both_ways, lose
 
 # A process that has not ended this long after SIGTERM is killed before it starts again.
@@ -208,7 +208,7 @@ class Faults:
         node = random.choice(self._free_nodes())
         direction, end = random.choice((("from", 0), ("to", 1)))
         what, statement = random.choice((("packets", DROP),
-                                         ("connections", f"tcp dport {{ {NAMENODE_PORT}, {SHARDED_PORT + PEER_OFFSET} }} drop")))
+                                         ("connections", f"tcp dport {{ {NAMENODE_PORT}, {CLIENT_PORT + PEER_OFFSET} }} drop")))
         links = [link for link in self._network.around(node.host) if link[end] == node.host]
         return self._cut(f"drop the {what} {direction} {node}", links, statement)
 

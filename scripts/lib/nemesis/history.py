@@ -6,6 +6,9 @@ import math
 from .. import Failed
 from ..resp import decode
 
+# The cluster has the default modes, so all other databases are unsharded.
+SHARDED_DATABASE = 0
+
 # The outcomes of an operation.
 OK = "ok"
 # The operation has not run, and never will.
@@ -22,10 +25,10 @@ EXPECTED_CODES = {*REFUSAL_CODES, "INDETERMINATE", TIMEOUT, DISCONNECTED}
 
 
 class Key(collections.namedtuple("Key", "database name")):
-    """A key in an unsharded database, or in the sharded keyspace if `database` is None."""
+    """The name of a key, and the number of its database."""
 
     def __str__(self):
-        return self.name if self.database is None else f"{self.name} in database {self.database}"
+        return self.name if self.database == SHARDED_DATABASE else f"{self.name} in database {self.database}"
 
 
 Reply = collections.namedtuple("Reply", "outcome result error")

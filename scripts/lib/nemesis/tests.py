@@ -15,7 +15,7 @@ class CheckerTest(unittest.TestCase):
 
     def operation(self, kind, start, value=None, result=None, outcome=OK, end=None, **fields):
         fields.setdefault("error", ERRORS[outcome])
-        return Operation(self.workload, Key(None, "key"), kind, start, end or start + 0.5, outcome, value, result, **fields)
+        return Operation(self.workload, Key(0, "key"), kind, start, end or start + 0.5, outcome, value, result, **fields)
 
     def write(self, start, value=None, result=None, **fields):
         return self.operation("write", start, value, result, **fields)

@@ -10,16 +10,16 @@ import traceback
 from .. import Failed, require
 from . import now
 from .checker import ACCOUNTS
-from .cluster import CLUSTER_PORT, SHARDED_PORT
-from .history import DISCONNECTED, OK, REFUSED, TIMEOUT, UNKNOWN, Key, Operation, Reply, parse_reply
+from .cluster import CLIENT_PORT, CLUSTER_PORT
+from .history import DISCONNECTED, OK, REFUSED, SHARDED_DATABASE, TIMEOUT, UNKNOWN, Key, Operation, Reply, parse_reply
 
 MEAN_PAUSE_S = 0.12
 # A client that gives up early closes its connection in the middle of a request, and goes on with other keys.
 TIMEOUTS_S = (0.5, 3, 12)
 CONNECT_TIMEOUT_S = 1
-DATABASES = (0, 1, 2)
-# A workload uses one key for each entry at a time. None stands for the sharded keyspace.
-KEYSPACES = (*[None] * 6, *DATABASES)
+DATABASES = (SHARDED_DATABASE, 1, 2, 3)
+# A workload uses one key for each entry at a time.
+KEY_DATABASES = (*[SHARDED_DATABASE] * 5, *DATABASES)
 # Keys are replaced after this time. That keeps values short, and preserves the traces of a write that arrives late.
 KEY_LIFETIME_S = 8
 BLPOP_TIMEOUT_S = 0.2
@@ -68,8 +68,8 @@ def read_command(workload, key):
 class Client:
     """Sends the requests of the workloads to one DataNode, and records them.
 
-    A client of the sharded port also uses the unsharded port. A client of the cluster port gets MOVED for the keys of other nodes.
-    It therefore never waits for another node, and keeps an owner busy that is cut off.
+    On the client port it uses databases of both modes. On the cluster port it uses the sharded database, and gets MOVED for the keys
+    of other nodes. There it never waits for another node, and keeps an owner busy that is cut off.
     """
 
     def __init__(self, load, node, port, seed):
@@ -176,7 +176,7 @@ class Client:
 
     def use_hot_key(self, index):
         """Reads a register many times and seldom sets it, so that near caches keep it."""
-        key = Key(None, f"hot:{index}:{int(now() / KEY_LIFETIME_S)}")
+        key = Key(SHARDED_DATABASE, f"hot:{index}:{int(now() / KEY_LIFETIME_S)}")
         for _ in range(HOT_BURST):
             if self._load.stopped.wait(HOT_PAUSE_S):
                 return
@@ -187,11 +187,11 @@ class Client:
                 self._read("register", key)
 
     def _choose_key(self, workload):
-        keyspaces = KEYSPACES if self._port == SHARDED_PORT else KEYSPACES[:KEYSPACES.count(None)]
-        index = self._random.randrange(len(keyspaces))
+        databases = KEY_DATABASES if self._port == CLIENT_PORT else KEY_DATABASES[:KEY_DATABASES.count(SHARDED_DATABASE)]
+        index = self._random.randrange(len(databases))
         # The keys of a workload are replaced one after the other.
-        generation = int(now() / KEY_LIFETIME_S + index / len(KEYSPACES))
-        return Key(keyspaces[index], f"{{{workload}:{index}:{generation}}}")
+        generation = int(now() / KEY_LIFETIME_S + index / len(KEY_DATABASES))
+        return Key(databases[index], f"{{{workload}:{index}:{generation}}}")
 
     def _read(self, workload, key):
         command, convert = read_command(workload, key)
@@ -263,11 +263,11 @@ def exchange_with(connection, commands):
 
 # What the clients of each DataNode repeat, by port.
 STEPS = {
-    SHARDED_PORT: (Client.append, Client.append, Client.transfer, Client.increment, Client.overwrite, Client.push, Client.pop,
+    CLIENT_PORT: (Client.append, Client.append, Client.transfer, Client.increment, Client.overwrite, Client.push, Client.pop,
                    Client.acquire, Client.expire, Client.read),
     CLUSTER_PORT: (Client.append, Client.acquire, Client.read),
 }
-# Further clients of the sharded port, if the near cache is on. Each has one key at a time.
+# Further clients of the client port, if the near cache is on. Each has one key at a time.
 HOT_STEPS = tuple(functools.partial(Client.use_hot_key, index=index) for index in range(3))
 
 
@@ -284,7 +284,7 @@ class Load:
         self._crashes = []
         self._threads = []
         for node, (port, steps) in itertools.product(cluster.nodes, STEPS.items()):
-            hot_steps = HOT_STEPS if cluster.settings.near_cache and port == SHARDED_PORT else ()
+            hot_steps = HOT_STEPS if cluster.settings.near_cache and port == CLIENT_PORT else ()
             for index, step in enumerate(steps + hot_steps):
                 client = Client(self, node, port, f"{seed} {node} {port} {index}")
                 self._threads.append(threading.Thread(target=self._run_client, args=(client, step), daemon=True))
@@ -313,7 +313,7 @@ class Load:
     def read_final_states(self, node):
         """Adds a "final" operation for each key of the history that can be read through a DataNode."""
         unread = {(operation.workload, operation.key) for operation in self.history}
-        for _, database in itertools.product(range(FINAL_READ_ATTEMPTS), (None, *DATABASES)):
+        for _, database in itertools.product(range(FINAL_READ_ATTEMPTS), DATABASES):
             reads = [(workload, key, *read_command(workload, key)) for workload, key in unread if key.database == database]
             if not reads:
                 continue

@@ -31,8 +31,8 @@ def check(annulet):
         passwords = dict(line.split("=") for line in (home / "config/.env").read_text().split())
         client = f"REDISCLI_AUTH={passwords['ANNULET_PASSWORD']} redis-cli -p"
         machine.shell("redis-cli -p 7001 get key | grep NOAUTH")
-        for port in (7001, 7401):
-            machine.write_keys(f"{client} {port}")
+        for database in (0, 1):
+            machine.write_keys(f"{client} 7001 -n {database}")
 
         _check_etcd_is_private(machine)
 
@@ -40,15 +40,15 @@ def check(annulet):
         leader = json.loads(machine.shell(f"{SETTLE} --json"))["namenodes"][0]
         lost = int(leader.removeprefix("namenode-").removesuffix(":7000"))
         machine.shell(f"{COMPOSE} kill etcd-{lost} namenode-{lost} datanode-{lost}")
-        for port in (7000, 7400):
-            survivor = f"{client} {port + lost % 3 + 1}"
+        for database in (0, 1):
+            survivor = f"{client} {7001 + lost % 3} -n {database}"
             machine.wait_for(f"{survivor} -e dbsize")
             machine.check_keys(survivor)
 
         # New containers find the keys in the volumes.
         machine.shell(f"{COMPOSE} down; {COMPOSE} up --wait; {SETTLE}")
-        for port in (7001, 7003, 7403):
-            machine.check_keys(f"{client} {port}")
+        for port, database in ((7001, 0), (7003, 0), (7003, 1)):
+            machine.check_keys(f"{client} {port} -n {database}")
 
         for port in (7100, 7110, 7120):
             dashboard = f"curl --silent --output /dev/null --write-out '%{{http_code}}' http://127.0.0.1:{port}/"

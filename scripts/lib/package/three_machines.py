@@ -15,7 +15,6 @@ from .. import Failed, require, wait_until
 from ..checked_load import TIMEOUT, UNREACHABLE, CheckedLoad
 from ..processes import Processes
 from ..resp import SLOTS, Connection, decode, encode, slot_of
-from ..servers import UNSHARDED_OFFSET
 from . import debian, lan
 from .machine import Machine, documented_commands, nspawn, root_with
 
@@ -23,9 +22,9 @@ from .machine import Machine, documented_commands, nspawn, root_with
 FAILOVER_S = 10
 # The time for things that have no promised limit.
 PATIENCE_S = 120
-SHARDED_PORT = 7001
+CLIENT_PORT = 7001
 SENTINEL_PORT = 26379
-DATABASES = 16
+UNSHARDED_DATABASES = range(1, 16)
 # What clients may see until the failover.
 FAILOVER_ERRORS = (TIMEOUT, UNREACHABLE, "CLUSTERDOWN", "TRYAGAIN", "INDETERMINATE")
 # What the clients of a DataNode may see while it starts.
@@ -117,9 +116,9 @@ class Cluster:
     def running(self):
         return [server for server in self.servers if server.is_on]
 
-    def connect(self, offset, server=None):
+    def connect(self, server=None):
         """Returns a connection to `server`, or to any machine that is on."""
-        connection = Connection(SHARDED_PORT + offset, FAILOVER_S, (server or random.choice(self.running() or self.servers)).address)
+        connection = Connection(CLIENT_PORT, FAILOVER_S, (server or random.choice(self.running() or self.servers)).address)
         connection.query("AUTH", self._password)
         return connection
 
@@ -159,17 +158,16 @@ class Cluster:
         """Returns the seconds from `began` until `server` has written and read every slot and every unsharded database."""
         def serves_all():
             try:
-                with contextlib.closing(self.connect(0, server)) as connection:
+                with contextlib.closing(self.connect(server)) as connection:
                     for request in self._requests_for_all_slots:
                         connection.socket.sendall(request)
                         found = decode(connection.reply())
-                with contextlib.closing(self.connect(UNSHARDED_OFFSET, server)) as connection:
-                    for database in range(DATABASES):
+                    for database in UNSHARDED_DATABASES:
                         found += connection.pipeline([["SELECT", database], ["SET", "probe", 1], ["EXISTS", "probe"]])[2]
             except (Failed, OSError) as error:
                 attempts.append(f"{time.monotonic() - began:.1f} s: {error}")
                 return False
-            require(found == SLOTS + DATABASES, f"{server.address} does not find a key that it has just written")
+            require(found == SLOTS + len(UNSHARDED_DATABASES), f"{server.address} does not find a key that it has just written")
             return True
 
         attempts = []

@@ -1,5 +1,7 @@
 """The parts of scripts/rdb.
 
 data        values of every type and encoding, random writes, and the comparison of two servers
-scenarios   what is checked
+databases   the scenarios for databases of both modes, and for --db
+scenarios   the other scenarios, and the lists of all
+setup       the cluster, the servers and the helpers of a scenario
 """

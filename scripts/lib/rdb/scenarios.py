@@ -3,111 +3,42 @@ import random
 import re
 import signal
 
-from .. import Failed, resp, wait_until
+from .. import resp
 from ..processes import free_port
-from ..servers import UNSHARDED_OFFSET, Cluster, free_node_ports, start_redis
-from . import data
+from ..servers import CLUSTER_OFFSET, free_node_ports
+from . import data, databases
+from .setup import PATIENCE_S, ended, expect, finish, library, until
 
-PATIENCE_S = 600
 MIB = 1024 * 1024
 
 
-class Setup:
-    """A cluster of two nodes, a folder, and the means to start one kind of real server."""
-
-    def __init__(self, processes, annulet, server, program, scale):
-        self.processes, self.binary, self.server, self.program, self.scale = processes, annulet, server, program, scale
-        self.cluster, self.folder = Cluster(processes, annulet, 2), processes.folder()
-        self.ports = {"sharded": self.cluster.port, "unsharded": self.cluster.port + UNSHARDED_OFFSET}
-
-    def connect(self, keyspace="sharded"):
-        return resp.Connection(self.ports[keyspace])
-
-    def clear(self):
-        for keyspace in self.ports:
-            self.connect(keyspace).query("FLUSHALL")
-
-    def redis(self, *arguments):
-        """A connection to a new server, which has its `process`, its `url` and the path `rdb`."""
-        process = start_redis(self.processes, self.program, "--repl-diskless-sync-delay", 0, "--hz", 500, *arguments)
-        connection = resp.Connection(process.port)
-        process.wait_for("load its file", lambda: b"LOADING" not in connection.call("PING"))
-        connection.process, connection.url = process, f"redis://127.0.0.1:{process.port}"
-        connection.rdb = process.log.parent / "dump.rdb"
-        return connection
-
-    def start(self, *words, env=None):
-        return self.processes.start([self.binary, *words, "--node", f"127.0.0.1:{self.ports['sharded']}"], cwd=self.folder, env=env)
-
-    def run(self, *words, fails_with=(), env=None):
-        return ended(self.start(*words, env=env), *fails_with)
-
-    def follow(self, *words, env=None):
-        """Starts an import, and waits until it follows its sources."""
-        process = self.start("import", *words, env=env)
-        process.wait_for("follow its source", lambda: "lag " in process.output(), PATIENCE_S)
-        return process
-
-
-def ended(process, *errors):
-    """The output of a process that succeeds, or fails and prints all `errors`. Notes its `peak_bytes`."""
-    process.peak_bytes = 0
-
-    def has_exited():
-        process.peak_bytes = max(process.peak_bytes, process.resident_bytes(peak=True))
-        return process.has_exited()
-
-    process.wait_for("end", has_exited, PATIENCE_S)
-    if process.returncode != bool(errors) or not all(error in process.output() for error in errors):
-        raise Failed(f"{' '.join(process.args)} exited with {process.returncode}, expected {errors or 0}:\n{process.tail()}")
-    return process.output()
-
-
-def finish(process, *errors):
-    process.send_signal(signal.SIGINT)
-    return ended(process, *errors)
-
-
-def until(what, condition):
-    if not wait_until(condition, PATIENCE_S):
-        raise Failed(f"timeout: {what}")
-
-
-def expect(actual, expected):
-    if actual != expected:
-        raise Failed(f"expected {str(expected)[:500]}, got {str(actual)[:500]}")
-
-
 def restore_and_backup(setup):
-    """A file of the server is restored to both keyspaces. Their backup is loaded by the server, and by annulet."""
+    """A file of the server is restored to databases of both modes. Their backup is loaded by the server, and with the opposite modes."""
     source = setup.redis("--list-compress-depth", 1, "--maxmemory-policy", "allkeys-lfu")
     data.fill(source, setup.server, setup.scale)
     source.query("SAVE")
     setup.run("restore", source.rdb)
-    source.pipeline([["SET", "only unsharded", 1], ["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"], ["SAVE"]])
-    setup.run("restore", source.rdb, "--keyspace", "unsharded")
-    expected = {"unsharded": data.content([source.port])}
-    source.query("DEL", "only unsharded")
-    expected["sharded"] = data.content([source.port])
-    keys = data.assert_equal([source.port], setup.ports["sharded"])
+    keys = data.assert_equal([source.port], setup.port)
+    source.pipeline([["CONFIG", "SET", "maxmemory-policy", "allkeys-lru"], ["SAVE"]])
+    setup.run("restore", source.rdb, "--flush")
     setup.run("backup", "dump.rdb", "--for", setup.server)
-    setup.run("restore", "dump.rdb", "--flush")
-    setup.run("restore", "dump.rdb", "--flush", "--keyspace", "unsharded", fails_with=["has the sharded keyspace", "dump.unsharded.rdb"])
-    for keyspace, name in [("sharded", "dump.rdb"), ("unsharded", "dump.unsharded.rdb")]:
-        loaded = setup.redis("--dir", setup.folder, "--dbfilename", name, "--sanitize-dump-payload", "yes")
-        data.assert_equal([loaded.port], setup.ports[keyspace])
-        expect(data.content([loaded.port]) == expected[keyspace], True)
+    setup.replace_cluster("1,15")
+    setup.run("restore", "dump.rdb")
+    data.assert_equal([source.port], setup.port)
+    setup.run("backup", "opposite.rdb", "--for", setup.server)
+    for name in ["dump.rdb", "opposite.rdb"]:
+        data.assert_equal([source.port], setup.redis("--dir", setup.folder, "--dbfilename", name, "--sanitize-dump-payload", "yes").port)
     if setup.server != "redis7":
         setup.run("backup", "old.rdb", "--for", "redis7", fails_with=["'fields:", "No file was written"])
-    expect(sorted(path.name for path in setup.folder.iterdir()), ["dump.rdb", "dump.unsharded.rdb"])
+    expect(sorted(path.name for path in setup.folder.iterdir()), ["dump.rdb", "opposite.rdb"])
     expect((setup.folder / "dump.rdb").stat().st_mode & 0o777, 0o600)
     if setup.server != "redis7":
         # Without deadlines of fields, both servers load the usual file.
-        target = setup.connect("unsharded")
+        target = setup.connect(1)
         for db in data.DATABASES:
             target.query("SELECT", db)
             target.query("DEL", *target.query("KEYS", "fields:*"))
-        setup.run("backup", "plain.rdb", "--keyspace", "unsharded")
+        setup.run("backup", "plain.rdb")
         data.assert_equal([setup.redis("--dir", setup.folder, "--dbfilename", "plain.rdb").port], target.port)
     return f"{keys} keys"
 
@@ -115,21 +46,22 @@ def restore_and_backup(setup):
 def live_import(setup):
     """An import under load survives broken links, with both forms of the snapshot, and with a password."""
     figures = []
-    for keyspace, is_diskless in [("sharded", "yes"), ("unsharded", "no")]:
-        source, draw = setup.redis("--repl-diskless-sync", is_diskless, "--repl-backlog-size", "50mb"), random.Random(keyspace)
+    for sharded, is_diskless in [("0,15", "yes"), ("1", "no")]:
+        setup.replace_cluster(sharded)
+        source, draw = setup.redis("--repl-diskless-sync", is_diskless, "--repl-backlog-size", "50mb"), random.Random(sharded)
         data.fill(source, setup.server, setup.scale)
         source.query("ACL", "SETUSER", "copy", "on", ">p@ss", "+psync", "+replconf", "+info")
         with data.writing([source.port], lambda: data.random_writes(draw, setup.server, False)) as sent:
             until("writes", lambda: sum(sent) > 1000)
-            process = setup.follow(source.url.replace("//", "//copy:p%40ss@"), "--keyspace", keyspace)
+            process = setup.follow(source.url.replace("//", "//copy:p%40ss@"))
             for links in [1, 2]:
                 goal = sum(sent) + setup.scale * 2
                 process.wait_for("keep up", lambda: sum(sent) > goal, PATIENCE_S)
                 source.query("CLIENT", "KILL", "USER", "copy")
                 process.wait_for("reconnect", lambda: source.info()["sync_partial_ok"] == str(links))
         lags = re.findall(r"lag ([\d.]+) s", finish(process))
-        keys = data.assert_equal([source.port], setup.ports[keyspace], is_exact=False)
-        figures.append(f"{keyspace}: {keys} keys after {sum(sent)} commands, lag at most {max(map(float, lags))} s")
+        keys = data.assert_equal([source.port], setup.port, is_exact=False)
+        figures.append(f"{sharded} sharded: {keys} keys after {sum(sent)} commands, lag at most {max(map(float, lags))} s")
     return "; ".join(figures)
 
 
@@ -170,20 +102,18 @@ def cluster_import(setup):
         for node in nodes:
             node.query("FUNCTION", "LOAD", "REPLACE", library("f", result))
     finish(process)
-    keys = data.assert_equal(ports, setup.ports["sharded"], is_exact=False)
+    keys = data.assert_equal(ports, setup.port, is_exact=False)
     for node in nodes:
         node.query("SAVE")
-    setup.run("restore", *(node.rdb for node in nodes), "--keyspace", "unsharded")
-    data.assert_equal(ports, setup.ports["unsharded"])
+    expect(setup.connect().query("FCALL", "f", 0), 2)
+    setup.replace_cluster("none")
+    setup.run("restore", *(node.rdb for node in nodes))
+    data.assert_equal(ports, setup.port)
     expect(setup.connect().query("FCALL", "f", 0), 2)
     process = setup.follow(nodes[0].url, "--flush")
     nodes[0].query("CLUSTER", "SETSLOT", 1, "MIGRATING", nodes[1].query("CLUSTER", "MYID"))
     finish(process, "must not reshard")
     return f"{keys} keys"
-
-
-def library(name, result):
-    return f"#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
 
 
 def functions(setup):
@@ -222,8 +152,8 @@ def refusals(setup):
                            (whole + b"*1\r\n", "append-only")]:
         (setup.folder / "bad.rdb").write_bytes(content)
         setup.run("restore", "bad.rdb", "--flush", fails_with=[error])
-    setup.run("restore", source.rdb, "--flush", "--keyspace", "unsharded", "--unsharded-node", f"127.0.0.1:{source.port}",
-              fails_with=["another port or server"])
+    for port in [source.port, setup.port + CLUSTER_OFFSET]:
+        ended(setup.start("restore", source.rdb, "--flush", port=port), "another port or server")
     setup.run("restore", source.rdb, source.rdb, "--flush", fails_with=["have the same keys"])
     source.query("REPLICAOF", "127.0.0.1", free_port())
     setup.run("import", source.url, "--flush", fails_with=["is a replica"])
@@ -248,19 +178,17 @@ def refusals(setup):
         source.pipeline([["ARSET", "array", 0, "v"], ["SAVE"]])
         setup.run("restore", source.rdb, "--flush", "--skip-unsupported", fails_with=["'array'", "cannot be skipped"])
     password, port = {"ANNULET_DATANODE__REQUIREPASS": "sesame"}, free_node_ports()[0]
-    setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port + UNSHARDED_OFFSET, env=password)
-    setup.run("restore", source.rdb, "--flush", "--keyspace", "unsharded", "--unsharded-node", f"127.0.0.1:{port + UNSHARDED_OFFSET}",
-              fails_with=["another cluster"], env=password)
-    setup.ports["sharded"] = port
+    setup.processes.start([setup.binary, "dev", "--nodes", 1, "--port", port], port, env=password)
+    setup.port = port
     setup.run("backup", "a.rdb", fails_with=["needs a password"])
-    setup.run("backup", "a.rdb", "--keyspace", "unsharded", env=password)
+    setup.run("backup", "a.rdb", env=password)
 
 
 def failed_imports(setup):
     """An import that cannot go on says why, and lets keys expire again."""
     source, target = setup.redis("--repl-backlog-size", "16kb"), setup.connect()
-    source.pipeline([["SET", "a", 1, "PXAT", data.FAR_MS], ["SET", "b", 1]])
-    for command, errors in [(["COPY", "b", "c"], ["`COPY b ...`", "--keyspace unsharded"]), (["SWAPDB", 1, 2], ["`SWAPDB 1 ...`"]),
+    source.pipeline([["SET", "a", 1, "PXAT", data.FAR_MS], ["MSET", "b", 1, "x", 1]])
+    for command, errors in [(["RENAME", "x", "c"], ["`RENAME x ...`", "--db 0:1"]), (["SWAPDB", 1, 2], ["`SWAPDB 1 ...`"]),
                             (["FUNCTION", "LOAD", library("long", " " * MIB)], ["768 KiB"])]:
         process = setup.follow(source.url, "--flush")
         source.query(*command)
@@ -317,14 +245,14 @@ def full_target(setup):
     source.pipeline([["DEL", *range(640, 900)], ["SAVE"]])
     setup.run("restore", source.rdb, fails_with=["evicted", "incomplete copy"])
     setup.clear()
-    setup.run("restore", source.rdb, "--keyspace", "unsharded", fails_with=["OOM", "raise maxmemory"])
+    setup.run("restore", source.rdb, "--db", "0:1", fails_with=["OOM", "raise maxmemory"])
     for node in nodes:
         node.query("CONFIG", "SET", "maxmemory", 0)
-    setup.run("restore", source.rdb, "--keyspace", "unsharded", "--flush")
+    setup.run("restore", source.rdb, "--db", "0:1", "--flush")
     setup.run("backup", "dump.rdb")
     for node in nodes:
         node.query("CONFIG", "SET", "maxmemory", "16mb")
-    setup.run("restore", "dump.rdb", "--flush", fails_with=["OOM", "sharded keyspace was already replaced"])
+    setup.run("restore", "dump.rdb", "--flush", fails_with=["OOM", "incomplete copy"])
 
 
 def lost_keys(setup):
@@ -353,15 +281,15 @@ def lost_keys(setup):
         source.pipeline([["RPUSH", key, "more"] for key in keys])
         process.send_signal(signal.SIGCONT)
         finish(process, error)
-    # Neither a join nor evictions in the other keyspace matter. The evictions of a node that has left are not known.
+    # Neither a join nor evictions in databases of the other mode matter. The evictions of a node that has left are not known.
     setup.run("import", source.url, "--flush", "--once")
     small = setup.redis()
     small.query("SET", "a", 1)
-    process = setup.follow(small.url, "--keyspace", "unsharded")
+    process = setup.follow(small.url, "--db", "0:1")
     port = setup.cluster.join()
     evict()
     finish(process)
-    process = setup.follow(small.url, "--keyspace", "unsharded", "--flush")
+    process = setup.follow(small.url, "--db", "0:1", "--flush")
     setup.cluster.drain(port)
     finish(process, "has left the cluster")
     setup.cluster.join()
@@ -376,16 +304,16 @@ def paused_backup(setup, name):
     files = len(list(setup.folder.iterdir()))
     list(setup.cluster.nodes.values())[1].send_signal(signal.SIGSTOP)
     process = setup.start("backup", name)
-    process.wait_for("begin its files", lambda: len(list(setup.folder.iterdir())) == files + 2)
-    until("the backup waits", lambda: setup.connect().info()["annulet_commands_waiting"] != "0")
+    process.wait_for("begin its file", lambda: len(list(setup.folder.iterdir())) == files + 1)
+    until("the backup waits", lambda: setup.connect().info("annulet")["annulet_commands_waiting"] != "0")
     return process
 
 
 def skipped_keys(setup):
     """Later writes do not create a part of a skipped key, and other writers are still noticed."""
-    source, target = setup.redis(), setup.connect("unsharded")
+    source, target = setup.redis(), setup.connect(1)
     source.pipeline([command for key in "abc" for command in [["XADD", key, "1-1", "f", "v"], ["PEXPIREAT", key, 65 * 10**12]]])
-    options = [source.url, "--keyspace", "unsharded", "--flush", "--skip-unsupported"]
+    options = [source.url, "--db", "0:1", "--flush", "--skip-unsupported"]
     process = setup.follow(*options)
     source.pipeline([["XADD", "a", "2-2", "f", "v"], ["XGROUP", "CREATE", "a", "g", 0], ["SADD", "names", "a"], ["DEL", "b"],
                      ["SET", "b", 1]])
@@ -440,58 +368,57 @@ def consumer_groups(setup):
 def consistent_backup(setup):
     """Jobs that move between keys are in a backup once, also while slots migrate. A failed backup leaves no file."""
     jobs, lists, draw = setup.scale * 4, 500, random.Random(1)
-    for keyspace in setup.ports:
-        setup.connect(keyspace).pipeline([["RPUSH", f"{{q}}{job % lists}", f"{job:0300}"] for job in range(jobs)])
+    for db in [0, 1]:
+        setup.connect(db).pipeline([["RPUSH", f"{{q}}{job % lists}", f"{job:0300}"] for job in range(jobs)])
 
     def moves():
         keys = [[f"{{q}}{draw.randrange(lists * 2)}" for _ in "ab"] for _ in range(20)]
-        return [["LMOVE", *pair, "LEFT", "RIGHT"] for pair in keys[1:]] + [["RENAMENX", *keys[0]]]
+        commands = [["LMOVE", *pair, "LEFT", "RIGHT"] for pair in keys[1:]] + [["RENAMENX", *keys[0]]]
+        return [["SELECT", 0], *commands, ["SELECT", 1], *commands]
 
     # The weights send all slots that can move from one node to the other, and back.
     one, other = (f"127.0.0.1:{port}" for port in setup.cluster.nodes)
     rounds = 1 + setup.scale // 10_000
-    with data.writing(setup.ports.values(), moves):
+    with data.writing([setup.port], moves):
         for number in range(rounds):
             weights = [f"{one}={[1, 1000][number % 2]}", f"{other}={[1000, 1][number % 2]}"]
             process = setup.start("backup", f"{number}.rdb")
             setup.cluster.admin("rebalance", "--weight", weights[0], "--weight", weights[1])
             ended(process)
         # Another client takes the dump over until the backup has had to begin it again.
-        process, thief = setup.start("backup", "stolen.rdb", "--keyspace", "unsharded"), setup.connect("unsharded")
+        process, thief = setup.start("backup", "stolen.rdb", "--db", 1), setup.connect(1)
         retries = thief.info("errorstats").get("errorstat_TRYAGAIN")
         while thief.info("errorstats").get("errorstat_TRYAGAIN") == retries and not process.has_exited():
             thief.query("DUMPSLOT", "any", 0)
         ended(process)
         retries = thief.info("errorstats").get("errorstat_TRYAGAIN")
-    for name in ["stolen.rdb"] + [f"{number}{suffix}.rdb" for number in range(rounds) for suffix in ["", ".unsharded"]]:
+    for name, db in [("stolen.rdb", 1)] + [(f"{number}.rdb", db) for number in range(rounds) for db in [0, 1]]:
         loaded = setup.redis("--dir", setup.folder, "--dbfilename", name)
+        loaded.query("SELECT", db)
         found = loaded.pipeline([["LRANGE", key, 0, -1] for key in loaded.query("KEYS", "*")])
         expect(sorted(int(job) for jobs in found for job in jobs), list(range(jobs)))
     before = {path: path.read_bytes() for path in setup.folder.iterdir()}
-    setup.run("backup", "0.rdb", "--unsharded-node", f"127.0.0.1:{free_port()}", fails_with=["--keyspace sharded"])
+    ended(setup.start("backup", "0.rdb", port=free_port()), "--node")
     for number, errors in [(signal.SIGINT, ["interrupted", "No file was written"]), (signal.SIGHUP, ["stopped at once"])]:
         process = paused_backup(setup, "0.rdb")
         process.send_signal(number)
         list(setup.cluster.nodes.values())[1].send_signal(signal.SIGCONT)
         ended(process, *errors)
     expect({path: path.read_bytes() for path in setup.folder.iterdir()} == before, True)
-    (setup.folder / "0.unsharded.rdb").unlink()
-    setup.run("restore", "0.rdb", "--flush", fails_with=["0.unsharded.rdb", "--keyspace sharded"])
-    setup.run("backup", "0.unsharded.rdb", "--keyspace", "unsharded")
-    setup.run("restore", "0.rdb", "--flush", fails_with=["not of the same backup"])
     return f"{jobs} jobs, {rounds} backups, dumps begun again: {retries}"
 
 
 def failover_during_backup(setup):
     """With a replica, a backup is complete although the node that is not asked dies."""
+    setup.replace_cluster("none")
     setup.connect().query("CONFIG", "SET", "replicas", 1)
     setup.cluster.settle()
     source = setup.redis("--enable-debug-command", "yes")
     for db in range(4):
         source.pipeline([["SELECT", db], ["DEBUG", "POPULATE", 50_000, "key", 200]])
     source.query("SAVE")
-    setup.run("restore", source.rdb, "--keyspace", "unsharded")
-    process = setup.start("backup", "dump.rdb", "--keyspace", "unsharded")
+    setup.run("restore", source.rdb)
+    process = setup.start("backup", "dump.rdb")
     process.wait_for("write", lambda: any(path.stat().st_size for path in setup.folder.iterdir()))
     setup.processes.stop(list(setup.cluster.nodes.values())[1])
     ended(process)
@@ -503,7 +430,7 @@ def large_data(setup):
     """Memory does not grow with the number of keys, and a value may be longer than any request."""
     source, noise, figures = setup.redis("--rdbcompression", "no", "--enable-debug-command", "yes"), random.Random(1).randbytes, []
     source.pipeline([["DEBUG", "POPULATE", 1_000_000, "key", 300], ["SAVE"]])
-    for words in [["restore", source.rdb], ["import", source.url, "--once", "--keyspace", "unsharded"], ["backup", "dump.rdb"]]:
+    for words in [["restore", source.rdb], ["import", source.url, "--once", "--db", "0:1"], ["backup", "dump.rdb"]]:
         process = setup.start(*words)
         ended(process)
         figures.append(f"{words[0]} {process.peak_bytes // MIB} MiB")
@@ -520,6 +447,7 @@ def large_data(setup):
     return "peak memory with 300 MiB of keys: " + ", ".join(figures)
 
 
-SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup]
+SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
+         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
-       failover_during_backup, large_data]
+       failover_during_backup, large_data, databases.two_file_backup, databases.renumbered_import]

@@ -47,10 +47,9 @@ spec:
         - name: datanode
           {{- include "annulet.container" $context | nindent 10 }}
           ports:
-            - {name: sharded, containerPort: 7001}
+            - {name: client, containerPort: 7001}
             - {name: cluster, containerPort: 7101}
             - {name: peer, containerPort: 7201}
-            - {name: unsharded, containerPort: 7401}
             - {name: metrics, containerPort: 7501}
             {{- if .Values.sentinel.enabled }}
             - {name: sentinel, containerPort: 26379}

@@ -1,6 +1,7 @@
 {{- $values := .Values.namenode }}
 {{- $settings := dict "listen" "0.0.0.0:7000" "announce" "$(POD_IP):7000" "metrics_listen" "0.0.0.0:7500" "data_dir" "/var/lib/annulet/data"
-    "host" "$(HOST)" "zone" "$(ZONE)" "replicas" .Values.replication.replicas "replication" .Values.replication.mode }}
+    "host" "$(HOST)" "zone" "$(ZONE)" "replicas" .Values.replication.replicas "replication" .Values.replication.mode
+    "sharded_databases" .Values.shardedDatabases }}
 {{- $usesApi := eq (include "annulet.store" .) "kubernetes" }}
 {{- if $usesApi }}
 {{- $_ := set $settings "kubernetes_store" (include "annulet.storeName" .) }}

@@ -16,9 +16,8 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "annulet.selectorLabels" $datanode | nindent 4 }}
   ports:
-    - {name: sharded, port: 7001}
+    - {name: client, port: 7001}
     - {name: cluster, port: 7101}
-    - {name: unsharded, port: 7401}
 {{- if .Values.sentinel.enabled }}
 {{- /* The client Service may be public, and the addresses that this port names work only inside Kubernetes. */}}
 ---

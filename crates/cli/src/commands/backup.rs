@@ -1,4 +1,4 @@
-//! `annulet backup`: writes each keyspace to an RDB file, slot by slot, with DUMPSLOT.
+//! `annulet backup`: writes the databases to one RDB file, slot by slot, with DUMPSLOT.
 
 use std::io::{self, BufReader, BufWriter, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
@@ -7,19 +7,18 @@ use std::time::Duration;
 
 use annulet_client::Value;
 use annulet_commands::{RdbDialect, RdbEncoder, printable, read_libraries};
-use annulet_net::{clock, random};
+use annulet_net::clock;
 use annulet_ring::{SLOT_COUNT, Slot};
-use annulet_store::{DATABASES, DumpDecoder};
+use annulet_store::{Db, DumpDecoder};
 use tempfile::NamedTempFile;
 
 use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
-use crate::transfer::args::{BackupArgs, KeyspaceName, ServerKind};
+use crate::transfer::args::{BackupArgs, ServerKind};
+use crate::transfer::databases;
 use crate::transfer::loss::ResetEpochSum;
-use crate::transfer::target::Target;
-use crate::transfer::{
-    BACKUP_ID_AUX_FIELD, KEYSPACE_AUX_FIELD, StopRequest, functions, unsharded_file,
-};
+use crate::transfer::target::{MODE_CHANGED, Target};
+use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, functions};
 
 /// The number of slots whose first chunks are requested together.
 const PIPELINE_SLOTS: usize = 32;
@@ -30,64 +29,23 @@ const FIRST_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) async fn run(args: &BackupArgs) -> CliResult {
     let stop = StopRequest::listen("run the backup again")?;
-    let mut files = Vec::new();
-    let (paths, id) = match args.keyspace {
-        Some(keyspace) => (vec![(keyspace, args.file.clone())], None),
-        None => {
-            let second = (KeyspaceName::Unsharded, unsharded_file(&args.file));
-            (vec![(KeyspaceName::Sharded, args.file.clone()), second], Some(random::u64()))
-        }
+    let mut target = Target::connect(&args.node, args.db.clone().unwrap_or_default()).await?;
+    let mut file = BackupFile::create(args)?;
+    stop.remove_on_exit(file.output.get_ref().path());
+    let written = async {
+        let resets = ResetEpochSum::read(&mut target).await?;
+        file.write_libraries(&functions::dump(&mut target).await?)?;
+        file.write_databases(&mut target, &stop).await?;
+        resets.check(&mut target).await?;
+        file.finish().map_err(|error| cannot_write(&file.path, &error))
     };
-    // What is wrong with the second keyspace or file shows before the first is written.
-    for (keyspace, path) in paths {
-        Target::connect(&args.node, keyspace).await.map_err(|error| match files.len() {
-            0 => error,
-            _ => CliError::Failed(format!("{error}, or leave it out with --keyspace sharded")),
-        })?;
-        let file = BackupFile::create(path, keyspace, args.server, id)?;
-        stop.remove_on_exit(file.output.get_ref().path());
-        files.push(file);
-    }
-    let mut first_resets = None;
-    let mut first_libraries = None;
-    for file in &mut files {
-        let written = async {
-            let mut target = Target::connect(&args.node, file.keyspace).await?;
-            let resets = match &first_resets {
-                Some(resets) => resets,
-                None => first_resets.insert(ResetEpochSum::read(&mut target).await?),
-            };
-            // Both files get the same libraries, so that each can be loaded alone.
-            let libraries = match &first_libraries {
-                Some(libraries) => libraries,
-                None => first_libraries.insert(functions::dump(&mut target).await?),
-            };
-            file.write_libraries(libraries)?;
-            file.write_keyspace(&mut target, &stop).await?;
-            resets.check(&mut target).await?;
-            file.finish().map_err(|error| cannot_write(&file.path, &error))
-        };
-        written
-            .await
-            .map_err(|error| CliError::Failed(format!("{error}\nNo file was written.")))?;
-    }
-    let mut lines = Vec::new();
-    for file in files {
-        lines.push(file.persist().map_err(|error| match lines.len() {
-            0 => error,
-            _ => CliError::Failed(format!(
-                "{error}\n{} is already replaced, and can be restored only with --keyspace sharded. Run the backup again.",
-                args.file.display()
-            )),
-        })?);
-    }
-    output::print(&lines.join("\n"))
+    written.await.map_err(|error| CliError::Failed(format!("{error}\nNo file was written.")))?;
+    output::print(&file.persist()?)
 }
 
 /// A file that is being written, under a temporary name. Dropping it removes the file.
 struct BackupFile {
     path: PathBuf,
-    keyspace: KeyspaceName,
     output: BufWriter<NamedTempFile>,
     written: WriteCheckpoint,
 }
@@ -100,7 +58,7 @@ struct WriteCheckpoint {
     keys: u64,
 }
 
-/// Shows the progress of one keyspace.
+/// Shows the progress of a backup.
 struct BackupProgress<'a> {
     reporter: ProgressReporter,
     /// The number of keys at the start.
@@ -137,13 +95,9 @@ fn key_of_each_slot() -> Vec<Vec<u8>> {
 }
 
 impl BackupFile {
-    /// Begins a file. `id` is the same for both files of a backup.
-    fn create(
-        path: PathBuf,
-        keyspace: KeyspaceName,
-        server: ServerKind,
-        id: Option<u64>,
-    ) -> CliResult<Self> {
+    /// Begins the file.
+    fn create(args: &BackupArgs) -> CliResult<Self> {
+        let path = args.file.clone();
         if path.metadata().is_ok_and(|existing| !existing.is_file()) {
             return Err(CliError::Usage(format!("{} is not a regular file", path.display())));
         }
@@ -151,22 +105,18 @@ impl BackupFile {
             tempfile::Builder::new().prefix(".annulet-backup-").tempfile_in(folder_of(&path));
         let output =
             BufWriter::with_capacity(256 * 1024, file.map_err(|it| cannot_write(&path, &it))?);
-        let encoder = RdbEncoder::new(match server {
+        let encoder = RdbEncoder::new(match args.server {
             ServerKind::Redis => RdbDialect::Redis,
             ServerKind::Redis7 => RdbDialect::Redis7,
             ServerKind::Valkey => RdbDialect::Valkey,
         });
-        let mut file = Self {
-            path,
-            keyspace,
-            output,
-            written: WriteCheckpoint { encoder, bytes: 0, keys: 0 },
-        };
+        let mut file =
+            Self { path, output, written: WriteCheckpoint { encoder, bytes: 0, keys: 0 } };
         file.append(encoder.header().as_bytes())?;
         file.append(&RdbEncoder::auxiliary("ctime", &(clock::unix_millis() / 1000).to_string()))?;
-        file.append(&RdbEncoder::auxiliary(KEYSPACE_AUX_FIELD, &keyspace.to_string()))?;
-        if let Some(id) = id {
-            file.append(&RdbEncoder::auxiliary(BACKUP_ID_AUX_FIELD, &format!("{id:016x}")))?;
+        if let Some(chosen) = &args.db {
+            let list = databases::list(chosen.targets());
+            file.append(&RdbEncoder::auxiliary(DATABASES_AUX_FIELD, &list))?;
         }
         Ok(file)
     }
@@ -186,15 +136,15 @@ impl BackupFile {
         Ok(())
     }
 
-    async fn write_keyspace(&mut self, target: &mut Target, stop: &StopRequest) -> CliResult {
+    async fn write_databases(&mut self, target: &mut Target, stop: &StopRequest) -> CliResult {
         let total_keys = target.key_counts().await?.iter().sum();
         let mut progress = BackupProgress { reporter: ProgressReporter::new(), total_keys, stop };
         // One dump has all sharded databases of its slot. An unsharded database is one slot.
-        let (dbs, keys) = match self.keyspace {
-            KeyspaceName::Sharded => (1, key_of_each_slot()),
-            KeyspaceName::Unsharded => (DATABASES, vec![b"any".to_vec()]),
-        };
-        for db in 0..dbs {
+        let (sharded, unsharded): (Vec<u8>, Vec<u8>) =
+            target.databases.targets().into_iter().partition(|db| target.sharded.contains(*db));
+        let sharded = sharded.first().map(|db| (*db, key_of_each_slot()));
+        let unsharded = unsharded.into_iter().map(|db| (db, vec![b"any".to_vec()]));
+        for (db, keys) in sharded.into_iter().chain(unsharded) {
             target.select(db);
             target.send_queue().await?;
             for keys in keys.chunks(PIPELINE_SLOTS) {
@@ -218,13 +168,13 @@ impl BackupFile {
         let checkpoint = self.written;
         let mut decoder = DumpDecoder::default();
         let mut attempts = 1;
-        let keyspace = self.keyspace;
+        let is_sharded = target.sharded.contains(db);
         let failed = |reason: &dyn std::fmt::Display| {
-            CliError::Failed(match keyspace {
-                KeyspaceName::Sharded => {
+            CliError::Failed(match is_sharded {
+                true => {
                     format!("cannot read slot {}: {reason}", Slot::of_key(key))
                 }
-                KeyspaceName::Unsharded => format!("cannot read unsharded database {db}: {reason}"),
+                false => format!("cannot read unsharded database {db}: {reason}"),
             })
         };
         loop {
@@ -236,7 +186,16 @@ impl BackupFile {
                         failed(&"the reply is malformed; use the version of annulet that the nodes run")
                     })?;
                     for entry in entries {
+                        if entry.db.is_unsharded() == is_sharded {
+                            return Err(CliError::Failed(MODE_CHANGED.to_owned()));
+                        }
                         let db = entry.db.number();
+                        // A slot may still hold keys from before a change of mode, which no client sees.
+                        if Db::select(db, target.sharded) != Some(entry.db)
+                            || target.databases.excludes(db.into())
+                        {
+                            continue;
+                        }
                         let encoder = &mut self.written.encoder;
                         let records = encoder.key(db, &entry.key, entry.expires_at, entry.value());
                         self.append(&records.map_err(|reason| {
@@ -248,7 +207,7 @@ impl BackupFile {
                         self.written.keys += 1;
                     }
                     let WriteCheckpoint { keys, bytes, .. } = self.written;
-                    let text = format!("{keyspace}: {}, {}", count(keys, "key"), size(bytes));
+                    let text = format!("{}, {}", count(keys, "key"), size(bytes));
                     progress.reporter.show(keys, progress.total_keys, &text);
                     if is_last {
                         return Ok(());
@@ -299,7 +258,7 @@ impl BackupFile {
 
     /// Gives a finished file its name. Returns a line that describes it.
     fn persist(self) -> CliResult<String> {
-        let Self { path, keyspace, output, written } = self;
+        let Self { path, output, written } = self;
         let persist = || {
             output.into_inner()?.persist(&path)?;
             std::fs::File::open(folder_of(&path))?.sync_all()
@@ -309,6 +268,6 @@ impl BackupFile {
         let servers = written.encoder.compatible_servers();
         let path = path.display();
         let size = size(written.bytes);
-        Ok(format!("{path}: {keys} of the {keyspace} port, {size}; for annulet, {servers}"))
+        Ok(format!("{path}: {keys}, {size}; for annulet, {servers}"))
     }
 }

@@ -6,6 +6,7 @@ use annulet_cluster::message::Addresses;
 use annulet_datanode::{Config, DataNode, DrainError, StartError, Workers};
 use annulet_net::clock;
 use annulet_net::tls::ClientAuth;
+use annulet_ring::{DATABASES, ShardedDatabases};
 
 use crate::args::DatanodeArgs;
 use crate::config;
@@ -172,41 +173,42 @@ fn banner(node: &DataNode, config: &Config) -> String {
         "" => "Ctrl-C or SIGTERM".to_owned(),
         address => format!("telnet {}, then k", address.replace(':', " ")),
     };
-    let ports = client_ports(addresses, config);
+    let ports = client_ports(addresses, node.sharded_databases(), config);
     format!("annulet DataNode {} is open\n{ports}to drain it: {drain}", addresses.client)
 }
 
 /// Returns one line for each client port that is open: how to connect, and which applications it suits.
-pub(super) fn client_ports(addresses: &Addresses, config: &Config) -> String {
+pub(super) fn client_ports(
+    addresses: &Addresses,
+    sharded: ShardedDatabases,
+    config: &Config,
+) -> String {
     let line = |name: &str, address: &str, flag: &str, suits: &str| match address {
         "" => String::new(),
-        _ => format!("  {name:<14}  {}{flag:<3}  {suits}\n", redis_cli(address)),
+        _ => format!("  {name:<14}  {}{flag:<6}  {suits}\n", redis_cli(address)),
     };
     let tls = config.tls_ca_cert_file.as_ref().map_or_else(String::new, |ca| {
         let is_mutual = config.tls_auth_clients == ClientAuth::Required;
         let identity = if is_mutual { " --cert FILE --key FILE" } else { "" };
         format!("  all with TLS    add --tls --cacert {}{identity}\n", ca.display())
     });
-    let Addresses { client, unsharded, cluster, sentinel, .. } = addresses;
+    let Addresses { client, cluster, sentinel, .. } = addresses;
+    let first_database = |is_sharded: bool, suits: &str| {
+        let number = (0..DATABASES).find(|number| sharded.contains(*number) == is_sharded);
+        number.map_or_else(String::new, |number| {
+            let flag = if number == 0 { String::new() } else { format!(" -n {number}") };
+            line(&format!("database {number}"), client, &flag, suits)
+        })
+    };
     let master = &config.sentinel_master_name;
-    line("sharded port", client, "", "caches, sessions: keys are spread over all nodes")
-        + &line(
-            "unsharded port",
-            unsharded,
-            "",
-            "job queues, locks, scripts, transactions: its own keys",
-        )
-        + &line(
-            "cluster port",
-            cluster,
-            " -c",
-            "Redis Cluster clients: the keys of the sharded port",
-        )
+    first_database(true, "sharded: for caches and sessions, spread over all nodes")
+        + &first_database(false, "unsharded: for job queues, locks, scripts and transactions")
+        + &line("cluster port", cluster, " -c", "for Redis Cluster clients")
         + &line(
             "Sentinel port",
             sentinel,
             "",
-            &format!("Sentinel clients: the master {master} is sharded, {master}-db0 is unsharded"),
+            &format!("for Sentinel clients; the master is {master}"),
         )
         + &tls
 }

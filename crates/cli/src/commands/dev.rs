@@ -9,6 +9,7 @@ use annulet_dashboard::Dashboard;
 use annulet_datanode::{Config, DataNode, Workers};
 use annulet_namenode::{MemoryStore, MetaStore, NameNode, RedbStore};
 use annulet_net::tcp;
+use annulet_ring::ShardedDatabases;
 
 use super::datanode::{client_ports, unsynced_error};
 use super::namenode::start_error;
@@ -20,8 +21,8 @@ use crate::output::announce;
 use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
 
-/// Distance of the highest port of a DataNode (unsharded) from its sharded port.
-const PORT_OFFSET_MAX: u16 = 400;
+/// Distance of the highest port of a DataNode (the drain port) from its client port.
+const PORT_OFFSET_MAX: u16 = 300;
 /// Distance of the dashboard's port from that of the NameNode.
 const DASHBOARD_PORT_OFFSET: u16 = 100;
 
@@ -47,7 +48,7 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     if args.port.checked_add(args.nodes - 1 + PORT_OFFSET_MAX).is_none() {
         let highest = u16::MAX - PORT_OFFSET_MAX - (args.nodes - 1);
         return Err(CliError::Usage(format!(
-            "--port {}: the other ports lie above it (+100 to +400); {highest} is the highest for {} nodes",
+            "--port {}: the other ports lie above it (+100 to +300); {highest} is the highest for {} nodes",
             args.port, args.nodes
         )));
     }
@@ -117,7 +118,14 @@ async fn announce_when_open(
         return cannot_start(&error);
     }
     if let Some(first) = nodes.first() {
-        let mut text = banner(args, common, first.addresses(), &namenode_address(args), &program());
+        let mut text = banner(
+            args,
+            common,
+            first.addresses(),
+            first.sharded_databases(),
+            &namenode_address(args),
+            &program(),
+        );
         text.extend(dashboard_url.map(|url| format!("  dashboard   {url}\n")));
         announce(&text);
     }
@@ -167,6 +175,9 @@ async fn start(
     let settings = annulet_namenode::Config {
         replicas: args.replicas.map_or(defaults.replicas, usize::from),
         replication: args.replication.map_or(defaults.replication.clone(), |mode| mode.to_string()),
+        sharded_databases: args
+            .sharded_databases
+            .map_or(defaults.sharded_databases.clone(), String::from),
         listen: namenode.clone(),
         dashboard_listen: defaults.dashboard_listen.clone().or_else(|| dashboard_address(args)),
         // The dashboard shows key names, which the password of clients protects.
@@ -208,7 +219,6 @@ async fn start(
             fsync: args.fsync.clone().unwrap_or_else(|| common.fsync.clone()),
             spill_dir: common.spill_dir.as_ref().map(|it| node_directory(it, number)),
             cluster_listen: for_node(&common.cluster_listen),
-            unsharded_listen: for_node(&common.unsharded_listen),
             peer_listen: for_node(&common.peer_listen),
             drain_listen: for_node(&common.drain_listen),
             metrics_listen: for_node(&common.metrics_listen),
@@ -244,6 +254,7 @@ fn banner(
     args: &DevArgs,
     common: &Config,
     addresses: &Addresses,
+    sharded: ShardedDatabases,
     namenode: &str,
     annulet: &str,
 ) -> String {
@@ -270,7 +281,7 @@ fn banner(
          \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}{tls}{auth}\n\
          \x20 drain one   {drain}\n\
          \x20 look at it  {annulet} status --namenode {namenode}{tls}    (also nodes, ring, watch)\n",
-        client_ports(addresses, common),
+        client_ports(addresses, sharded, common),
     )
 }
 
@@ -288,6 +299,7 @@ mod tests {
             threads: 0,
             replicas: None,
             replication: None,
+            sharded_databases: None,
             data_dir: None,
             fsync: None,
             spill_dir: None,
@@ -296,11 +308,18 @@ mod tests {
             tls: Default::default(),
             tls_auth_clients: None,
         };
-        let text = banner(&args, &config, &addresses, "127.0.0.1:8000", "annulet");
+        let text = banner(
+            &args,
+            &config,
+            &addresses,
+            ShardedDatabases::default(),
+            "127.0.0.1:8000",
+            "annulet",
+        );
         for part in [
             "DataNodes on ports 8001 to 8003",
-            " sharded port    redis-cli -p 8001     caches",
-            "unsharded port  redis-cli -p 8401     job queues",
+            "database 0      redis-cli -p 8001        sharded: for caches",
+            "database 1      redis-cli -p 8001 -n 1   unsharded: for job queues",
             "annulet datanode --listen 127.0.0.1:8004 --namenode 127.0.0.1:8000\n",
             "telnet 127.0.0.1 8303 ",
         ] {

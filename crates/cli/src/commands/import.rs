@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::ImportArgs;
+use crate::transfer::databases::{self, NO_SUCH_DATABASE, WriteAction};
 use crate::transfer::load::{self, CheckReport, LoadedKeys, RdbFile};
 use crate::transfer::loss::LossCounters;
 use crate::transfer::replica::{self, ReplicaState};
@@ -44,7 +45,7 @@ struct Upstream {
     spool: BufReader<Spool>,
     /// For INFO and CLUSTER NODES; `None` after a failure.
     connection: Option<Connection>,
-    /// The database that the stream has selected.
+    /// The database that the stream has selected, by its number at the source.
     db: u64,
 }
 
@@ -73,8 +74,7 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     let source = Source::parse(&args.url, args.source_password.as_deref(), tls)?;
     let stop = &StopRequest::listen(deadlines::RESUME_ADVICE)?;
     let node = &args.load.node;
-    let keyspace = args.keyspace;
-    let mut target = Target::connect(node, keyspace).await?;
+    let mut target = Target::connect(node, args.load.db.clone().unwrap_or_default()).await?;
     if !args.load.flush {
         target.check_empty().await?;
     }
@@ -84,16 +84,13 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         upstreams.push(Upstream::start(source).await?);
     }
     let snapshots = download(&mut upstreams, stop).await?;
-    let mut report = load::check_all(&snapshots, args.load.skip_unsupported, stop)?;
+    let mut report = load::check_all(&snapshots, &target.databases, &args.load, stop)?;
     if !report.skipped_keys.is_complete() {
         let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
         return Err(CliError::Failed(text.to_owned()));
     }
-    // A new connection, since the download may take longer than the node's `timeout`.
-    let mut target = Target::connect(node, keyspace).await?;
+    report.prepare(&mut target, &args.load).await?;
     let progress = ProgressReporter::new();
-    report.check_capacity(LossCounters::read(node, &mut target).await?.capacity_bytes)?;
-    report.libraries.write(&mut target, args.load.flush).await?;
     let mut import = Import {
         args,
         stop,
@@ -105,12 +102,11 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         commands: 0,
         client_writes: 0,
     };
-    let keys = import.copy(snapshots).await;
-    let Import { target, report, progress, .. } = import;
+    let counts = import.copy(snapshots).await;
+    let Import { mut target, report, progress, .. } = import;
     drop(progress);
-    let keys = count(deadlines::resume(node, keyspace, keys).await?, "key");
-    let skipped = load::skipped_note(report.unsupported);
-    output::print(&format!("imported {keys} to the {keyspace} port {}{skipped}", target.address))
+    let counts = deadlines::resume(node, &mut target, counts).await?;
+    output::print(&(target.summary("imported", &counts) + &load::skipped_note(report.unsupported)))
 }
 
 /// Waits until all snapshots have arrived.
@@ -197,10 +193,10 @@ impl Upstream {
 }
 
 impl Import<'_> {
-    /// Loads the snapshots, and follows the sources until the user stops it. Returns the number of keys.
-    async fn copy(&mut self, snapshots: Vec<RdbFile>) -> CliResult<u64> {
+    /// Loads the snapshots, and follows the sources until the user stops it. Returns the numbers of keys.
+    async fn copy(&mut self, snapshots: Vec<RdbFile>) -> CliResult<KeyCounts> {
         if self.args.load.flush {
-            self.target.call(0, "FLUSHALL").await?;
+            self.target.flush().await?;
         }
         let counters = LossCounters::read(&self.args.load.node, &mut self.target).await?;
         let mut loaded = LoadedKeys::default();
@@ -234,7 +230,7 @@ impl Import<'_> {
                     }
                     if is_last {
                         self.check_sources_are_idle().await?;
-                        return Ok(self.target.key_counts().await?.iter().sum());
+                        return self.target.key_counts().await;
                     }
                 }
                 Err(outage) if last_rounds == LAST_ROUNDS_MAX => {
@@ -292,7 +288,9 @@ impl Import<'_> {
                 tokio::time::sleep(POLL_PAUSE).await;
             }
             self.apply(index, state.offset).await?;
-            counts.iter_mut().zip(state.counts).for_each(|(sum, count)| *sum += count);
+            for (source, db) in self.target.databases.pairs() {
+                counts[usize::from(db)] += state.counts.get(&source).unwrap_or(&0);
+            }
         }
         Ok(Ok(counts))
     }
@@ -351,34 +349,49 @@ impl Import<'_> {
         };
         let spec = find(&name);
         let has = |flags| spec.is_some_and(|it| it.flags.contains(flags));
-        let db = match &*name {
+        match &*name {
             b"" | b"PING" | b"REPLCONF" => return Ok(false),
             // Rounds end between transactions, and no client uses the copy before its last round.
             _ if spec.is_some_and(|it| matches!(it.run, Run::Transaction(_) | Run::PubSub(_))) => {
                 return Ok(false);
             }
             b"SELECT" => {
-                let db = words.get(1).and_then(|db| str::from_utf8(db).ok()?.parse().ok());
-                upstream.db = db.ok_or_else(|| refused("no number"))?;
+                upstream.db = databases::number_at(&words, 1).map_err(refused)?;
                 return Ok(false);
             }
-            _ if has(Flags::FLUSH) && is_one_of_many => {
+            _ if has(Flags::FLUSH)
+                && is_one_of_many
+                && (has(Flags::ALL_DATABASES) || !self.target.databases.excludes(upstream.db)) =>
+            {
                 return Err(refused("it would also delete the keys of the other primaries"));
             }
             b"RESTORE-ASKING" => {
                 return Err(refused("the cluster must not reshard during an import"));
             }
-            _ if has(Flags::ALL_DATABASES) => Ok(0),
+            _ if has(Flags::ALL_DATABASES) => {
+                self.report.skipped_keys.flush(None);
+                self.client_writes += 1;
+                return self.target.flush().await.map(|()| true);
+            }
+            b"FUNCTION" if self.args.load.skip_functions => return Ok(false),
             b"FUNCTION" => {
                 self.report.libraries.replay(address, &words).map_err(|reason| refused(&reason))?;
                 self.client_writes += 1;
                 return Ok(true);
             }
-            _ if is_module_command(&String::from_utf8_lossy(&name).to_ascii_lowercase()) => {
+            _ => {}
+        }
+        let action = self.target.databases.translate(upstream.db, &mut words);
+        let db = match action.map_err(|reason| refused(&reason))? {
+            WriteAction::Ignore => return Ok(false),
+            WriteAction::Unsupported => Err(NO_SUCH_DATABASE),
+            WriteAction::Run(_)
+                if is_module_command(&String::from_utf8_lossy(&name).to_ascii_lowercase()) =>
+            {
                 self.report.has_skipped_keys = true;
                 Err("it belongs to a module")
             }
-            _ => load::database(upstream.db),
+            WriteAction::Run(db) => Ok(db),
         };
         let db = match db {
             Ok(db) => db,
@@ -392,7 +405,8 @@ impl Import<'_> {
                 return Err(refused(&format!("{reason}; --skip-unsupported leaves it out")));
             }
         };
-        if let Some(spec) = spec
+        // A MOVE may have become a DEL.
+        if let Some(spec) = words.first().and_then(|name| find(name))
             && self.is_for_skipped_key(db, spec, &words).map_err(refused)?
         {
             return Ok(false);
@@ -432,7 +446,7 @@ impl Import<'_> {
         let skipped = &mut self.report.skipped_keys;
         let arguments = words.get(1..).unwrap_or_default();
         if spec.is_flush() {
-            skipped.flush((!spec.flags.contains(Flags::ALL_DATABASES)).then_some(db));
+            skipped.flush(Some(db));
         } else if spec.only_deletes_keys() {
             arguments.iter().for_each(|key| skipped.remove(db, key));
         } else if arguments.iter().any(|word| skipped.has_name(word)) {

@@ -1,22 +1,19 @@
 //! The options of `backup`, `restore` and `import`.
 
-use std::fmt;
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::databases::DatabaseMap;
 use crate::args::host_port;
 use crate::tls::TlsArgs;
 
 /// The DataNode through which keys are read or written.
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
-    /// The sharded port of any DataNode
+    /// The client port of any DataNode
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7001", value_parser = host_port)]
     pub(crate) node: String,
-    /// The unsharded port of any DataNode [default: 400 above that of --node]
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
-    pub(crate) unsharded_node: Option<String>,
     /// The user in annulet [default: default]
     #[arg(long, value_name = "NAME", requires = "password")]
     pub(crate) user: Option<String>,
@@ -29,24 +26,30 @@ pub(crate) struct NodeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
-    /// The file for the sharded keyspace. For dump.rdb, the unsharded one goes to dump.unsharded.rdb
+    /// The RDB file to write
     pub(crate) file: PathBuf,
-    /// Write only this keyspace, to FILE
-    #[arg(long)]
-    pub(crate) keyspace: Option<KeyspaceName>,
-    /// The server that has to load the files; annulet loads all
+    /// Write only these databases, as in 1 or 0,3 [default: all]
+    #[arg(long, value_name = "LIST", value_parser = DatabaseMap::parse_numbers)]
+    pub(crate) db: Option<DatabaseMap>,
+    /// The server that has to load the file; annulet loads all
     #[arg(long = "for", value_name = "SERVER", default_value = "redis")]
     pub(crate) server: ServerKind,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
 }
 
-/// Options of the commands that fill a keyspace.
+/// Options of the commands that fill databases.
 #[derive(Debug, Args)]
 pub(crate) struct LoadArgs {
-    /// Delete all keys of the keyspace first, and replace function libraries of the same name; without this the keyspace must be empty
+    /// Load only these databases, as in 1 or 0,3, and leave annulet's other databases alone. 0:1 loads database 0 into database 1 [default: all]
+    #[arg(long, value_name = "LIST")]
+    pub(crate) db: Option<DatabaseMap>,
+    /// Delete the keys of these databases first; without this they must be empty. If all databases are loaded, also replace function libraries of the same name
     #[arg(long)]
     pub(crate) flush: bool,
+    /// Load no function libraries
+    #[arg(long)]
+    pub(crate) skip_functions: bool,
     /// List what annulet cannot hold, such as keys of modules, and go on without it
     #[arg(long)]
     pub(crate) skip_unsupported: bool,
@@ -56,12 +59,9 @@ pub(crate) struct LoadArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
-    /// RDB files: the first one of `annulet backup`, or one of each Redis or Valkey primary
+    /// RDB files: one of `annulet backup`, or one of each Redis or Valkey primary
     #[arg(required = true, value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
-    /// Load only the given files, into this keyspace [default: both for a backup of annulet, else sharded]
-    #[arg(long)]
-    pub(crate) keyspace: Option<KeyspaceName>,
     #[command(flatten)]
     pub(crate) load: LoadArgs,
 }
@@ -70,9 +70,6 @@ pub(crate) struct RestoreArgs {
 pub(crate) struct ImportArgs {
     /// A Redis or Valkey server, or any node of a Redis Cluster: redis://USER:PASSWORD@HOST:PORT; only HOST is required. With TLS: rediss://
     pub(crate) url: String,
-    /// The keyspace to fill
-    #[arg(long, default_value = "sharded")]
-    pub(crate) keyspace: KeyspaceName,
     /// Finish after the first copy, without waiting for Ctrl-C
     #[arg(long)]
     pub(crate) once: bool,
@@ -93,21 +90,6 @@ pub(crate) struct ImportArgs {
     pub(crate) source_tls_server_name: Option<String>,
     #[command(flatten)]
     pub(crate) load: LoadArgs,
-}
-
-/// One of the two keyspaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum KeyspaceName {
-    /// The keys of port 7001
-    Sharded,
-    /// The keys of port 7401
-    Unsharded,
-}
-
-impl fmt::Display for KeyspaceName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if *self == Self::Sharded { "sharded" } else { "unsharded" })
-    }
 }
 
 /// A server that loads RDB files.

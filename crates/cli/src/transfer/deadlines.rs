@@ -3,16 +3,14 @@
 //! Only the source may decide that a key has expired: its PERSIST may still be on the way when the deadline passes here.
 
 use annulet_commands::{CommandArgs, DeadlineArgument, SUSPENDED_DEADLINES, find};
-use annulet_store::DATABASES;
 
-use super::args::{KeyspaceName, NodeArgs};
+use super::args::NodeArgs;
 use super::target::Target;
 use crate::error::{CliError, CliResult};
 use crate::output::ProgressReporter;
 
 /// What to do after a restore or import that has ended at once.
-pub(crate) const RESUME_ADVICE: &str =
-    "start again with --flush, or run RESUMEEXPIRY in each database to let the copied keys expire";
+pub(crate) const RESUME_ADVICE: &str = "start again with --flush, or run RESUMEEXPIRY in each loaded database to let the copied keys expire";
 
 const SHIFT_MS: i64 = SUSPENDED_DEADLINES.start as i64;
 /// Deadlines from this one on, in the year 2286, are not suspended.
@@ -55,32 +53,38 @@ pub(crate) fn suspend(words: &mut CommandArgs<'_>, is_import: bool) -> Result<()
     Ok(())
 }
 
-/// Resumes expiry after keys have been written, whatever the outcome. A failure then says what state the keyspace is in.
+/// Resumes expiry in the chosen databases after keys have been written, whatever the outcome. A failure then says what state they are in.
 pub(crate) async fn resume<T>(
     node: &NodeArgs,
-    keyspace: KeyspaceName,
+    target: &mut Target,
     outcome: CliResult<T>,
 ) -> CliResult<T> {
     let resumed = async {
         // The connection of the writes may have failed.
-        let mut target = Target::connect(node, keyspace).await?;
+        target.reconnect(node).await?;
+        let databases = target.databases.targets();
         let mut progress = ProgressReporter::new();
-        for db in 0..DATABASES {
-            progress.show(db.into(), DATABASES.into(), "restoring expiry times; do not interrupt");
-            target.call(db, "RESUMEEXPIRY").await?;
+        for (done, db) in (0..).zip(&databases) {
+            progress.show(done, databases.len() as u64, "restoring expiry times; do not interrupt");
+            target.call(*db, "RESUMEEXPIRY").await?;
         }
         Ok::<_, CliError>(())
     };
     let resumed = resumed.await.map_err(|error| {
-        format!("keys do not expire until you run RESUMEEXPIRY in each database of the {keyspace} port: {error}")
+        format!("keys do not expire until you run RESUMEEXPIRY in each loaded database: {error}")
     });
+    let outcome = match outcome {
+        // A mode may have changed since the last check.
+        Ok(result) if resumed.is_ok() => target.checked_info().await.map(|_| result),
+        outcome => outcome,
+    };
     match (outcome, resumed) {
         (Ok(result), Ok(())) => Ok(result),
         (Ok(_), Err(problem)) => {
             Err(CliError::Failed(format!("all keys are copied, but {problem}")))
         }
         (Err(error), resumed) => Err(CliError::Failed(format!(
-            "{error}\nThe {keyspace} keyspace may have an incomplete copy. To start again, add --flush.{}",
+            "{error}\nThe cluster may have an incomplete copy. To start again, add --flush.{}",
             resumed.err().map(|problem| format!("\nIts {problem}")).unwrap_or_default()
         ))),
     }

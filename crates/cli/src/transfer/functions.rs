@@ -1,4 +1,7 @@
-//! Copies function libraries. Both keyspaces of a cluster share them, so those that no source has are kept.
+//! Copies function libraries. All databases of a cluster share them, so those that no source has are kept.
+//!
+//! If only some databases are loaded, no library that the cluster had before is replaced or deleted. Clients of the other databases
+//! may use it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +19,7 @@ use crate::error::{CliError, CliResult};
 pub(crate) struct SourceLibraries {
     /// By the name of the file or server. A change reaches the primaries of a cluster one after the other.
     by_source: BTreeMap<String, FunctionLibraries>,
-    /// The libraries that were last written to the target.
+    /// The libraries that were last written to the target, and that follow the changes of the sources.
     written: FunctionLibraries,
     has_changed: bool,
 }
@@ -55,32 +58,35 @@ impl SourceLibraries {
         })
     }
 
-    /// Fails if the target cannot take the libraries. Only with `replaces` may it have other code under one of their names.
-    pub(crate) async fn check(&self, target: &mut Target, replaces: bool) -> CliResult {
+    /// Makes the changes since the last call in the target.
+    ///
+    /// # Errors
+    /// Changes nothing if the target has other code under the name of a library, unless all its databases are flushed.
+    pub(crate) async fn write(&mut self, target: &mut Target, flushes: bool) -> CliResult {
         if !self.has_changed {
             return Ok(());
         }
-        let merged = self.merged()?;
-        let policy = if replaces { ReplacePolicy::Always } else { ReplacePolicy::IfIdentical };
-        let checked =
-            load_libraries(&dump(target).await?, thread_cpu_micros).and_then(|mut present| {
-                for library in self.written.iter() {
-                    present.remove(library.name());
-                }
-                present.merged(&merged, policy)
-            });
-        checked.map(drop).map_err(|error| {
-            CliError::Failed(format!("the functions conflict with those that annulet has ({error}); remove those with FUNCTION DELETE. --flush replaces libraries of the same name"))
-        })
-    }
-
-    /// Makes the changes since the last call in the target, after a [check](Self::check).
-    pub(crate) async fn write(&mut self, target: &mut Target, replaces: bool) -> CliResult {
-        if !self.has_changed {
-            return Ok(());
+        let mut merged = self.merged()?;
+        let is_all = target.databases.is_all();
+        let policy =
+            if flushes && is_all { ReplacePolicy::Always } else { ReplacePolicy::IfIdentical };
+        let conflict = |error| {
+            let advice = if is_all { ". --flush replaces libraries of the same name" } else { "" };
+            CliError::Failed(format!(
+                "the functions conflict with those that annulet has ({error}); remove those with FUNCTION DELETE, or keep them with --skip-functions{advice}"
+            ))
+        };
+        let mut others =
+            load_libraries(&dump(target).await?, thread_cpu_micros).map_err(conflict)?;
+        for library in self.written.iter() {
+            others.remove(library.name());
         }
-        self.check(target, replaces).await?;
-        let merged = self.merged()?;
+        if !is_all {
+            for library in others.iter() {
+                merged.remove(library.name());
+            }
+        }
+        others.merged(&self.merged()?, policy).map_err(conflict)?;
         for deleted in self.written.iter().filter(|it| merged.get(it.name()).is_none()) {
             target.call_words(&[b"FUNCTION", b"DELETE", deleted.name().as_bytes()]).await?;
         }

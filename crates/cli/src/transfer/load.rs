@@ -1,15 +1,17 @@
 //! Loads RDB files in two passes: the first checks everything and changes nothing, the second writes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufReader, Seek};
 
 use annulet_commands::{RdbKey, RdbReader, RdbRecord, RestorePlan, has_idempotent_ids, printable};
 use annulet_net::clock;
-use annulet_store::DATABASES;
 
+use super::args::LoadArgs;
+use super::databases::{DatabaseMap, NO_SUCH_DATABASE};
 use super::functions::SourceLibraries;
+use super::loss::LossCounters;
 use super::skipped_keys::SkippedKeys;
 use super::target::{KeyCounts, Target};
 use super::{StopRequest, deadlines};
@@ -33,23 +35,36 @@ pub(crate) struct RdbFile {
     pub(crate) is_import: bool,
 }
 
-/// What the first pass has found in the files of a keyspace.
+/// What the first pass has found in the files.
 #[derive(Default)]
 pub(crate) struct CheckReport {
     /// The number of records that annulet cannot hold.
     pub(crate) unsupported: u64,
-    /// Whether keys of the first 16 databases are among them.
+    /// Whether keys of the loaded databases may be among them.
     pub(crate) has_skipped_keys: bool,
     /// The skipped keys that do not belong to modules.
     pub(crate) skipped_keys: SkippedKeys,
     pub(crate) libraries: SourceLibraries,
-    /// A lower bound of the memory that the other keys take, in bytes.
+    /// The databases that have keys in the files, chosen or not, by their numbers there.
+    pub(crate) databases_with_keys: BTreeSet<u64>,
+    /// A lower bound of the memory that the loaded keys take, in bytes.
     memory_bytes_min: u64,
 }
 
 impl CheckReport {
+    /// Checks that the target can take the keys, and then writes the function libraries. Changes no key.
+    pub(crate) async fn prepare(&mut self, target: &mut Target, args: &LoadArgs) -> CliResult {
+        // Reading the files may have taken longer than the node's `timeout`, and other clients may have written meanwhile.
+        target.reconnect(&args.node).await?;
+        if !args.flush {
+            target.check_empty().await?;
+        }
+        self.check_capacity(LossCounters::read(&args.node, target).await?.capacity_bytes)?;
+        self.libraries.write(target, args.flush).await
+    }
+
     /// Fails if the keys cannot fit into `capacity_bytes`.
-    pub(crate) fn check_capacity(&self, capacity_bytes: u64) -> CliResult {
+    fn check_capacity(&self, capacity_bytes: u64) -> CliResult {
         if self.memory_bytes_min <= capacity_bytes {
             return Ok(());
         }
@@ -95,7 +110,7 @@ impl<'a> Pass<'a> {
 }
 
 impl RdbFile {
-    fn failed(&self, error: impl std::fmt::Display) -> CliError {
+    pub(crate) fn failed(&self, error: impl std::fmt::Display) -> CliError {
         CliError::Failed(format!("cannot read {}: {error}", self.name))
     }
 
@@ -120,8 +135,26 @@ impl RdbFile {
         Ok(aux_fields)
     }
 
+    /// Reads the whole file, and returns the numbers of the databases that have keys.
+    pub(crate) fn databases_with_keys(&self, stop: &StopRequest) -> CliResult<BTreeSet<u64>> {
+        let mut pass = self.pass("reading")?;
+        let mut numbers = BTreeSet::new();
+        while let Some(record) = pass.next(stop)? {
+            if let RdbRecord::Key(key) = record {
+                numbers.insert(key.db);
+            }
+        }
+        Ok(numbers)
+    }
+
     /// Reads the whole file, and lists on stderr what annulet cannot hold. Returns a digest of the names of its keys, 0 for none.
-    fn check(&self, report: &mut CheckReport, stop: &StopRequest) -> CliResult<u64> {
+    fn check(
+        &self,
+        databases: &DatabaseMap,
+        args: &LoadArgs,
+        report: &mut CheckReport,
+        stop: &StopRequest,
+    ) -> CliResult<u64> {
         let mut pass = self.pass("checking")?;
         let mut digest = 0_u64;
         let hasher = BuildHasherDefault::<DefaultHasher>::new();
@@ -129,6 +162,7 @@ impl RdbFile {
         while let Some(record) = pass.next(stop)? {
             let description = match record {
                 RdbRecord::Auxiliary { .. } => continue,
+                RdbRecord::Library(_) if args.skip_functions => continue,
                 RdbRecord::Library(code) => match report.libraries.add(&self.name, &code) {
                     Ok(()) => continue,
                     Err(description) => description,
@@ -138,9 +172,13 @@ impl RdbFile {
                     description
                 }
                 RdbRecord::Key(mut key) => {
+                    report.databases_with_keys.insert(key.db);
+                    if databases.excludes(key.db) {
+                        continue;
+                    }
                     let bytes = key.memory_bytes_min();
                     let has_ids = has_idempotent_ids(&key.payload);
-                    let reason = match plan(&mut key, self.is_import) {
+                    let reason = match plan(&mut key, databases, self.is_import) {
                         Ok(None) => {
                             // A source that has written an empty key also counts it.
                             report.has_skipped_keys = true;
@@ -157,7 +195,7 @@ impl RdbFile {
                             IDEMPOTENT_IDS.to_owned()
                         }
                         Err(reason) => {
-                            if let Ok(db) = database(key.db) {
+                            if let Some(db) = databases.target(key.db) {
                                 report.has_skipped_keys = true;
                                 report.skipped_keys.insert(db, key.key.clone());
                             }
@@ -173,7 +211,7 @@ impl RdbFile {
         Ok(digest)
     }
 
-    /// Writes the keys that [`check`](Self::check) has not listed, with suspended deadlines. Leaves out keys that expire before
+    /// Writes the chosen keys that [`check`](Self::check) has not listed, with suspended deadlines. Leaves out keys that expire before
     /// `expired_before`, in milliseconds since 1970.
     pub(crate) async fn load(
         &self,
@@ -185,7 +223,9 @@ impl RdbFile {
         let mut pass = self.pass("loading")?;
         while let Some(record) = pass.next(stop)? {
             let RdbRecord::Key(mut key) = record else { continue };
-            let Ok(Some((db, plan))) = plan(&mut key, self.is_import) else { continue };
+            let Ok(Some((db, plan))) = plan(&mut key, &target.databases, self.is_import) else {
+                continue;
+            };
             if key.expires_at.is_some_and(|deadline| deadline < expired_before) {
                 loaded.expired += 1;
                 continue;
@@ -203,8 +243,12 @@ impl RdbFile {
 
 /// Takes the payload of a key, and returns its database and how to restore it, or the reason why annulet cannot hold it.
 /// Returns `None` for a collection without elements, which is left out as in Redis.
-fn plan(key: &mut RdbKey, is_import: bool) -> Result<Option<(u8, RestorePlan)>, String> {
-    let db = database(key.db)?;
+fn plan(
+    key: &mut RdbKey,
+    databases: &DatabaseMap,
+    is_import: bool,
+) -> Result<Option<(u8, RestorePlan)>, String> {
+    let db = databases.target(key.db).ok_or(NO_SUCH_DATABASE)?;
     let invalid = |error| {
         format!(
             "its value is damaged, or in a format that annulet lacks, such as a stream after XNACK ({error})"
@@ -221,26 +265,22 @@ fn plan(key: &mut RdbKey, is_import: bool) -> Result<Option<(u8, RestorePlan)>, 
     Ok(Some((db, plan)))
 }
 
-/// Returns the number of a database, or the reason why annulet has no such database.
-pub(crate) fn database(number: u64) -> Result<u8, &'static str> {
-    u8::try_from(number).ok().filter(|db| *db < DATABASES).ok_or("annulet has databases 0 to 15")
-}
-
 /// Prints to stderr that annulet cannot hold something of `source`.
 pub(crate) fn report_unsupported(progress: &ProgressReporter, source: &str, description: &str) {
     progress.print(&format!("unsupported in {source}: {description}"));
 }
 
-/// Checks the files of one keyspace. Fails if two have the same keys, or if annulet cannot hold all and `skips` is false.
+/// Checks the files. Fails if two have the same keys, or if annulet cannot hold all and `--skip-unsupported` is not given.
 pub(crate) fn check_all(
     files: &[RdbFile],
-    skips: bool,
+    databases: &DatabaseMap,
+    args: &LoadArgs,
     stop: &StopRequest,
 ) -> CliResult<CheckReport> {
     let mut all = CheckReport::default();
     let mut names = BTreeMap::new();
     for file in files {
-        let digest = file.check(&mut all, stop)?;
+        let digest = file.check(databases, args, &mut all, stop)?;
         if let Some(other) = names.insert(digest, &file.name).filter(|_| digest != 0) {
             return Err(CliError::Failed(format!(
                 "{other} and {} have the same keys, so nothing was changed; give only one of them",
@@ -248,7 +288,7 @@ pub(crate) fn check_all(
             )));
         }
     }
-    if all.unsupported > 0 && !skips {
+    if all.unsupported > 0 && !args.skip_unsupported {
         return Err(CliError::Failed(format!(
             "annulet cannot hold the {} listed above, and has changed nothing; add --skip-unsupported to load the rest",
             count(all.unsupported, "item")

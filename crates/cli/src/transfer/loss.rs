@@ -1,7 +1,7 @@
 //! Detects that the cluster has evicted or lost keys. Their number does not show that: the next write may create a key again, with
 //! only a part of its value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_client::Value;
 
@@ -28,7 +28,7 @@ const STABLE_FIELDS: [(&str, &str); 4] = [
 pub(crate) struct LossCounters {
     /// The reply to INFO of the target's node.
     info: Value,
-    /// The address of each member and its evicted keys of the target's keyspace, by incarnation.
+    /// The address of each member and its evicted keys, by incarnation. A node counts them for each mode, not for each database.
     evictions: BTreeMap<String, (String, u64)>,
     /// The sum of the members' `maxmemory` and `spill_max` in bytes; `u64::MAX` if one has no limit.
     pub(crate) capacity_bytes: u64,
@@ -55,7 +55,10 @@ fn failure(reason: &str) -> CliError {
 impl LossCounters {
     /// Asks every member, after the queued commands of `target`.
     pub(crate) async fn read(node: &NodeArgs, target: &mut Target) -> CliResult<Self> {
-        let info = target.call(0, "INFO").await?;
+        let info = target.checked_info().await?;
+        let modes = BTreeSet::from_iter(
+            target.databases.targets().into_iter().map(|db| target.mode_name(db)),
+        );
         let mut evictions = BTreeMap::new();
         let mut capacity_bytes = 0_u64;
         let members = field(&info, "annulet_member_addresses")?.split(',');
@@ -72,7 +75,10 @@ impl LossCounters {
             if info_field(&report, "annulet_incarnation") != Some(incarnation) {
                 return Err(failed("another process answers there"));
             }
-            let evicted = number(&report, &format!("annulet_{}_evicted_keys", target.keyspace))?;
+            let evicted = modes
+                .iter()
+                .map(|mode| number(&report, &format!("annulet_{mode}_evicted_keys")))
+                .sum::<CliResult<u64>>()?;
             evictions.insert(incarnation.to_owned(), (address.to_owned(), evicted));
             capacity_bytes = match number(&report, "maxmemory")? {
                 0 => u64::MAX,
@@ -84,7 +90,7 @@ impl LossCounters {
         Ok(Self { info, evictions, capacity_bytes })
     }
 
-    /// Fails if keys of the target's keyspace may have been evicted or lost since these counters were read.
+    /// Fails if keys of the chosen databases may have been evicted or lost since these counters were read.
     pub(crate) async fn check(&self, node: &NodeArgs, target: &mut Target) -> CliResult {
         let now = Self::read(node, target).await?;
         for (name, reason) in STABLE_FIELDS {
@@ -108,10 +114,10 @@ pub(crate) struct ResetEpochSum(u64);
 
 impl ResetEpochSum {
     pub(crate) async fn read(target: &mut Target) -> CliResult<Self> {
-        number(&target.call(0, "INFO").await?, SLOT_RESETS).map(Self)
+        number(&target.checked_info().await?, SLOT_RESETS).map(Self)
     }
 
-    /// Fails if a slot has lost its keys since the sum was read.
+    /// Fails if a slot has lost its keys since the sum was read, or if the mode of a database has changed.
     pub(crate) async fn check(&self, target: &mut Target) -> CliResult {
         if Self::read(target).await?.0 == self.0 { Ok(()) } else { Err(failure(EMPTY_SLOTS)) }
     }

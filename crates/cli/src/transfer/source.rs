@@ -1,5 +1,6 @@
 //! The servers from which `import` copies: their addresses, and what they say about themselves.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use annulet_net::Stream;
 use annulet_net::tls::{TlsContext, TlsOptions};
 use percent_encoding::percent_decode_str;
 
-use super::target::{CONNECT_TIMEOUT, KeyCounts};
+use super::target::CONNECT_TIMEOUT;
 use super::{info_field, info_fields};
 use crate::error::{CliError, CliResult};
 
@@ -32,7 +33,8 @@ pub(crate) struct SourceState {
     pub(crate) replication_id: String,
     /// The length of its replication stream in bytes.
     pub(crate) offset: u64,
-    pub(crate) counts: KeyCounts,
+    /// The number of keys by database, for the databases that have keys.
+    pub(crate) counts: BTreeMap<u64, u64>,
 }
 
 impl Source {
@@ -54,8 +56,14 @@ impl Source {
         };
         let (login, host) = rest.rsplit_once('@').unwrap_or(("", rest));
         let host = host.strip_suffix('/').unwrap_or(host);
+        // The URL of an application often ends with /0. Taking that for --db 0 would leave the other databases behind unnoticed.
+        if let Some(db) = host.split_once('/').and_then(|(_, path)| path.parse::<u8>().ok()) {
+            return Err(wrong(&format!(
+                "remove /{db} to import all databases, and add --db {db} to import only that one"
+            )));
+        }
         if host.is_empty() || host.contains(['/', '?']) {
-            return Err(wrong("it must end with HOST:PORT; all databases are imported"));
+            return Err(wrong("it must end with HOST:PORT"));
         }
         let has_port = host.contains(':') && !host.ends_with(']');
         let address = if has_port { host.to_owned() } else { format!("{host}:6379") };
@@ -148,13 +156,12 @@ impl SourceState {
     /// Asks a source for its state.
     pub(crate) async fn of(connection: &mut Connection) -> Result<Self, CallError> {
         let info = connection.call(&["INFO"]).await?;
-        let mut counts = KeyCounts::default();
+        let mut counts = BTreeMap::new();
         for (name, value) in info_fields(&info) {
-            if let Some(db) = name.strip_prefix("db").and_then(|db| db.parse::<usize>().ok())
+            if let Some(db) = name.strip_prefix("db").and_then(|db| db.parse::<u64>().ok())
                 && let Some(keys) = value.split(',').find_map(|part| part.strip_prefix("keys="))
-                && let Some(count) = counts.get_mut(db)
             {
-                *count = keys.parse().map_err(io::Error::other)?;
+                counts.insert(db, keys.parse().map_err(io::Error::other)?);
             }
         }
         let field = |name| {

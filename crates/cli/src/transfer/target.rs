@@ -1,21 +1,27 @@
-//! A connection to one keyspace of the cluster.
+//! A connection to the client port of a DataNode.
 
 use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
 use annulet_commands::{CommandArgs, Flags, Spec, find, printable};
 use annulet_net::tls::RESP_REFUSAL;
+use annulet_ring::ShardedDatabases;
 use annulet_store::DATABASES;
 
-use super::args::{KeyspaceName, NodeArgs};
+use super::args::NodeArgs;
+use super::databases::DatabaseMap;
 use super::info_field;
 use crate::error::{CliError, CliResult};
+use crate::output::count;
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a pipeline may take. Its commands may be slow, or wait for a slow one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(600);
-/// The distance from the sharded port of a node to its unsharded port.
-const UNSHARDED_OFFSET: u16 = 400;
+/// The field of INFO that changes whenever the mode of a database changes.
+const SHARDING_VERSION: &str = "annulet_sharding_version";
+pub(crate) const MODE_CHANGED: &str = "a database was sharded or unsharded meanwhile; start again";
+/// Asks for the sections of INFO that are needed. The section `keyspace` would wait for other nodes.
+const INFO: [&str; 5] = ["INFO", "server", "memory", "annulet", "spill"];
 /// Queued commands are sent when they are this many, or have this many bytes.
 const QUEUE_COMMANDS_MAX: usize = 1024;
 const QUEUE_BYTES_MAX: usize = 1024 * 1024;
@@ -23,10 +29,14 @@ const QUEUE_BYTES_MAX: usize = 1024 * 1024;
 /// The number of keys in each database.
 pub(crate) type KeyCounts = [u64; DATABASES as usize];
 
-/// Sends commands to one keyspace, in pipelines.
+/// Sends commands to the cluster, in pipelines.
 pub(crate) struct Target {
-    pub(crate) keyspace: KeyspaceName,
-    pub(crate) address: String,
+    /// The databases that are read or written. No other database is counted or flushed.
+    pub(crate) databases: DatabaseMap,
+    /// The modes at the time of the first connection.
+    pub(crate) sharded: ShardedDatabases,
+    sharding_version: String,
+    address: String,
     connection: Connection,
     queue: Vec<Vec<Vec<u8>>>,
     queue_bytes: usize,
@@ -35,45 +45,75 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Connects, and checks that the port belongs to annulet and serves `keyspace`.
-    pub(crate) async fn connect(args: &NodeArgs, keyspace: KeyspaceName) -> CliResult<Self> {
-        let (address, flag) = match (keyspace, &args.unsharded_node) {
-            (KeyspaceName::Sharded, _) => (args.node.clone(), "--node"),
-            (_, Some(address)) => (address.clone(), "--unsharded-node"),
-            (_, None) => {
-                let (host, port) = args.node.rsplit_once(':').unwrap_or_default();
-                let port = port.parse().unwrap_or(0_u16).saturating_add(UNSHARDED_OFFSET);
-                (format!("{host}:{port}"), "--unsharded-node")
-            }
-        };
+    /// Connects, and checks that the port is a client port of annulet.
+    pub(crate) async fn connect(args: &NodeArgs, databases: DatabaseMap) -> CliResult<Self> {
+        let address = args.node.clone();
         let failed = |reason: &str| {
-            CliError::Failed(format!("cannot use the {keyspace} port at {address}: {reason}"))
+            CliError::Failed(format!("cannot use the client port at {address}: {reason}"))
         };
         // A bad file is a usage error, and no fault of the port.
         args.tls.client_context()?;
         let opened = open(&address, args).await;
         let (connection, info) = opened.map_err(|reason| match RESP_REFUSAL.contains(&reason) {
             true => failed("it requires TLS; add --tls-ca-cert-file"),
-            false => failed(&format!("{reason}; the port is set by {flag}")),
+            false => failed(&format!("{reason}; the port is set by --node")),
         })?;
-        if info_field(&info, "annulet_keyspace") != Some(&keyspace.to_string())
+        if info_field(&info, "annulet_incarnation").is_none()
             || info_field(&info, "redis_mode") != Some("standalone")
         {
-            return Err(failed(&format!("another port or server answers there; correct {flag}")));
+            return Err(failed("another port or server answers there; correct --node"));
         }
-        // The sharded port need not be reachable for a command that uses only the other one.
-        if keyspace == KeyspaceName::Unsharded
-            && let Ok((_, sharded)) = open(&args.node, args).await
-            && let Some(id) = info_field(&sharded, "annulet_cluster_id")
-            && info_field(&info, "annulet_cluster_id") != Some(id)
-        {
-            return Err(failed(&format!(
-                "it belongs to another cluster than {}; correct --node or --unsharded-node",
-                args.node
-            )));
+        let sharded = info_field(&info, "annulet_sharded_databases").and_then(|it| it.parse().ok());
+        let Some((sharded, version)) = sharded.zip(info_field(&info, SHARDING_VERSION)) else {
+            return Err(failed(
+                "INFO does not say which databases are sharded; use the version of annulet that the nodes run",
+            ));
+        };
+        Ok(Self {
+            databases,
+            sharded,
+            sharding_version: version.to_owned(),
+            address,
+            connection: connection.with_call_timeout(CALL_TIMEOUT),
+            queue: Vec::new(),
+            queue_bytes: 0,
+            db: 0,
+        })
+    }
+
+    /// Replaces the connection, and drops the queued commands. Keeps the modes that the first connection has found.
+    pub(crate) async fn reconnect(&mut self, args: &NodeArgs) -> CliResult {
+        let new = Self::connect(args, self.databases.clone()).await?;
+        *self =
+            Self { sharded: self.sharded, sharding_version: self.sharding_version.clone(), ..new };
+        Ok(())
+    }
+
+    /// Returns the reply to INFO, after the queued commands.
+    ///
+    /// # Errors
+    /// If the mode of any database has changed since the first connection. Comparing the modes of the chosen databases would not
+    /// be enough: a database that was switched twice has its old mode, but has lost its keys.
+    pub(crate) async fn checked_info(&mut self) -> CliResult<Value> {
+        let info = self.call_words(&INFO.map(str::as_bytes)).await?;
+        match info_field(&info, SHARDING_VERSION) == Some(&self.sharding_version) {
+            true => Ok(info),
+            false => Err(CliError::Failed(MODE_CHANGED.to_owned())),
         }
-        let connection = connection.with_call_timeout(CALL_TIMEOUT);
-        Ok(Self { keyspace, address, connection, queue: Vec::new(), queue_bytes: 0, db: 0 })
+    }
+
+    /// Returns `sharded` or `unsharded`.
+    pub(crate) fn mode_name(&self, db: u8) -> &'static str {
+        if self.sharded.contains(db) { "sharded" } else { "unsharded" }
+    }
+
+    /// Returns a line for each database that has got keys, and a last line with their sum that begins with `verb`.
+    pub(crate) fn summary(&self, verb: &str, counts: &KeyCounts) -> String {
+        let mut text = String::new();
+        for (db, keys) in (0..).zip(counts).filter(|(_, keys)| **keys > 0) {
+            text += &format!("database {db} ({}): {}\n", self.mode_name(db), count(*keys, "key"));
+        }
+        format!("{text}{verb} {} to {}", count(counts.iter().sum(), "key"), self.address)
     }
 
     /// Queues SELECT, unless the database is selected.
@@ -115,7 +155,7 @@ impl Target {
             let Value::Error(error) = reply else { continue };
             let advice = match &*error.code {
                 "OOM" => "; add nodes or raise maxmemory",
-                "CROSSSLOT" => "; this application needs --keyspace unsharded",
+                "CROSSSLOT" => "; to import into another database, renumber as with --db 0:1",
                 _ => "",
             };
             let outcome = if error.code == "INDETERMINATE" {
@@ -150,26 +190,41 @@ impl Target {
         Ok(self.send_queue().await?.pop().unwrap_or(Value::Null))
     }
 
-    /// Counts the keys of all nodes, after the queued commands.
+    /// Deletes the keys of the chosen databases, after the queued commands.
+    pub(crate) async fn flush(&mut self) -> CliResult {
+        if self.databases.is_all() {
+            return self.call(0, "FLUSHALL").await.map(drop);
+        }
+        for db in self.databases.targets() {
+            self.call(db, "FLUSHDB").await?;
+        }
+        Ok(())
+    }
+
+    /// Counts the keys of the chosen databases on all nodes, after the queued commands.
     pub(crate) async fn key_counts(&mut self) -> CliResult<KeyCounts> {
         let mut counts = KeyCounts::default();
-        for (db, count) in (0..).zip(&mut counts) {
-            *count = self.call(db, "DBSIZE").await?.as_integer().unwrap_or(0).unsigned_abs();
+        for db in self.databases.targets() {
+            counts[usize::from(db)] =
+                self.call(db, "DBSIZE").await?.as_integer().unwrap_or(0).unsigned_abs();
         }
         Ok(counts)
     }
 
-    /// Fails if the keyspace has keys.
+    /// Fails if a chosen database has keys.
     pub(crate) async fn check_empty(&mut self) -> CliResult {
-        match self.key_counts().await?.iter().sum() {
-            0 => Ok(()),
-            keys => Err(CliError::Failed(format!(
-                "the {} keyspace at {} has {}; add --flush to delete them first",
-                self.keyspace,
-                self.address,
-                crate::output::count(keys, "key")
-            ))),
+        let used = self.key_counts().await?.into_iter().enumerate().filter(|(_, keys)| *keys > 0);
+        let used = Vec::from_iter(
+            used.map(|(db, keys)| format!("database {db} has {}", count(keys, "key"))),
+        );
+        if used.is_empty() {
+            return Ok(());
         }
+        Err(CliError::Failed(format!(
+            "at {}, {}; choose empty databases with --db, or add --flush to delete these keys first",
+            self.address,
+            used.join(", ")
+        )))
     }
 
     /// Fails unless the databases have these numbers of keys. With suspended expiry, only eviction and other clients change them.
@@ -208,12 +263,12 @@ pub(super) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, 
     if let Some((user, password)) = args.user.as_deref().zip(args.password.as_deref()) {
         connection.call(&["AUTH", user, password]).await.map_err(|error| error.to_string())?;
     }
-    let mut info = connection.call(&["INFO"]).await;
+    let mut info = connection.call(&INFO).await;
     if matches!(&info, Err(CallError::Server(error)) if error.code == "NOAUTH") {
         let missing = "it needs a password; set ANNULET_DATANODE__REQUIREPASS";
         let password = args.password.as_deref().ok_or(missing)?;
         connection.call(&["AUTH", password]).await.map_err(|error| error.to_string())?;
-        info = connection.call(&["INFO"]).await;
+        info = connection.call(&INFO).await;
     }
     Ok((connection, info.map_err(|error| error.to_string())?))
 }

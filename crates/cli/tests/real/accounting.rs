@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::support::cluster::{info, key_of_each};
-use crate::support::{Client, Cluster, Value, resp, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Cluster, Value, both_modes, resp, wait};
 
 /// Sends commands that are separated by semicolons. Returns the last reply.
 fn run(client: &mut Client, commands: &str) -> Value {
@@ -101,8 +100,8 @@ fn a_client_finds_its_commands_in_the_slow_log_of_its_own_node() {
     }
     let commands = "KEYS *; SCAN 0; BLPOP k 0.01; PUBLISH c m; LCS k k; MGET a b c; MULTI; GET k";
     let script = "EVAL redis.call('TTL',KEYS[1]) 1 k";
-    for port in cluster.ports().into_iter().flat_map(|port| [port, port + UNSHARDED]) {
-        let mut client = Client::connect(port);
+    for endpoint in cluster.ports().into_iter().flat_map(both_modes) {
+        let mut client = Client::connect(endpoint);
         let address = client.socket().local_addr().expect("an address").to_string();
         let log = run(
             &mut client,

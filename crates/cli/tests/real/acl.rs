@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::support::cluster::{DATA_DIRS, address, text, texts, wait_for_port};
 use crate::support::process::{Process, annulet};
-use crate::support::{Client, Cluster, Value, wait};
+use crate::support::{Client, Cluster, Endpoint, Value, unsharded, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -23,8 +23,8 @@ fn assert_error(client: &mut Client, line: &str, part: &str) {
 
 /// Connects as a user whose password is `pw`.
 #[track_caller]
-fn log_in(port: u16, user: &str) -> Client {
-    let mut client = Client::connect(port);
+fn log_in(endpoint: impl Into<Endpoint>, user: &str) -> Client {
+    let mut client = Client::connect(endpoint);
     assert_eq!(client.call(&["AUTH", user, "pw"]), Value::ok());
     client
 }
@@ -32,12 +32,12 @@ fn log_in(port: u16, user: &str) -> Client {
 #[test]
 fn commands_that_read_unnamed_keys_and_slow_scripts_keep_to_the_permissions() {
     let cluster = Cluster::start(2);
-    let mut admin = Client::connect(cluster.ports()[0] + 400);
+    let mut admin = Client::connect(unsharded(cluster.ports()[0]));
     for line in ["ACL SETUSER u on >pw ~mine +@all", "SET secret1 x", "RPUSH mine 1"] {
         assert!(!call(&mut admin, line).is_error());
     }
     for port in cluster.ports() {
-        let mut client = log_in(port + 400, "u");
+        let mut client = log_in(unsharded(port), "u");
         assert_error(&mut client, "SORT mine LIMIT 0 1 GET secret*", "GET option of SORT denied");
         assert_error(&mut client, "SORT_RO mine BY secret*", "BY option of SORT denied");
         assert_eq!(texts(call(&mut client, "SORT mine BY get")), ["1"]);

@@ -69,8 +69,8 @@ fn start_behind(cluster: &mut Cluster) -> (Process, [u16; 3]) {
 fn nodes_behind_address_translation_announce_what_clients_and_other_nodes_can_reach() {
     const KEYS: usize = 500;
     let mut cluster = Cluster::start_with_secret(1, OURS);
-    let sharded = cluster.ports()[0];
-    fill(sharded, "k", KEYS);
+    let first = cluster.ports()[0];
+    fill(first, "k", KEYS);
     let (_process, [client, cluster_port, peer]) = start_behind(&mut cluster);
     // Slots move through the announced peer port, the only one that other nodes know.
     cluster.settle();
@@ -78,7 +78,7 @@ fn nodes_behind_address_translation_announce_what_clients_and_other_nodes_can_re
     let topology = cluster.ask("TOPOLOGY");
     let member = topology["members"]
         .as_array()
-        .and_then(|members| members.iter().find(|member| member["client"] != address(sharded)))
+        .and_then(|members| members.iter().find(|member| member["client"] != address(first)))
         .expect("the newcomer");
     let reached = |port: u16| format!("{HOST}:{port}");
     assert_eq!(member["id"], reached(client));
@@ -86,25 +86,25 @@ fn nodes_behind_address_translation_announce_what_clients_and_other_nodes_can_re
     assert_eq!(member["cluster"], reached(cluster_port));
     assert_eq!(member["peer"], reached(peer));
 
-    let mut other = Client::connect(sharded + CLUSTER);
+    let mut other = Client::connect(first + CLUSTER);
     let nodes = other.call(&["CLUSTER", "NODES"]).text();
     assert!(nodes.contains(&format!(" {HOST}:{cluster_port}@{peer} master ")), "{nodes}");
     for reply in [other.call(&["CLUSTER", "SLOTS"]), other.call(&["CLUSTER", "SHARDS"])] {
         let reply = format!("{reply:?}");
         assert!(reply.contains(&format!("Integer({cluster_port})")), "{reply}");
     }
-    // A key of the outer node: MOVED names the announced address, sharded ports forward to it, and the library finds it.
+    // A key of the outer node: MOVED names the announced address, client ports forward to it, and the library finds it.
     let is_theirs = |key: &String| {
         other.call(&["GET", key]).text() == moved(key, &format!("{HOST}:{cluster_port}"))
     };
     let key =
         (0..KEYS).map(|number| format!("k:{number}")).find(is_theirs).expect("a key of theirs");
-    let value = Client::connect(sharded).call(&["GET", &key]);
+    let value = Client::connect(first).call(&["GET", &key]);
     assert!(value.text().starts_with(&key), "{value:?}");
     assert_eq!(Client::connect(client).call(&["GET", &key]), value);
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     runtime.block_on(async {
-        let library = Library::connect([address(sharded)]).await.expect("the cluster");
+        let library = Library::connect([address(first)]).await.expect("the cluster");
         for number in 0..KEYS {
             let key = format!("k:{number}");
             let value = library.get(&key).await.expect("no error").expect("a value");

@@ -8,8 +8,8 @@ use rustix::process::Signal;
 
 use crate::large_migrations::describe;
 use crate::support::background::BackgroundTask;
-use crate::support::{Client, Cluster, Value, wait};
-use crate::unsharded::{UNSHARDED, holder, resize};
+use crate::support::{Client, Cluster, Value, unsharded, wait};
+use crate::unsharded::{holder, resize};
 
 const MONEY: i64 = 100;
 const SCRIPT: &str =
@@ -30,7 +30,7 @@ fn account(number: usize) -> String {
 
 /// Opens an account with [`MONEY`] for each number below `accounts`.
 fn open(port: u16, accounts: usize) {
-    let mut client = Client::connect(port + UNSHARDED);
+    let mut client = Client::connect(unsharded(port));
     for number in 0..accounts {
         assert_eq!(client.call(&["SET", &account(number), &MONEY.to_string()]), Value::ok());
     }
@@ -39,7 +39,7 @@ fn open(port: u16, accounts: usize) {
 /// Moves money from account to account. Returns how often.
 fn transfer(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<usize> {
     let run = move |stop: &AtomicBool| {
-        let mut client = Client::connect(port + UNSHARDED);
+        let mut client = Client::connect(unsharded(port));
         let mut moved = 0_usize;
         while !stop.load(Ordering::Relaxed) {
             let from = account(moved % accounts);
@@ -65,7 +65,7 @@ fn transfer(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<us
 /// causes the same load.
 fn audit(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<usize> {
     BackgroundTask::start(move |stop| {
-        let mut client = Client::connect(port + UNSHARDED);
+        let mut client = Client::connect(unsharded(port));
         let names: Vec<_> = (0..accounts).map(account).collect();
         let mut audits = 0;
         while !stop.load(Ordering::Relaxed) {
@@ -87,13 +87,13 @@ fn audit(port: u16, accounts: usize, by: TransferMethod) -> BackgroundTask<usize
 
 /// Waits until the balance of an account changes.
 fn wait_for_transfer(port: u16) {
-    let mut client = Client::connect(port + UNSHARDED);
+    let mut client = Client::connect(unsharded(port));
     let mut balance = || client.call(&["GET", &account(1)]).text();
     let before = balance();
     wait::until("money moves", Duration::from_secs(10), || balance() != before);
 }
 
-/// Reads keys on the port for sharded databases one by one. Returns how long each took.
+/// Reads keys of a sharded database one by one. Returns how long each took.
 fn read(port: u16) -> BackgroundTask<Vec<Duration>> {
     BackgroundTask::start(move |stop| {
         let mut client = Client::connect(port);

@@ -4,9 +4,10 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 
+use crate::databases::database_owner;
 use crate::support::cluster::{CLUSTER, info, key_of_each};
-use crate::support::{Client, Cluster, Value, resp, wait};
-use crate::unsharded::{UNSHARDED, holder};
+use crate::support::{Client, Cluster, Endpoint, Value, resp, unsharded, wait};
+use crate::unsharded::holder;
 
 const WAIT: Duration = Duration::from_secs(60);
 const ENDLESS: &str = "redis.call('SET', KEYS[1], 'new') while true do end";
@@ -16,9 +17,10 @@ fn has_code(reply: &Value, code: &str) -> bool {
 }
 
 /// Starts a script on `key`, whose value is `old`, and waits until the key's slot answers `-BUSY`.
-fn start(port: u16, script: &str, key: &str) -> Client {
-    let mut client = Client::connect(port);
-    let mut other = Client::connect(port);
+fn start(endpoint: impl Into<Endpoint>, script: &str, key: &str) -> Client {
+    let endpoint = endpoint.into();
+    let mut client = Client::connect(endpoint);
+    let mut other = Client::connect(endpoint);
     assert_eq!(client.call(&["CONFIG", "SET", "busy-reply-threshold", "50"]), Value::ok());
     assert_eq!(client.call(&["SET", key, "old"]), Value::ok());
     client.send(&resp::request(&["EVAL", script, "1", key])).expect("it is sent");
@@ -31,12 +33,13 @@ fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
     let mut cluster = Cluster::start(2);
     // On a loaded machine a script can be busy before its first write. The count is too long for a worker, so it logs only when offloaded.
     let logs = "for i = 1, 1e7 do end redis.log(redis.LOG_WARNING, 'has written') while";
-    let mut script = start(cluster.ports()[0] + UNSHARDED, &ENDLESS.replace("while", logs), "k");
+    let mut script =
+        start(unsharded(database_owner(&cluster, 1)), &ENDLESS.replace("while", logs), "k");
     wait::until("the script has written", WAIT, || {
         cluster.ports().into_iter().any(|port| cluster.node(port).log().contains("has written"))
     });
     for port in cluster.ports() {
-        let mut client = Client::connect(port + UNSHARDED);
+        let mut client = Client::connect(unsharded(port));
         for command in
             ["SET a b", "MGET a b", "BLPOP a 0", "KEYS *", "SCAN 0", "FLUSHDB", "EVAL return 0"]
         {
@@ -45,13 +48,14 @@ fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
         }
         let refusal = client.call(&["SCRIPT", "KILL"]);
         assert!(has_code(&refusal, "UNKILLABLE "), "{refusal:?}");
-        for db in 1..16 {
+        for db in 2..16 {
             client.call(&["SELECT", &db.to_string()]);
             assert_eq!(client.call(&["EVAL", "for i = 1, 3e6 do end return 1", "0"]).integer(), 1);
         }
         assert_eq!(Client::connect(port).call(&["DBSIZE"]).integer(), 0);
     }
-    let mut killer = Client::connect(cluster.ports()[1] + UNSHARDED);
+    // Database 2 is on the other node.
+    let mut killer = Client::connect(unsharded(database_owner(&cluster, 2)));
     assert_eq!(killer.call(&["SCRIPT", "KILL", "FORCE"]), Value::ok());
     assert_eq!(killer.call(&["GET", "k"]).text(), "old");
     assert!(has_code(&script.read().expect("a reply"), "ERR Script killed"));
@@ -60,12 +64,13 @@ fn only_the_database_of_a_script_is_busy_and_a_forced_kill_rolls_it_back() {
 #[test]
 fn a_script_is_killed_in_the_middle_of_a_slow_keys() {
     let cluster = Cluster::start(1);
-    let port = cluster.ports()[0] + UNSHARDED;
-    let mut client = Client::connect(port);
+    let endpoint = unsharded(cluster.ports()[0]);
+    let mut client = Client::connect(endpoint);
     for number in 0..50 {
         client.call(&["SET", &format!("{number}{}", "a".repeat(1_000_000)), ""]);
     }
-    let mut script = start(port, "return redis.call('KEYS', '*' .. ('a?'):rep(100) .. 'b*')", "k");
+    let mut script =
+        start(endpoint, "return redis.call('KEYS', '*' .. ('a?'):rep(100) .. 'b*')", "k");
     assert_eq!(client.call(&["SCRIPT", "KILL"]), Value::ok());
     assert!(has_code(&script.read().expect("a reply"), "ERR Script killed"));
 }
@@ -108,7 +113,7 @@ fn the_memory_of_a_script_that_is_rolled_back_evicts_no_key() {
     let script = "for i = 1, 1e9 do redis.call('SET', i, ARGV[1]) end";
     for _ in 0..3 {
         assert!(has_code(
-            &Client::connect(port + UNSHARDED).call(&["EVAL", script, "0", &value]),
+            &Client::connect(unsharded(port)).call(&["EVAL", script, "0", &value]),
             "OOM "
         ));
     }
@@ -140,17 +145,17 @@ fn join_during_script(duration: Duration) -> Duration {
             "for i = 1, {rounds} do redis.call('RPUSH', 'list', i) for j = 1, 1e6 do end end return 1"
         )
     };
-    let mut other = Client::connect(port + UNSHARDED);
+    let mut other = Client::connect(port);
     let began = Instant::now();
-    other.call(&["SELECT", "1"]);
+    other.call(&["SELECT", "2"]);
     other.call(&["EVAL", &script(20), "0"]);
     let rounds = (20.0 * duration.div_duration_f64(began.elapsed())).max(200.0) as i64;
-    let mut client = start(port + UNSHARDED, &script(rounds), "k");
+    let mut client = start(unsharded(port), &script(rounds), "k");
     cluster.add_node();
     let joined = Instant::now();
     wait::until("the script has ended", 10 * duration + WAIT, || {
         assert!(other.call(&["INCR", "served"]).integer() > 0);
-        !has_code(&Client::connect(port + UNSHARDED).call(&["GET", "k"]), "BUSY ")
+        !has_code(&Client::connect(unsharded(port)).call(&["GET", "k"]), "BUSY ")
     });
     assert_eq!(client.read().expect("a reply").integer(), 1);
     let elapsed = joined.elapsed();

@@ -11,23 +11,22 @@ use futures_util::{StreamExt, TryStreamExt};
 use redis::AsyncTypedCommands;
 use tokio::task::{JoinHandle, JoinSet};
 
-use crate::support::cluster::{Cluster, ONE_REPLICA, address, fill, info, text};
+use crate::support::cluster::{CLUSTER, Cluster, ONE_REPLICA, address, fill, info, text};
 use crate::support::wait;
 
 type TestResult<T = ()> = Result<T, Box<dyn StdError>>;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const DATABASE: u8 = 5;
-/// Distance of the unsharded port from the sharded port.
-const UNSHARDED: u16 = 400;
+const SHARDED_DATABASES: &str = "ANNULET_NAMENODE__SHARDED_DATABASES";
 
-/// Returns clients of the sharded keyspace and of an unsharded database.
+/// Returns clients of database 0 and of [`DATABASE`]. By default the first is sharded, and the second is not.
 async fn connect(cluster: &Cluster) -> TestResult<[Client; 2]> {
     let options = Options::new().timeout(TIMEOUT);
     let namenode = cluster.namenode_address();
     Ok([
         options.clone().connect([&namenode]).await?,
-        options.unsharded(DATABASE).connect([&namenode]).await?,
+        options.database(DATABASE).connect([&namenode]).await?,
     ])
 }
 
@@ -319,24 +318,69 @@ async fn redis_rs_gets_replies_and_errors_of_every_type() -> TestResult {
             assert!(matches!(&*errors, [(1, error)] if error.code() == "WRONGTYPE"));
         }
     }
-    let mut plain = crate::support::Client::connect(cluster.ports()[0] + UNSHARDED);
+    let mut plain = crate::support::Client::connect(cluster.ports()[0]);
     plain.call(&["SELECT", &DATABASE.to_string()]);
     assert_eq!(plain.call(&["GET", "key:7"]).text(), "7");
     Ok(())
 }
 
+/// Checks that keys without a hash tag work together in the client's database, which must be empty.
+async fn use_keys_together(client: &Client) -> TestResult {
+    let sent = client.stats().sent;
+    client.cmd(["MSET", "a", "1", "b", "2"]).await?;
+    assert_eq!(client.stats().sent, sent + 1, "MSET is not split");
+    client.cmd(["RENAME", "b", "c"]).await?;
+    let results = client.pipeline().incr("a").incr("c").cmd(["DBSIZE"]).exec().await?;
+    assert_eq!(results, [2, 3, 2].map(|number| Ok(Value::Integer(number))));
+    let watched = client.watch_keys(["a", "b"]).await?;
+    assert!(watched.exec(client.pipeline().incr("c")).await?.is_some());
+    let script = "return redis.call('GET', 'c') + #redis.call('KEYS', '*')";
+    assert_eq!(client.cmd(["EVAL", script, "0"]).await?, Value::Integer(6));
+    assert_eq!(client.dbsize().await?, 2);
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn without_a_namenode_transactions_use_the_given_sharded_ports_and_no_others() -> TestResult {
+async fn without_sharded_databases_any_keys_of_database_0_work_together() -> TestResult {
+    let mut cluster = Cluster::start_with(2, &[(SHARDED_DATABASES, "none")]);
+    let [client, _] = connect(&cluster).await?;
+    use_keys_together(&client).await?;
+    client.cmd(["FLUSHDB"]).await?;
+    cluster.namenode().kill();
+    use_keys_together(&Client::connect([address(cluster.ports()[0])]).await?).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_go_to_the_owners_in_a_sharded_database_other_than_0() -> TestResult {
+    let mut cluster = Cluster::start_with(2, &[(SHARDED_DATABASES, "all")]);
+    let [other, by_namenode] = connect(&cluster).await?;
+    cluster.namenode().kill();
+    let by_datanode =
+        Options::new().database(DATABASE).connect([address(cluster.ports()[0])]).await?;
+    for client in [by_namenode, by_datanode] {
+        let keys = (0..100).map(|number| format!("key:{number}"));
+        client.mset(keys.clone().map(|key| (key, "v"))).await?;
+        assert_eq!((client.dbsize().await?, other.dbsize().await?), (100, 0));
+        assert_eq!(client.del(keys).await?, 100);
+        let refused = client.pipeline().incr("a").incr("b").exec().await;
+        assert!(matches!(refused, Err(Error::CrossSlot { .. })), "{refused:?}");
+        assert_eq!(client.stats().moved, 0);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_namenode_transactions_use_the_given_client_ports_and_no_others() -> TestResult {
     let mut cluster = Cluster::start(2);
     let ports = cluster.ports();
     Options::new()
-        .unsharded(16)
+        .database(16)
         .connect([cluster.namenode_address()])
         .await
         .expect_err("no such database");
     cluster.namenode().kill();
-    let seeds = [ports[0] + UNSHARDED, ports[1]].map(address);
-    Options::new().unsharded(0).connect(&seeds).await.expect_err("no NameNode");
+    let seeds = [ports[0] + CLUSTER, ports[1]].map(address);
+    use_keys_together(&Options::new().database(DATABASE).connect(&seeds).await?).await?;
     let client = Client::connect(&seeds).await?;
     client.pipeline().incr("a").exec().await?;
     assert_eq!(client.incr("a").await?, 2);

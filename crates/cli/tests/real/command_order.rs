@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, info};
 use crate::support::resp::request;
-use crate::support::{Client, Value, wait};
-use crate::unsharded::{UNSHARDED, holder};
+use crate::support::{Client, Value, unsharded, wait};
+use crate::unsharded::holder;
 
 #[test]
 fn what_is_sent_behind_a_command_on_the_whole_cluster_runs_after_it() {
@@ -40,7 +40,7 @@ fn what_is_sent_behind_a_long_command_of_another_node_runs_however_long_it_has_w
     let ports = cluster.ports();
     let holder = holder(&ports);
     let other = *ports.iter().find(|port| **port != holder).expect("two nodes");
-    let mut client = Client::connect(holder + UNSHARDED);
+    let mut client = Client::connect(unsharded(holder));
     for set in ["one", "two"] {
         for part in 0..30 {
             let members = (0..10_000).map(|member| format!("{set}:{part}:{member}"));
@@ -49,7 +49,7 @@ fn what_is_sent_behind_a_long_command_of_another_node_runs_however_long_it_has_w
             assert_eq!(client.call(&add), Value::Integer(10_000));
         }
     }
-    let mut client = Client::connect(other + UNSHARDED);
+    let mut client = Client::connect(unsharded(other));
     client.send(&request(&["SUNIONSTORE", "all", "one", "two"])).expect("a connection");
     wait::until("the union is under way", Duration::from_secs(10), || {
         info(other, "annulet_commands_waiting") == 1

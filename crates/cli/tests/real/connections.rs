@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use annulet_ring::Slot;
 
-use crate::support::cluster::{CLUSTER, Cluster, fill, key_of_each, texts};
+use crate::support::cluster::{CLUSTER, Cluster, SHARDED_DATABASES, fill, key_of_each, texts};
 use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
 
@@ -153,7 +153,7 @@ fn the_number_of_clients_can_change_while_the_node_runs() {
 
 #[test]
 fn commands_on_two_keys_run_where_their_slot_is_and_never_across_slots() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[(SHARDED_DATABASES, "0,4")]);
     for (&owner, tag) in &key_of_each(&cluster) {
         for port in cluster.ports() {
             let mut client = Client::connect(port);

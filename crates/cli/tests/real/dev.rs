@@ -7,6 +7,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use crate::database_modes::assert_modes;
 use crate::support::cluster::{DRAIN, SENTINEL, address};
 use crate::support::ports::PortRange;
 use crate::support::process::{Process, annulet};
@@ -24,16 +25,16 @@ struct DevCluster {
 }
 
 fn start(nodes: u16) -> DevCluster {
-    start_with(nodes, &[])
+    start_with(nodes, &[], &[])
 }
 
-fn start_with(nodes: u16, variables: &[(&str, &str)]) -> DevCluster {
+fn start_with(nodes: u16, flags: &[&str], variables: &[(&str, &str)]) -> DevCluster {
     let block = PortRange::take();
     let directory = TempDir::new().expect("a temporary directory");
     let first = block.base + 1;
     let nodes = nodes.to_string();
     let port = first.to_string();
-    let arguments = ["dev", "--nodes", &nodes, "--port", &port];
+    let arguments = [&["dev", "--nodes", &nodes, "--port", &port], flags].concat();
     let mut process = Process::start(directory.path(), "dev", &arguments, variables);
     wait::until("dev says where to connect", Duration::from_secs(20), || {
         assert!(process.is_running(), "dev has ended: {}", process.log());
@@ -85,9 +86,18 @@ fn dev_says_where_to_connect_serves_every_key_on_every_port_and_stops_at_once() 
 }
 
 #[test]
+fn dev_shards_database_0_or_the_databases_that_its_flag_names() {
+    for flag in [None, Some("none"), Some("all"), Some("0,2")] {
+        let flags: Vec<_> = flag.into_iter().flat_map(|it| ["--sharded-databases", it]).collect();
+        let dev = start_with(2, &flags, &[]);
+        assert_modes(&[dev.first, dev.first + 1], flag.unwrap_or("0"));
+    }
+}
+
+#[test]
 fn a_password_holds_for_the_ports_of_nodes_and_administrators_too() {
     let password = ("ANNULET_DATANODE__REQUIREPASS", "open sesame");
-    let dev = start_with(2, &[password]);
+    let dev = start_with(2, &[], &[password]);
     let no_auth = Value::error("NOAUTH Authentication required.");
     let mut client = Client::connect(dev.first);
     assert_eq!(client.call(&["GET", "k"]), no_auth);

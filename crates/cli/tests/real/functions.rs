@@ -5,8 +5,7 @@ use std::time::Duration;
 use annulet_client::Options;
 
 use crate::support::cluster::{FORWARD_TIMEOUT, key_of_each, texts};
-use crate::support::{Client, Cluster, Value, resp, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Cluster, Value, resp, unsharded, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -71,7 +70,7 @@ fn each_call_begins_with_a_fresh_library_and_what_cannot_work_is_refused() {
 fn a_busy_function_is_shown_and_killed_through_any_node_and_a_script_is_spared() {
     let cluster = Cluster::start(2);
     for port in cluster.ports() {
-        let [mut caller, mut admin] = [port + UNSHARDED; 2].map(Client::connect);
+        let [mut caller, mut admin] = [unsharded(port); 2].map(Client::connect);
         assert_eq!(admin.call(&["CONFIG", "SET", "busy-reply-threshold", "50"]), Value::ok());
         load(&mut admin, "f", "while true do end");
         caller.send(&resp::request(&["FCALL", "f", "1", "k"])).unwrap();
@@ -94,7 +93,7 @@ fn a_busy_function_is_shown_and_killed_through_any_node_and_a_script_is_spared()
 async fn the_rust_client_loads_and_calls_functions() {
     let cluster = Cluster::start(2);
     let code = library("f", "return redis.call('INCR', keys[1])");
-    for options in [Options::new(), Options::new().unsharded(5)] {
+    for options in [Options::new(), Options::new().database(5)] {
         let client = options.timeout(TIMEOUT).connect([&cluster.namenode_address()]).await.unwrap();
         client.cmd(["FUNCTION", "LOAD", &code]).await.unwrap();
         for key in key_of_each(&cluster).values() {

@@ -9,13 +9,12 @@ use annulet_ring::Slot;
 use crate::support::cluster::{Cluster, text};
 use crate::support::resp::request;
 use crate::support::{Client, Value, wait};
-use crate::unsharded::UNSHARDED;
 
 /// Counts up in a database until `stop` is set, and checks every reply. The script is slow, so that the node is busier than this client.
 fn count_up(port: u16, db: u8, stop: &AtomicBool) {
     const PIPELINE: usize = 50;
     const SCRIPT: &str = "for i = 1, 20000 do end return redis.call('INCR', KEYS[1])";
-    let mut client = Client::connect(port + UNSHARDED);
+    let mut client = Client::connect(port);
     assert_eq!(client.call(&["SELECT", &db.to_string()]), Value::ok());
     let mut counts = 1..;
     while !stop.load(Relaxed) {
@@ -31,8 +30,8 @@ fn two_busy_unsharded_databases_of_one_node_end_up_on_two_nodes() {
     static STOP: AtomicBool = AtomicBool::new(false);
     let cluster = Cluster::start_alone_with(2, &[("ANNULET_DATANODE__THREADS", "1")]);
     let owner = |db| cluster.owners()[Slot::of_database(db).unwrap().index()].unwrap();
-    let port = owner(0);
-    let other_db = (1..16).find(|&db| owner(db) == port).unwrap();
+    let port = owner(1);
+    let other_db = (2..16).find(|&db| owner(db) == port).unwrap();
     let set_interval = |value| {
         let reply =
             Client::connect(port).call(&["CONFIG", "SET", "load-rebalance-interval", value]);
@@ -41,12 +40,12 @@ fn two_busy_unsharded_databases_of_one_node_end_up_on_two_nodes() {
     let dry_run = || text(&cluster.annulet(&["rebalance", "--dry-run"]));
     let patience = Duration::from_secs(120);
     set_interval("0");
-    let clients = [0, other_db].map(|db| std::thread::spawn(move || count_up(port, db, &STOP)));
+    let clients = [1, other_db].map(|db| std::thread::spawn(move || count_up(port, db, &STOP)));
 
     wait::until("a dry run shows the swap", patience, || dry_run().contains("in exchange for"));
-    assert_eq!(owner(0), owner(other_db));
+    assert_eq!(owner(1), owner(other_db));
     set_interval("1000");
-    wait::until("the databases are apart", patience, || owner(0) != owner(other_db));
+    wait::until("the databases are apart", patience, || owner(1) != owner(other_db));
     cluster.settle();
     cluster.assert_fair();
     // A dry run ignores the cooldown, so it shows whether the databases would stay apart without it.

@@ -3,11 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use crate::databases::database_owner;
 use crate::support::cluster::{Cluster, Variable, key_of_each};
 use crate::support::process::PeakMemory;
 use crate::support::resp::request;
-use crate::support::{Client, Value};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Endpoint, Value, unsharded};
 
 const TABLE: &str = include_str!("malicious_commands.txt");
 /// How long another client may wait. The machine may be busy.
@@ -86,8 +86,8 @@ fn shown(reply: Value) -> String {
 }
 
 /// Sends all requests of the table and returns those with an unexpected reply.
-fn wrong_replies(port: u16) -> String {
-    let mut client = Client::connect(port);
+fn wrong_replies(endpoint: impl Into<Endpoint>) -> String {
+    let mut client = Client::connect(endpoint);
     let mut wrong = String::new();
     let mut lines = TABLE.lines().filter(|line| !line.is_empty() && !line.starts_with('#'));
     while let Some(request) = lines.next() {
@@ -110,8 +110,8 @@ fn hostile_commands_are_answered_as_the_table_says_and_harm_no_other_client() {
     let mut cluster = Cluster::start_alone_with(2, &[KEEPS_NO_FREE_PAGES]);
     let ports = cluster.ports();
     let memory = [0, 1].map(|index| PeakMemory::watch(cluster.node(ports[index]).pid()));
-    let port = ports[0] + UNSHARDED;
-    let hostile = thread::spawn(move || wrong_replies(port));
+    let endpoint = unsharded(database_owner(&cluster, 1));
+    let hostile = thread::spawn(move || wrong_replies(endpoint));
     // Some on each worker of each node, which ask for keys of their node.
     let keys = key_of_each(&cluster);
     let keys = keys.iter().flat_map(|(port, key)| [(port, key); 3]);

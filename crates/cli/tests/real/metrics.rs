@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use crate::support::cluster::{Cluster, address, fill};
-use crate::support::{Client, Value, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Value, unsharded, wait};
 
 /// The least time between two computations of the figures.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -87,14 +86,14 @@ fn metrics_agree_with_info_under_load() {
 }
 
 #[test]
-fn metrics_count_both_keyspaces() {
+fn metrics_count_databases_of_both_modes() {
     let (cluster, port, metrics) = cluster();
     assert!(cluster.annulet(&["drain", "--stay", &address(cluster.ports()[0])]).status.success());
     fill(port, "page", 3);
-    fill(port + UNSHARDED, "job", 5);
+    fill(unsharded(port), "job", 5);
     let (_, text) = page(metrics, "/metrics");
-    assert!(text.contains("redis_db_keys{db=\"db0\",keyspace=\"sharded\"} 3\n"), "{text}");
-    assert!(text.contains("redis_db_keys{db=\"db0\",keyspace=\"unsharded\"} 5\n"), "{text}");
+    assert!(text.contains("redis_db_keys{db=\"db0\"} 3\n"), "{text}");
+    assert!(text.contains("redis_db_keys{db=\"db1\"} 5\n"), "{text}");
 }
 
 #[test]

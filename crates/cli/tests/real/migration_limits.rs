@@ -2,9 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::cluster::{Cluster, address, info, info_text, text};
-use crate::support::{Client, Value, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::cluster::{Cluster, SHARDED_DATABASES, address, info, info_text, text, texts};
+use crate::support::{Client, Value, both_modes, unsharded, wait};
 
 const VALUE_BYTES: usize = 64 * 1024;
 const MIB: usize = 1024 * 1024;
@@ -69,8 +68,8 @@ fn a_newcomer_without_memory_for_its_share_takes_what_fits_and_nothing_is_harmed
 
 #[test]
 fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
-    for (policy, distance) in [("allkeys-lru", UNSHARDED), ("volatile-lru", 0)] {
-        let cluster = Cluster::start(2);
+    for (policy, sharded) in [("allkeys-lru", "0"), ("volatile-lru", "all")] {
+        let cluster = Cluster::start_with(2, &[(SHARDED_DATABASES, sharded)]);
         let ports = cluster.ports();
         let mut client = Client::connect(ports[0]);
         let set = ["CONFIG", "SET", "maxmemory", "32mb", "maxmemory-policy", policy];
@@ -81,10 +80,9 @@ fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
                     && info_text(*port, "maxmemory_policy") == policy
             });
         }
-        let mut client = Client::connect(ports[0] + distance);
-        // Two thirds of the memory of each node. The unsharded databases 0 and 1 are on different ones.
+        // Two thirds of the memory of each node. If databases 1 and 2 are unsharded, they are on different nodes.
         let mut written = 0;
-        for db in ["0", "1"] {
+        for db in ["1", "2"] {
             assert_eq!(client.call(&["SELECT", db]), Value::ok());
             for number in 0..320 {
                 assert_eq!(client.call(&["SET", &name(number), &value(number)]), Value::ok());
@@ -95,11 +93,11 @@ fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
         assert!(!output.status.success(), "{policy}: {}", text(&output));
         assert!(text(&output).contains("it has no memory for"), "{}", text(&output));
         let keys = |db: &str| {
-            let mut client = Client::connect(ports[0] + distance);
+            let mut client = Client::connect(ports[0]);
             assert_eq!(client.call(&["SELECT", db]), Value::ok());
             client.call(&["DBSIZE"]).integer()
         };
-        assert_eq!(keys("0") + keys("1"), written, "{policy}: every key is still there");
+        assert_eq!(keys("1") + keys("2"), written, "{policy}: every key is still there");
         for port in ports {
             let used = info(port, "used_memory") as usize;
             // An eighth more is accepted until the NameNode knows that the drain cannot succeed.
@@ -146,19 +144,28 @@ fn a_migration_keeps_to_the_rate_that_its_source_is_given_and_the_status_shows_i
 }
 
 #[test]
-fn an_eviction_policy_applies_to_the_port_that_was_asked_on_every_node() {
+fn an_eviction_policy_applies_to_the_mode_of_the_selected_database_on_every_node() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let [mut sharded, mut unsharded] = [0, UNSHARDED].map(|add| Client::connect(ports[0] + add));
-    assert_eq!(unsharded.call(&["CONFIG", "SET", "maxmemory-policy", "volatile-lfu"]), Value::ok());
+    let [mut cache, mut queue] = both_modes(ports[0]).map(Client::connect);
+    let get = |client: &mut Client, name| texts(client.call(&["CONFIG", "GET", name])).remove(1);
+    assert_eq!(get(&mut cache, "maxmemory-policy"), "allkeys-lru");
+    assert_eq!(get(&mut queue, "maxmemory-policy"), "noeviction");
+    assert_eq!(queue.call(&["CONFIG", "SET", "maxmemory-policy", "volatile-lfu"]), Value::ok());
     for port in ports {
         wait::until("every node knows the policy", Duration::from_secs(30), || {
-            info_text(port + UNSHARDED, "maxmemory_policy") == "volatile-lfu"
+            info_text(unsharded(port), "maxmemory_policy") == "volatile-lfu"
         });
         assert_eq!(info_text(port, "maxmemory_policy"), "allkeys-lru");
     }
-    for (client, is_lfu) in [(&mut sharded, false), (&mut unsharded, true)] {
+    for (client, is_lfu) in [(&mut cache, false), (&mut queue, true)] {
         assert_eq!(client.call(&["SET", "key", "value"]), Value::ok());
         assert_eq!(client.call(&["OBJECT", "FREQ", "key"]) == Value::Integer(0), is_lfu);
+    }
+    assert_eq!(cache.call(&["CONFIG", "SET", "maxmemory-policy", "volatile-ttl"]), Value::ok());
+    for (database, policy) in [(9, "volatile-lfu"), (0, "volatile-ttl")] {
+        cache.select(database);
+        assert_eq!(get(&mut cache, "maxmemory-policy"), policy);
+        assert_eq!(get(&mut cache, "unsharded-maxmemory-policy"), "volatile-lfu");
     }
 }

@@ -2,7 +2,7 @@
 
 use annulet_ring::Slot;
 
-use crate::support::cluster::{CLUSTER, Cluster, fill, key_of_each, texts};
+use crate::support::cluster::{CLUSTER, Cluster, SHARDED_DATABASES, fill, key_of_each, texts};
 use crate::support::{Client, Value};
 
 #[test]
@@ -47,7 +47,7 @@ fn a_command_on_all_keys_runs_after_everything_that_was_sent_before_it() {
 
 #[test]
 fn flushdb_clears_one_database_and_flushall_all_on_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[(SHARDED_DATABASES, "0,3")]);
     let ports = cluster.ports();
     fill(ports[0], "k", 500);
     let mut other = Client::connect(ports[1]);
@@ -100,15 +100,15 @@ fn commands_on_many_keys_are_split_over_their_owners_and_merged_in_order() {
 }
 
 #[test]
-fn the_cluster_port_sends_clients_to_the_owner_and_the_sharded_port_never_does() {
+fn the_cluster_port_sends_clients_to_the_owner_and_the_client_port_never_does() {
     let cluster = Cluster::start(3);
     let keys = key_of_each(&cluster);
     for port in cluster.ports() {
         let mut client = Client::connect(port + CLUSTER);
-        let mut sharded = Client::connect(port);
+        let mut standalone = Client::connect(port);
         for (&owner, key) in &keys {
             let slot = Slot::of_key(key.as_bytes());
-            assert_eq!(sharded.call(&["SET", key, "v"]), Value::ok());
+            assert_eq!(standalone.call(&["SET", key, "v"]), Value::ok());
             let expected = match owner == port {
                 true => Value::bulk("v"),
                 false => Value::Error(format!("MOVED {slot} 127.0.0.1:{}", owner + CLUSTER)),
@@ -118,7 +118,7 @@ fn the_cluster_port_sends_clients_to_the_owner_and_the_sharded_port_never_does()
         let all: Vec<&str> =
             ["MGET"].into_iter().chain(keys.values().map(String::as_str)).collect();
         assert!(client.call(&all).is_crossing());
-        assert_eq!(sharded.call(&all), Value::Array(vec![Value::bulk("v"); 3]));
+        assert_eq!(standalone.call(&all), Value::Array(vec![Value::bulk("v"); 3]));
         let mine = &keys[&port];
         let tagged: Vec<String> = (0..3).map(|number| format!("{{{mine}}}{number}")).collect();
         assert_eq!(client.call(&["MSET", &tagged[0], "0", &tagged[1], "1"]), Value::ok());
@@ -127,7 +127,7 @@ fn the_cluster_port_sends_clients_to_the_owner_and_the_sharded_port_never_does()
             Value::Array(vec![Value::bulk("0"), Value::bulk("1"), Value::Null])
         );
         assert_eq!(
-            sharded.call(&["CLUSTER", "INFO"]),
+            standalone.call(&["CLUSTER", "INFO"]),
             Value::Error("ERR This instance has cluster support disabled".to_owned())
         );
     }
@@ -135,7 +135,7 @@ fn the_cluster_port_sends_clients_to_the_owner_and_the_sharded_port_never_does()
 
 #[test]
 fn the_sixteen_databases_are_apart_on_every_node() {
-    let cluster = Cluster::start(3);
+    let cluster = Cluster::start_with(3, &[(SHARDED_DATABASES, "all")]);
     let ports = cluster.ports();
     for key in key_of_each(&cluster).values() {
         for database in 0..16 {

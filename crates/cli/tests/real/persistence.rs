@@ -4,25 +4,28 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use annulet_cluster::coordinator::Decision;
+use annulet_cluster::settings;
+use annulet_namenode::{MetaStore, RedbStore};
 use rustix::process::Signal;
 
+use crate::database_modes::assert_modes;
 use crate::support::cluster::{
     CLUSTER, DATA_DIRS, ONE_REPLICA, Variable, address, assert_holds, fill, info, key_of_each,
 };
-use crate::support::{Client, Cluster, Value, wait};
+use crate::support::{Client, Cluster, Endpoint, Value, both_modes, unsharded, wait};
 
-const UNSHARDED: u16 = 400;
 const WITHIN: Duration = Duration::from_secs(30);
 const KEYS: usize = 3000;
 /// Snapshots follow each other as soon as the log is larger than the last one.
 const FREQUENT_SNAPSHOTS: Variable = ("ANNULET_DATANODE__COMPACTION_MIN_SIZE", "0");
 
-fn run(port: u16, line: &str) -> Value {
-    Client::connect(port).call(&line.split(' ').collect::<Vec<_>>())
+fn run(endpoint: impl Into<Endpoint>, line: &str) -> Value {
+    Client::connect(endpoint).call(&line.split(' ').collect::<Vec<_>>())
 }
 
 /// Writes all types, with each kind of change, under keys that end in `suffix`.
-fn write_all_types(port: u16, suffix: &str) {
+fn write_all_types(endpoint: Endpoint, suffix: &str) {
     let many = |each: &dyn Fn(usize) -> String| (0..600).map(each).collect::<Vec<_>>().join(" ");
     let members = many(&|n| format!("m{n}"));
     let pairs = many(&|n| format!("{n} m{n}"));
@@ -38,27 +41,29 @@ fn write_all_types(port: u16, suffix: &str) {
          XGROUP CREATECONSUMER stream# g bob;XGROUP DELCONSUMER stream# g bob;PFADD hll# a b c"
     );
     for line in lines.replace('#', suffix).split(';') {
-        assert!(!run(port, line).is_error(), "{line}");
+        assert!(!run(endpoint, line).is_error(), "{line}");
     }
 }
 
-/// Writes all types to both keyspaces, before and after `between`.
+/// Writes all types to a sharded and an unsharded database, before and after `between`.
 pub(crate) fn write_twice(port: u16, between: impl FnOnce()) {
-    [port, port + UNSHARDED].into_iter().for_each(|port| write_all_types(port, "1"));
+    both_modes(port).into_iter().for_each(|it| write_all_types(it, "1"));
     between();
-    [port, port + UNSHARDED].into_iter().for_each(|port| write_all_types(port, "2"));
+    both_modes(port).into_iter().for_each(|it| write_all_types(it, "2"));
 }
 
 /// Returns what [`write_twice`] has written.
 pub(crate) fn read_all_types(port: u16) -> Vec<Value> {
+    both_modes(port).map(read_database).concat()
+}
+
+/// Returns what [`write_twice`] has written to one database.
+fn read_database(endpoint: Endpoint) -> Vec<Value> {
     let lines = "DBSIZE;GET text#;PEXPIRETIME timed#;PTTL kept#;PEXPIRETIME later#;GET {l}b#;HMGET hash# a b c d;HPEXPIRETIME hash# FIELDS 2 a b;\
          HLEN bighash#;HGET bighash# 599;SMISMEMBER set# a b c;SCARD bigset#;SISMEMBER bigset# m599;LRANGE list# 0 -1;LRANGE biglist# 0 -1;\
          ZRANGE zset# 0 -1 WITHSCORES;ZRANGE bigzset# 0 -1 WITHSCORES;XINFO STREAM stream#;XRANGE stream# - +;XINFO GROUPS stream#;XPENDING stream# g;PFCOUNT hll#";
     let lines = ["1", "2"].map(|suffix| lines.replace('#', suffix)).join(";");
-    let replies: Vec<_> = [port, port + UNSHARDED]
-        .iter()
-        .flat_map(|&port| lines.split(';').map(move |line| run(port, line)))
-        .collect();
+    let replies: Vec<_> = lines.split(';').map(|line| run(endpoint, line)).collect();
     assert!(!replies.iter().any(Value::is_error), "{replies:?}");
     replies
 }
@@ -91,7 +96,7 @@ fn a_directory_of_format_1_is_loaded() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
     let port = cluster.ports()[0];
     write_twice(port, || ());
-    let expected = read_all_types(port);
+    let expected = read_database(port.into());
     cluster.kill_all();
     for folder in [cluster.data_dir(port), cluster.directory.path().join("data")] {
         std::fs::remove_dir_all(folder).expect("removed");
@@ -103,7 +108,23 @@ fn a_directory_of_format_1_is_loaded() {
     cluster.restart_namenode();
     cluster.start_node(port);
     cluster.wait_until_loaded();
-    assert!(read_all_types(port) == expected);
+    assert!(read_database(port.into()) == expected);
+
+    // The directory has the same keys under the unsharded code of database 0. No command changes a mode and keeps the keys,
+    // so the test writes the other mode into the NameNode's store.
+    cluster.kill_all();
+    let mut store = RedbStore::open(&cluster.directory.path().join("data")).expect("the store");
+    let mut state = store.load().expect("it is read").expect("a cluster");
+    let version = state.version + 1;
+    let none = [(settings::SHARDED_DATABASES.to_owned(), "none".to_owned())];
+    state.settings.set(none.into(), version).expect("it is set");
+    store.apply(&[Decision::Version(version), Decision::Settings(state.settings)]).expect("stored");
+    drop(store);
+    cluster.restart_namenode();
+    cluster.start_node(port);
+    cluster.wait_until_loaded();
+    assert_modes(&[port], "none");
+    assert!(read_database(port.into()) == expected);
 }
 
 pub(crate) fn copy_directory(from: &Path, to: &Path) {
@@ -144,10 +165,10 @@ fn nodes_stop_without_a_drain_and_start_before_a_new_namenode_at_new_addresses()
     assert_holds(new[0], "k", KEYS);
 }
 
-/// Appends to lists on both ports until the connection breaks. Returns their lengths by the last replies, after checking that they
+/// Appends to lists in databases of both modes until the connection breaks. Returns their lengths by the last replies, after checking that they
 /// had `acknowledged` elements or one more, in order.
 fn append_until_killed(port: u16, acknowledged: &[i64]) -> Vec<i64> {
-    let mut clients = [port, port + UNSHARDED].map(Client::connect);
+    let mut clients = both_modes(port).map(Client::connect);
     let mut lengths = Vec::new();
     for (index, &known) in acknowledged.iter().enumerate() {
         let list =
@@ -227,7 +248,7 @@ fn the_directory_stays_small_while_a_large_database_is_overwritten() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS, FREQUENT_SNAPSHOTS]);
     let port = cluster.ports()[0];
     let keys = 5000;
-    let mut client = Client::connect(port + UNSHARDED);
+    let mut client = Client::connect(unsharded(port));
     let value = |round: usize| format!("{round:0200}");
     let mut rounds = 0;
     while rounds < 20 || info(port, "rdb_saves") < 3 {
@@ -250,7 +271,7 @@ fn the_directory_stays_small_while_a_large_database_is_overwritten() {
     };
     wait::until("the log is compacted", WITHIN, || bytes_in(&directory) < 4_000_000);
     cluster.restart_all();
-    let mut client = Client::connect(port + UNSHARDED);
+    let mut client = Client::connect(unsharded(port));
     let gets: Vec<_> = (0..keys).map(|key| vec!["GET".to_owned(), key.to_string()]).collect();
     assert!(client.pipeline(&gets) == vec![Value::bulk(value(rounds)); keys]);
     assert!(

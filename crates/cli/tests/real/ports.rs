@@ -2,34 +2,30 @@
 
 use std::time::Duration;
 
-use crate::support::Client;
 use crate::support::cluster::{
     CLUSTER, Cluster, DRAIN, address, assert_holds, fill, text, wait_open,
 };
 use crate::support::ports::PortRange;
 use crate::support::process::Process;
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, unsharded};
 
 #[test]
-fn a_node_whose_optional_ports_are_off_holds_keys_of_both_keyspaces() {
+fn a_node_whose_optional_ports_are_off_holds_keys_of_both_modes() {
     let mut cluster = Cluster::start(1);
     let first = cluster.ports()[0];
     let second = cluster.next_port();
-    fill(first + UNSHARDED, "job", 10);
+    fill(unsharded(first), "job", 10);
     fill(first, "page", 10);
-    let off = [
-        ("ANNULET_DATANODE__CLUSTER_LISTEN", "off"),
-        ("ANNULET_DATANODE__UNSHARDED_LISTEN", "off"),
-        ("ANNULET_DATANODE__DRAIN_LISTEN", "off"),
-    ];
+    let off =
+        [("ANNULET_DATANODE__CLUSTER_LISTEN", "off"), ("ANNULET_DATANODE__DRAIN_LISTEN", "off")];
     cluster.start_node_by(second, &cluster.namenode_address(), &off);
     assert!(cluster.annulet(&["drain", "--stay", &address(first)]).status.success());
-    for offset in [CLUSTER, UNSHARDED, DRAIN] {
+    for offset in [CLUSTER, DRAIN] {
         assert!(Client::try_connect(second + offset).is_err(), "+{offset} is open");
     }
-    assert_holds(first + UNSHARDED, "job", 10);
+    assert_holds(unsharded(first), "job", 10);
     assert_holds(second, "page", 10);
-    assert_eq!(text(&cluster.annulet(&["nodes"])).matches(" off ").count(), 3);
+    assert_eq!(text(&cluster.annulet(&["nodes"])).matches(" off ").count(), 2);
     assert!(text(&cluster.annulet(&["status"])).contains("cluster clients cannot reach its keys"));
 }
 

@@ -4,8 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::resp::request;
-use crate::support::{Client, Cluster, Value, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Cluster, Value, unsharded, wait};
 
 const WAIT: Duration = Duration::from_secs(10);
 
@@ -30,22 +29,17 @@ fn next(subscriber: &mut Client) -> String {
     subscriber.read().expect("a message").items()[2].text()
 }
 
-/// The ports for unsharded databases.
-fn unsharded(cluster: &Cluster) -> Vec<u16> {
-    cluster.ports().iter().map(|port| port + UNSHARDED).collect()
-}
-
 #[test]
 fn messages_of_scripts_on_the_same_key_arrive_in_the_order_of_the_scripts() {
     const COUNT: &str = "redis.call('PUBLISH', 'news', redis.call('INCR', KEYS[1]))";
     const SCRIPTS: usize = 1000;
     let cluster = Cluster::start(3);
-    let ports = unsharded(&cluster);
+    let ports = cluster.ports();
     let mut subscribers = subscribe(&ports);
     thread::scope(|scope| {
         for port in ports.iter().chain(&ports) {
             scope.spawn(|| {
-                let mut client = Client::connect(*port);
+                let mut client = Client::connect(unsharded(*port));
                 let scripts = request(&["EVAL", COUNT, "1", "counter"]).repeat(SCRIPTS);
                 client.send(&scripts).expect("a connection to send on");
                 (0..SCRIPTS).for_each(|_| assert_eq!(client.read().expect("a reply"), Value::Null));

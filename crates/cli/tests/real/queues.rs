@@ -1,4 +1,4 @@
-//! Queues on the port for unsharded databases: clients that wait for elements, while nodes join and leave.
+//! Queues in an unsharded database: clients that wait for elements, while nodes join and leave.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, info};
 use crate::support::resp::request;
-use crate::support::{Client, Value, wait};
-use crate::unsharded::{UNSHARDED, holder, resize};
+use crate::support::{Client, Value, unsharded, wait};
+use crate::unsharded::{holder, resize};
 
 /// Pushes numbers while nodes join and drain, and checks what the clients in BLPOP get.
 fn each_element_is_popped_once_in_order(
@@ -21,9 +21,9 @@ fn each_element_is_popped_once_in_order(
     let stay: Vec<u16> = cluster.ports().into_iter().filter(|port| *port != leaver).collect();
     let consumers: Vec<_> = (0..clients)
         .map(|number| {
-            let port = stay[number % 2] + UNSHARDED;
+            let endpoint = unsharded(stay[number % 2]);
             thread::spawn(move || {
-                let mut client = Client::connect(port);
+                let mut client = Client::connect(endpoint);
                 let mut taken = Vec::new();
                 loop {
                     let element = client.call(&["BLPOP", "queue", "0"]).items()[1].text();
@@ -35,9 +35,9 @@ fn each_element_is_popped_once_in_order(
             })
         })
         .collect();
-    let port = stay[0] + UNSHARDED;
+    let endpoint = unsharded(stay[0]);
     let producer = thread::spawn(move || {
-        let mut client = Client::connect(port);
+        let mut client = Client::connect(endpoint);
         for first in (0..elements).step_by(per_push) {
             let numbers = (first..first + per_push).map(|number| number.to_string());
             let push = ["RPUSH", "queue"].map(str::to_owned).into_iter().chain(numbers);
@@ -51,7 +51,7 @@ fn each_element_is_popped_once_in_order(
         leaver = *ports.iter().find(|port| !stay.contains(port)).expect("the node that joined");
     }
     producer.join().expect("every element was accepted");
-    let mut client = Client::connect(stay[1] + UNSHARDED);
+    let mut client = Client::connect(unsharded(stay[1]));
     consumers.iter().for_each(|_| drop(client.call(&["RPUSH", "queue", "end"])));
     let mut popped = vec![false; elements];
     for consumer in consumers {
@@ -85,7 +85,7 @@ fn clients_that_hang_up_in_blmove_lose_no_element_and_in_blpop_one_each_at_most(
     let hang_up = |command: &[&str]| {
         let mut clients = 0;
         while !is_over.load(Ordering::Relaxed) {
-            let mut client = Client::connect(stay + UNSHARDED);
+            let mut client = Client::connect(unsharded(stay));
             client.send(&request(command)).expect("a connection to send on");
             thread::sleep(Duration::from_micros(100 * (clients % 40)));
             clients += 1;
@@ -93,7 +93,7 @@ fn clients_that_hang_up_in_blmove_lose_no_element_and_in_blpop_one_each_at_most(
         clients as i64
     };
     let push = || {
-        let mut client = Client::connect(stay + UNSHARDED);
+        let mut client = Client::connect(unsharded(stay));
         let mut pushed = 0;
         while !is_over.load(Ordering::Relaxed) {
             for queue in ["moving", "popping"] {
@@ -112,7 +112,7 @@ fn clients_that_hang_up_in_blmove_lose_no_element_and_in_blpop_one_each_at_most(
         is_over.store(true, Ordering::Relaxed);
         (pushed.join().expect("every push"), clients.join().expect("every client"))
     });
-    let mut client = Client::connect(stay + UNSHARDED);
+    let mut client = Client::connect(unsharded(stay));
     client.call(&["MULTI"]);
     for list in ["moving", "moved", "popping"] {
         client.call(&["LLEN", list]);
@@ -128,15 +128,15 @@ fn clients_that_hang_up_in_blmove_lose_no_element_and_in_blpop_one_each_at_most(
 fn a_push_is_answered_when_the_client_that_has_waited_longest_has_got_its_element() {
     const CLIENTS: usize = 40;
     let cluster = Cluster::start(2);
-    let port = holder(&cluster.ports()) + UNSHARDED;
+    let endpoint = unsharded(holder(&cluster.ports()));
     let mut blocked = 0;
     let queues = ["one", "two", "three", "four"].map(|queue| {
-        let mut clients: Vec<_> = (0..CLIENTS).map(|_| Client::connect(port)).collect();
+        let mut clients: Vec<_> = (0..CLIENTS).map(|_| Client::connect(endpoint)).collect();
         for client in &mut clients {
             client.send(&request(&["BLPOP", queue, "0"])).expect("a connection to send on");
             blocked += 1;
             wait::until("the client waits", Duration::from_secs(10), || {
-                info(port, "blocked_clients") == blocked
+                info(endpoint, "blocked_clients") == blocked
             });
         }
         (queue, clients)
@@ -144,7 +144,7 @@ fn a_push_is_answered_when_the_client_that_has_waited_longest_has_got_its_elemen
     thread::scope(|scope| {
         for (queue, clients) in queues {
             scope.spawn(move || {
-                let mut producer = Client::connect(port);
+                let mut producer = Client::connect(endpoint);
                 for (number, mut client) in clients.into_iter().enumerate() {
                     let number = number.to_string();
                     let push = [&["RPUSH", queue, &number][..], &["LLEN", queue]];

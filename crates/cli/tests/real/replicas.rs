@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
+use crate::databases::database_owner;
 use crate::support::cluster::{
     CLUSTER, Cluster, LONG_FORWARD_TIMEOUT, ONE_REPLICA, address, info, text,
 };
-use crate::support::{Client, Value, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Value, unsharded, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -60,7 +60,7 @@ fn a_full_cache_with_replicas_evicts_and_its_replicas_have_the_same_keys() {
 fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
     let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let mut ports = cluster.ports();
-    let mut client = Client::connect(ports[0] + UNSHARDED);
+    let mut client = Client::connect(unsharded(database_owner(&cluster, 1)));
     assert_eq!(client.call(&["SET", "job", "v"]), Value::ok());
     wait::until("it is counted", TIMEOUT, || total(&cluster, "annulet_unsharded_keys") == 1);
     ports.sort_by_key(|&port| info(port, "annulet_unsharded_keys"));
@@ -76,7 +76,7 @@ fn a_replica_above_its_limit_stops_writes_and_keeps_its_copy() {
     assert_eq!(client.call(&["DEL", "large"]), Value::Integer(1));
     assert_no_replica_was_dropped(&mut cluster);
     cluster.take_node(owner).kill();
-    assert_eq!(Client::connect(replica + UNSHARDED).call(&["GET", "job"]), Value::bulk("v"));
+    assert_eq!(Client::connect(unsharded(replica)).call(&["GET", "job"]), Value::bulk("v"));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client_unless_t
  {
     let mut cluster = Cluster::start_with(3, &[ONE_REPLICA, LONG_FORWARD_TIMEOUT]);
     let ports = cluster.ports();
-    let mut client = Client::connect(ports[0] + UNSHARDED);
+    let mut client = Client::connect(unsharded(ports[0]));
     assert_eq!(client.call(&["SET", "large", &"x".repeat(8 << 20)]), Value::ok());
     let has_copy = |port| info(port, "used_memory_dataset") > 4 << 20;
     wait::until("the key and both copies are counted", TIMEOUT, || {
@@ -97,7 +97,7 @@ fn a_drain_whose_replicas_fit_nowhere_is_cancelled_and_closes_no_client_unless_t
     let limited = Client::connect(other + CLUSTER).call(&["CONFIG", "SET", "maxmemory", "4mb"]);
     assert_eq!(limited, Value::ok());
 
-    let mut client = Client::connect(replica + UNSHARDED);
+    let mut client = Client::connect(unsharded(replica));
     let drain = cluster.annulet(&["drain", &address(replica)]);
     assert!(text(&drain).contains("the drain was aborted"), "{}", text(&drain));
     assert!(cluster.namenode().log().contains("the other nodes have no memory"));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::Slot;
 
-use crate::support::cluster::{CLUSTER, Cluster, fill, key_of_each, texts};
+use crate::support::cluster::{CLUSTER, Cluster, SHARDED_DATABASES, fill, key_of_each, texts};
 use crate::support::{Client, Value};
 
 /// A running scan.
@@ -76,7 +76,7 @@ fn a_scan_by_any_port_shows_every_key_of_the_cluster_once() {
 
 #[test]
 fn a_call_of_scan_shows_what_is_asked_for_and_not_much_more_than_its_count() {
-    let cluster = Cluster::start(2);
+    let cluster = Cluster::start_with(2, &[(SHARDED_DATABASES, "0,7")]);
     let port = cluster.ports()[0];
     fill(port, "{crowded}", 20_000);
     let mut client = Client::connect(port);

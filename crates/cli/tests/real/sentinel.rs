@@ -15,8 +15,6 @@ use crate::support::tls::TLS;
 use crate::support::{Client, Value, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The distance of the unsharded port from the sharded port.
-const UNSHARDED: u16 = 400;
 
 /// Returns so many client addresses that each node of a small cluster gets some.
 fn clients() -> impl Iterator<Item = Ipv4Addr> {
@@ -128,13 +126,13 @@ fn the_name_of_a_database_follows_its_owner_through_a_crash_and_a_restart() {
         let owner = owner_of_database(&cluster, 3);
         let other = cluster.ports().into_iter().find(|it| *it != owner).expect("another node");
         wait::until("the owner is named", TIMEOUT, || {
-            master(other, client, "mymaster-db3") == Some(owner + UNSHARDED)
+            master(other, client, "mymaster-db3") == Some(owner)
         });
         let mut subscriber = subscribe(other, client);
         let mut process = cluster.take_node(owner);
         process.signal(signal);
         let [old, new] = next_switch(&mut subscriber, "mymaster-db3");
-        assert_eq!([old, new], [owner, owner_of_database(&cluster, 3)].map(|it| it + UNSHARDED));
+        assert_eq!([old, new], [owner, owner_of_database(&cluster, 3)]);
         process.wait_for_exit(TIMEOUT);
         cluster.start_node(owner);
         cluster.settle();

@@ -4,11 +4,9 @@ mod client_pause;
 mod monitor;
 
 use crate::support::cluster::{CLUSTER, key_of_each, texts};
-use crate::support::{Client, Cluster, Value, wait};
+use crate::support::{Client, Cluster, Value, both_modes, wait};
 
 const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
-/// The distance of the unsharded port from the sharded one.
-const UNSHARDED: u16 = 400;
 
 #[track_caller]
 fn call(client: &mut Client, line: &str) -> Value {
@@ -31,12 +29,8 @@ fn configure(cluster: &Cluster, name: &str, value: &str) {
 #[test]
 fn a_tiny_maxmemory_refuses_writes_and_can_be_raised_again() {
     let cluster = Cluster::start(2);
-    let mut clients: Vec<_> = cluster
-        .ports()
-        .into_iter()
-        .flat_map(|it| [it, it + UNSHARDED])
-        .map(Client::connect)
-        .collect();
+    let mut clients: Vec<_> =
+        cluster.ports().into_iter().flat_map(both_modes).map(Client::connect).collect();
     assert_eq!(call(&mut clients[1], "SET kept 1"), Value::ok());
     configure(&cluster, "maxmemory", "1");
     for client in &mut clients {
@@ -53,14 +47,15 @@ fn scripts_and_transactions_count_subscribers_and_see_their_own_writes_in_info()
     let cluster = Cluster::start(2);
     let mut subscriber = Client::connect(cluster.ports()[0]);
     call(&mut subscriber, "SUBSCRIBE news");
-    for port in cluster.ports().into_iter().flat_map(|it| [it, it + UNSHARDED]) {
-        let client = &mut Client::connect(port);
+    for endpoint in cluster.ports().into_iter().flat_map(both_modes) {
+        let client = &mut Client::connect(endpoint);
         call(client, "DEL k");
         let script = "local r = redis.call
             return {r('INCR', 'k'), r('PUBLISH', 'news', 1), r('PUBSUB', 'NUMSUB', 'news')[2], r('INFO')}";
         let replies = client.call(&["EVAL", script, "1", "k"]).items();
         assert_eq!(replies[..3], [1; 3].map(Value::Integer));
-        assert!(replies[3].text().contains("db0:keys=1,"), "{replies:?}");
+        let count = format!("db{}:keys=1,", endpoint.database);
+        assert!(replies[3].text().contains(&count), "{replies:?}");
         for line in ["MULTI", "PUBLISH news 2", "PUBSUB CHANNELS", "INFO keyspace"] {
             call(client, line);
         }

@@ -1,4 +1,4 @@
-//! CONFIG SET: for the whole cluster on a sharded port, for one node on a cluster port.
+//! CONFIG SET: for the whole cluster on a client port, for one node on a cluster port.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn wait_for(ports: &[u16], name: &str, value: &str) {
 }
 
 #[test]
-fn a_setting_of_a_sharded_port_holds_on_every_node_after_any_restart() {
+fn a_setting_of_a_client_port_holds_on_every_node_after_any_restart() {
     let mut cluster = Cluster::start(3);
     let ports = cluster.ports();
     assert_eq!(set(ports[0], "maxclients", "500"), Value::ok());

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use crate::support::cluster::{Cluster, info};
 use crate::support::resp::request;
-use crate::support::{Client, Value, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Value, unsharded, wait};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -101,12 +100,12 @@ fn large_replies_arrive_through_every_node_and_evict_nothing() {
     }
     let all = Value::Array(vec![Value::bulk(&value); 200]);
     for &port in &ports {
-        let mut client = Client::connect(port + UNSHARDED);
+        let mut client = Client::connect(unsharded(port));
         (1..=200)
             .for_each(|len| assert_eq!(client.call(&["RPUSH", "list", &value]).integer(), len));
         assert!(client.call(&["LRANGE", "list", "0", "-1"]) == all);
         let _silent = [(); 4].map(|()| {
-            let mut reader = Client::connect(port + UNSHARDED);
+            let mut reader = Client::connect(unsharded(port));
             reader.send(&request(&["LRANGE", "list", "0", "-1"])).expect("a connection");
             reader
         });

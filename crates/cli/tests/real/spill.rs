@@ -11,9 +11,8 @@ use std::time::{Duration, Instant};
 use crate::persistence::{read_all_types, write_twice};
 use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, SPILL_MAX, Variable, address, info, text};
 use crate::support::resp::request;
-use crate::support::{Client, Cluster, Value, process, wait};
+use crate::support::{Client, Cluster, Endpoint, Value, both_modes, process, unsharded, wait};
 
-const UNSHARDED: u16 = 400;
 const WITHIN: Duration = Duration::from_secs(30);
 const MAXMEMORY_BYTES: u64 = 8 << 20;
 const SMALL_MEMORY: Variable = ("ANNULET_DATANODE__MAXMEMORY", "8mb");
@@ -35,11 +34,11 @@ fn value(number: usize) -> String {
 
 /// Runs a command for each number in pipelines, and returns the replies.
 fn each(
-    port: u16,
+    endpoint: impl Into<Endpoint>,
     numbers: std::ops::Range<usize>,
     command: impl Fn(usize) -> Vec<String>,
 ) -> Vec<Value> {
-    let mut client = Client::connect(port);
+    let mut client = Client::connect(endpoint);
     let requests = numbers.map(command).collect::<Vec<_>>();
     requests.chunks(PIPELINE).flat_map(|requests| client.pipeline(requests)).collect()
 }
@@ -53,13 +52,13 @@ fn get(number: usize) -> Vec<String> {
 }
 
 #[track_caller]
-fn fill(port: u16) {
-    assert_eq!(each(port, 0..KEYS, set).into_iter().find(|reply| *reply != Value::ok()), None);
+fn fill(endpoint: impl Into<Endpoint>) {
+    assert_eq!(each(endpoint, 0..KEYS, set).into_iter().find(|reply| *reply != Value::ok()), None);
 }
 
 #[track_caller]
-fn assert_values(port: u16, keys: usize, suffix: &str) {
-    let wrong = each(port, 0..keys, get)
+fn assert_values(endpoint: impl Into<Endpoint>, keys: usize, suffix: &str) {
+    let wrong = each(endpoint, 0..keys, get)
         .into_iter()
         .enumerate()
         .find(|(number, reply)| *reply != Value::bulk(value(*number) + suffix));
@@ -73,10 +72,10 @@ fn assert_within_memory(port: u16) {
 }
 
 #[test]
-fn both_keyspaces_exceed_the_memory_through_a_join_a_drain_a_restart_and_a_backup() {
+fn databases_of_both_modes_exceed_the_memory_through_a_join_a_drain_a_restart_and_a_backup() {
     let mut cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK, DATA_DIRS]);
     let first = cluster.ports()[0];
-    [first, first + UNSHARDED].into_iter().for_each(fill);
+    both_modes(first).into_iter().for_each(fill);
     assert!(info(first, "spill_disk_bytes") > 4 * MAXMEMORY_BYTES);
     assert_within_memory(first);
     wait::until("status shows the spill file", WITHIN, || {
@@ -114,13 +113,11 @@ fn both_keyspaces_exceed_the_memory_through_a_join_a_drain_a_restart_and_a_backu
         assert!(output.status.success(), "{}", text(&output));
     };
     transfer("backup");
-    for port in [second, second + UNSHARDED] {
-        assert_eq!(Client::connect(port).call(&["FLUSHALL"]), Value::ok());
-    }
+    assert_eq!(Client::connect(second).call(&["FLUSHALL"]), Value::ok());
     wait::until("no value is left on disk", WITHIN, || info(second, "spill_values") == 0);
     transfer("restore");
     assert_values(second, KEYS, "!");
-    assert_values(second + UNSHARDED, KEYS, "");
+    assert_values(unsharded(second), KEYS, "");
     assert_within_memory(second);
 }
 
@@ -173,9 +170,11 @@ fn all_types_survive_replication_snapshots_and_migration_when_every_value_is_spi
 #[test]
 fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
     let cluster = Cluster::start_with(1, &EAGERLY);
-    let port = cluster.ports()[0] + UNSHARDED;
-    let mut client = Client::connect(port);
-    each(port, 0..300, |number| vec!["SET".to_owned(), format!("k{number}"), number.to_string()]);
+    let endpoint = unsharded(cluster.ports()[0]);
+    let mut client = Client::connect(endpoint);
+    each(endpoint, 0..300, |number| {
+        vec!["SET".to_owned(), format!("k{number}"), number.to_string()]
+    });
     // Undeclared keys, and a write that each attempt has to undo. 300 keys need more attempts than a worker makes.
     let script = "local sum = redis.call('INCR', 'runs') for n = 0, ARGV[1] - 1 do sum = sum + redis.call('GET', 'k' .. n) end return sum";
     assert_eq!(client.call(&["EVAL", script, "0", "10"]).integer(), 1 + 45);
@@ -200,11 +199,11 @@ fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
         &["XREAD", "BLOCK", "0", "STREAMS", "stream", "$"],
     ];
     let mut blocked = waits.map(|words| {
-        let mut client = Client::connect(port);
+        let mut client = Client::connect(endpoint);
         client.send(&request(words)).expect("sent");
         client
     });
-    wait::until("both clients are blocked", WITHIN, || info(port, "blocked_clients") == 2);
+    wait::until("both clients are blocked", WITHIN, || info(endpoint, "blocked_clients") == 2);
     client.call(&["RPUSH", "empty", "x"]);
     client.call(&["XADD", "stream", "2-1", "f", "new"]);
     assert_eq!(blocked[0].read().expect("a reply"), Value::bulk("x"));
@@ -221,8 +220,8 @@ fn scripts_transactions_sort_and_blocked_clients_find_their_spilled_values() {
 #[test]
 fn with_eager_spilling_a_script_unloads_only_the_values_that_it_has_not_written() {
     let cluster = Cluster::start_with(1, &EAGERLY);
-    let port = cluster.ports()[0] + UNSHARDED;
-    let mut client = Client::connect(port);
+    let endpoint = unsharded(cluster.ports()[0]);
+    let mut client = Client::connect(endpoint);
     for (commands, expected, writes) in [
         ("", "old", 0),
         ("call('SET', 'other', 'x')", "old", 1),
@@ -233,11 +232,11 @@ fn with_eager_spilling_a_script_unloads_only_the_values_that_it_has_not_written(
         ("call('FLUSHDB') call('SET', 'key', 'new')", "new", 1),
     ] {
         client.call(&["MSET", "key", "old", "other", "renamed"]);
-        let written = info(port, "spill_writes");
+        let written = info(endpoint, "spill_writes");
         let script = format!("local call = redis.call call('GET', 'key') {commands} return 1");
         assert_eq!(client.call(&["EVAL", &script, "0"]), Value::Integer(1));
         assert_eq!(client.call(&["GET", "key"]), Value::bulk(expected), "{commands}");
-        assert_eq!(info(port, "spill_writes") - written, writes, "{commands}");
+        assert_eq!(info(endpoint, "spill_writes") - written, writes, "{commands}");
         assert_eq!(client.call(&["TTL", "key"]).integer() > 0, commands.contains("EXPIRE"));
     }
 }
@@ -245,20 +244,20 @@ fn with_eager_spilling_a_script_unloads_only_the_values_that_it_has_not_written(
 #[test]
 fn slow_reads_of_more_than_the_memory_leave_their_values_on_disk() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
-    let port = cluster.ports()[0] + UNSHARDED;
-    fill(port);
+    let endpoint = unsharded(cluster.ports()[0]);
+    fill(endpoint);
     // So many keys that the command is offloaded.
     let keys = (0..4 * KEYS).map(|number| format!("k{number}"));
     let request: Vec<_> = ["MGET".to_owned()].into_iter().chain(keys).collect();
-    let written = info(port, "spill_writes");
+    let written = info(endpoint, "spill_writes");
     for _ in 0..3 {
         let values =
-            Client::connect(port).pipeline(std::slice::from_ref(&request)).remove(0).items();
+            Client::connect(endpoint).pipeline(std::slice::from_ref(&request)).remove(0).items();
         assert!((0..KEYS).all(|number| values[number] == Value::bulk(value(number))));
     }
-    assert!(info(port, "spill_writes") - written < KEYS as u64);
+    assert!(info(endpoint, "spill_writes") - written < KEYS as u64);
     wait::until("the spiller has caught up", WITHIN, || {
-        info(port, "used_memory_dataset") <= MAXMEMORY_BYTES
+        info(endpoint, "used_memory_dataset") <= MAXMEMORY_BYTES
     });
 }
 
@@ -277,25 +276,25 @@ fn a_value_that_is_read_often_comes_back_into_a_full_memory() {
 #[test]
 fn a_script_keeps_the_values_that_it_has_read_in_memory() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
-    let port = cluster.ports()[0] + UNSHARDED;
-    fill(port);
+    let endpoint = unsharded(cluster.ports()[0]);
+    fill(endpoint);
     // More than a plain read would keep, and with room for all of them.
-    each(port, 200..KEYS, |number| vec!["DEL".to_owned(), format!("k{number}")]);
-    assert!(info(port, "spill_values") > 0);
+    each(endpoint, 200..KEYS, |number| vec!["DEL".to_owned(), format!("k{number}")]);
+    assert!(info(endpoint, "spill_values") > 0);
     let script = "for n = 0, 199 do redis.call('STRLEN', 'k' .. n) end return 1";
-    assert_eq!(Client::connect(port).call(&["EVAL_RO", script, "0"]), Value::Integer(1));
-    wait::until("no value is left on disk", WITHIN, || info(port, "spill_values") == 0);
+    assert_eq!(Client::connect(endpoint).call(&["EVAL_RO", script, "0"]), Value::Integer(1));
+    wait::until("no value is left on disk", WITHIN, || info(endpoint, "spill_values") == 0);
 }
 
 #[test]
 fn slow_scripts_that_load_more_than_the_memory_cause_no_eviction_and_no_error() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];
-    [port, port + UNSHARDED].into_iter().for_each(fill);
+    both_modes(port).into_iter().for_each(fill);
     std::thread::scope(|scope| {
         let scripts = scope.spawn(|| {
             let script = "for n = 0, 1999 do redis.call('STRLEN', 'k' .. n) end for n = 1, 1e6 do end return 1";
-            let mut client = Client::connect(port + UNSHARDED);
+            let mut client = Client::connect(unsharded(port));
             (0..8).for_each(|_| assert_eq!(client.call(&["EVAL_RO", script, "0"]), Value::Integer(1)));
         });
         let mut client = Client::connect(port);
@@ -324,14 +323,15 @@ fn writers_whose_requests_exceed_the_limit_for_buffers_wait_and_stay_connected()
 }
 
 /// Runs `work` while many clients load the hashes `h0` to `h{hashes - 1}` with a write that changes nothing.
-fn while_hashes_are_loaded(port: u16, hashes: usize, work: impl FnOnce()) {
+fn while_hashes_are_loaded(endpoint: impl Into<Endpoint>, hashes: usize, work: impl FnOnce()) {
     const CLIENTS: usize = 32;
+    let endpoint = endpoint.into();
     let is_done = &AtomicBool::new(false);
     let deadline = Instant::now() + 2 * WITHIN;
     std::thread::scope(|scope| {
         for first in 0..CLIENTS {
             scope.spawn(move || {
-                let mut client = Client::connect(port);
+                let mut client = Client::connect(endpoint);
                 for number in (first..).step_by(CLIENTS).take_while(|_| !is_done.load(Relaxed)) {
                     assert!(Instant::now() < deadline, "the other client starves");
                     let key = format!("h{}", number % hashes);
@@ -370,9 +370,9 @@ fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
     let filler = "k".repeat(8000);
     // Large keys, since they cannot be spilled.
     let set_key = |number| vec!["SET".to_owned(), format!("{filler}{number}"), String::new()];
-    Client::connect(port + UNSHARDED).call(&["HSET", "h0", "f", &"v".repeat(1 << 20)]);
+    Client::connect(unsharded(port)).call(&["HSET", "h0", "f", &"v".repeat(1 << 20)]);
     each(port, 0..700, set_key);
-    while_hashes_are_loaded(port + UNSHARDED, 1, || {
+    while_hashes_are_loaded(unsharded(port), 1, || {
         let mut client = Client::connect(port);
         (700..KEYS).for_each(|number| assert_eq!(client.call(&set_key(number)), Value::ok()));
     });
@@ -382,27 +382,27 @@ fn the_policy_applies_when_the_only_value_to_spill_is_in_constant_use() {
 #[test]
 fn the_keys_of_blocked_clients_stay_in_memory() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
-    let port = cluster.ports()[0] + UNSHARDED;
-    let mut client = Client::connect(port);
-    let mut blocked = Client::connect(port);
+    let endpoint = unsharded(cluster.ports()[0]);
+    let mut client = Client::connect(endpoint);
+    let mut blocked = Client::connect(endpoint);
     for list in ["destination", "other"] {
         client.call(&["RPUSH", list, &value(0)]);
     }
     blocked
         .send(&request(&["BLMOVE", "source", "destination", "LEFT", "LEFT", "0"]))
         .expect("sent");
-    wait::until("the client is blocked", WITHIN, || info(port, "blocked_clients") == 1);
+    wait::until("the client is blocked", WITHIN, || info(endpoint, "blocked_clients") == 1);
     // Large keys fill the memory, so that every value is spilled that can be.
     let filler = "k".repeat(8000);
-    each(port, 0..KEYS, |number| {
+    each(endpoint, 0..KEYS, |number| {
         vec!["SET".to_owned(), format!("{filler}{number}"), String::new()]
     });
-    assert_eq!(info(port, "spill_values"), 1);
-    each(port, 0..100, |number| vec!["DEL".to_owned(), format!("{filler}{number}")]);
-    let reads = info(port, "spill_reads");
+    assert_eq!(info(endpoint, "spill_values"), 1);
+    each(endpoint, 0..100, |number| vec!["DEL".to_owned(), format!("{filler}{number}")]);
+    let reads = info(endpoint, "spill_reads");
     client.call(&["RPUSH", "source", "x"]);
     assert_eq!(blocked.read().expect("a reply"), Value::bulk("x"));
-    assert_eq!(info(port, "spill_reads"), reads);
+    assert_eq!(info(endpoint, "spill_reads"), reads);
 }
 
 #[test]
@@ -432,7 +432,7 @@ fn commands_that_need_no_value_read_no_disk() {
 }
 
 #[test]
-fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
+fn a_full_disk_falls_back_to_the_policy_of_each_mode() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, SMALL_DISK]);
     let port = cluster.ports()[0];
     assert!(each(port, 0..2 * KEYS, set).iter().all(|reply| *reply == Value::ok()));
@@ -446,17 +446,18 @@ fn a_full_disk_falls_back_to_the_policy_of_each_keyspace() {
     });
     assert_eq!(Client::connect(port).call(&["FLUSHALL"]), Value::ok());
 
-    let replies = each(port + UNSHARDED, 0..2 * KEYS, set);
+    let replies = each(unsharded(port), 0..2 * KEYS, set);
     let accepted = replies.iter().take_while(|reply| **reply == Value::ok()).count();
     assert!(accepted > 2 * KEYS / 3, "the space is used again: {accepted} keys");
     assert!(replies[accepted].text().starts_with("OOM"));
-    assert_values(port + UNSHARDED, accepted, "");
+    assert_values(unsharded(port), accepted, "");
     assert!(info(port, "spill_disk_bytes") <= 32 << 20);
 }
 
-/// Fills the keyspace behind `port` of the only node, and corrupts one value in the spill file. Returns the number of its key.
-fn fill_and_corrupt_a_value(cluster: &Cluster, port: u16) -> usize {
-    fill(port);
+/// Fills a database of the only node, and corrupts one value in the spill file. Returns the number of its key.
+fn fill_and_corrupt_a_value(cluster: &Cluster, endpoint: impl Into<Endpoint>) -> usize {
+    let endpoint = endpoint.into();
+    fill(endpoint);
     let path = cluster.data_dir(cluster.ports()[0]).join("spill/values.sqlite");
     let bytes = std::fs::read(&path).expect("the file");
     let file = std::fs::File::options().write(true).open(&path).expect("the file");
@@ -467,7 +468,7 @@ fn fill_and_corrupt_a_value(cluster: &Cluster, port: u16) -> usize {
         .expect("a value");
     file.write_at(b"x", offset as u64 + 400).expect("written");
 
-    let replies = each(port, 0..KEYS, get);
+    let replies = each(endpoint, 0..KEYS, get);
     let mut wrong =
         replies.iter().enumerate().filter(|(number, reply)| **reply != Value::bulk(value(*number)));
     let ((number, reply), None) = (wrong.next().expect("a damaged value"), wrong.next()) else {
@@ -484,9 +485,9 @@ fn fill_and_corrupt_a_value(cluster: &Cluster, port: u16) -> usize {
 fn a_damaged_value_is_an_error_that_changes_nothing() {
     let cluster = Cluster::start_with(1, &[SMALL_MEMORY, LARGE_DISK]);
     let port = cluster.ports()[0];
-    let number = fill_and_corrupt_a_value(&cluster, port + UNSHARDED);
+    let number = fill_and_corrupt_a_value(&cluster, unsharded(port));
     let key = format!("k{number}");
-    let mut client = Client::connect(port + UNSHARDED);
+    let mut client = Client::connect(unsharded(port));
     let script = "redis.call('SET', 'written', 1) redis.pcall('GET', KEYS[1])";
     assert!(client.call(&["EVAL", script, "1", &key]).text().starts_with("IOERR"));
     assert!(client.call(&["APPEND", &key, "x"]).text().starts_with("IOERR"));

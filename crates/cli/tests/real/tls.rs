@@ -33,10 +33,10 @@ fn start(nodes: u16, variables: &[Variable]) -> Cluster {
     Cluster::start_with(nodes, &[&TLS, variables].concat())
 }
 
-/// Returns the NameNode's port, and the sharded, cluster, peer and unsharded port of the first node.
-fn resp_ports(cluster: &Cluster) -> [u16; 5] {
+/// Returns the NameNode's port, and the client, cluster and peer port of the first node.
+fn resp_ports(cluster: &Cluster) -> [u16; 4] {
     let node = cluster.ports()[0];
-    [cluster.namenode_port(), node, node + CLUSTER, node + 200, node + 400]
+    [cluster.namenode_port(), node, node + CLUSTER, node + 200]
 }
 
 /// Runs `annulet LINE` in a directory, and returns its exit code and what it printed.

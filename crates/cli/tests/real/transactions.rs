@@ -1,10 +1,9 @@
-//! Transactions on the sharded port.
+//! Transactions at the limits of memory.
 
 use std::time::Duration;
 
 use crate::support::cluster::key_of_each;
-use crate::support::{Client, Cluster, Value, wait};
-use crate::unsharded::UNSHARDED;
+use crate::support::{Client, Cluster, Value, unsharded, wait};
 
 #[test]
 fn a_split_write_that_one_full_node_refuses_says_that_it_ran_in_part() {
@@ -36,7 +35,7 @@ fn a_transaction_may_be_larger_than_64_mib() {
     let cluster = Cluster::start(1);
     let value = "x".repeat(1 << 20);
     let requests = [vec![vec!["MULTI"]], vec![vec!["SET", "key", &value]; 70], vec![vec!["EXEC"]]];
-    let mut replies = Client::connect(cluster.ports()[0] + UNSHARDED).pipeline(&requests.concat());
+    let mut replies = Client::connect(unsharded(cluster.ports()[0])).pipeline(&requests.concat());
     assert_eq!(replies.pop().map(Value::items), Some(vec![Value::ok(); 70]));
 }
 

@@ -1,12 +1,9 @@
-//! The memory of scripts, and helpers for tests of the unsharded port.
+//! The memory of scripts, and helpers for tests of unsharded databases.
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, address, info, text};
-use crate::support::{Client, Value};
-
-/// Distance of the port for unsharded databases from the client port.
-pub(crate) const UNSHARDED: u16 = 400;
+use crate::support::cluster::{Cluster, address, info, info_text, text};
+use crate::support::{Client, Value, unsharded};
 
 /// Lets one node join and drains another one.
 pub(crate) fn resize(cluster: &mut Cluster, leaver: u16) {
@@ -18,12 +15,12 @@ pub(crate) fn resize(cluster: &mut Cluster, leaver: u16) {
     cluster.take_node(leaver).wait_for_exit(Duration::from_secs(10));
 }
 
-/// Returns the client port of the node that holds database 0.
+/// Returns the client port of the node that holds database 1.
 pub(crate) fn holder(ports: &[u16]) -> u16 {
     let is_there = |port: &&u16| {
-        let mut client = Client::connect(**port + UNSHARDED);
+        let mut client = Client::connect(unsharded(**port));
         assert_eq!(client.call(&["SET", "mark", "1"]), Value::ok());
-        client.call(&["INFO", "annulet"]).text().contains("annulet_databases:0")
+        info_text(**port, "annulet_databases").split(',').any(|number| number == "1")
     };
     *ports.iter().find(is_there).expect("a node holds the database")
 }

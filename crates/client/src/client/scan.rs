@@ -13,7 +13,7 @@ const PAGE_KEYS: i64 = 1000;
 const FIRST_CURSOR: Bytes = Bytes::from_static(b"0");
 
 impl Client {
-    /// Returns the keys that match a glob pattern, of all nodes or of the unsharded database. No key is missed that exists
+    /// Returns the keys of the database that match a glob pattern. No key is missed that exists
     /// during the whole scan, also while nodes join and leave. The stream holds one page of keys at a time.
     ///
     /// # Errors

@@ -64,8 +64,8 @@ const UNKNOWN: CommandRoute =
 
 const USES_CONNECTION: &str = "it uses the state of the connection, which is shared; \
     use Pipeline::exec, Client::watch_keys, Client::subscriber or a Connection of your own";
-pub(crate) const NO_SHARDED_PORT: &str =
-    "no sharded port of a DataNode is known; connect by a NameNode or a sharded port";
+pub(crate) const NO_CLIENT_PORT: &str =
+    "no client port of a DataNode is known; connect by a NameNode or a client port";
 
 impl Command {
     /// Determines where the command has to be sent. `database` is the slot of the client's unsharded database.
@@ -75,11 +75,13 @@ impl Command {
     pub(crate) fn into_requests(
         self,
         database: Option<Slot>,
-        has_sharded_port: impl Fn() -> bool,
+        has_client_port: impl Fn() -> bool,
     ) -> Result<CommandRequests, Error> {
         self.check()?;
         let known = self.shareable_route()?;
         let access = if known.writes { Access::Write } else { Access::Read };
+        // Commands without an owner, such as DBSIZE and PUBLISH, take the same route in both modes.
+        let database = database.filter(|_| !matches!(known.route, Route::Whole | Route::Anywhere));
         let slot = match (self.slot(known.keys, database), known.route) {
             (Err(_), Route::Owners(merge)) => return self.split(known.keys, access, merge),
             (slot, _) => slot?,
@@ -96,18 +98,16 @@ impl Command {
             || matches!(known.name.split('|').next(), Some("publish" | "spublish" | "pubsub"));
         let target = match (known.route, slot) {
             // A cluster port takes a repeated change of functions for a success, and shows only its own running function.
-            (Route::Anywhere, _) if known.name.starts_with("function") && has_sharded_port() => {
-                Target::Any(Port::Sharded)
+            (Route::Anywhere, _) if known.name.starts_with("function") && has_client_port() => {
+                Target::Any(Port::Client)
             }
             (Route::Anywhere, _) if !is_pubsub() => Target::Any(Port::Cluster),
-            // FLUSHALL may have run in part when it gets TRYAGAIN, after which requests on a slot are retried.
-            (Route::Whole, Some(_)) if known.name == "flushall" => Target::Any(Port::Cluster),
             (_, Some(slot)) => Target::Slot(slot),
             // A cluster port counts the keys and subscribers of its own node only.
-            (Route::Whole | Route::Anywhere, None) if has_sharded_port() => {
-                Target::Any(Port::Sharded)
+            (Route::Whole | Route::Anywhere, None) if has_client_port() => {
+                Target::Any(Port::Client)
             }
-            (Route::Whole, None) => return Err(self.refused(NO_SHARDED_PORT)),
+            (Route::Whole, None) => return Err(self.refused(NO_CLIENT_PORT)),
             (_, None) => Target::Any(Port::Cluster),
         };
         Ok(CommandRequests::One(target, self.encode(access)))

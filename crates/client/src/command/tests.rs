@@ -43,8 +43,8 @@ fn commands_go_to_the_owner_of_their_keys_wherever_these_stand() {
     assert_eq!(target("MSETNX {k}a 1 {k}b 2"), (of("k"), Access::Write));
     assert_eq!(target("RENAME {k}a {k}b"), (of("k"), Access::Write));
     assert_eq!(target("PING"), (Target::Any(Port::Cluster), Access::Read));
-    assert_eq!(target("DBSIZE"), (Target::Any(Port::Sharded), Access::Read));
-    assert_eq!(target("FLUSHALL"), (Target::Any(Port::Sharded), Access::Write));
+    assert_eq!(target("DBSIZE"), (Target::Any(Port::Client), Access::Read));
+    assert_eq!(target("FLUSHALL"), (Target::Any(Port::Client), Access::Write));
     assert_eq!(target("GET"), (Target::Any(Port::Cluster), Access::Read), "the server complains");
 }
 

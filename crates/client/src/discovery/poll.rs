@@ -1,10 +1,10 @@
-//! Requests the owners of slots from DataNodes: at first, and while the NameNode's channel is closed.
+//! Requests the owners of slots and the modes of databases from DataNodes: at first, and while the NameNode's channel is closed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_ring::{SLOT_COUNT, Slot, SlotRange};
+use annulet_ring::{SLOT_COUNT, ShardedDatabases, Slot, SlotRange};
 
 use super::{DiscoveredServer, NameNode, SeedAddresses, apply_node_report, connect};
 use crate::state::ClientState;
@@ -26,7 +26,7 @@ pub(crate) async fn poll_when_stale(shared: Arc<ClientState>, sources: SeedAddre
         }
         let asked_at = shared.route(|router| router.hints());
         let asked = match connection.take() {
-            Some(open) => ask(open).await,
+            Some(open) => ask(&shared, open).await,
             None => None,
         };
         let asked = match asked {
@@ -34,7 +34,7 @@ pub(crate) async fn poll_when_stale(shared: Arc<ClientState>, sources: SeedAddre
             None => poll_any(&shared, &sources).await,
         };
         if let Some((open, topology)) = asked {
-            apply_node_report(&shared, topology, asked_at, &sources.sharded);
+            apply_node_report(&shared, topology, asked_at, &sources.client_ports);
             connection = Some(open);
         }
         tokio::time::sleep(PAUSE).await;
@@ -49,7 +49,7 @@ async fn poll_any(
     let known = shared.route(|router| router.addresses());
     for address in known.iter().chain(&sources.datanodes) {
         match connect(address, &shared.options).await {
-            Ok(connection) => match ask(connection).await {
+            Ok(connection) => match ask(shared, connection).await {
                 Some(asked) => return Some(asked),
                 None => tracing::debug!(%address, "it does not know the owners"),
             },
@@ -59,9 +59,17 @@ async fn poll_any(
     None
 }
 
-async fn ask(mut connection: Connection) -> Option<(Connection, Topology)> {
+async fn ask(shared: &ClientState, mut connection: Connection) -> Option<(Connection, Topology)> {
     let reply = connection.call(&["CLUSTER", "SLOTS"]).await.ok()?;
-    let topology = read_slots(&reply)?;
+    let mut topology = read_slots(&reply)?;
+    let modes = match connection.call(&["INFO", "server"]).await {
+        Ok(info) => read_modes(&info),
+        // A user who may not run INFO keeps the modes that the NameNode has reported.
+        Err(CallError::Server(_)) => None,
+        Err(_) => return None,
+    };
+    topology.sharded_databases =
+        modes.unwrap_or_else(|| shared.topology.borrow().sharded_databases);
     // A node that has not joined a cluster cannot help.
     (!topology.members.is_empty()).then_some((connection, topology))
 }
@@ -72,18 +80,23 @@ pub(super) async fn identify_datanode(
 ) -> Result<DiscoveredServer, CallError> {
     let reply = connection.call(&["CLUSTER", "SLOTS"]).await?;
     let topology = read_slots(&reply).filter(|topology| !topology.members.is_empty());
-    let topology = topology.ok_or(ReplyError::Malformed)?;
+    let mut topology = topology.ok_or(ReplyError::Malformed)?;
     let info = connection.call(&["INFO"]).await?;
-    let info = info.as_str().unwrap_or_default();
-    let field = |name: &str| {
-        let mut fields = info.lines().filter_map(|line| line.split_once(':'));
-        fields.find(|(key, _)| *key == name).map(|(_, value)| value.trim().to_owned())
-    };
-    let is_sharded = field("redis_mode").is_none_or(|mode| mode == "standalone")
-        && field("annulet_keyspace").is_none_or(|keyspace| keyspace == "sharded");
+    topology.sharded_databases = read_modes(&info).unwrap_or_default();
+    let field = |name| info_field(&info, name).map(str::to_owned);
+    let is_client_port = field("redis_mode").is_none_or(|mode| mode == "standalone");
     let namenode = field("annulet_namenode").zip(field("annulet_cluster_id"));
     let namenode = namenode.map(|(address, id)| NameNode { address, cluster_id: Some(id) });
-    Ok(DiscoveredServer::DataNode { topology, is_sharded, namenode })
+    Ok(DiscoveredServer::DataNode { topology, is_client_port, namenode })
+}
+
+/// Returns the sharded databases that a reply to INFO names.
+fn read_modes(info: &Value) -> Option<ShardedDatabases> {
+    info_field(info, "annulet_sharded_databases")?.parse().ok()
+}
+
+fn info_field<'a>(info: &'a Value, name: &str) -> Option<&'a str> {
+    info.as_str()?.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(':'))
 }
 
 /// Parses the reply to CLUSTER SLOTS; `None` when it is not valid.
@@ -105,7 +118,6 @@ pub(super) fn read_slots(reply: &Value) -> Option<Topology> {
                 incarnation: String::new(),
                 client: String::new(),
                 cluster: address(host, port),
-                unsharded: String::new(),
                 is_out_of_service: false,
                 state: MemberState::Unknown,
                 weight: 0,

@@ -73,8 +73,12 @@ async fn follow(
             }
             ApplyResult::New(topology) => {
                 followed = Arc::new(topology);
-                let is_new = followed.is_after(&shared.topology.borrow());
-                if is_new {
+                shared.set_listening(true);
+                let known = shared.topology.borrow().clone();
+                // A DataNode may have reported outdated modes while the channel was closed.
+                let corrects_modes = followed.sharded_databases != known.sharded_databases
+                    && !known.is_after(&followed);
+                if followed.is_after(&known) || corrects_modes {
                     accept(shared, Arc::clone(&followed));
                 }
             }
@@ -83,7 +87,6 @@ async fn follow(
             ApplyResult::Gap => connection = subscribe(shared, &namenode.address).await?,
         }
         *heard = true;
-        shared.set_listening(true);
     }
 }
 

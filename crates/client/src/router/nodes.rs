@@ -19,8 +19,8 @@ pub(crate) struct NodeIndex(u32);
 pub(crate) enum Port {
     /// For cluster clients: accepts keys that the node owns.
     Cluster,
-    /// The sharded port: accepts every key.
-    Sharded,
+    /// The client port: accepts every key.
+    Client,
 }
 
 /// A new node, for which a task has to keep a connection.
@@ -50,12 +50,12 @@ pub(crate) struct NodeTable {
     nodes: Vec<Option<Node>>,
     by_address: HashMap<Arc<str>, NodeIndex>,
     new: Vec<NewNode>,
-    /// The sharded ports that take new requests.
-    sharded: Vec<String>,
+    /// The client ports that take new requests.
+    client_ports: Vec<String>,
     /// Requests for any node while there is none.
     stranded: Vec<(Port, Request)>,
-    /// The sharded port that got the last request.
-    last_sharded: Option<NodeIndex>,
+    /// The client port that got the last request.
+    last_client_port: Option<NodeIndex>,
     turn: usize,
 }
 
@@ -68,14 +68,16 @@ impl NodeTable {
         self.set_port(Port::Cluster, addresses)
     }
 
-    /// Sets the members' sharded ports. They are connected to when there is something to send.
-    pub(crate) fn set_sharded<'a>(&mut self, addresses: impl Iterator<Item = &'a str>) {
-        self.sharded = addresses.filter(|address| !address.is_empty()).map(str::to_owned).collect();
-        let sharded = std::mem::take(&mut self.sharded);
-        let known = sharded.iter().filter(|address| self.by_address.contains_key(address.as_str()));
+    /// Sets the members' client ports. They are connected to when there is something to send.
+    pub(crate) fn set_client_ports<'a>(&mut self, addresses: impl Iterator<Item = &'a str>) {
+        self.client_ports =
+            addresses.filter(|address| !address.is_empty()).map(str::to_owned).collect();
+        let client_ports = std::mem::take(&mut self.client_ports);
+        let known =
+            client_ports.iter().filter(|address| self.by_address.contains_key(address.as_str()));
         let known: Vec<&str> = known.map(String::as_str).collect();
-        self.set_port(Port::Sharded, known.into_iter());
-        self.sharded = sharded;
+        self.set_port(Port::Client, known.into_iter());
+        self.client_ports = client_ports;
     }
 
     fn set_port<'a>(
@@ -98,8 +100,8 @@ impl NodeTable {
         indexes
     }
 
-    pub(crate) fn sharded_ports(&self) -> &[String] {
-        &self.sharded
+    pub(crate) fn client_ports(&self) -> &[String] {
+        &self.client_ports
     }
 
     /// Returns the node that a MOVED names; without a host it is that of the node that has replied.
@@ -165,7 +167,7 @@ impl NodeTable {
         self.turn = self.turn.wrapping_add(1);
         let chosen = match port {
             Port::Cluster => self.choose_cluster_port(),
-            Port::Sharded => self.choose_sharded_port(),
+            Port::Client => self.choose_client_port(),
         };
         match chosen {
             Some(index) => self.push(index, request),
@@ -183,22 +185,23 @@ impl NodeTable {
         Some(candidates[self.turn.checked_rem(candidates.len())?].0)
     }
 
-    /// Returns one sharded port for as long as it works, which keeps published messages in order.
-    fn choose_sharded_port(&mut self) -> Option<NodeIndex> {
+    /// Returns one client port for as long as it works, which keeps published messages in order.
+    fn choose_client_port(&mut self) -> Option<NodeIndex> {
         let works = |node: &Node| {
-            node.connect_error.is_none() && self.sharded.iter().any(|it| **it == *node.address)
+            node.connect_error.is_none() && self.client_ports.iter().any(|it| **it == *node.address)
         };
-        if !self.last_sharded.and_then(|index| self.node(index)).is_some_and(works) {
-            let address = self.sharded[self.turn.checked_rem(self.sharded.len())?].clone();
-            self.last_sharded = self.ensure(&address, Port::Sharded);
+        if !self.last_client_port.and_then(|index| self.node(index)).is_some_and(works) {
+            let address =
+                self.client_ports[self.turn.checked_rem(self.client_ports.len())?].clone();
+            self.last_client_port = self.ensure(&address, Port::Client);
         }
-        self.last_sharded
+        self.last_client_port
     }
 
-    /// Sends no new requests to this sharded port, unless it is the last one. Those in progress go on.
-    pub(crate) fn avoid_sharded(&mut self, address: &str) {
-        if self.sharded.iter().any(|it| it != address) {
-            self.sharded.retain(|it| it != address);
+    /// Sends no new requests to this client port, unless it is the last one. Those in progress go on.
+    pub(crate) fn avoid_client_port(&mut self, address: &str) {
+        if self.client_ports.iter().any(|it| it != address) {
+            self.client_ports.retain(|it| it != address);
         }
     }
 

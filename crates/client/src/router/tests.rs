@@ -12,11 +12,10 @@ use model::Model;
 /// Creates a topology with these cluster ports; member `owner` owns every slot, since `epoch`.
 fn topology(addresses: &[&str], owner: u16, epoch: u64) -> Topology {
     let member = |address: &&str| Member {
-        unsharded: String::new(),
         is_out_of_service: false,
         id: (*address).to_owned(),
         incarnation: "1".to_owned(),
-        client: format!("sharded.{address}"),
+        client: format!("client.{address}"),
         cluster: (*address).to_owned(),
         state: MemberState::Active,
         weight: 100,
@@ -25,6 +24,7 @@ fn topology(addresses: &[&str], owner: u16, epoch: u64) -> Topology {
         cluster_id: "c".to_owned(),
         generation: 1,
         version: epoch,
+        sharded_databases: Default::default(),
         members: addresses.iter().map(member).collect(),
         slots: vec![Ownership { epoch, owner: Some(owner) }; SLOT_COUNT],
     }
@@ -387,9 +387,9 @@ fn a_write_on_the_whole_cluster_that_some_nodes_did_not_answer_may_have_run() {
     for (access, may_have_run) in [(Access::Write, true), (Access::Read, false)] {
         let mut fixture = Fixture::new();
         let (ticket, reply_sender) = reply_channel::pair();
-        let target = Target::Any(Port::Sharded);
+        let target = Target::Any(Port::Client);
         fixture.router.submit(Request::new(target, access, Bytes::new(), reply_sender, None));
-        let node = fixture.router.drain().1.pop().expect("a sharded port").index;
+        let node = fixture.router.drain().1.pop().expect("a client port").index;
         let mut taken = Vec::new();
         fixture.router.take(node, usize::MAX, &mut taken);
         let said = error("TRYAGAIN 7 slots did not answer in time; the others did");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use annulet_ring::{SLOT_COUNT, SlotSet};
+use annulet_ring::{SLOT_COUNT, ShardedDatabases, SlotSet};
 use serde::Deserialize;
 
 use super::{Member, Ownership, Topology};
@@ -29,6 +29,8 @@ pub(crate) enum Message {
         cluster_id: String,
         generation: u64,
         version: u64,
+        #[serde(default)]
+        sharded_databases: ShardedDatabases,
         members: Vec<Member>,
         ranges: Vec<OwnedSlots>,
     },
@@ -63,12 +65,13 @@ impl Message {
     /// replaces it, whatever its version.
     pub(crate) fn receive(self, known: &Topology) -> ApplyResult {
         match self {
-            Self::Whole { cluster_id, generation, version, members, ranges } => {
+            Self::Whole { cluster_id, generation, version, sharded_databases, members, ranges } => {
                 let slots = vec![Ownership::default(); SLOT_COUNT];
                 ApplyResult::New(assemble(
                     cluster_id,
                     generation,
                     version,
+                    sharded_databases,
                     members.into(),
                     slots,
                     &ranges,
@@ -81,7 +84,15 @@ impl Message {
                 let slots = renumber(known, &members);
                 let id = known.cluster_id.clone();
                 let generation = known.generation;
-                ApplyResult::New(assemble(id, generation, to_version, members, slots, &changes))
+                ApplyResult::New(assemble(
+                    id,
+                    generation,
+                    to_version,
+                    known.sharded_databases,
+                    members,
+                    slots,
+                    &changes,
+                ))
             }
         }
     }
@@ -120,6 +131,7 @@ fn assemble(
     cluster_id: String,
     generation: u64,
     version: u64,
+    sharded_databases: ShardedDatabases,
     members: Arc<[Member]>,
     mut slots: Vec<Ownership>,
     changes: &[OwnedSlots],
@@ -131,5 +143,5 @@ fn assemble(
             slots[slot.index()] = Ownership { epoch: change.epoch, owner };
         }
     }
-    Topology { cluster_id, generation, version, members, slots }
+    Topology { cluster_id, generation, version, sharded_databases, members, slots }
 }

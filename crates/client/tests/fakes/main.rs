@@ -3,4 +3,5 @@
 mod dedicated;
 mod faults;
 mod routing;
+mod sharding;
 mod support;

@@ -211,7 +211,7 @@ async fn a_pipeline_answers_in_order_and_one_error_spoils_nothing() {
 }
 
 /// The reply to CLUSTER SLOTS with one owner, and without a NameNode that could be reached.
-fn slots(owner: &str) -> FakeResponse {
+pub(crate) fn slots(owner: &str) -> FakeResponse {
     let (host, port) = owner.rsplit_once(':').expect("host:port");
     send(format!(
         "*1\r\n*3\r\n:0\r\n:16383\r\n*4\r\n${}\r\n{host}\r\n:{port}\r\n$2\r\nid\r\n%0\r\n",
@@ -246,7 +246,7 @@ async fn without_a_namenode_datanodes_are_asked_and_a_redirect_makes_the_client_
     assert_eq!(client.topology().members()[0].cluster, owner.address);
     client.set(HIGH, "1").await.expect("the owner");
     assert_eq!(client.stats().moved, 1, "the second slot was known by then");
-    let error = client.dbsize().await.expect_err("no sharded port");
+    let error = client.dbsize().await.expect_err("no client port");
     assert!(matches!(error, Error::Refused { .. }), "{error}");
 }
 
@@ -292,7 +292,7 @@ async fn a_namenode_of_another_cluster_is_not_followed_though_a_datanode_named_i
 }
 
 #[tokio::test]
-async fn commands_on_all_keys_go_to_a_sharded_port() {
+async fn commands_on_all_keys_go_to_a_client_port() {
     let node = FakeNode::start(|asked| match asked.text().as_str() {
         "DBSIZE" => send(":42\r\n"),
         "KEYS *" => send("*2\r\n$1\r\na\r\n$1\r\nb\r\n"),

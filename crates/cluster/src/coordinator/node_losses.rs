@@ -22,7 +22,7 @@ pub struct NodeLoss {
     pub seconds_ago: u64,
     /// Number of slots that became empty.
     pub slots: usize,
-    /// Keys of both keyspaces in the node's last heartbeat, or with replicas the share of them in `slots`; `None` if it died before it reached this NameNode.
+    /// Keys of all databases in the node's last heartbeat, or with replicas the share of them in `slots`; `None` if it died before it reached this NameNode.
     pub keys: Option<u64>,
     /// The unsharded databases that had keys in the node's last heartbeat.
     pub databases: Vec<u8>,

@@ -127,7 +127,7 @@ impl Coordinator {
     fn rejection_reason(&self, registration: &Registration) -> Option<String> {
         let Registration { addresses, weight, .. } = registration;
         let invalid = if let Some(address) =
-            [&addresses.cluster, &addresses.unsharded, &addresses.drain, &addresses.sentinel]
+            [&addresses.cluster, &addresses.drain, &addresses.sentinel]
                 .into_iter()
                 .filter(|optional| !optional.is_empty())
                 .chain([&addresses.client, &addresses.peer])
@@ -223,6 +223,7 @@ impl Coordinator {
         let node = &registration.node;
         if self.bootstrap == BootstrapState::Empty {
             self.led_since_ms = now_ms;
+            self.store_initial_modes();
         }
         self.refusals.remove(&node.id);
         self.bootstrap.start(now_ms + self.options.bootstrap_ms);

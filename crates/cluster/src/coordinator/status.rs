@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use annulet_ring::{Generation, NodeId, NodeRef, SLOT_COUNT};
+use annulet_ring::{Generation, NodeId, NodeRef, SLOT_COUNT, ShardedDatabases};
 use serde::{Deserialize, Serialize};
 
 use super::empty_store::SURVIVOR_WAIT_REASON;
@@ -47,6 +47,9 @@ pub struct Status {
     /// Which machine or zone the cluster would not survive; absent while that is unknown, or some slots have no running copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault_tolerance: Option<FaultTolerance>,
+    /// The databases whose keys are spread over all nodes.
+    #[serde(default)]
+    pub sharded_databases: ShardedDatabases,
     /// The unsharded databases that have an owner, by number.
     #[serde(default)]
     pub databases: Vec<DatabaseRow>,
@@ -260,6 +263,7 @@ impl Coordinator {
             moves: self.migration_progress(),
             replication: self.replication_status(),
             fault_tolerance,
+            sharded_databases: self.settings.sharded_databases(),
             databases: self.databases(),
             traffic,
             losses: self.recent_losses(),
@@ -281,7 +285,8 @@ impl Coordinator {
                 memory_bytes_max: owner.load.memory_bytes_max,
             })
         };
-        (0..annulet_ring::DATABASES).filter_map(row).collect()
+        let sharded = self.settings.sharded_databases();
+        (0..annulet_ring::DATABASES).filter(|db| !sharded.contains(*db)).filter_map(row).collect()
     }
 
     /// Returns warnings about members that are full, refuse commands, run different releases, or cannot be reached by others.
@@ -514,7 +519,7 @@ fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator
         }
     });
     let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
-        format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need the unsharded port")
+        format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need an unsharded database")
     });
     let spill = load.spill.as_deref();
     let unwritable = spill.and_then(|it| it.write_error.as_ref()).map(|error| {

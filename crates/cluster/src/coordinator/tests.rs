@@ -213,7 +213,6 @@ impl TestCluster {
             addresses: Addresses {
                 client: format!("{name}:7001"),
                 cluster: format!("{name}:7101"),
-                unsharded: String::new(),
                 peer: format!("{name}:7201"),
                 drain: format!("{name}:7301"),
                 sentinel: String::new(),

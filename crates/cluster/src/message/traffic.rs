@@ -31,8 +31,6 @@ pub struct HotKey {
     pub key: String,
     /// The number that SELECT takes.
     pub db: u8,
-    /// Whether the database is one of the unsharded port.
-    pub is_unsharded: bool,
     /// The key's slot.
     pub slot: Slot,
     /// The id of the key's owner.

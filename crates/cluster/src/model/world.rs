@@ -340,7 +340,6 @@ fn addresses(node: &NodeRef) -> Addresses {
     Addresses {
         client: address(7001),
         cluster: address(7101),
-        unsharded: address(7401),
         peer: address(7201),
         drain: address(7301),
         sentinel: String::new(),

@@ -18,6 +18,7 @@ use annulet_store::{
 };
 use smallvec::SmallVec;
 
+use crate::api::database::DatabaseModes;
 use crate::api::events::EventCollector;
 use crate::api::expiry::Expiry;
 use crate::util::random::Random;
@@ -113,6 +114,11 @@ impl<'a> Context<'a> {
     #[inline]
     pub fn set_limits(&mut self, limits: &'a CommandLimits) {
         self.limits = limits;
+    }
+
+    /// Returns the modes of all databases.
+    pub(crate) fn databases(&self) -> &DatabaseModes {
+        &self.limits.databases
     }
 
     /// Returns the setting `stream-node-max-entries`.

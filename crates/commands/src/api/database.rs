@@ -1,40 +1,74 @@
-//! The number of a logical database, as it is given.
+//! The modes of the logical databases, and the rules for commands that name another database.
+
+use std::sync::atomic::AtomicU16;
+use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_catalogue::Flags;
 use annulet_resp::{Error, parse_integer};
+use annulet_ring::ShardedDatabases;
 use annulet_store::Db;
 
 use crate::api::context::Context;
 use crate::api::spec::Spec;
 
-/// Reads the number of a database of the same kind as `selected`. Numbers beyond 32 bits have an error of their own, as in
-/// Redis.
-pub(crate) fn parse(word: &[u8], selected: Db) -> Result<Db, Error> {
+/// One node's copy of which databases are sharded. Readers take no lock.
+#[derive(Debug)]
+pub struct DatabaseModes(AtomicU16);
+
+impl DatabaseModes {
+    pub(crate) const fn new(sharded: ShardedDatabases) -> Self {
+        Self(AtomicU16::new(sharded.bits()))
+    }
+
+    /// Returns the sharded databases.
+    #[inline]
+    pub fn sharded(&self) -> ShardedDatabases {
+        ShardedDatabases::from_bits(self.0.load(SeqCst))
+    }
+
+    /// Replaces the modes.
+    pub fn set(&self, sharded: ShardedDatabases) {
+        self.0.store(sharded.bits(), SeqCst);
+    }
+
+    /// Returns the database that the number of `db` means now.
+    #[inline]
+    pub fn current(&self, db: Db) -> Db {
+        Db::select(db.number(), self.sharded()).unwrap_or(db)
+    }
+}
+
+/// Reads the number of a database. Numbers beyond 32 bits have an error of their own, as in Redis.
+pub(crate) fn parse(word: &[u8], sharded: ShardedDatabases) -> Result<Db, Error> {
     let number = parse_integer(word).ok_or(Error::NotAnInteger)?;
     let number = i32::try_from(number).map_err(|_| Error::NotA32BitInteger)?;
     u8::try_from(number)
         .ok()
-        .and_then(|number| selected.sibling(number))
+        .and_then(|number| Db::select(number, sharded))
         .ok_or(Error::DbIndexOutOfRange)
 }
 
-/// Refuses a command on keys of two unsharded databases in a transaction or a script, for which only one of them is locked.
+/// Refuses a MOVE or COPY to another database unless the new key's slot is locked, and both databases are of the same kind. The node has
+/// checked its memory only for the kind of the selected database.
 pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
-    if cx.in_db(other, |cx| cx.holds(key)) { Ok(()) } else { Err(cross_database_error()) }
+    if other.kind() == cx.db().kind() && cx.in_db(other, |cx| cx.holds(key)) {
+        Ok(())
+    } else {
+        Err(cross_database_error())
+    }
 }
 
-/// Refuses FLUSHALL on an unsharded database in a transaction or a script, for which the other databases are not locked: they
-/// may be on other nodes.
-pub fn check_nested_flushall(spec: &Spec, db: Db) -> Result<(), Error> {
-    if spec.flags.contains(Flags::ALL_DATABASES) && db.is_unsharded() {
+/// Refuses FLUSHALL in a transaction or a script, for which the other databases are not locked: they may be on other nodes.
+pub fn check_nested_flushall(spec: &Spec) -> Result<(), Error> {
+    if spec.flags.contains(Flags::ALL_DATABASES) {
         let text = "ERR FLUSHALL cannot be part of a transaction or a script; use FLUSHDB for the selected database";
         return Err(Error::Restriction(text.to_owned()));
     }
     Ok(())
 }
 
-/// Returns the error for a command on keys of two unsharded databases in a transaction or a script.
+/// Returns the error for a [`CrossDbTransfer`](crate::CrossDbTransfer) in a transaction or a script.
 pub fn cross_database_error() -> Error {
-    let text = "ERR a key can go to another database of this port by a command of its own only, not in a transaction or a script";
+    let text = "ERR MOVE and COPY from or to an unsharded database cannot be part of a transaction or a script; send the command alone";
     Error::Restriction(text.to_owned())
 }

@@ -9,7 +9,7 @@ pub enum NodeCommand {
     Wait,
     /// WAITAOF: waits for the disks of the slots that the connection has written to.
     WaitAof,
-    /// INFO: on the unsharded port, asks other nodes for the sizes of their databases.
+    /// INFO: asks other nodes for the sizes of their unsharded databases.
     Info,
     /// MONITOR: subscribes the connection to the commands of all clients.
     Monitor,

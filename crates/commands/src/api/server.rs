@@ -6,7 +6,7 @@ use std::sync::Arc;
 #[cfg(doc)]
 use annulet_resp::Error;
 use annulet_resp::Version;
-use annulet_ring::{Slot, SlotSet};
+use annulet_ring::{ShardedDatabases, Slot, SlotSet};
 use annulet_store::Db;
 
 use crate::api::acl::{AclLog, User, Users};
@@ -21,6 +21,9 @@ pub const REDIS_VERSION: &str = "7.4.0";
 pub trait Server {
     /// Returns how the client's port presents itself.
     fn mode(&self) -> Mode;
+
+    /// Returns which databases are sharded.
+    fn sharded_databases(&self) -> ShardedDatabases;
 
     /// Returns the text of `INFO` with the sections for which `is_wanted` returns true. Its arguments are the heading of a
     /// section, and whether the section is shown by default.
@@ -160,23 +163,13 @@ pub enum Mode {
     Standalone,
     /// A node of a cluster; keys of other nodes are answered with MOVED.
     Cluster,
-    /// One server. Each database is on one node, so that a command may use any keys together.
-    Unsharded,
 }
 
 impl Mode {
-    /// Returns database 0 of the kind that the port serves.
-    pub fn first_db(self) -> Db {
-        match self {
-            Self::Standalone | Self::Cluster => Db::default(),
-            Self::Unsharded => Db::unsharded(0).unwrap_or_default(),
-        }
-    }
-
     /// Returns the word that `HELLO` and `INFO` use.
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Standalone | Self::Unsharded => "standalone",
+            Self::Standalone => "standalone",
             Self::Cluster => "cluster",
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use annulet_resp::Version;
+use annulet_ring::ShardedDatabases;
 use annulet_store::Db;
 
 use crate::api::acl::User;
@@ -96,8 +97,8 @@ impl Session {
     }
 
     /// Resets the connection to its initial state, except the name of the client library.
-    pub(crate) fn reset(&mut self) {
-        self.db = self.db.sibling(0).unwrap_or_default();
+    pub(crate) fn reset(&mut self, sharded: ShardedDatabases) {
+        self.db = Db::select(0, sharded).unwrap_or_default();
         self.version = Version::default();
         self.name = Box::default();
         self.replies = ReplyMode::All;

@@ -2,6 +2,7 @@
 
 use annulet_catalogue::{Flags, is_subcommand};
 use annulet_resp::{Args, Error, Reply, reply_too_large};
+use annulet_store::Db;
 
 use crate::api::context::{Context, Cost, PubSubMessage, SlotContext};
 use crate::api::database::check_nested_flushall;
@@ -28,7 +29,7 @@ pub(super) fn call(
     supervisor.observe(spec, args, cx.nested()?.progress.is_in_script);
     let began = supervisor.start_timer(spec, args);
     let mut outcome = if spec.keys.positions(args).any(|position| !cx.holds(args.at(position))) {
-        Err(Error::CrossSlot)
+        Err(Error::CrossSlot { db: cx.db().number() })
     } else if spec.is_slow_with(args) && cx.budget(Cost::Unknown).is_err() {
         Err(Error::NeedsOffload)
     } else if let Err(error) = cx.load_values(spec, args) {
@@ -80,7 +81,7 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
             run(cx, args, reply)
         }
         Run::Slots { check, slot, finish } => {
-            check_nested_flushall(spec, cx.db())?;
+            check_nested_flushall(spec)?;
             let pattern = check(args)?;
             let gather = gather(cx, spec, |cx, gather| slot(cx, args, gather), pattern.as_ref())?;
             if spec.is_flush() {
@@ -137,9 +138,10 @@ fn gather(
     let check_not_killed =
         |cx: &mut Context<'_>| cx.nested().map_or(Ok(()), |nested| nested.check());
     let mut gather = PartialResult::new();
+    let db = cx.db();
     let mut position = Some(0);
     while let Some(from) = position {
-        let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec))?;
+        let mut slot = cx.whole_database(from).ok_or_else(|| needs_all_slots(spec, db))?;
         position = run(&mut slot, &mut gather);
         while pattern.is_some_and(|pattern| !gather.compare(pattern, COMPARED_BYTES)) {
             cx.budget(Cost::Unknown)?;
@@ -158,13 +160,14 @@ fn gather(
 
 fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let scan = ScanArgs::parse(args)?;
-    let only = cx.db().slot().ok_or_else(|| needs_all_slots(spec))?;
+    let db = cx.db();
+    let only = db.slot().ok_or_else(|| needs_all_slots(spec, db))?;
     let mut scanned = ScanPage::at(match scan.cursor {
         Some(ScanCursor::START) => Some(ScanCursor::at(only)),
         cursor => cursor.filter(|cursor| cursor.slot() == only),
     });
     while !scan.is_done(&scanned) {
-        let slot = cx.whole_database(0).ok_or_else(|| needs_all_slots(spec))?;
+        let slot = cx.whole_database(0).ok_or_else(|| needs_all_slots(spec, db))?;
         scan.step(&slot, &mut scanned);
         while !scan.compare(&mut scanned, COMPARED_BYTES) {
             cx.nested()?.check()?;
@@ -176,11 +179,8 @@ fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-fn needs_all_slots(spec: &Spec) -> Error {
-    Error::Restriction(format!(
-        "ERR {} covers the keys of all nodes; in a transaction or a script it runs on the unsharded port only (7401 by default)",
-        spec.name.to_ascii_uppercase()
-    ))
+fn needs_all_slots(spec: &Spec, db: Db) -> Error {
+    Error::NeedsAllSlots { command: spec.name, db: db.number() }
 }
 
 /// Refuses commands that may not be part of a transaction.

@@ -86,7 +86,7 @@ const CLUSTER_FLAGS: Flags = Flags::STALE;
 fn require_cluster(cx: &SessionContext<'_>) -> Outcome {
     match cx.server.mode() {
         Mode::Cluster => Ok(()),
-        Mode::Standalone | Mode::Unsharded => Err(Error::ClusterDisabled),
+        Mode::Standalone => Err(Error::ClusterDisabled),
     }
 }
 

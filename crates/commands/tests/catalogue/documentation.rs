@@ -12,8 +12,8 @@ const HEAD: &str = "\
 Every command of Redis 7.2, and whether annulet has it; also those that annulet has from later versions. A command that
 annulet does not have is marked *No*, with the reason.
 
-CLUSTER and ASKING work on the cluster port only. On the other ports they are refused, as by a Redis that is not a cluster. Some
-commands with several keys depend on the port, too: see [limits.md](limits.md#commands-with-several-keys).
+CLUSTER and ASKING work on the cluster port only. On the client port they are refused, as by a Redis that is not a cluster. Some
+commands with several keys depend on the mode of the database: see [databases.md](databases.md#differences).
 
 The tests of `annulet-commands` write this page, from the descriptions in the code of the commands.
 ";

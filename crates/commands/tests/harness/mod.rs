@@ -12,6 +12,7 @@ use annulet_commands::{
 };
 use annulet_resp::metrics::InfoWriter;
 use annulet_resp::{Args, Error, OwnedArgs, Reply, Version};
+use annulet_ring::ShardedDatabases;
 use annulet_ring::{Slot, SlotSet};
 use annulet_store::{Db, Keyspace, UnixMillis};
 use bytes::BytesMut;
@@ -115,6 +116,7 @@ impl Harness {
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let entries = guards.iter_mut().map(|guard| guard.entries());
                 let limits = annulet_commands::CommandLimits::new(self.maxmemory);
+                limits.databases.set(ShardedDatabases::ALL);
                 let mut cx = Context::new(now, db, entries);
                 cx.set_limits(&limits);
                 if self.limits_cost {
@@ -196,6 +198,10 @@ pub(crate) struct Node {
 impl Server for Node {
     fn mode(&self) -> Mode {
         self.mode
+    }
+
+    fn sharded_databases(&self) -> ShardedDatabases {
+        ShardedDatabases::ALL
     }
 
     fn scripts(&self) -> &ScriptCache {

@@ -21,17 +21,15 @@ use super::{AUTO, Password};
 annulet_net::settings! {
     /// The settings of a DataNode. Values are checked when they are parsed, addresses by [`Config::resolve`].
     pub struct Config {
-        /// Name of the node in the cluster; by default the one in `data_dir`, or else the announced address of its sharded port.
+        /// Name of the node in the cluster; by default the one in `data_dir`, or else the announced address of its client port.
         id: Option<String> = None, string;
-        /// `host:port` of the sharded port.
+        /// `host:port` of the client port.
         listen: String = "127.0.0.1:7001".into(), string;
-        /// `host:port` for cluster clients, or "off"; by default the sharded port + 100.
+        /// `host:port` for cluster clients, or "off"; by default the client port + 100.
         cluster_listen: Option<String> = None, string;
-        /// `host:port` of the unsharded port, or "off"; by default the sharded port + 400.
-        unsharded_listen: Option<String> = None, string;
-        /// `host:port` for peers; by default the sharded port + 200.
+        /// `host:port` for peers; by default the client port + 200.
         peer_listen: Option<String> = None, string;
-        /// `host:port` of the telnet drain port, or "off"; by default the sharded port + 300, on loopback.
+        /// `host:port` of the telnet drain port, or "off"; by default the client port + 300, on loopback.
         drain_listen: Option<String> = None, string;
         /// Lets the drain port listen on addresses that other machines reach.
         drain_allow_remote: bool = false, boolean;
@@ -41,11 +39,11 @@ annulet_net::settings! {
         metrics_key_names: bool = false, boolean;
         /// `host:port` for clients that are configured for Redis Sentinel; none by default.
         sentinel_listen: Option<String> = None, string;
-        /// The name under which Sentinel clients find the sharded port. With `-db0` to `-db15` after it, they find an unsharded database.
+        /// The name under which Sentinel clients find a node. With `-db0` to `-db15` after it, they find the owner of an unsharded database.
         sentinel_master_name: String = "mymaster".into(), master_name;
         /// Password of the Sentinel port; without one, its clients need none.
         sentinel_password: Option<Password> = None, Password::parse;
-        /// `host` or `host:port` where others reach the sharded port; by default `listen`.
+        /// `host` or `host:port` where others reach the client port; by default `listen`.
         announce: Option<String> = None, string;
         /// `host` or `host:port` where others reach the cluster port; by default the host of `announce`, and a port as
         /// far from its port as `cluster_listen` is from `listen`.
@@ -133,9 +131,9 @@ annulet_net::settings! {
         /// Memory that entries and their tables may take: "2gb", "70%" of the memory that the process may use, "0" for
         /// no limit, or "auto" for 70 % of it, shared by the DataNodes of the machine.
         maxmemory: String = AUTO.into(), maxmemory;
-        /// The eviction policy of the sharded port, by its name in Redis.
+        /// The eviction policy of sharded databases, by its name in Redis.
         maxmemory_policy: String = "allkeys-lru".into(), policy;
-        /// The eviction policy of the unsharded port, by its name in Redis.
+        /// The eviction policy of unsharded databases, by its name in Redis.
         unsharded_maxmemory_policy: String = "noeviction".into(), policy;
         /// With how many random entries an evicted one is compared, in effect.
         maxmemory_samples: u32 = 16, integer::<u32>(1..=64);

@@ -50,7 +50,6 @@ fn an_announced_port_takes_the_others_with_it_unless_they_are_announced_themselv
     let moved = resolved(|c| c.announce = some("cache.example:17001"));
     assert_eq!(moved.announce.client, "cache.example:17001");
     assert_eq!(moved.announce.cluster, "cache.example:17101");
-    assert_eq!(moved.announce.unsharded, "cache.example:17401");
     assert_eq!(moved.announce.peer, "cache.example:17201");
     let apart = resolved(|c| {
         c.announce = some("cache.example:443");

@@ -3,7 +3,7 @@
 use annulet_commands::{CrossDbTransfer, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Version};
-use annulet_ring::Slot;
+use annulet_ring::{ShardedDatabases, Slot};
 use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
@@ -117,7 +117,9 @@ pub(crate) fn slots_of(spec: &Spec, db: Db, args: Args<'_>) -> Slots {
         // Also for a command without keys, such as a script.
         Some(slot) => {
             slots.push(slot);
-            slots.extend(CrossDbTransfer::parse(spec, args, db).and_then(|it| it.target.slot()));
+            // A transfer to a sharded database never runs as one command, so any target counts as unsharded here.
+            let transfer = CrossDbTransfer::parse(spec, args, db, ShardedDatabases::NONE);
+            slots.extend(transfer.and_then(|it| it.target.slot()));
         }
         None => slots.extend(spec.keys.positions(args).map(|at| db.slot_of(args.at(at)))),
     }

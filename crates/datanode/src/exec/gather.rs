@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use annulet_commands::{PartialResult, Run};
+use annulet_commands::{Flags, PartialResult, Run};
 use annulet_net::{clock, random};
 use annulet_resp::Error;
 use annulet_ring::SlotSet;
-use annulet_store::DbKind;
 
 use super::admission::{Refusal, admit, no_replicas};
 use super::call::{Call, NotRun};
@@ -39,12 +38,11 @@ pub(crate) struct PartialGather {
 /// Invalidates client-side caches when a flush ends, also if it fails or is cancelled.
 struct FlushGuard<'n> {
     node: &'n Node,
-    keyspace: DbKind,
 }
 
 impl Drop for FlushGuard<'_> {
     fn drop(&mut self) {
-        self.node.pubsub.broker.publish_flush(self.keyspace);
+        self.node.pubsub.broker.publish_flush();
     }
 }
 
@@ -67,8 +65,7 @@ pub(crate) async fn gather_local(
     let mut time_slice = TimeSlice::new();
     let mut hold = Hold::default();
     let is_write = call.spec.is_write();
-    let flush = (call.spec.is_flush() && !slots.is_empty())
-        .then(|| FlushGuard { node, keyspace: call.db.kind() });
+    let flush = (call.spec.is_flush() && !slots.is_empty()).then(|| FlushGuard { node });
     for slot in slots.iter() {
         let mark = part.gather.mark();
         let mut next = Some(0);
@@ -79,7 +76,9 @@ pub(crate) async fn gather_local(
             });
             hold.merge(&invocation.finish());
             match stepped.or_else(|refusal| {
-                node.slots.busy.is_irrelevant_to(slot, call.db).then_some(None).ok_or(refusal)
+                let is_irrelevant = !call.spec.flags.contains(Flags::ALL_DATABASES)
+                    && node.slots.busy.is_irrelevant_to(slot, call.db);
+                is_irrelevant.then_some(None).ok_or(refusal)
             }) {
                 Ok(Some(position)) => next = Some(position),
                 Ok(None) => {

@@ -304,7 +304,7 @@ impl<'n> Invocation<'n> {
         }
         // The reply waits for these, so that a client that learns of the write finds the caches invalidated.
         let last = match events.has_flushed {
-            true => self.node.pubsub.broker.publish_flush(call.db.kind()),
+            true => self.node.pubsub.broker.publish_flush(),
             false => self.node.pubsub.invalidate(&events.changes, call.tracker_id),
         };
         self.wait_for_message(last);

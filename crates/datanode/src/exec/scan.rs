@@ -36,7 +36,7 @@ pub(crate) async fn scan_local(
         && cursor.slot() <= last
         && !scan.is_done(page)
     {
-        // A scan of the sharded keyspace makes no slot hot, and has too many short steps to time them.
+        // A scan of a sharded database makes no slot hot, and has too many short steps to time them.
         let began_nanos = call.db.is_unsharded().then(clock::monotonic_nanos);
         let mut invocation = Invocation::new(node);
         let stepped = admit(&mut invocation, call, &[cursor.slot()], |locked| {

@@ -106,16 +106,13 @@ pub(crate) fn info(snapshot: &MetricsSnapshot, is_wanted: &dyn Fn(&str, bool) ->
     lines.as_str().to_owned()
 }
 
-/// Returns the function that answers INFO in scripts, as the sharded or the unsharded port of this node does.
+/// Returns the function that answers INFO in scripts, as the client port of this node does.
 pub(crate) fn script_info(node: &Arc<Node>) -> ScriptInfo {
     let node = Arc::downgrade(node);
     Box::new(move |args, db, slots| {
         let node = node.upgrade()?;
-        let (mode, address) = match db.is_unsharded() {
-            true => (Mode::Unsharded, &node.settings.resolved.announce.unsharded),
-            false => (Mode::Standalone, &node.settings.resolved.announce.client),
-        };
-        let mut snapshot = MetricsSnapshot::new(&node, mode, host_and_port(address).1);
+        let port = host_and_port(&node.settings.resolved.announce.client).1;
+        let mut snapshot = MetricsSnapshot::new(&node, Mode::Standalone, port).in_database(db);
         snapshot.script_slots =
             slots.iter().map(|it| (it.slot(), SlotStats::of_entries(it, true))).collect();
         Some(info(&snapshot, &|name, usual| is_info_section_wanted(name, usual, args)))

@@ -4,15 +4,15 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use annulet_cluster::message::Addresses;
-use annulet_cluster::settings::ACL;
+use annulet_cluster::settings::{ACL, SHARDED_DATABASES};
 use annulet_commands::{
     AclFileAction, AclLog, ClientPause, ClientSnapshot, ClusterMember, ClusterTopology,
     LatencyEvent, LatencyHistogram, Mode, Outcome, SaveAction, ScriptCache, Server, SlowLogEntry,
     UnblockMode, Users,
 };
 use annulet_net::{clock, process, random};
-use annulet_ring::{NodeRef, Slot, SlotSet};
-use annulet_store::{DATABASES, Db, UnixMillis};
+use annulet_ring::{NodeRef, ShardedDatabases, Slot, SlotSet};
+use annulet_store::{DATABASES, Db, DbKind, UnixMillis};
 
 use super::metrics;
 use super::metrics::MetricsSnapshot;
@@ -25,6 +25,8 @@ use crate::reconfiguration::settings::ConfigChange;
 pub(crate) struct ServerView<'a> {
     pub(crate) node: &'a Arc<Node>,
     pub(crate) mode: Mode,
+    /// The database that the client has selected.
+    db: Db,
     /// The address the client connected to.
     pub(crate) local: &'a str,
     pub(crate) deferred_action: Cell<Option<DeferredAction>>,
@@ -47,18 +49,22 @@ pub(crate) enum DeferredAction {
 }
 
 impl<'a> ServerView<'a> {
-    pub(crate) fn new(node: &'a Arc<Node>, mode: Mode, local: &'a str) -> Self {
-        Self { node, mode, local, deferred_action: Cell::new(None) }
+    pub(crate) fn new(node: &'a Arc<Node>, mode: Mode, db: Db, local: &'a str) -> Self {
+        Self { node, mode, db, local, deferred_action: Cell::new(None) }
     }
 
     fn snapshot(&self) -> MetricsSnapshot {
-        MetricsSnapshot::new(self.node, self.mode, port(self.local))
+        MetricsSnapshot::new(self.node, self.mode, port(self.local)).in_database(self.db)
     }
 }
 
 impl Server for ServerView<'_> {
     fn mode(&self) -> Mode {
         self.mode
+    }
+
+    fn sharded_databases(&self) -> ShardedDatabases {
+        self.node.memory.commands.databases.sharded()
     }
 
     fn info(&self, is_wanted: &dyn Fn(&str, bool) -> bool) -> String {
@@ -133,11 +139,12 @@ impl Server for ServerView<'_> {
             ("proto-max-bulk-len", text("536870912")),
             ("replica-read-only", text("yes")),
             ("save", String::new()),
+            (SHARDED_DATABASES, self.sharded_databases().to_string()),
             ("slave-read-only", text("yes")),
             ("tcp-keepalive", text("300")),
             ("tls-port", if self.node.network.tls.is_enabled() { port } else { text("0") }),
         ];
-        settings.extend(settings::current_values(self.node, self.mode));
+        settings.extend(settings::current_values(self.node, self.db.kind()));
         settings.sort_unstable_by_key(|(name, _)| *name);
         settings
     }
@@ -156,10 +163,10 @@ impl Server for ServerView<'_> {
 
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
         let configured = ConfiguredChange::new(self.node);
-        let change = ConfigChange::check(self.node, self.mode, settings)?;
+        let change = ConfigChange::check(self.node, self.mode, self.db.kind(), settings)?;
         match self.mode {
             Mode::Cluster if !change.sets(ACL) => change.apply(self.node),
-            Mode::Cluster | Mode::Standalone | Mode::Unsharded => {
+            Mode::Cluster | Mode::Standalone => {
                 let change = configured.with_config_set(change);
                 self.deferred_action.set(Some(DeferredAction::ChangeSettings(change)))
             }
@@ -221,7 +228,7 @@ impl Server for ServerView<'_> {
         // Unlike `slot_len`, this does not wait for the replicas or the log. CLUSTER SLOT-STATS reports statistics about many slots at
         // once, so a count may include writes that a failover can still undo.
         let stats = self.node.slots.stats(slot);
-        stats.serves.then(|| Db::default().siblings().map(|db| stats.database(db).keys).sum())
+        stats.serves.then(|| DbKind::Sharded.databases().map(|db| stats.database(db).keys).sum())
     }
 
     fn release_free_memory(&self) {

@@ -2,10 +2,9 @@
 //! Spilled values count like those in memory, and the spill file adds to the limit.
 
 use annulet_cluster::message::{SlotSize, UnevictableMemory};
-use annulet_commands::Mode;
 use annulet_net::process;
 use annulet_ring::Slot;
-use annulet_store::{Db, EvictionRule};
+use annulet_store::{Db, DbKind, EvictionRule};
 
 use super::Memory;
 use super::spill;
@@ -29,7 +28,7 @@ pub(crate) struct ImportCapacity<'a> {
     limit_bytes: u64,
     /// Bytes of values that fit on disk, besides `limit_bytes`.
     spill_bytes: u64,
-    /// What is evicted from the sharded keyspace; `None`: nothing.
+    /// What is evicted from the sharded databases; `None`: nothing.
     sharded: Option<EvictionRule>,
     /// What is evicted from unsharded databases; `None`: nothing.
     unsharded: Option<EvictionRule>,
@@ -41,7 +40,7 @@ impl<'a> ImportCapacity<'a> {
         let max = memory.max();
         // Else the system runs out of memory before anything is evicted.
         let is_effective = max > 0 && max <= system_bytes(SYSTEM_LIMIT_PERCENT);
-        let rule = |mode| memory.policy_of(mode).rule().filter(|_| is_effective);
+        let rule = |kind| memory.policy(kind).rule().filter(|_| is_effective);
         Self {
             memory,
             limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
@@ -50,8 +49,8 @@ impl<'a> ImportCapacity<'a> {
             } else {
                 spill::spilled_bytes(memory)
             },
-            sharded: rule(Mode::Standalone),
-            unsharded: rule(Mode::Unsharded),
+            sharded: rule(DbKind::Sharded),
+            unsharded: rule(DbKind::Unsharded),
         }
     }
 
@@ -128,15 +127,15 @@ impl<'a> ImportCapacity<'a> {
         if figures.keys == 0 || !self.may_keep(slot) {
             return 0;
         }
-        let (rule, mode) = match Db::is_unsharded_slot(slot) {
-            true => (self.unsharded, Mode::Unsharded),
-            false => (self.sharded, Mode::Standalone),
+        let (rule, kind) = match Db::is_unsharded_slot(slot) {
+            true => (self.unsharded, DbKind::Unsharded),
+            false => (self.sharded, DbKind::Sharded),
         };
         if rule.is_none() {
             return figures.content_bytes;
         }
         // As if all keys of the slot were of the same size.
-        let volatile = mode.first_db().siblings().map(|db| figures.database(db).expires).sum();
+        let volatile = kind.databases().map(|db| figures.database(db).expires).sum();
         figures.content_bytes / figures.keys * figures.keys.saturating_sub(volatile)
     }
 

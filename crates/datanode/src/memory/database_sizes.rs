@@ -1,9 +1,8 @@
 //! The sizes of the unsharded databases: for heartbeats, and for INFO through any node.
 
 use annulet_cluster::message::DatabaseLoad;
-use annulet_commands::Mode;
 use annulet_ring::Slot;
-use annulet_store::{DATABASES, Db};
+use annulet_store::{DATABASES, Db, DbKind};
 use serde::{Deserialize, Serialize};
 
 use super::Memory;
@@ -22,20 +21,23 @@ pub(crate) struct UnshardedDbSizes(pub(crate) [Option<KeyCounts>; DATABASES as u
 impl UnshardedDbSizes {
     /// Counts the databases that this node serves. Does not wait for slow commands.
     pub(crate) fn count_local(&mut self, memory: &Memory) {
-        self.count_with(|slot| memory.slots.stats(slot));
+        self.count_with(memory, |slot| memory.slots.stats(slot));
     }
 
     /// Counts the databases whose slots are served according to `stats_of`.
-    pub(crate) fn count_with(&mut self, stats_of: impl Fn(Slot) -> SlotStats) {
-        for (db, counts) in databases().zip(&mut self.0) {
-            let figures = db.slot().map(&stats_of).filter(|it| it.serves);
-            *counts = figures.map(|figures| figures.database(db)).or(*counts);
+    pub(crate) fn count_with(&mut self, memory: &Memory, stats_of: impl Fn(Slot) -> SlotStats) {
+        for db in databases(memory) {
+            if let Some(figures) = db.slot().map(&stats_of).filter(|it| it.serves) {
+                self.0[usize::from(db.number())] = Some(figures.database(db));
+            }
         }
     }
 
     /// Returns the slots of the databases that have not been counted.
-    pub(crate) fn missing_slots(&self) -> impl Iterator<Item = Slot> {
-        databases().zip(self.0).filter(|(_, it)| it.is_none()).filter_map(|(db, _)| db.slot())
+    pub(crate) fn missing_slots(&self, memory: &Memory) -> impl Iterator<Item = Slot> {
+        databases(memory)
+            .filter(|db| self.0[usize::from(db.number())].is_none())
+            .filter_map(Db::slot)
     }
 
     /// Takes over the counts of the databases that another node has counted.
@@ -46,8 +48,9 @@ impl UnshardedDbSizes {
     }
 }
 
-fn databases() -> impl Iterator<Item = Db> {
-    Mode::Unsharded.first_db().siblings()
+/// Returns the databases that are unsharded now.
+fn databases(memory: &Memory) -> impl Iterator<Item = Db> {
+    DbKind::Unsharded.databases().filter(|db| memory.commands.databases.current(*db) == *db)
 }
 
 /// Returns the sizes of the unsharded databases that this node serves. Locks their slots, one after another.
@@ -58,18 +61,18 @@ pub(crate) fn database_loads(memory: &Memory) -> Vec<DatabaseLoad> {
         let bytes = if keys > 0 { figures.bytes } else { 0 };
         figures.serves.then_some(DatabaseLoad { db: db.number(), keys, bytes })
     };
-    databases().filter_map(load).collect()
+    databases(memory).filter_map(load).collect()
 }
 
-/// Returns whether the keyspaces whose policy is `noeviction` took nearly all of the memory limit at the last measurement.
+/// Returns whether the databases whose policy is `noeviction` took nearly all of the memory limit at the last measurement.
 /// `databases` are the unsharded ones of this node. Locks no slot.
 pub(crate) fn is_full(memory: &Memory, databases: &[DatabaseLoad]) -> bool {
     let unsharded: u64 = databases.iter().map(|database| database.bytes).sum();
     let sharded = stats::get(&memory.stats.used_bytes).saturating_sub(unsharded);
-    let kept = |mode, bytes| {
-        if memory.policy_of(mode) == EvictionPolicy::NoEviction { bytes } else { 0 }
+    let kept = |kind, bytes| {
+        if memory.policy(kind) == EvictionPolicy::NoEviction { bytes } else { 0 }
     };
-    let kept = kept(Mode::Unsharded, unsharded) + kept(Mode::Standalone, sharded);
+    let kept = kept(DbKind::Unsharded, unsharded) + kept(DbKind::Sharded, sharded);
     let max = memory.max();
     max > 0 && kept >= max / 100 * FULL_PERCENT && !spill::is_active(memory)
 }

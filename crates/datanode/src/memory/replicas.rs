@@ -30,7 +30,7 @@ pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
     if !memory.exceeds_limit_by(2 * OVERDRAFT_SHARE) {
         return true;
     }
-    for db in DbKind::ALL.into_iter().filter_map(|kind| kind.databases().next()) {
+    for db in DbKind::ALL.map(DbKind::first) {
         if !memory.is_below_limit(db, None) {
             memory.evict_to_fit(db, None);
         }

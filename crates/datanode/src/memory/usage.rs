@@ -1,19 +1,19 @@
-//! How the sharded and the unsharded keyspace share the memory limit of a node.
+//! How the sharded and the unsharded databases share the memory limit of a node.
 
 use annulet_store::DbKind;
 
 use super::Memory;
 use crate::config::eviction_policy::EvictionPolicy;
 
-/// The reserve of a keyspace is 1/32 of the limit.
+/// The reserve of a kind of database is 1/32 of the limit.
 pub(super) const RESERVE_SHARE: u64 = 32;
 
 /// The memory that counts towards the limit at one moment, with the limit and the eviction policies of that moment.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MemoryUsage {
-    /// Bytes of the sharded keyspace.
+    /// Bytes of the sharded databases.
     pub(super) sharded: u64,
-    /// Bytes of the unsharded keyspace.
+    /// Bytes of the unsharded databases.
     pub(super) unsharded: u64,
     /// Bytes that removed keys have left unused in resident pages.
     pub(super) wasted: u64,
@@ -45,17 +45,17 @@ impl MemoryUsage {
         Self::of(memory)
     }
 
-    /// Returns the eviction policy of a keyspace.
+    /// Returns the eviction policy of a kind of database.
     pub(super) fn policy(self, kind: DbKind) -> EvictionPolicy {
         self.policies[kind as usize]
     }
 
-    /// Returns whether the policy of a keyspace evicts keys.
+    /// Returns whether the policy of a kind of database evicts keys.
     pub(super) fn evicts(self, kind: DbKind) -> bool {
         self.policy(kind) != EvictionPolicy::NoEviction
     }
 
-    /// Returns how many bytes must be freed before a keyspace may grow under the limit `max`. A keyspace within its reserve
+    /// Returns how many bytes must be freed before a kind of database may grow under the limit `max`. A kind within its reserve
     /// may always grow, and is not evicted from.
     pub(super) fn excess_bytes(self, kind: DbKind, max: u64) -> u64 {
         let reserve = max / RESERVE_SHARE;
@@ -63,9 +63,9 @@ impl MemoryUsage {
         if kind == DbKind::Sharded {
             return over_limit.min(self.sharded.saturating_sub(reserve));
         }
-        // The reserve of the sharded keyspace stays free while it is unused.
+        // The reserve of the sharded databases stays free while it is unused.
         let excess = over_limit.max(self.unsharded.saturating_sub(max - reserve));
-        // The unsharded keyspace has a reserve only if it evicts.
+        // The unsharded databases have a reserve only if they evict.
         match self.evicts(DbKind::Unsharded) {
             true => excess.min(self.unsharded.saturating_sub(reserve)),
             false => excess,

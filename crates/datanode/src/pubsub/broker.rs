@@ -110,7 +110,7 @@ impl PubSubState {
     fn deliver(&mut self, message: &Arc<Publication>, origin: MessageOrigin) -> u64 {
         match message.audience {
             DeliveryScope::KeyChange => self.apply_key_change(message),
-            DeliveryScope::InvalidateAll => self.invalidate_keyspace(&message.channel),
+            DeliveryScope::InvalidateAll => self.invalidate_all(),
             DeliveryScope::Redirect => self.apply_redirect(message),
             _ => return self.subscribers.deliver(message, origin),
         }

@@ -61,11 +61,7 @@ impl KeyEvents {
         let classes = self.classes();
         let mut messages = Vec::new();
         for KeyEvent { db, name, key } in events {
-            let audience = if db.is_unsharded() {
-                DeliveryScope::UnshardedEvent
-            } else {
-                DeliveryScope::ShardedEvent
-            };
+            let audience = DeliveryScope::KeyEvent;
             let mut add = |prefix: &str, channel: &[u8], text: &[u8]| {
                 let channel = [format!("{prefix}@{db}__:").as_bytes(), channel].concat();
                 messages.push(Publication { audience, channel, text: text.to_vec() });
@@ -91,10 +87,10 @@ impl PubSub {
     /// Publishes changes for trackers. `writer` is the tracker whose command has made them, or 0. Returns the number of the last
     /// message for other nodes; 0 if none.
     pub(crate) fn invalidate(&self, changes: &[KeyChange], writer: u64) -> u64 {
-        self.broker.publish_changes(changes.iter().map(|KeyChange { db, key, kind }| {
+        self.broker.publish_changes(changes.iter().map(|KeyChange { key, kind, .. }| {
             let is_write =
                 matches!(kind, ChangeKind::Created | ChangeKind::Changed | ChangeKind::Removed);
-            ChangedKey { keyspace: db.kind(), key, writer: if is_write { writer } else { 0 } }
+            ChangedKey { key, writer: if is_write { writer } else { 0 } }
         }))
     }
 
@@ -132,11 +128,7 @@ impl PubSub {
 
     /// Publishes the events and invalidations of keys that were evicted.
     pub(crate) fn publish_evicted<'k>(&self, keys: impl Iterator<Item = (Db, &'k [u8])> + Clone) {
-        self.broker.publish_changes(keys.clone().map(|(db, key)| ChangedKey {
-            keyspace: db.kind(),
-            key,
-            writer: 0,
-        }));
+        self.broker.publish_changes(keys.clone().map(|(_, key)| ChangedKey { key, writer: 0 }));
         if !self.key_events.has_evictions() {
             return;
         }

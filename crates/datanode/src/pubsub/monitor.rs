@@ -8,10 +8,8 @@ use super::broker::{DeliveryScope, Publication};
 use crate::state::clients::Clients;
 use crate::state::stats::monitored_calls::MonitoredCall;
 
-/// Returns the channel for the keyspace of a database.
-pub(crate) fn channel(db: Db) -> &'static [u8] {
-    if db.is_unsharded() { b"unsharded" } else { b"sharded" }
-}
+/// The channel to which every monitor subscribes.
+pub(crate) const CHANNEL: &[u8] = b"monitor";
 
 /// Sends a line to the monitors, as a command of the client at the address `remote`.
 pub(crate) fn publish(broker: &PubSubBroker, call: &MonitoredCall, db: Db, remote: &str) {
@@ -21,7 +19,7 @@ pub(crate) fn publish(broker: &PubSubBroker, call: &MonitoredCall, db: Db, remot
     let text = [head.as_bytes(), &call.text].concat();
     broker.publish(Publication {
         audience: DeliveryScope::Monitor,
-        channel: channel(db).to_vec(),
+        channel: CHANNEL.to_vec(),
         text,
     });
 }

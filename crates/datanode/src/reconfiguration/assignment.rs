@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use annulet_cluster::message::{AttemptId, ClusterId, CopyVersion};
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
-use annulet_cluster::settings::{ACL_RECOVERED, READ_LEASES};
+use annulet_cluster::settings::{ACL_RECOVERED, READ_LEASES, SHARDED_DATABASES};
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
@@ -257,8 +257,9 @@ pub(crate) fn configure(
     node.durability.replication.set_policy(view.policy());
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
+    node.memory.commands.databases.set(view.settings().sharded_databases());
     let mut changed = before.settings().clone().learn(view.settings());
-    changed.retain(|(name, _)| !matches!(*name, ACL_RECOVERED | READ_LEASES));
+    changed.retain(|(name, _)| !matches!(*name, ACL_RECOVERED | READ_LEASES | SHARDED_DATABASES));
     configured::remove_superseded(node, view.settings(), &mut changed);
     let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));

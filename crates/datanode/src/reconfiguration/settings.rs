@@ -1,7 +1,7 @@
 //! Applies settings to a running node: CONFIG GET, CONFIG SET, and the cluster settings that the NameNode distributes.
 //! Names, defaults and parsers are in `config/table.rs`.
 //!
-//! A change on the sharded or unsharded port holds for the whole cluster: this node checks it and sends it to the
+//! A change on the client port holds for the whole cluster: this node checks it and sends it to the
 //! NameNode, which stores it and distributes it to every node, also to those that start later. A change on a cluster port
 //! holds for this node only, until it stops. The latest change wins. An edit of the settings file is a change too: see
 //! [`configured`](super::configured). The value `default` undoes a change.
@@ -139,8 +139,8 @@ pub(crate) fn apply_initial(node: &Node) {
     settings.filter_map(apply_hook).for_each(|apply| apply(node, &config));
 }
 
-/// Returns every name and alias with the value in effect, as CONFIG GET shows it on a port of this mode.
-pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, String)> {
+/// Returns every name and alias with the value in effect, as CONFIG GET shows it in a database of this kind.
+pub(crate) fn current_values(node: &Node, kind: DbKind) -> Vec<(&'static str, String)> {
     let user = node.acl.users().default_user().clone();
     let configured =
         node.settings.initial.requirepass.clone().filter(|it| user.accepts(it.reveal().as_bytes()));
@@ -157,7 +157,7 @@ pub(crate) fn current_values(node: &Node, mode: Mode) -> Vec<(&'static str, Stri
         maxclients: node.clients.max(),
         maxmemory: node.memory.max().to_string(),
         maxmemory_clients: node.clients.buffer_bytes_max() as u64,
-        maxmemory_policy: node.memory.policy_of(mode).name().to_owned(),
+        maxmemory_policy: node.memory.policy(kind).name().to_owned(),
         ..node.settings.current.lock().clone()
     };
     let rows = |setting: &'static Setting<Config>| {
@@ -205,11 +205,16 @@ impl ConfigChange {
         Self { values: [(READ_LEASES.to_owned(), DEFAULT.to_owned())].into(), ..Self::default() }
     }
 
-    /// Checks all new values that a client on a port of this mode has sent; changes nothing.
+    /// Checks all new values that a client on a port of this mode has sent; changes nothing. `kind` is that of its database.
     ///
     /// # Errors
     /// [`Error::ConfigSet`] for the first value that is not valid.
-    pub(crate) fn check(node: &Node, mode: Mode, values: &[(&str, &[u8])]) -> Result<Self, Error> {
+    pub(crate) fn check(
+        node: &Node,
+        mode: Mode,
+        kind: DbKind,
+        values: &[(&str, &[u8])],
+    ) -> Result<Self, Error> {
         let refused = |reason: &str| {
             Err(Error::ConfigSet { name: "requirepass".into(), reason: reason.into() })
         };
@@ -230,7 +235,7 @@ impl ConfigChange {
                 &node.acl.users().with_default_password(Some(password).filter(|it| !it.is_empty())),
             ),
         };
-        let wrong_port = "it holds for the whole cluster; set it on the sharded or unsharded port";
+        let wrong_port = "it holds for the whole cluster; set it on the client port";
         let checked =
             values.iter().filter(|(name, _)| *name != "requirepass").map(|&(name, value)| {
                 // The value of every setting is text, so that a replaced character is refused like any invalid one.
@@ -238,15 +243,15 @@ impl ConfigChange {
                 if ClusterPolicy::SETTINGS.contains(&name) {
                     let checked = match mode {
                         Mode::Cluster => Err(wrong_port.to_owned()),
-                        Mode::Standalone | Mode::Unsharded => {
+                        Mode::Standalone => {
                             ClusterPolicy::default().with(name, &text).map_err(|it| it.to_string())
                         }
                     };
                     checked.map_err(|reason| Error::ConfigSet { name: name.into(), reason })?;
                     return Ok((name.to_owned(), text));
                 }
-                let meant = match (mode, name) {
-                    (Mode::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
+                let meant = match (kind, name) {
+                    (DbKind::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
                     _ => name,
                 };
                 let setting =

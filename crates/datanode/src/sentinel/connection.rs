@@ -150,7 +150,7 @@ enum SubscriptionKind {
 struct Connection<'a> {
     sentinel: &'a Sentinel,
     client: IpAddr,
-    /// The master of the sharded port that was last named on this connection.
+    /// The master that was last named for the plain master name on this connection.
     master: Option<IncarnationTag>,
     id: u64,
     name: Vec<u8>,

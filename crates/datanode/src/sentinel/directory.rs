@@ -9,6 +9,7 @@ use annulet_cluster::settings::SENTINEL_CLIENTS;
 use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, clock};
 use annulet_ring::{DATABASES, Slot};
+use annulet_store::Db;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -80,7 +81,7 @@ impl Sentinel {
         sentinel
     }
 
-    /// Returns the master of a client for the sharded port, and sees to it that the client keeps that master.
+    /// Returns the master of a client under the plain master name, and sees to it that the client keeps that master.
     ///
     /// `previous` is the result of the last call for the same connection. It counts if the table has forgotten the client.
     pub(super) fn assign(
@@ -90,7 +91,7 @@ impl Sentinel {
         previous: Option<IncarnationTag>,
     ) -> Option<IncarnationTag> {
         let mut unstored = self.unstored.lock();
-        let master = masters.choose(Service::Sharded, client, unstored.get(client).or(previous))?;
+        let master = masters.choose(Service::AnyNode, client, unstored.get(client).or(previous))?;
         let tag = IncarnationTag::of(&master.node);
         if is_staying(master) && masters.stored.get(client) != Some(tag) {
             unstored.insert(client, tag);
@@ -182,7 +183,8 @@ impl Sentinel {
         };
         let finishing: Vec<_> =
             members.iter().filter(is_finishing).map(|it| it.node.clone()).collect();
-        let owner = |number| view.owner(Slot::of_database(number)?).cloned();
+        let sharded = view.settings().sharded_databases();
+        let owner = |number| view.owner(Db::select(number, sharded)?.slot()?).cloned();
         let database_owners: Vec<_> = (0..DATABASES).map(owner).collect();
         let stored_version = view.settings().version_of(SENTINEL_CLIENTS);
 

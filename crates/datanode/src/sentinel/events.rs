@@ -38,9 +38,9 @@ impl Subscriber {
         let serves = |used: &UsedNode| masters.members.iter().any(|it| it.node == used.member.node);
         for NamedMaster { service, name, member } in named {
             self.used.retain(|it| it.service != *service || it.member.node != member.node);
-            let (new_host, new_port) = host_and_port(service.address(member));
+            let (new_host, new_port) = host_and_port(&member.addresses.client);
             for old in self.used.iter_mut().filter(|it| it.service == *service) {
-                let (host, port) = host_and_port(service.address(&old.member));
+                let (host, port) = host_and_port(&old.member.addresses.client);
                 // node-redis listens only for this event. It needs none in a drain, which ends with the close of its connection.
                 if !serves(old) && !old.is_finishing {
                     events.push(Event {
@@ -95,25 +95,25 @@ mod tests {
         assert!(events(&masters, 3).is_empty(), "node 2 forwards to the new owner");
 
         masters.members[1].state = MemberState::Draining;
-        assert_eq!(events(&masters, 3), ["+switch-master q 10.0.0.2 7401 10.0.0.3 7401"]);
+        assert_eq!(events(&masters, 3), ["+switch-master q 10.0.0.2 7001 10.0.0.3 7001"]);
         assert!(events(&masters, 3).is_empty());
 
         masters.members.remove(1);
         assert_eq!(
             events(&masters, 3),
-            ["+sdown master q 10.0.0.2 7401"],
+            ["+sdown master q 10.0.0.2 7001"],
             "it failed in its drain"
         );
 
         assert_eq!(
             events(&cluster(1), 1),
-            ["+sdown master q 10.0.0.3 7401", "+switch-master q 10.0.0.3 7401 10.0.0.1 7401"]
+            ["+sdown master q 10.0.0.3 7001", "+switch-master q 10.0.0.3 7001 10.0.0.1 7001"]
         );
 
         let mut masters = cluster(2);
         masters.members[0].state = MemberState::Draining;
         masters.finishing.push(member(1).node);
-        assert_eq!(events(&masters, 2), ["+switch-master q 10.0.0.1 7401 10.0.0.2 7401"]);
+        assert_eq!(events(&masters, 2), ["+switch-master q 10.0.0.1 7001 10.0.0.2 7001"]);
         masters.members.remove(0);
         assert!(events(&masters, 2).is_empty(), "it has finished its drain");
     }

@@ -10,30 +10,22 @@ use super::assignments::{Assignments, IncarnationTag};
 /// What a master name stands for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Service {
-    /// The sharded port of any node.
-    Sharded,
-    /// The unsharded port of the node that owns the database with this number.
+    /// Any node.
+    AnyNode,
+    /// The node that owns the database with this number, or any node if that database is sharded.
     Database(u8),
 }
 
 impl Service {
     fn all() -> impl Iterator<Item = Self> {
-        [Self::Sharded].into_iter().chain((0..DATABASES).map(Self::Database))
+        [Self::AnyNode].into_iter().chain((0..DATABASES).map(Self::Database))
     }
 
     /// Returns the master name of this service. `base` is the setting `sentinel_master_name`.
     fn name(self, base: &str) -> String {
         match self {
-            Self::Sharded => base.to_owned(),
+            Self::AnyNode => base.to_owned(),
             Self::Database(number) => format!("{base}-db{number}"),
-        }
-    }
-
-    /// Returns the announced address of this service at a member. It is empty if the member has that port off.
-    pub(super) fn address(self, member: &MemberInfo) -> &str {
-        match self {
-            Self::Sharded => &member.addresses.client,
-            Self::Database(_) => &member.addresses.unsharded,
         }
     }
 }
@@ -79,7 +71,7 @@ pub(super) struct Masters {
 }
 
 impl Masters {
-    /// Returns the master of a client, or `None` if no member offers the service. `unstored` is the master that this node has
+    /// Returns the master of a client, or `None` if no member serves clients. `unstored` is the master that this node has
     /// already named to the client, if the NameNode has not stored that yet.
     pub(super) fn choose(
         &self,
@@ -88,11 +80,11 @@ impl Masters {
         unstored: Option<IncarnationTag>,
     ) -> Option<&MemberInfo> {
         let owner = match service {
-            Service::Sharded => None,
+            Service::AnyNode => None,
             Service::Database(number) => self.database_owners.get(usize::from(number))?.as_ref(),
         };
         let stored = self.stored.get(client);
-        let candidates = self.members.iter().filter(|it| !service.address(it).is_empty());
+        let candidates = self.members.iter();
         // An owner that drains is named until the database has moved, so that its clients move only once.
         if let Some(owner) = candidates.clone().find(|it| owner == Some(&it.node)) {
             return Some(owner);
@@ -111,7 +103,7 @@ impl Masters {
         })
     }
 
-    /// Returns the masters of a client for all services that some member offers. `base` is the setting `sentinel_master_name`.
+    /// Returns the masters of a client for all services. `base` is the setting `sentinel_master_name`.
     pub(super) fn named(
         &self,
         base: &str,
@@ -199,7 +191,7 @@ pub(super) mod tests {
         for subnet in 0..=255 {
             let mut counts = [0; 3];
             for host in 1..=150 {
-                counts[chosen(&masters, Service::Sharded, [10, 244, subnet, host].into())
+                counts[chosen(&masters, Service::AnyNode, [10, 244, subnet, host].into())
                     as usize
                     - 1] += 1;
             }
@@ -210,21 +202,21 @@ pub(super) mod tests {
     #[test]
     fn an_assigned_client_moves_only_when_its_master_leaves() {
         let mut masters = cluster(3);
-        let client = clients().find(|it| chosen(&masters, Service::Sharded, *it) == 3).unwrap();
+        let client = clients().find(|it| chosen(&masters, Service::AnyNode, *it) == 3).unwrap();
         let [first, second] = [1, 2].map(|number| IncarnationTag::of(&member(number).node));
         let with_unstored =
-            |masters: &Masters| masters.choose(Service::Sharded, client, Some(second)).cloned();
+            |masters: &Masters| masters.choose(Service::AnyNode, client, Some(second)).cloned();
         assert_eq!(with_unstored(&masters), Some(member(2)));
         masters.stored.insert(client, first);
         assert_eq!(with_unstored(&masters), Some(member(1)), "the stored master wins a race");
 
         masters.members[0].is_restarting = true;
-        assert_eq!(chosen(&masters, Service::Sharded, client), 3);
+        assert_eq!(chosen(&masters, Service::AnyNode, client), 3);
         masters.members[2].state = MemberState::Joining;
-        assert_eq!(chosen(&masters, Service::Sharded, client), 2);
+        assert_eq!(chosen(&masters, Service::AnyNode, client), 2);
         masters.members.truncate(1);
         assert_eq!(
-            chosen(&masters, Service::Sharded, client),
+            chosen(&masters, Service::AnyNode, client),
             1,
             "the last node is named to its end"
         );
@@ -236,8 +228,7 @@ pub(super) mod tests {
         masters.members[0].state = MemberState::Draining;
         assert!(clients().all(|client| chosen(&masters, Service::Database(5), client) == 1));
 
-        masters.members.remove(0);
-        masters.members[0].addresses.unsharded.clear();
+        masters.members.drain(..2);
         assert!(clients().all(|client| chosen(&masters, Service::Database(5), client) == 3));
     }
 

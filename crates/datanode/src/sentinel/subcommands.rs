@@ -51,7 +51,7 @@ impl ClientView<'_> {
                 expect(3, "sentinel|get-master-addr-by-name")?;
                 match self.find(args.at(2)) {
                     Ok(master) => {
-                        let (host, port) = host_and_port(master.service.address(master.member));
+                        let (host, port) = host_and_port(&master.member.addresses.client);
                         reply.array(2);
                         reply.bulk(host.as_bytes());
                         reply.bulk(port.as_bytes());
@@ -138,8 +138,8 @@ impl ClientView<'_> {
             self.named.len()
         );
         let sentinels = self.other_sentinels().count() + 1;
-        for (index, NamedMaster { service, name, member }) in self.named.iter().enumerate() {
-            let address = service.address(member);
+        for (index, NamedMaster { name, member, .. }) in self.named.iter().enumerate() {
+            let address = &member.addresses.client;
             let _ = write!(
                 text,
                 "master{index}:name={name},status=ok,address={address},slaves=0,sentinels={sentinels}\r\n"
@@ -169,13 +169,7 @@ impl ClientView<'_> {
             ("num-other-sentinels", &others),
             ("quorum", "1"),
         ];
-        describe(
-            &master.name,
-            master.service.address(master.member),
-            master.member,
-            &fields,
-            reply,
-        );
+        describe(&master.name, &master.member.addresses.client, master.member, &fields, reply);
     }
 }
 

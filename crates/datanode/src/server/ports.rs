@@ -38,7 +38,6 @@ impl BoundPorts {
         for (mode, setting, address) in [
             (Mode::Standalone, "listen", Some(&ports.client)),
             (Mode::Cluster, "cluster_listen", ports.cluster.as_ref()),
-            (Mode::Unsharded, "unsharded_listen", ports.unsharded.as_ref()),
         ] {
             if let Some(address) = address {
                 clients.push(ClientPort { mode, setting, reserved: reserve(setting, address)? });

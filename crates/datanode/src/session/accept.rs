@@ -58,7 +58,6 @@ impl ClientAcceptor {
         let remote = text(stream.peer_addr());
         let local = text(stream.local_addr());
         let mut session = Session::new(node.clients.next_id(), remote, local, clock::unix_micros());
-        session.db = self.mode.first_db();
         session.fd = tcp::descriptor(&stream);
         stats::add(&node.stats.connections_received, 1);
         let caller = stream.peer_addr().map_or(Ipv4Addr::UNSPECIFIED.into(), |it| it.ip());

@@ -111,6 +111,9 @@ impl ConnectionLoop {
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
+        // A new connection has not looked at the modes yet, and a node that was loading has learned them since.
+        self.connection.session.db =
+            node.memory.commands.databases.current(self.connection.session.db);
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
         let end = self.read_batch(&input, buffers);

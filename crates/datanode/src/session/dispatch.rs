@@ -1,7 +1,8 @@
 //! Decides how a request runs: at once, in the queues of its slots, or as a barrier.
 
 use annulet_commands::{
-    DenialContext, Flags, Group, NodeCommand, Run, Session, Spec, Transaction, with_permissions,
+    DenialContext, Flags, Group, Mode, NodeCommand, Run, Session, Spec, Transaction,
+    with_permissions,
 };
 use annulet_resp::Error;
 use annulet_ring::Slot;
@@ -127,7 +128,7 @@ impl RequestDispatcher {
         }
         if let (Some(slot), Run::Keys(_), None) = (first_slot, spec.run, self.transaction.queue())
             && spec.keys.is_single()
-            && !request.is_transfer()
+            && !request.is_transfer(node)
         {
             start::run_or_queue(connection, node, request, &[slot]);
             return BatchFlow::Continue;
@@ -173,7 +174,9 @@ impl RequestDispatcher {
             }
             _ if spec.runs_on_locked_slots(db)
                 && (timeout == Ok(None) || spec.keys.first(args).is_none())
-                && !request.is_transfer()
+                && !request.is_transfer(node)
+                // A cluster client sends DBSIZE and the like to every node, so they must not be forwarded.
+                && !(connection.shared.mode == Mode::Cluster && matches!(spec.run, Run::Slots { .. }))
                 && !chunked::is_needed(request) =>
             {
                 let slots = slots_of(spec, db, args);

@@ -1,7 +1,7 @@
 //! This node's identity and its copy of the cluster's topology.
 
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
 use annulet_cluster::message::ClusterId;
@@ -20,6 +20,7 @@ pub(crate) struct LocalTopology {
     view: ArcSwap<View>,
     /// One bit for each slot: see [`Self::is_remote`].
     remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
+    has_slots: AtomicBool,
     /// This lock is held while a configuration is applied, so that only one thread changes the topology at a time.
     pub(crate) configuring: Mutex<()>,
 }
@@ -33,6 +34,7 @@ impl LocalTopology {
             cluster: OnceLock::new(),
             view: ArcSwap::from_pointee(View::default()),
             remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
+            has_slots: AtomicBool::new(false),
             configuring: Mutex::new(()),
         }
     }
@@ -79,6 +81,12 @@ impl LocalTopology {
     /// Replaces the topology by which requests are routed. The caller holds [`Self::configuring`].
     pub(crate) fn set_view(&self, view: View) {
         self.view.store(Arc::new(view));
+        self.has_slots.store(Slot::all().any(|slot| !self.is_remote(slot)), Relaxed);
+    }
+
+    /// Returns whether this node owns any slot, by its view.
+    pub(crate) fn has_slots(&self) -> bool {
+        self.has_slots.load(Relaxed)
     }
 
     /// Returns whether another node probably owns the slot. Takes no lock; a wrong answer costs only time.

@@ -280,7 +280,6 @@ impl Link {
                 sentinel: String::new(),
                 client,
                 cluster,
-                unsharded: String::new(),
                 peer: self.peer.clone(),
                 drain,
             },

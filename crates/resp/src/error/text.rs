@@ -24,6 +24,18 @@ impl fmt::Display for Error {
             Self::HelloOption { option } => {
                 quote(f, "ERR Syntax error in HELLO option", option, "")
             }
+            Self::CrossSlot { db } => write!(
+                f,
+                "CROSSSLOT Keys in request don't hash to the same slot. Database {db} is sharded: \
+                 give the keys one {{hash tag}}, as in {{user:1}}:name and {{user:1}}:mail, or {}",
+                unshard_advice(*db)
+            ),
+            Self::NeedsAllSlots { command, db } => write!(
+                f,
+                "ERR {} covers the keys of all nodes, so it cannot run in a transaction or a script. Database {db} is sharded: {}",
+                command.to_ascii_uppercase(),
+                unshard_advice(*db)
+            ),
             Self::Moved { slot, address } => write!(f, "MOVED {slot} {address}"),
             Self::TryAgain { reason } => write!(f, "TRYAGAIN {reason}"),
             Self::ClusterDown { reason } => write!(f, "CLUSTERDOWN {reason}"),
@@ -92,7 +104,6 @@ impl Error {
             Self::InvalidCursor => "ERR invalid cursor",
             Self::UnsupportedProtocol => "NOPROTO unsupported protocol version",
             Self::ProtocolVersionNotAnInteger => PROTOCOL_VERSION_NOT_AN_INTEGER,
-            Self::CrossSlot => CROSS_SLOT,
             Self::InvalidCommand => "ERR Invalid command specified",
             Self::NoKeyArguments => "ERR The command has no key arguments",
             Self::InvalidArgumentCount => INVALID_ARGUMENT_COUNT,
@@ -127,10 +138,12 @@ impl Error {
     }
 }
 
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot; \
-    the sharded port suits caches. For job queues, locks and scripts connect to the unsharded port \
-    (7401 by default), which takes any keys together and has its own keyspace; \
-    or give the keys one {hash tag}, as in {user:1}:name and {user:1}:mail";
+fn unshard_advice(db: u8) -> String {
+    format!(
+        "use an unsharded database (by default 1 to 15; \"annulet unshard {db}\" switches this one)"
+    )
+}
+
 const LCS_TOO_LARGE: &str =
     "ERR Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len";
 

@@ -143,9 +143,22 @@ impl FaultInjector {
                 self.begin_link(sim, world, (name.clone(), other), FaultKind::Cut, until);
             }
         }
+        self.halt_node(sim, world, node, is_power_loss, until);
+    }
+
+    /// Ends the process of a DataNode and the work of its disk. The links of its host stay as they are.
+    pub(super) fn halt_node(
+        &mut self,
+        sim: &mut Sim<'_>,
+        world: &SimCluster,
+        node: usize,
+        is_power_loss: bool,
+        until: Duration,
+    ) {
+        let host = node_host(node);
         check::note_outage(world, host, is_power_loss, sim.elapsed());
         with_disk(host, |disk| disk.halt());
-        self.crash(sim, world, host, &name, until);
+        self.crash(sim, world, host, &node_name(node), until);
         if is_power_loss {
             with_disk(host, |disk| disk.lose_power());
         }

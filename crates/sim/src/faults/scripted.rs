@@ -22,6 +22,11 @@ impl FaultInjector {
         self.stop_node(sim, world, &[], node, false, NEVER);
     }
 
+    /// Kills the process of a DataNode. The seed decides which of its unsynced writes are lost.
+    pub(crate) fn cut_power(&mut self, sim: &mut Sim<'_>, world: &SimCluster, node: usize) {
+        self.halt_node(sim, world, node, true, NEVER);
+    }
+
     /// Kills the process of the NameNode. Its store stays.
     pub(crate) fn kill_namenode(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
         self.crash_leader(sim, world, NEVER);

@@ -14,6 +14,11 @@ use crate::check;
 use crate::plan::{PersistencePlan, RunPlan};
 use crate::world::TICK;
 
+/// The database that is sharded by default.
+pub(super) const SHARDED: u8 = 0;
+/// The first database that is unsharded by default.
+pub(super) const UNSHARDED: u8 = 1;
+
 /// The name and the value of a setting, as in a configuration file.
 type Setting = (&'static str, &'static str);
 
@@ -59,6 +64,11 @@ impl ClusterBuilder {
             save_pause_ms_max: None,
         });
         self
+    }
+
+    /// Chooses the sharded databases, as in `0,2`, `none` or `all`.
+    pub(super) fn sharded_databases(self, databases: &'static str) -> Self {
+        self.namenode_setting("sharded_databases", databases)
     }
 
     /// Gives a setting to all DataNodes, also to those that join later.
@@ -217,10 +227,15 @@ pub(super) fn replica(key: &str) -> Node {
     holders(Slot::of_key(key.as_bytes()))[1]
 }
 
-/// Returns the owner of the unsharded database 0, then its replicas, and then the other running DataNodes.
+/// Returns the owner of an unsharded database.
+pub(super) fn database_owner(database: u8) -> Node {
+    holders(Slot::of_database(database).expect("the database exists"))[0]
+}
+
+/// Returns the owner of the database [`UNSHARDED`], then its replicas, and then the other running DataNodes.
 #[track_caller]
 pub(super) fn nodes_by_database_role<const NODES: usize>() -> [Node; NODES] {
-    let holders = holders(Slot::of_database(0).expect("database 0 has a slot"));
+    let holders = holders(Slot::of_database(UNSHARDED).expect("the database exists"));
     let others = nodes().into_iter().filter(|node| !holders.contains(node));
     let all: Vec<Node> = holders.iter().copied().chain(others).collect();
     all.try_into().expect("the pattern has a name for each running node")

@@ -9,12 +9,11 @@ use super::reply::{Reply, abbreviate};
 use super::runner;
 use crate::raw_client::{RawClient, RawReply};
 
-/// A client port of a DataNode, with its number.
+/// A port on which a DataNode serves clients, with its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Port {
-    Sharded = 7001,
+    Client = 7001,
     Cluster = 7101,
-    Unsharded = 7401,
 }
 
 /// A command with its arguments: a list of words, or a line that is split at its spaces.
@@ -81,6 +80,13 @@ impl Connection {
     #[track_caller]
     pub(super) fn resp3(mut self) -> Self {
         self.call("HELLO 3").succeeds();
+        self
+    }
+
+    /// Selects a database.
+    #[track_caller]
+    pub(super) fn select(mut self, database: u8) -> Self {
+        self.call(format!("SELECT {database}")).ok();
         self
     }
 

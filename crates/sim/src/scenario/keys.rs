@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::cluster;
-use super::connection::Port;
+use super::connection::{Connection, Port};
 use super::node::Node;
 
 /// The length of the values that [`fill`] writes, in bytes.
@@ -25,14 +25,13 @@ pub(super) fn value_of(key: &str) -> String {
 #[track_caller]
 pub(super) fn fill(node: Node, count: usize) -> Vec<String> {
     let keys = numbered(count);
-    set_all(node, Port::Sharded, &keys);
+    set_all(node.connect(), &keys);
     keys
 }
 
-/// Gives each key [its value](value_of).
+/// Gives each key [its value](value_of) in the database that the client has selected.
 #[track_caller]
-pub(super) fn set_all(node: Node, port: Port, keys: &[String]) {
-    let mut client = node.connect_to(port);
+pub(super) fn set_all(mut client: Connection, keys: &[String]) {
     for keys in keys.chunks(PIPELINE_REQUESTS) {
         for reply in client.call_all(keys.iter().map(|it| format!("SET {it} {}", value_of(it)))) {
             reply.ok();
@@ -51,7 +50,7 @@ pub(super) fn assert_holds(node: Node, keys: &[String]) {
     }
 }
 
-/// Checks that the sharded port of each node counts this many keys, and lists each of them once.
+/// Checks that the client port of each node counts this many keys, and lists each of them once.
 #[track_caller]
 pub(super) fn assert_listed_once(count: usize) {
     for node in cluster::nodes() {

@@ -17,7 +17,7 @@ const ERRORS_OF_A_CRASH: [&str; 3] = ["TRYAGAIN ", "INDETERMINATE ", "CLUSTERDOW
 pub(super) struct Load(());
 
 impl Load {
-    /// Starts clients of the sharded ports of these nodes, and waits until they have written most of their keys.
+    /// Starts clients of the client ports of these nodes, and waits until they have written most of their keys.
     #[track_caller]
     pub(super) fn start(nodes: &[Node]) -> Self {
         runner::with(|simulation| {

@@ -17,6 +17,8 @@ use crate::world::{LEFT, NAMENODES, Process, host_name, node_host, node_name};
 pub(super) const NODES_MAX: usize = 10;
 /// The NameNode of the cluster.
 pub(super) const NAMENODE: Node = Node::Name;
+/// Requests the default sections of `INFO` except `keyspace`, for which a node would ask other nodes and wait for them.
+const LOCAL_INFO: &str = "INFO server clients memory persistence stats replication cpu errorstats cluster annulet buffers spill";
 
 /// The contents of files by their names.
 pub(super) type Files = BTreeMap<String, Vec<u8>>;
@@ -77,13 +79,13 @@ impl Node {
 
     /// Returns the id by which the NameNode knows a DataNode.
     pub(super) fn id(self) -> String {
-        self.address(Port::Sharded)
+        self.address(Port::Client)
     }
 
-    /// Connects to the sharded port of a DataNode, or to the NameNode.
+    /// Connects to the client port of a DataNode, or to the NameNode.
     #[track_caller]
     pub(super) fn connect(self) -> Connection {
-        self.connect_to(Port::Sharded)
+        self.connect_to(Port::Client)
     }
 
     /// Connects to a port of a DataNode.
@@ -94,7 +96,7 @@ impl Node {
         connection
     }
 
-    /// Whether the sharded port accepts connections.
+    /// Whether the client port accepts connections.
     #[track_caller]
     pub(super) fn accepts_connections(self) -> bool {
         Connection::open(&self.id()).is_some()
@@ -109,7 +111,7 @@ impl Node {
     /// Returns a field of `INFO`.
     #[track_caller]
     pub(super) fn info_text(self, field: &str) -> String {
-        let info = self.call("INFO").text();
+        let info = self.call(LOCAL_INFO).text();
         let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
         let Some(value) = value else { panic!("the INFO of {} has no {field}", self.name()) };
         value.to_owned()
@@ -172,6 +174,12 @@ impl Node {
             Self::Data(index) => it.faults.kill_node(&mut it.sim, &it.world, index),
             Self::Name => it.faults.kill_namenode(&mut it.sim, &it.world),
         });
+    }
+
+    /// Kills the process of a DataNode, and lets its disk lose writes that were not synced.
+    pub(super) fn lose_power(self) {
+        tracing::warn!(node = self.name(), "the scenario cuts the power");
+        runner::with(|it| it.faults.cut_power(&mut it.sim, &it.world, self.index()));
     }
 
     /// Sends SIGTERM to a node with a data directory, and does not wait for it.

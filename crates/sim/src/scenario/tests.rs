@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
-use super::cluster;
+use super::cluster::{self, SHARDED, UNSHARDED};
 use super::connection::{Connection, Port};
 use super::keys::{self, assert_holds, assert_key_count, fill};
 use super::load::Load;

@@ -34,7 +34,7 @@ pub(crate) async fn by_library(world: Rc<SimCluster>, host: u32) -> turmoil::Res
     Ok(())
 }
 
-/// Sends pipelines to the sharded port of one node after another, with pauses of up to `think_ms_max` between them.
+/// Sends pipelines to the client port of one node after another, with pauses of up to `think_ms_max` between them.
 pub(crate) async fn by_pipeline(
     world: Rc<SimCluster>,
     host: u32,

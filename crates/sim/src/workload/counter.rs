@@ -22,7 +22,7 @@ pub(crate) fn counter_key(number: u64) -> String {
     format!("count:{number}")
 }
 
-/// Sends requests without pipelining, alternating between the sharded ports of two nodes.
+/// Sends requests without pipelining, alternating between the client ports of two nodes.
 pub(crate) async fn by_raw_client(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut client = Client { random: Random::new(world.seed, u64::from(host)), host, count: 0 };

@@ -1,4 +1,4 @@
-//! Pipelines of commands on objects of all types, on the sharded and the unsharded port. They go to a random node, which
+//! Pipelines of commands on objects of all types, in sharded and unsharded databases. They go to a random node, which
 //! mostly does not own the keys.
 
 use std::rc::Rc;
@@ -33,9 +33,9 @@ pub(crate) async fn use_objects(world: Rc<SimCluster>, host: u32) -> turmoil::Re
 
 /// Reads every object through `node` once the cluster is settled, so that no lost write goes unnoticed.
 pub(crate) async fn read_objects(world: &SimCluster, node: &str) -> Result<(), String> {
-    let mut connections = Connections::open(node).await?;
+    let mut client = ObjectClient::open(node).await?;
     for object in Object::all() {
-        let replies = connections.pipeline(world, object, &[Command::read(object.kind)]).await?;
+        let replies = client.pipeline(world, object, &[Command::read(object.kind)]).await?;
         if let [RawReply::Error(error)] = replies.as_slice() {
             world.report_violation(format!("I25: {object} could not be read in the end: {error}"));
         }
@@ -58,7 +58,7 @@ async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result
     let nodes = world.started_nodes();
     let objects = Object::all();
     let node = &nodes[random.below(nodes.len() as u64) as usize];
-    let mut connections = Connections::open(node).await?;
+    let mut client = ObjectClient::open(node).await?;
     for _ in 0..10 + random.below(60) {
         if world.stop.get() {
             break;
@@ -83,26 +83,26 @@ async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result
             7 => vec![first, read],
             _ => vec![first, second, read],
         };
-        connections.pipeline(world, object, &commands).await?;
+        client.pipeline(world, object, &commands).await?;
         think(random, 40).await;
     }
     Ok(())
 }
 
-/// The connections of one client to both ports of a node.
-struct Connections {
-    sharded: RawClient,
-    unsharded: RawClient,
+/// The connection of one client, which selects the database of each object that it uses.
+struct ObjectClient {
+    connection: RawClient,
+    /// The number of the selected database.
+    database: u8,
 }
 
-impl Connections {
+impl ObjectClient {
     async fn open(node: &str) -> Result<Self, String> {
-        let sharded = RawClient::connect(&format!("{node}:7001")).await?;
-        Ok(Self { sharded, unsharded: RawClient::connect(&format!("{node}:7401")).await? })
+        Ok(Self { connection: RawClient::connect(&format!("{node}:7001")).await?, database: 0 })
     }
 
     /// Sends commands in one write, records them in the history and returns their replies. After an error the
-    /// connections are unusable, and the outcome of the unanswered commands is unknown.
+    /// connection is unusable, and the outcome of the unanswered commands is unknown.
     async fn pipeline(
         &mut self,
         world: &SimCluster,
@@ -111,12 +111,11 @@ impl Connections {
     ) -> Result<Vec<RawReply>, String> {
         let key = object.key();
         let mut requests: Vec<_> = commands.iter().map(|command| command.requests(&key)).collect();
-        let connection = if object.is_unsharded {
-            requests[0].insert(0, vec!["SELECT".to_owned(), object.number.to_string()]);
-            &mut self.unsharded
-        } else {
-            &mut self.sharded
-        };
+        let Self { connection, database } = self;
+        if *database != object.database() {
+            *database = object.database();
+            requests[0].insert(0, vec!["SELECT".to_owned(), database.to_string()]);
+        }
         let first = world.objects.borrow_mut().invoke(object, commands, sim::elapsed());
         connection.send(&requests.concat()).await?;
         let mut replies = Vec::new();

@@ -6,7 +6,7 @@ use crate::history::Outcome;
 use crate::raw_client::{RawClient, RawReply};
 use crate::world::{SimCluster, node_name};
 
-/// A client's connection to a sharded port.
+/// A client's connection to a client port.
 pub(super) struct RecordingClient<'a> {
     world: &'a SimCluster,
     wire: RawClient,

@@ -25,7 +25,7 @@ pub(crate) fn stable_key(number: u64) -> String {
     format!("{STABLE_PREFIX}{number}")
 }
 
-/// Sets the keys, then scans: mostly through sharded ports, and sometimes the keys of one cluster port.
+/// Sets the keys, then scans: mostly through client ports, and sometimes the keys of one cluster port.
 pub(crate) async fn scan_stable_keys(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
     world.boot_client(host);
     let mut random = Random::new(world.seed, u64::from(host));
@@ -57,7 +57,7 @@ async fn scan_keyspace(world: &SimCluster, random: &mut Random) {
     let mut seen: BTreeMap<String, u32> = BTreeMap::new();
     let mut cursor = "0".to_owned();
     loop {
-        // A cursor is valid on every sharded port.
+        // A cursor is valid on every client port.
         let node = node_name(world.choose_entry_node(random));
         let Ok(mut wire) = RawClient::connect(&format!("{node}:7001")).await else {
             if world.stop.get() {

@@ -3,7 +3,7 @@
 use std::fmt;
 
 pub use annulet_ring::DATABASES;
-use annulet_ring::Slot;
+use annulet_ring::{ShardedDatabases, Slot};
 
 /// Number of databases of both kinds together.
 pub(crate) const ALL_DATABASES: u8 = 2 * DATABASES;
@@ -13,16 +13,17 @@ pub(crate) const ALL_DATABASES: u8 = 2 * DATABASES;
 /// - the keys of a *sharded* one are hashed into all slots, and so lie on all nodes;
 /// - an *unsharded* one lies in one slot, and so on one node, whatever its keys are.
 ///
-/// The two kinds share no keys.
+/// The store can hold each number in both kinds, with separate keys. The cluster's [`ShardedDatabases`] say which of the two a client
+/// [selects](Self::select).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Db(u8);
 
-/// The two kinds of databases. Each has its own keys and its own eviction policy.
+/// The two kinds of databases. Each has its own eviction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DbKind {
-    /// The databases of the sharded port and the cluster port.
+    /// The keys are spread over all slots.
     Sharded,
-    /// The databases of the unsharded port.
+    /// All keys of a database are in one slot.
     Unsharded,
 }
 
@@ -32,7 +33,12 @@ impl DbKind {
 
     /// Returns all databases of this kind.
     pub fn databases(self) -> impl Iterator<Item = Db> + Clone {
-        Db(self as u8 * DATABASES).siblings()
+        (self.first().0..self.first().0 + DATABASES).map(Db)
+    }
+
+    /// Returns database 0 of this kind.
+    pub const fn first(self) -> Db {
+        Db(self as u8 * DATABASES)
     }
 }
 
@@ -47,9 +53,9 @@ impl Db {
         if number < DATABASES { Some(Db(DATABASES + number)) } else { None }
     }
 
-    /// Returns the database of the same kind that has this number, if there is one.
-    pub const fn sibling(self, number: u8) -> Option<Db> {
-        if self.is_unsharded() { Db::unsharded(number) } else { Db::new(number) }
+    /// Returns the database that this number means in a cluster with these `sharded` databases, if there is one.
+    pub const fn select(number: u8, sharded: ShardedDatabases) -> Option<Db> {
+        if sharded.contains(number) { Db::new(number) } else { Db::unsharded(number) }
     }
 
     /// Returns whether all keys of the database are in a single slot.
@@ -102,12 +108,6 @@ impl Db {
     pub fn all() -> impl Iterator<Item = Db> + Clone {
         (0..ALL_DATABASES).map(Db)
     }
-
-    /// Returns all databases of the same kind: sharded or unsharded.
-    pub fn siblings(self) -> impl Iterator<Item = Db> + Clone {
-        let first = self.0 - self.number();
-        (first..first + DATABASES).map(Db)
-    }
 }
 
 /// Formats the database as clients name it.
@@ -147,7 +147,7 @@ mod tests {
         let sharded = Db::new(3).unwrap();
         assert_eq!((sharded.slot(), sharded.slot_of(b"foo")), (None, Slot::of_key(b"foo")));
         let slots: std::collections::BTreeSet<_> =
-            Db::unsharded(0).unwrap().siblings().filter_map(Db::slot).collect();
+            DbKind::Unsharded.databases().filter_map(Db::slot).collect();
         assert_eq!(slots.len(), usize::from(DATABASES));
         assert_eq!(Slot::all().filter(|slot| Db::is_unsharded_slot(*slot)).count(), slots.len());
         let db = Db::unsharded(3).unwrap();

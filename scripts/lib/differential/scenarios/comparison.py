@@ -32,7 +32,9 @@ class Comparison:
         ports = servers.annulet_ports
         self.ours = [Client(ports[index % len(ports)]) for index in range(CLIENTS)]
         self.theirs = [Client(servers.oracle_port) for _ in range(CLIENTS)]
-        self.oracle_name, self.nodes, self.unsharded = servers.oracle_name, len(ports), servers.unsharded
+        self.oracle_name, self.nodes = servers.oracle_name, len(ports)
+        # The mode of database 0, in which the cases run.
+        self.unsharded = servers.sharded_databases == "none"
         self.cases, self.differences, self.exceptions = 0, 0, collections.Counter()
         self.same("FLUSHALL")
 

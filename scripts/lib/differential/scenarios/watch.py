@@ -17,9 +17,8 @@ def run(comparison, random):
                    ["MULTI", "DEL @s", "GET", "EXEC"]):
         for key in ("@s", "@n"):
             between_watch_and_exec(comparison, key, change)
-    if comparison.unsharded:
-        for change in (["SELECT 1", "SET @s 1", "FLUSHDB", "SELECT 0"], ["MOVE @s 1"], ["COPY @s @s DB 2"]):
-            between_watch_and_exec(comparison, "@s", change)
+    for change in (["SELECT 1", "SET @s 1", "FLUSHDB", "SELECT 0"], ["MOVE @s 1"], ["COPY @s @s DB 2"]):
+        between_watch_and_exec(comparison, "@s", change)
     comparison.case("WATCH of 200 keys while 5000 others are written", busy_database)
     comparison.case("WATCH of a key that expires", expiry)
     for _ in range(INTERLEAVINGS):

@@ -65,6 +65,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         count(keys, "key"),
         size(bytes)
     );
+    text += &format!("sharded databases: {}\n", status.sharded_databases);
     if status.replication.replicas > 0 {
         text += &format!("{}\n", describe_replication(&status.replication));
     }
@@ -120,7 +121,7 @@ fn hot_keys(keys: &[HotKey], style: Style) -> String {
         ("HOT KEY", Align::Left),
     ]);
     for key in keys {
-        let db = format!("{}{}", key.db, if key.is_unsharded { " (unsharded)" } else { "" });
+        let db = key.db.to_string();
         table.row([key.commands_per_second.to_string(), key.node.clone(), db, key.key.clone()]);
     }
     table.render(style)
@@ -345,7 +346,8 @@ mod tests {
              NODE            STATE   SLOTS  KEYS              MEMORY  EVICTED  CLIENTS\n\
              127.0.0.1:7001  active   8192  1024  800 KiB of 1.0 GiB        7        2\n\
              127.0.0.1:7002  active   8192  1024  800 KiB of 1.0 GiB        7        2\n\n\
-             2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n"
+             2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n\
+             sharded databases: 0\n"
         );
     }
 
@@ -392,7 +394,8 @@ mod tests {
              a:7001  active              200  12288  1536  1.2 MiB of 1.0 GiB        7        2\n\
              b:7001  joining             100   4096   512  400 KiB of 1.0 GiB        7        2\n\
              c:7001  active, no link     100      0     0      0 B of 1.0 GiB        7        2\n\n\
-             2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n"
+             2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n\
+             sharded databases: 0\n"
         );
     }
 

@@ -4,7 +4,7 @@ use annulet_commands::{Arity, Flags, Keys, PubSub, Run, Spec, TABLE};
 
 use super::{call, log_in};
 use crate::support::cluster::{CLUSTER, texts};
-use crate::support::{Client, Cluster, Value};
+use crate::support::{Client, Cluster, Value, both_modes, unsharded};
 
 /// Returns a request that names two keys where the command takes several. Permissions are checked before the other arguments.
 fn request(spec: &Spec, [first, second]: [&str; 2]) -> Vec<String> {
@@ -69,7 +69,7 @@ fn every_command_is_refused_without_its_permission_and_nothing_changes() {
     let first = cluster.ports()[0];
     let second = cluster.ports()[1];
     let owner = cluster.owners()[annulet_ring::Slot::of_key(b"a").index()].unwrap();
-    let mut admins = [first, first + 400].map(Client::connect);
+    let mut admins = both_modes(first).map(Client::connect);
     for admin in &mut admins {
         assert_eq!(call(admin, "MSET {a}mine 5 {a}secret 5 {b}secret 5"), Value::ok());
     }
@@ -77,9 +77,15 @@ fn every_command_is_refused_without_its_permission_and_nothing_changes() {
     let code = "#!lua name=l\nredis.register_function('call', function(_, args) return redis.call(unpack(args)) end)";
     assert_eq!(admin.call(&["FUNCTION", "LOAD", code]).text(), "l");
     assert_eq!(call(admin, "ACL SETUSER u on >pw"), Value::ok());
-    // In each keyspace one node runs the command itself, and the other one would forward it.
-    let mut clients =
-        [first, second, first + 400, second + 400, owner + CLUSTER].map(|port| log_in(port, "u"));
+    // In each database one node runs the command itself, and the other one would forward it.
+    let mut clients = [
+        first.into(),
+        second.into(),
+        unsharded(first),
+        unsharded(second),
+        (owner + CLUSTER).into(),
+    ]
+    .map(|it| log_in(it, "u"));
     let other_state = || {
         let reads = [
             "TTL {a}mine",
@@ -89,7 +95,7 @@ fn every_command_is_refused_without_its_permission_and_nothing_changes() {
             "ACL USERS",
             "FUNCTION LIST",
         ];
-        [first, first + 400].map(|port| reads.map(|read| call(&mut Client::connect(port), read)))
+        both_modes(first).map(|it| reads.map(|read| call(&mut Client::connect(it), read)))
     };
     let state_before = other_state();
     let specs = || {

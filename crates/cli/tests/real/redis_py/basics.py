@@ -1,4 +1,4 @@
-"""What people do with redis-py, through every sharded port, in both protocols, and with the cluster client."""
+"""What people do with redis-py, through every client port, in both protocols, and with the cluster client."""
 import sys
 import time
 

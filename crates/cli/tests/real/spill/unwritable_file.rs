@@ -91,20 +91,20 @@ fn fill_and_break(cluster: &mut Cluster, port: u16) {
     wait::until("a write has failed", WITHIN, || info(port, "spill_write_errors") > 0);
 }
 
-/// Writes keys to unsharded database 0, stops its owner with SIGTERM, and checks them through `survivor`.
+/// Writes keys to unsharded database 1, stops its owner with SIGTERM, and checks them through `survivor`.
 fn assert_database_survives_sigterm(cluster: &mut Cluster, survivor: u16, keys: usize) {
-    let owner = database_owner(cluster, 0);
-    assert!(each(owner + UNSHARDED, 0..keys, set).iter().all(|reply| *reply == Value::ok()));
+    let owner = database_owner(cluster, 1);
+    assert!(each(unsharded(owner), 0..keys, set).iter().all(|reply| *reply == Value::ok()));
     let mut process = cluster.take_node(owner);
     process.signal(Signal::TERM);
     assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
-    assert_values(survivor + UNSHARDED, keys, "");
+    assert_values(unsharded(survivor), keys, "");
 }
 
 #[test]
 fn a_node_with_a_failing_disk_takes_the_slots_that_sigterm_would_lose() {
     let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
-    let failing = database_owner(&cluster, 1);
+    let failing = database_owner(&cluster, 2);
     fill_and_break(&mut cluster, failing);
     assert_database_survives_sigterm(&mut cluster, failing, KEYS / 10);
 }
@@ -112,12 +112,14 @@ fn a_node_with_a_failing_disk_takes_the_slots_that_sigterm_would_lose() {
 #[test]
 fn after_sigterm_a_database_that_needs_a_disk_goes_to_the_node_that_has_one() {
     // Either other node may be the preferred target, so each fails in turn.
-    for database in [1, 2] {
+    for index in 0..2 {
         let mut cluster = Cluster::start_with(3, &[SMALL_MEMORY, LARGE_DISK]);
-        let failing = database_owner(&cluster, database);
+        let owner = database_owner(&cluster, 1);
+        let mut others = cluster.ports().into_iter().filter(|port| *port != owner);
+        let failing = others.nth(index).expect("three nodes");
         fill_and_break(&mut cluster, failing);
         assert_database_survives_sigterm(&mut cluster, failing, KEYS * 2 / 3);
-        assert_ne!(database_owner(&cluster, 0), failing);
+        assert_ne!(database_owner(&cluster, 1), failing);
     }
 }
 
@@ -145,14 +147,14 @@ fn after_sigterm_cache_keys_go_to_the_node_whose_disk_works() {
 fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk_works() {
     for is_fault_known in [true, false] {
         let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
-        let owner = database_owner(&cluster, 0);
-        let failing = database_owner(&cluster, 1);
+        let owner = database_owner(&cluster, 1);
+        let failing = database_owner(&cluster, 2);
         let keys = KEYS * 2 / 3;
         match is_fault_known {
             true => fill_and_break(&mut cluster, failing),
             false => break_disk(&mut cluster, failing, true),
         }
-        each(owner + UNSHARDED, 0..keys, set);
+        each(unsharded(owner), 0..keys, set);
         let mut process = cluster.take_node(owner);
         process.signal(Signal::TERM);
         wait::until("the target refuses", WITHIN, || {
@@ -160,7 +162,7 @@ fn a_node_with_a_failing_disk_refuses_a_database_above_its_memory_until_the_disk
         });
         break_disk(&mut cluster, failing, false);
         assert_eq!(process.wait_for_exit(2 * WITHIN).code(), Some(0), "{}", process.log());
-        assert_values(failing + UNSHARDED, keys, "");
+        assert_values(unsharded(failing), keys, "");
     }
 }
 

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::ports::{NODES_MAX, PortRange};
 use super::process::{self, Process};
-use super::resp::{Client, Value};
+use super::resp::{Client, Endpoint, Value};
 use super::tls::{self, CertificateAuthority, TLS};
 use super::wait;
 
@@ -30,6 +30,8 @@ pub(crate) const LONG_FORWARD_TIMEOUT: Variable = (FORWARD_TIMEOUT, "25000");
 /// Each slot has one replica, or two.
 pub(crate) const ONE_REPLICA: Variable = ("ANNULET_NAMENODE__REPLICAS", "1");
 pub(crate) const TWO_REPLICAS: Variable = ("ANNULET_NAMENODE__REPLICAS", "2");
+/// The variable that names the sharded databases of a new cluster.
+pub(crate) const SHARDED_DATABASES: &str = "ANNULET_NAMENODE__SHARDED_DATABASES";
 /// Each DataNode has the data directory `node-PORT`. Only the tests read this variable.
 pub(crate) const DATA_DIRS: Variable = ("DATA_DIRS", "yes");
 /// Each DataNode has a Sentinel port, at the distance [`SENTINEL`]. Only the tests read this variable.
@@ -346,7 +348,7 @@ impl Cluster {
         assert!(most <= least.map(|least| least + 1).as_ref(), "{shares:?}");
     }
 
-    /// Checks that the sharded ports count and list no keys.
+    /// Checks that the client ports count and list no keys.
     #[track_caller]
     pub(crate) fn assert_no_keys(&self) {
         for port in self.ports() {
@@ -356,7 +358,7 @@ impl Cluster {
         }
     }
 
-    /// Checks that every sharded port counts `keys` keys and lists each once, that the counts of the cluster ports add up
+    /// Checks that every client port counts `keys` keys and lists each once, that the counts of the cluster ports add up
     /// to them, and that no node has a key of a slot that it does not own. For database 0.
     #[track_caller]
     pub(crate) fn assert_keys(&self, keys: usize) {
@@ -477,16 +479,17 @@ pub(crate) fn key_of_each(cluster: &Cluster) -> HashMap<u16, String> {
 
 /// Returns a number in the INFO of a node.
 #[track_caller]
-pub(crate) fn info(port: u16, field: &str) -> u64 {
-    info_text(port, field).parse().expect("a number")
+pub(crate) fn info(endpoint: impl Into<Endpoint>, field: &str) -> u64 {
+    info_text(endpoint, field).parse().expect("a number")
 }
 
 /// Returns a line in the INFO of a node.
 #[track_caller]
-pub(crate) fn info_text(port: u16, field: &str) -> String {
-    let info = Client::connect(port).call(&["INFO"]).text();
+pub(crate) fn info_text(endpoint: impl Into<Endpoint>, field: &str) -> String {
+    let endpoint = endpoint.into();
+    let info = Client::connect(endpoint).call(&["INFO"]).text();
     let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    value.unwrap_or_else(|| panic!("no {field} in the INFO of {port}")).trim().to_owned()
+    value.unwrap_or_else(|| panic!("no {field} in the INFO of {endpoint:?}")).trim().to_owned()
 }
 
 /// Returns the value that `fill` gives a key.
@@ -495,8 +498,8 @@ fn filled(prefix: &str, number: usize) -> String {
 }
 
 /// Sets `PREFIX:0` and so on to values that contain their key.
-pub(crate) fn fill(port: u16, prefix: &str, keys: usize) {
-    let mut client = Client::connect(port);
+pub(crate) fn fill(endpoint: impl Into<Endpoint>, prefix: &str, keys: usize) {
+    let mut client = Client::connect(endpoint);
     for first in (0..keys).step_by(PIPELINE) {
         let requests: Vec<Vec<String>> = (first..keys.min(first + PIPELINE))
             .map(|number| {
@@ -511,8 +514,9 @@ pub(crate) fn fill(port: u16, prefix: &str, keys: usize) {
 
 /// Checks the values that `fill` has set.
 #[track_caller]
-pub(crate) fn assert_holds(port: u16, prefix: &str, keys: usize) {
-    let mut client = Client::connect(port);
+pub(crate) fn assert_holds(endpoint: impl Into<Endpoint>, prefix: &str, keys: usize) {
+    let endpoint = endpoint.into();
+    let mut client = Client::connect(endpoint);
     for first in (0..keys).step_by(PIPELINE) {
         let numbers: Vec<usize> = (first..keys.min(first + PIPELINE)).collect();
         let requests: Vec<Vec<String>> = numbers
@@ -520,7 +524,11 @@ pub(crate) fn assert_holds(port: u16, prefix: &str, keys: usize) {
             .map(|number| vec!["GET".to_owned(), format!("{prefix}:{number}")])
             .collect();
         for (number, reply) in numbers.iter().zip(client.pipeline(&requests)) {
-            assert_eq!(reply, Value::bulk(filled(prefix, *number)), "{prefix}:{number} by {port}");
+            assert_eq!(
+                reply,
+                Value::bulk(filled(prefix, *number)),
+                "{prefix}:{number} by {endpoint:?}"
+            );
         }
     }
 }

@@ -14,4 +14,4 @@ pub(crate) mod wait;
 
 pub(crate) use cluster::Cluster;
 pub(crate) use load::Load;
-pub(crate) use resp::{Client, Value};
+pub(crate) use resp::{Client, Endpoint, Value, both_modes, unsharded};

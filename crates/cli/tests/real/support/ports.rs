@@ -16,7 +16,7 @@ const FIRST_PORT: u16 = 11_000;
 /// Number of ports for one turn.
 const PORTS_PER_TURN: u16 = 7_000;
 /// Number of ports from the NameNode's to the last one of a DataNode.
-const BLOCK_PORTS: u16 = 420;
+const BLOCK_PORTS: u16 = 320;
 /// Number of DataNodes for which a block has room.
 pub(crate) const NODES_MAX: u16 = 12;
 
@@ -77,7 +77,7 @@ fn free_base(turn: u16) -> u16 {
 
 fn is_free(base: u16) -> bool {
     let namenode = [base, base + 80];
-    let datanodes = (1..=NODES_MAX)
-        .flat_map(|node| [0, 50, 100, 200, 300, 400].map(|offset| base + node + offset));
+    let datanodes =
+        (1..=NODES_MAX).flat_map(|node| [0, 50, 100, 200, 300].map(|offset| base + node + offset));
     namenode.into_iter().chain(datanodes).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok())
 }

@@ -56,7 +56,7 @@ impl Value {
 
     /// Whether the reply is the error for keys in several slots.
     pub(crate) fn is_crossing(&self) -> bool {
-        let begin = "CROSSSLOT Keys in request don't hash to the same slot; ";
+        let begin = "CROSSSLOT Keys in request don't hash to the same slot. Database ";
         matches!(self, Self::Error(text) if text.starts_with(begin))
     }
 
@@ -95,6 +95,29 @@ pub(crate) fn request<A: AsRef<[u8]>>(arguments: &[A]) -> Vec<u8> {
     bytes
 }
 
+/// A port of this machine, and the database to select there. A plain port number means database 0.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Endpoint {
+    pub(crate) port: u16,
+    pub(crate) database: u8,
+}
+
+impl From<u16> for Endpoint {
+    fn from(port: u16) -> Self {
+        Self { port, database: 0 }
+    }
+}
+
+/// Returns the endpoint of database 1, which is unsharded by default.
+pub(crate) fn unsharded(port: u16) -> Endpoint {
+    Endpoint { port, database: 1 }
+}
+
+/// Returns the endpoints of a sharded and an unsharded database, under the default modes.
+pub(crate) fn both_modes(port: u16) -> [Endpoint; 2] {
+    [port.into(), unsharded(port)]
+}
+
 /// A connection.
 pub(crate) struct Client {
     stream: BufReader<Transport>,
@@ -116,12 +139,24 @@ impl Read for Transport {
 }
 
 impl Client {
-    /// Connects to a port of this machine.
+    /// Connects to a port of this machine, and selects the endpoint's database. Sends nothing for database 0.
     ///
     /// # Panics
-    /// When the port is closed.
-    pub(crate) fn connect(port: u16) -> Self {
-        Self::try_connect(port).unwrap_or_else(|error| panic!("connecting to {port}: {error}"))
+    /// When the port is closed, or SELECT fails.
+    pub(crate) fn connect(endpoint: impl Into<Endpoint>) -> Self {
+        let Endpoint { port, database } = endpoint.into();
+        let mut client =
+            Self::try_connect(port).unwrap_or_else(|error| panic!("connecting to {port}: {error}"));
+        if database != 0 {
+            client.select(database);
+        }
+        client
+    }
+
+    /// Selects a database, and checks the reply.
+    #[track_caller]
+    pub(crate) fn select(&mut self, database: u8) {
+        assert_eq!(self.call(&["SELECT", &database.to_string()]), Value::ok());
     }
 
     pub(crate) fn try_connect(port: u16) -> io::Result<Self> {

@@ -17,7 +17,6 @@ fn addresses() -> Addresses {
     Addresses {
         client: "127.0.0.1:7001".into(),
         cluster: "127.0.0.1:7101".into(),
-        unsharded: "127.0.0.1:7401".into(),
         peer: "127.0.0.1:7201".into(),
         drain: "[::1]:7301".into(),
         sentinel: "127.0.0.1:26379".into(),
@@ -268,7 +267,7 @@ fn values_out_of_range_are_refused() {
 }
 
 /// One message of each kind, as the first release with this protocol has encoded it. Lines may be added, and never changed.
-const RELEASED_MESSAGES: &str = include_str!("protocol-24.txt");
+const RELEASED_MESSAGES: &str = include_str!("protocol-25.txt");
 
 /// Decodes a message of either direction, and returns its body as this release encodes it.
 fn reencode(verb: &str, body: &Value) -> Value {

@@ -3,6 +3,10 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_ring::ShardedDatabases;
+
+use crate::api::database::DatabaseModes;
+
 /// One command, script or transaction may load half of `maxmemory` from the spill file, or this many bytes if that is more.
 const LOAD_BYTES_MIN: u64 = 64 * 1024 * 1024;
 
@@ -20,6 +24,8 @@ pub struct CommandLimits {
     pub temporary_bytes_max: AtomicU64,
     /// The setting `stream-node-max-entries`.
     pub stream_node_max_entries: AtomicU64,
+    /// Which databases are sharded.
+    pub databases: DatabaseModes,
 }
 
 impl CommandLimits {
@@ -28,6 +34,7 @@ impl CommandLimits {
         Self {
             maxmemory: AtomicU64::new(maxmemory),
             stream_node_max_entries: AtomicU64::new(100),
+            databases: DatabaseModes::new(ShardedDatabases::DEFAULT),
             string_bytes_max: AtomicU64::new(u64::MAX),
             temporary_bytes_max: AtomicU64::new(u64::MAX),
         }

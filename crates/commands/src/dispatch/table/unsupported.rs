@@ -37,7 +37,7 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
         "client|capa" => "Replicas serve no clients, so there is no redirect to enable.",
         "client|import-source" => "Use 'annulet import' to copy the keys of another server.",
         "cluster|flushslot" => "Use CLUSTER GETKEYSINSLOT and UNLINK to empty one slot.",
-        "clusterscan" => "SCAN on the sharded port covers the whole cluster.",
+        "clusterscan" => "SCAN on the client port covers the whole cluster.",
         "commandlog" => "Only slow commands are logged. Use SLOWLOG.",
         "debug" => "It exposes the internals of Redis, which annulet does not share.",
         "failover" | "psync" | "replconf" | "replicaof" | "slaveof" | "sync" => {

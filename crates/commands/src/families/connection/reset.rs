@@ -32,7 +32,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, _args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    cx.session.reset();
+    cx.session.reset(cx.server.sharded_databases());
     cx.session.user = cx.server.users().default_user().clone();
     cx.session.authenticated = cx.session.user.needs_no_password();
     reply.simple("RESET");

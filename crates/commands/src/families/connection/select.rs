@@ -28,7 +28,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    cx.session.db = database::parse(args.at(1), cx.session.db)?;
+    cx.session.db = database::parse(args.at(1), cx.server.sharded_databases())?;
     reply.ok();
     Ok(())
 }

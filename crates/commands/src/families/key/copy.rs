@@ -16,6 +16,7 @@
 //! > COPY {t}one {t}one
 //! (error) ERR source and destination objects are the same
 
+use annulet_ring::ShardedDatabases;
 use annulet_store::Db;
 
 use crate::api::database;
@@ -38,7 +39,7 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let CopyOptions { db, replace } = CopyOptions::parse(args, cx.db())?;
+    let CopyOptions { db, replace } = CopyOptions::parse(args, cx.databases().sharded())?;
     let source = args.at(1);
     let destination = args.at(2);
     if source == destination && db.is_none_or(|db| db == cx.db()) {
@@ -69,14 +70,14 @@ pub(super) struct CopyOptions {
 }
 
 impl CopyOptions {
-    pub(super) fn parse(args: Args<'_>, selected: Db) -> Result<Self, Error> {
+    pub(super) fn parse(args: Args<'_>, sharded: ShardedDatabases) -> Result<Self, Error> {
         let mut copy = Self { db: None, replace: false };
         let mut options = args.iter().skip(3);
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"replace") {
                 copy.replace = true;
             } else if option.eq_ignore_ascii_case(b"db") {
-                copy.db = Some(database::parse(options.next().ok_or(Error::Syntax)?, selected)?);
+                copy.db = Some(database::parse(options.next().ok_or(Error::Syntax)?, sharded)?);
             } else {
                 return Err(Error::Syntax);
             }

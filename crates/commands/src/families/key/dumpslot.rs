@@ -1,7 +1,7 @@
 //! DUMPSLOT key cursor
 //!
-//! Returns the next cursor and a chunk of the keys that lie in the slot of `key`, in all databases of this port's keyspace; on the
-//! unsharded port that is the selected database. Begin with the cursor 0, and end when it is 0 again. The chunks together show the
+//! Returns the next cursor and a chunk of the keys that lie in the slot of `key`, in all sharded databases. If the selected
+//! database is unsharded, it returns the keys of that database instead. Begin with the cursor 0, and end when it is 0 again. The chunks together show the
 //! moment of the first call. `annulet backup` decodes them; their format may change with annulet's version.
 //!
 //! > DUMPSLOT greeting 0

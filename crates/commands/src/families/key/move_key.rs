@@ -38,7 +38,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
-    let target = database::parse(args.at(2), cx.db())?;
+    let target = database::parse(args.at(2), cx.databases().sharded())?;
     if target == cx.db() {
         return Err(Error::SameObject);
     }

@@ -1,7 +1,7 @@
-//! MOVE and COPY to another unsharded database.
+//! MOVE and COPY from or to an unsharded database.
 //!
-//! Where one node holds both databases, the commands run as ever. Where two nodes do, the node of the client asks them, by names
-//! that clients cannot call:
+//! The source and the target are in different slots, and usually on different nodes. The node of the client then asks them in steps, by
+//! names that clients cannot call:
 //!
 //! ```text
 //! *value key                    the encoded value and deadline; null if there is no such key
@@ -10,6 +10,7 @@
 //! *move-from key watcher        removes the key unless it has changed since it was watched. Returns 1 if it was removed, or 0
 //! ```
 
+use annulet_ring::ShardedDatabases;
 use annulet_store::value::AnyCollection;
 use annulet_store::{ClockShift, Db};
 
@@ -23,7 +24,7 @@ use crate::families::transactions::parse_watcher;
 /// 15 ms.
 const VALUE_BYTES_MAX: u64 = 1024 * 1024;
 
-/// A key that MOVE or COPY takes from one unsharded database to another.
+/// A key that MOVE or COPY takes from one database to another, of which at least one is unsharded.
 #[derive(Clone, Copy, Debug)]
 pub struct CrossDbTransfer<'a> {
     /// The key.
@@ -41,23 +42,21 @@ pub struct CrossDbTransfer<'a> {
 impl<'a> CrossDbTransfer<'a> {
     /// Returns what a request of a client in the database `db` transfers; `None` for any other command, and if the arguments are
     /// wrong.
-    pub fn parse(spec: &Spec, args: Args<'a>, db: Db) -> Option<Self> {
-        if !db.is_unsharded() {
-            return None;
-        }
+    pub fn parse(spec: &Spec, args: Args<'a>, db: Db, sharded: ShardedDatabases) -> Option<Self> {
         let transfer = if spec.flags.contains(Flags::MOVES_TO_DATABASE) {
             let key = args.at(1);
-            let target = database::parse(args.at(2), db).ok()?;
+            let target = database::parse(args.at(2), sharded).ok()?;
             Self { key, new: key, target, moves: true, replaces: false }
         } else if spec.flags.contains(Flags::COPIES_TO_DATABASE) {
-            let CopyOptions { db: target, replace } = CopyOptions::parse(args, db).ok()?;
+            let CopyOptions { db: target, replace } = CopyOptions::parse(args, sharded).ok()?;
             let key = args.at(1);
             let new = args.at(2);
             Self { key, new, target: target?, moves: false, replaces: replace }
         } else {
             return None;
         };
-        (transfer.target != db).then_some(transfer)
+        let has_unsharded = db.is_unsharded() || transfer.target.is_unsharded();
+        (has_unsharded && transfer.target.number() != db.number()).then_some(transfer)
     }
 }
 
@@ -114,7 +113,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
     let key = args.at(1);
     if cx.memory_bytes(key).is_some_and(|bytes| bytes > VALUE_BYTES_MAX) {
         return Err(Error::Other(format!(
-            "ERR the other database is on another node or has replicas: use DUMP and RESTORE for a value of more than {VALUE_BYTES_MAX} bytes"
+            "ERR the other database is on another node, is of the other mode, or has replicas: use DUMP and RESTORE for a value of more than {VALUE_BYTES_MAX} bytes"
         )));
     }
     let value = cx.cloned(key);

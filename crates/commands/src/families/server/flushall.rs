@@ -29,14 +29,8 @@ pub(crate) const SPEC: Spec = Spec {
 };
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    let others = cx.db.siblings();
-    let all = cx.entries.total_len();
-    let keys: usize = others.clone().map(|db| cx.entries.len(db)).sum();
-    if keys == all && all > 0 {
+    if cx.entries.total_len() > 0 {
         gather.garbage.push(cx.entries.flush(None));
-    } else if keys > 0 {
-        // The slot has keys of the other kind of databases, too.
-        others.for_each(|db| gather.garbage.push(cx.entries.flush(Some(db))));
     }
     None
 }

@@ -14,7 +14,7 @@ use annulet_store::DbKind;
 use crate::config::eviction_policy::EvictionPolicy;
 
 /// A replica node's report to an owner about the replica's memory. Only the owner may evict keys, so the replica has to ask for it.
-/// There is one report for the sharded keyspace, and one for the unsharded keyspace.
+/// There is one report for the sharded databases, and one for the unsharded databases.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct MemoryPressure {
     /// The bytes that the owner should evict from the slots that it shares with this replica.
@@ -62,7 +62,7 @@ struct KeyspacePressure {
 }
 
 impl ReplicaMemory {
-    /// Stores the replica's latest memory report for the sharded or the unsharded keyspace.
+    /// Stores the replica's latest memory report for the sharded or the unsharded databases.
     pub(crate) fn report(&self, kind: DbKind, pressure: MemoryPressure) {
         let state = &self.0[kind as usize];
         state.is_spill_unwritable.store(pressure.is_spill_unwritable, Relaxed);

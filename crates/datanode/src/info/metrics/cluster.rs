@@ -75,9 +75,8 @@ pub(super) const ANNULET: &[MetricRow] = &[
         let own = it.slots().unsharded.0.iter().enumerate().filter(|(_, db)| db.is_some());
         own.map(|(number, _)| number.to_string()).collect::<Vec<_>>().join(",")
     }),
-    MetricRow::gauge("annulet_databases_not_counted", |it| match it.mode {
-        Mode::Standalone | Mode::Cluster => 0,
-        Mode::Unsharded => it.unsharded().missing_slots().count() as u64,
+    MetricRow::gauge("annulet_databases_not_counted", |it| {
+ it.cluster_counts.as_ref().map_or(0, |counts| counts.missing_slots(&it.node.memory).count() as u64)
     }),
     MetricRow::text("annulet_state", |it| {
         let view = it.node.topology.view();

@@ -3,31 +3,28 @@
 use annulet_commands::{Mode, REDIS_VERSION};
 use annulet_net::process;
 use annulet_resp::metrics::{Exposition, InfoWriter, Kind};
+use annulet_ring::DATABASES;
 
 use super::MetricsSnapshot;
 use crate::state::slots::slot_stats::KeyCounts;
 
-/// Appends one line for each database of the client's keyspace that holds keys.
+/// Appends one line for each database that holds keys.
 pub(super) fn write_databases(snapshot: &MetricsSnapshot, lines: &mut InfoWriter) {
-    for (name, KeyCounts { keys, expires }) in databases(snapshot, snapshot.mode) {
+    for (name, KeyCounts { keys, expires }) in databases(snapshot) {
         lines.line(&name, format_args!("keys={keys},expires={expires},avg_ttl=0"));
     }
 }
 
-/// Returns the databases of a port that have keys, with their names in INFO. This node's own come first.
-fn databases(snapshot: &MetricsSnapshot, mode: Mode) -> impl Iterator<Item = (String, KeyCounts)> {
-    let databases = match mode {
-        Mode::Standalone | Mode::Cluster => snapshot.slots().sharded,
-        Mode::Unsharded => snapshot.unsharded().0.map(Option::unwrap_or_default),
-    };
-    let mut numbered: Vec<_> = databases.into_iter().enumerate().collect();
-    if mode == Mode::Unsharded {
-        numbered.sort_by_key(|(number, _)| snapshot.slots().unsharded.0[*number].is_none());
-    }
-    numbered
-        .into_iter()
-        .filter(|(_, database)| database.keys > 0)
-        .map(|(number, database)| (format!("db{number}"), database))
+/// Returns the databases that have keys, with their names in INFO. Of a sharded database only this node's part is counted.
+fn databases(snapshot: &MetricsSnapshot) -> impl Iterator<Item = (String, KeyCounts)> {
+    let sharded = snapshot.node.memory.commands.databases.sharded();
+    (0..DATABASES).filter_map(move |number| {
+        let counts = match sharded.contains(number) {
+            true => snapshot.slots().sharded[usize::from(number)],
+            false => snapshot.unsharded().0[usize::from(number)]?,
+        };
+        (counts.keys > 0).then(|| (format!("db{number}"), counts))
+    })
 }
 
 /// Appends all metrics with labels.
@@ -36,11 +33,8 @@ pub(super) fn write_samples(snapshot: &MetricsSnapshot, exposition: &mut Exposit
     write_hot_keys(snapshot, exposition);
     let mut write_keys = |name, help, count: fn(KeyCounts) -> u64| {
         exposition.family(name, Kind::Gauge, help);
-        for (mode, keyspace) in [(Mode::Standalone, "sharded"), (Mode::Unsharded, "unsharded")] {
-            for (db, database) in databases(snapshot, mode) {
-                let labels = [("db", db.as_str()), ("keyspace", keyspace)];
-                exposition.sample(name, &labels, count(database) as f64);
-            }
+        for (db, database) in databases(snapshot) {
+            exposition.sample(name, &[("db", &db)], count(database) as f64);
         }
     };
     write_keys("redis_db_keys", "Keys of a database on this node", |it| it.keys);
@@ -63,7 +57,6 @@ fn write_hot_keys(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
         let labels = [
             ("rank", &*rank.to_string()),
             ("db", &format!("db{}", key.db)),
-            ("keyspace", if key.is_unsharded { "unsharded" } else { "sharded" }),
             ("slot", &key.slot.to_string()),
             ("key", if shows_names { &key.key } else { "" }),
         ];
@@ -82,7 +75,7 @@ fn write_instance(snapshot: &MetricsSnapshot, exposition: &mut Exposition) {
         ("redis_version", REDIS_VERSION),
         ("redis_mode", Mode::Standalone.name()),
         ("os", &process::operating_system()),
-        ("maxmemory_policy", node.memory.policy(annulet_store::DbKind::Sharded).name()),
+        ("maxmemory_policy", node.memory.policy(snapshot.db.kind()).name()),
         ("tcp_port", &port),
         ("run_id", &node.lifecycle.run_id),
         ("process_id", &process_id),

@@ -62,7 +62,7 @@ pub(super) const MEMORY: &[MetricRow] = &[
     MetricRow::unlisted(|it| it.node.memory.max() as f64)
         .exported("redis_config_maxmemory", "The setting maxmemory in bytes"),
     MetricRow::text("maxmemory_human", |it| human(it.node.memory.max())),
-    MetricRow::text("maxmemory_policy", |it| it.node.memory.policy_of(it.mode).name().to_owned()),
+    MetricRow::text("maxmemory_policy", |it| it.node.memory.policy(it.db.kind()).name().to_owned()),
     MetricRow::ratio("allocator_frag_ratio", |it| ratio(active(it), allocated(it)))
         .exported("redis_allocator_frag_ratio", "Active to allocated memory"),
     MetricRow::difference("allocator_frag_bytes", |it| excess(active(it), allocated(it))),

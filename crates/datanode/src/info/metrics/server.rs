@@ -4,6 +4,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use annulet_cluster::settings::SHARDED_DATABASES;
 use annulet_commands::REDIS_VERSION;
 use annulet_net::process;
 use annulet_ring::Slot;
@@ -19,8 +20,11 @@ pub(super) const SERVER: &[MetricRow] = &[
     MetricRow::fixed("server_name", "annulet"),
     MetricRow::fixed("annulet_version", env!("CARGO_PKG_VERSION")),
     MetricRow::text("redis_mode", |it| it.mode.name().to_owned()),
-    MetricRow::text("annulet_keyspace", |it| {
-        if it.mode.first_db().is_unsharded() { "unsharded" } else { "sharded" }.to_owned()
+    MetricRow::text("annulet_sharded_databases", |it| {
+        it.node.topology.view().settings().sharded_databases().to_string()
+    }),
+    MetricRow::gauge("annulet_sharding_version", |it| {
+        it.node.topology.view().settings().version_of(SHARDED_DATABASES)
     }),
     MetricRow::text("os", |_| process::operating_system()),
     MetricRow::gauge("arch_bits", |_| usize::BITS.into()),

@@ -8,7 +8,7 @@ use annulet_commands::Mode;
 use annulet_net::process::AllocatorStats;
 use annulet_net::{clock, process};
 use annulet_ring::Slot;
-use annulet_store::{DATABASES, Db};
+use annulet_store::{DATABASES, Db, DbKind};
 
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::node::Node;
@@ -22,6 +22,8 @@ pub(crate) struct MetricsSnapshot {
     pub(super) mode: Mode,
     /// The number of that port.
     pub(super) port: u16,
+    /// The selected database, whose eviction policy is shown.
+    pub(super) db: Db,
     pub(super) now_micros: u64,
     /// Counts of all connections since the start of the node.
     pub(super) tally: ConnectionCounters,
@@ -52,6 +54,7 @@ impl MetricsSnapshot {
             node: Arc::clone(node),
             mode,
             port,
+            db: node.memory.commands.databases.current(Db::default()),
             now_micros: clock::unix_micros(),
             tally: node.stats.tally(),
             allocator: OnceCell::new(),
@@ -60,6 +63,11 @@ impl MetricsSnapshot {
             script_slots: BTreeMap::new(),
             cluster_counts: None,
         }
+    }
+
+    /// Returns the metrics as a client sees them that has selected `db`, instead of database 0.
+    pub(crate) fn in_database(self, db: Db) -> Self {
+        Self { db, ..self }
     }
 
     /// Returns whether the node has a keyspace.
@@ -117,14 +125,14 @@ impl SlotTotals {
         let mut sums = Self::default();
         let stats_of =
             |slot| script_slots.get(&slot).copied().unwrap_or_else(|| node.slots.stats(slot));
-        sums.unsharded.count_with(stats_of);
+        sums.unsharded.count_with(&node.memory, stats_of);
         for slot in Slot::all() {
             let snapshot = stats_of(slot);
             sums.expired += snapshot.expired;
             if !snapshot.serves || snapshot.keys == 0 {
                 continue;
             }
-            for (db, database) in Db::default().siblings().zip(&mut sums.sharded) {
+            for (db, database) in DbKind::Sharded.databases().zip(&mut sums.sharded) {
                 let KeyCounts { keys, expires } = snapshot.database(db);
                 database.keys += keys;
                 database.expires += expires;

@@ -21,11 +21,10 @@ pub(crate) const KINDS: [ChannelKind; 6] = [
     ChannelKind::Redirect,
 ];
 /// The audiences, in the order of their codes.
-const AUDIENCES: [DeliveryScope; 8] = [
+const AUDIENCES: [DeliveryScope; 7] = [
     DeliveryScope::Channel,
     DeliveryScope::ShardChannel,
-    DeliveryScope::ShardedEvent,
-    DeliveryScope::UnshardedEvent,
+    DeliveryScope::KeyEvent,
     DeliveryScope::Monitor,
     DeliveryScope::KeyChange,
     DeliveryScope::InvalidateAll,
@@ -42,17 +41,15 @@ pub(crate) enum DeliveryScope {
     Channel,
     /// SPUBLISH: subscribers by SSUBSCRIBE.
     ShardChannel,
-    /// A keyspace event: subscribers on the sharded port, and on the cluster port of the key's owner.
-    ShardedEvent,
-    /// A keyspace event: subscribers on the unsharded port.
-    UnshardedEvent,
-    /// A line of MONITOR: monitors of its keyspace, and on the cluster port only those of the client's node.
+    /// A keyspace event: subscribers on the client port, and on the cluster port of the key's owner.
+    KeyEvent,
+    /// A line of MONITOR: all monitors, but on the cluster port only those of the client's node.
     Monitor,
-    /// For trackers: the channel is a byte for the keyspace and a key, the text the id of the tracker that has changed it, if any.
+    /// For trackers: the channel is a tagged key, the text the id of the tracker that has changed it, if any.
     KeyChange,
-    /// For trackers: any key may have changed. The channel is the byte for the keyspace, or empty for both.
+    /// For trackers: any key may have changed. The channel is empty.
     InvalidateAll,
-    /// An invalidation for the client whose id is the channel. The text is a byte for the keyspace and a key, or empty for all keys.
+    /// An invalidation for the client whose id is the channel. The text is a tagged key, or empty for all keys.
     Redirect,
 }
 
@@ -63,7 +60,7 @@ impl DeliveryScope {
             Self::Monitor => ChannelKind::Monitor,
             Self::KeyChange | Self::InvalidateAll => ChannelKind::Tracking,
             Self::Redirect => ChannelKind::Redirect,
-            Self::Channel | Self::ShardedEvent | Self::UnshardedEvent => ChannelKind::Named,
+            Self::Channel | Self::KeyEvent => ChannelKind::Named,
         }
     }
 }

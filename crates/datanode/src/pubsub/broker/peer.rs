@@ -126,7 +126,7 @@ pub(crate) struct PubSubPeer {
     lag: Option<DeliveryLag>,
 }
 
-/// Returns the message that invalidates all keys of both keyspaces.
+/// Returns the message that invalidates all keys.
 fn invalidate_all_message() -> Arc<Publication> {
     Arc::new(Publication {
         audience: DeliveryScope::InvalidateAll,

@@ -96,9 +96,7 @@ impl ChannelTable<u64> {
         let prefixes = self.of(ChannelKind::Tracking);
         match audience {
             DeliveryScope::KeyChange => prefixes_of(prefixes, channel).next().is_some().into(),
-            DeliveryScope::InvalidateAll => {
-                prefixes.keys().any(|it| it.starts_with(channel)).into()
-            }
+            DeliveryScope::InvalidateAll => (!prefixes.is_empty()).into(),
             _ => self.receivers(audience.kind(), channel),
         }
     }
@@ -127,10 +125,9 @@ impl ChannelTable<Vec<Arc<Mailbox>>> {
         let hears = |mode: Mode| match (audience, mode) {
             (DeliveryScope::Channel | DeliveryScope::ShardChannel, _) => true,
             // A cluster client subscribes to the events of every node.
-            (DeliveryScope::ShardedEvent, Mode::Cluster) => origin == MessageOrigin::Local,
-            (DeliveryScope::ShardedEvent, _) => mode == Mode::Standalone,
-            (DeliveryScope::UnshardedEvent, _) => mode == Mode::Unsharded,
-            (DeliveryScope::Monitor, _) => mode != Mode::Cluster || origin == MessageOrigin::Local,
+            (DeliveryScope::KeyEvent | DeliveryScope::Monitor, _) => {
+                mode != Mode::Cluster || origin == MessageOrigin::Local
+            }
             (
                 DeliveryScope::KeyChange | DeliveryScope::InvalidateAll | DeliveryScope::Redirect,
                 _,

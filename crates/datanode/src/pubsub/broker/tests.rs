@@ -4,7 +4,6 @@ use annulet_cluster::message::SlotsConfig;
 use annulet_commands::{TrackingMode, TrackingOptions};
 use annulet_resp::{Reply, RequestParser, Version};
 use annulet_ring::{Epoch, Incarnation, NodeId, Slot, SlotSet};
-use annulet_store::DbKind;
 use bytes::BytesMut;
 
 use super::peer::SILENCE_TIMEOUT_MS;
@@ -233,12 +232,12 @@ impl TestNode {
         let prefixes = prefixes.iter().map(|it| it.as_bytes().to_vec()).collect();
         let options = TrackingOptions { mode, prefixes, ..TrackingOptions::default() };
         self.channels.add_recipient(TRACKER, &self.subscribe().client);
-        self.channels.set_tracking(TRACKER, DbKind::Sharded, Some(Arc::new(options)));
+        self.channels.set_tracking(TRACKER, Some(Arc::new(options)));
     }
 
     /// Publishes a change, and returns whether the other node gets it.
     fn change(&self, key: &str) -> bool {
-        let change = ChangedKey { keyspace: DbKind::Sharded, key: key.as_bytes(), writer: 0 };
+        let change = ChangedKey { key: key.as_bytes(), writer: 0 };
         self.channels.publish_changes([change].into_iter()) > 0
     }
 
@@ -304,7 +303,7 @@ fn the_memory_for_a_tracker_that_takes_no_invalidations_is_limited() {
     a.start_tracking(&[]);
     a.channels.limit_tracking(TrackingLimits { keys_max: 0, bytes_max: 100_000 });
     for key in 0..10_000_u32 {
-        a.channels.track(TRACKER, DbKind::Sharded, &key.to_le_bytes());
+        a.channels.track(TRACKER, &key.to_le_bytes());
         assert!(a.channels.tracking_stats().bytes <= 150_000);
     }
     assert_eq!(a.invalidations(), ALL_KEYS);

@@ -1,6 +1,6 @@
 //! Client-side caching: turns changes of keys into invalidations for the clients of this node (decision 0065).
 //!
-//! A *tracker* is a client that has sent `CLIENT TRACKING ON`. Its node subscribes to the changes of its keyspace, or of its
+//! A *tracker* is a client that has sent `CLIENT TRACKING ON`. Its node subscribes to the changes of all keys, or of its
 //! prefixes, and remembers what it reads. So the owners of keys keep no state, and a migration moves none. Whenever a change may have
 //! been missed, all keys are invalidated.
 
@@ -14,7 +14,6 @@ use std::sync::Arc;
 use annulet_commands::{ChannelKind, TrackingMode, TrackingOptions};
 use annulet_net::task;
 use annulet_ring::NodeRef;
-use annulet_store::DbKind;
 
 use self::pending::{Invalidation, KeyBatch, PendingInvalidations};
 pub(crate) use self::publish::ChangedKey;
@@ -38,12 +37,13 @@ const KEYS_PER_LOCK_MAX: usize = 256;
 /// Keys that one call evicts from a table whose limits were lowered.
 const EVICTIONS_MAX: usize = 4096;
 
-/// A tracker that redirects to a client of another node subscribes to this prefix too. No key has it, because it names no keyspace.
+/// A tracker that redirects to a client of another node subscribes to this prefix too. No [tagged] key has it.
 pub(super) const REMOTE_REDIRECT: &[u8] = &[u8::MAX];
 
-/// Returns a key or a prefix behind one byte for its keyspace. As in Redis, the database does not count.
-fn qualified(keyspace: DbKind, key: &[u8]) -> Vec<u8> {
-    [&[keyspace as u8], key].concat()
+/// Returns a key or a prefix behind a zero byte. The tag tells it from [`REMOTE_REDIRECT`], and from the empty text that stands for all
+/// keys. As in Redis, the database does not count.
+fn tagged(key: &[u8]) -> Vec<u8> {
+    [&[0], key].concat()
 }
 
 /// Returns the name under which other nodes reach a subscriber of [`INVALIDATE_CHANNEL`].
@@ -57,11 +57,11 @@ pub(super) struct TrackingState {
     trackers: BTreeMap<u64, Tracker>,
     /// Trackers, and clients to which trackers may redirect.
     recipients: BTreeMap<u64, Recipient>,
-    /// By qualified prefix. Trackers that do not broadcast count for the empty prefix.
+    /// By tagged prefix. Trackers that do not broadcast count for the empty prefix.
     subscriptions: BTreeMap<Arc<[u8]>, PrefixSubscription>,
     /// The approximate size of a snapshot of the subscriptions.
     pub(super) subscription_bytes: usize,
-    /// The changes for the next [broadcast](PubSubState::broadcast), by qualified prefix.
+    /// The changes for the next [broadcast](PubSubState::broadcast), by tagged prefix.
     broadcast_queue: BTreeMap<Arc<[u8]>, Vec<BroadcastChange>>,
     table: InvalidationTable,
     history: ChangeHistory,
@@ -73,7 +73,6 @@ pub(super) struct TrackingState {
 #[derive(Debug)]
 struct Tracker {
     options: Arc<TrackingOptions>,
-    keyspace: DbKind,
     is_redirect_broken: bool,
     /// Whether the client to which it redirects is on another node.
     is_redirect_remote: bool,
@@ -132,11 +131,11 @@ pub(crate) struct TrackingStats {
 }
 
 impl Tracker {
-    /// Returns the qualified prefixes of the keys whose changes the tracker needs.
+    /// Returns the tagged prefixes of the keys whose changes the tracker needs.
     fn prefixes(&self) -> impl Iterator<Item = Arc<[u8]>> {
         let whole = self.options.prefixes.is_empty().then_some(&[][..]);
         let prefixes = self.options.prefixes.iter().map(Vec::as_slice).chain(whole);
-        let prefixes = prefixes.map(|prefix| qualified(self.keyspace, prefix).into());
+        let prefixes = prefixes.map(|prefix| tagged(prefix).into());
         prefixes.chain(self.is_redirect_remote.then(|| REMOTE_REDIRECT.into()))
     }
 }
@@ -196,20 +195,16 @@ impl PubSubState {
 
     /// Invalidates all keys for every tracker and redirect target, because a change may have been missed.
     pub(crate) fn invalidate_caches(&mut self) {
-        self.invalidate_keyspace(&[]);
+        self.invalidate_all();
         for id in self.subscribers.of(ChannelKind::Redirect).keys().filter_map(|it| number(it)) {
             self.tracking.put(id, Invalidation::All);
         }
     }
 
-    /// Invalidates all keys for the trackers of a keyspace, which is named by its byte, or else to all.
-    pub(super) fn invalidate_keyspace(&mut self, keyspace: &[u8]) {
-        let trackers = self.tracking.trackers.iter();
-        let trackers = trackers.filter(|(_, it)| [it.keyspace as u8].starts_with(keyspace));
-        let ids: Vec<u64> = trackers.map(|(id, _)| *id).collect();
-        if ids.len() == self.tracking.trackers.len() {
-            self.tracking.clear_table();
-        }
+    /// Invalidates all keys for all trackers.
+    pub(super) fn invalidate_all(&mut self) {
+        let ids: Vec<u64> = self.tracking.trackers.keys().copied().collect();
+        self.tracking.clear_table();
         self.tracking.history.add_gap();
         ids.into_iter().for_each(|id| self.notify(id, Invalidation::All));
     }
@@ -260,7 +255,7 @@ impl PubSubState {
         self.tracking.put(number(channel).unwrap_or(0), invalidation);
     }
 
-    /// Invalidates a qualified key for its readers, and stops tracking it for them.
+    /// Invalidates a tagged key for its readers, and stops tracking it for them.
     fn notify_readers(&mut self, key: &[u8], skipped: Option<u64>) {
         for id in self.tracking.table.remove(key) {
             let mode = self.tracking.trackers.get(&id).map(|it| it.options.mode);
@@ -277,16 +272,13 @@ impl PubSubState {
     fn notify(&mut self, id: u64, invalidation: Invalidation<'_>) {
         let Some(tracker) = self.tracking.trackers.get(&id) else { return };
         let target = tracker.options.redirect.unwrap_or(id);
-        let keyspace = tracker.keyspace;
         if self.tracking.put(target, invalidation) {
             return;
         }
         let texts = match invalidation {
             _ if invalidation.bytes() > REDIRECT_BYTES_MAX => vec![Vec::new()],
-            Invalidation::Key(key) => vec![qualified(keyspace, key)],
-            Invalidation::Broadcast(batch) => {
-                batch.keys.as_args().iter().map(|key| qualified(keyspace, key)).collect()
-            }
+            Invalidation::Key(key) => vec![tagged(key)],
+            Invalidation::Broadcast(batch) => batch.keys.as_args().iter().map(tagged).collect(),
             Invalidation::All => vec![Vec::new()],
         };
         let audience = DeliveryScope::Redirect;
@@ -302,7 +294,7 @@ impl PubSubState {
         }
     }
 
-    /// Adds a reader of a qualified key. A full table does not grow.
+    /// Adds a reader of a tagged key. A full table does not grow.
     fn add_reader(&mut self, id: u64, key: Vec<u8>) {
         let TrackingState { table, trackers, .. } = &mut self.tracking;
         let keys_before = table.len();
@@ -364,18 +356,12 @@ impl PubSubBroker {
     }
 
     /// Starts, changes or with `None` stops tracking for a recipient. The reply has to wait for [`replicated`](Self::replicated).
-    pub(crate) fn set_tracking(
-        &self,
-        id: u64,
-        keyspace: DbKind,
-        options: Option<Arc<TrackingOptions>>,
-    ) {
+    pub(crate) fn set_tracking(&self, id: u64, options: Option<Arc<TrackingOptions>>) {
         let mut state = self.state.lock();
         let is_remote = |target| !state.tracking.recipients.contains_key(&target);
         let tracker = options.map(|options| Tracker {
             is_redirect_remote: options.redirect.is_some_and(is_remote),
             options,
-            keyspace,
             is_redirect_broken: false,
             report_since: None,
         });
@@ -445,8 +431,8 @@ impl PubSubBroker {
     }
 
     /// Tracks a key that a tracker is about to read.
-    pub(crate) fn track(&self, id: u64, keyspace: DbKind, key: &[u8]) {
-        let key = qualified(keyspace, key);
+    pub(crate) fn track(&self, id: u64, key: &[u8]) {
+        let key = tagged(key);
         self.state.lock().add_reader(id, key);
     }
 
@@ -483,14 +469,13 @@ impl PubSubBroker {
         let Some(keys) = keys else { return self.invalidate_all_for(id) };
         for chunk in keys.chunks(KEYS_PER_LOCK_MAX) {
             let mut state = self.state.lock();
-            let Some(&Tracker { keyspace, ref options, .. }) = state.tracking.trackers.get(&id)
-            else {
+            let Some(Tracker { options, .. }) = state.tracking.trackers.get(&id) else {
                 return;
             };
             let changed = state.tracking.history.since(position, options.no_loop.then_some(id));
             let is_redirected = options.redirect.is_some();
             for key in chunk {
-                let name = qualified(keyspace, key);
+                let name = tagged(key);
                 let has_changed =
                     changed.as_ref().is_none_or(|it| it.binary_search(&key_hash(&name)).is_ok());
                 if has_changed {

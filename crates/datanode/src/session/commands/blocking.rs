@@ -82,7 +82,9 @@ async fn run(
             spec.name.to_ascii_uppercase()
         )));
     }
-    let [slot] = slots_of(spec, db, args)[..] else { return Err(Error::CrossSlot) };
+    let [slot] = slots_of(spec, db, args)[..] else {
+        return Err(Error::CrossSlot { db: db.number() });
+    };
     let since = (clock::unix_micros(), random::u64());
     let deadline = match timeout(spec, args)? {
         None | Some(0) => u64::MAX,

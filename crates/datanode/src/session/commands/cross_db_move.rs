@@ -1,6 +1,6 @@
-//! Runs MOVE and COPY from one unsharded database to another.
+//! Runs MOVE and COPY from or to an unsharded database.
 //!
-//! If one node owns both databases and keeps no replicas or log, the command runs there while both databases are locked.
+//! If both databases are unsharded, and on one node without replicas or a log, the command runs there while both are locked.
 //! Otherwise this node carries out the steps one by one.
 //!
 //! MOVE first stores the key in the new database. It then removes the key from the old database, provided that the key has not
@@ -13,6 +13,7 @@ use std::rc::Rc;
 use annulet_cluster::message::MemberInfo;
 use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
+use annulet_ring::ShardedDatabases;
 use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
@@ -38,6 +39,12 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
         let head = command.head;
         let args = command.args.as_args();
+        let sharded = shared.node.memory.commands.databases.sharded();
+        let transfer = CrossDbTransfer::parse(head.spec, args, head.db, sharded);
+        // Each kind has its own memory rules, and only the separate steps apply those of the target.
+        if transfer.is_some_and(|it| it.target.kind() != head.db.kind()) {
+            return run_across_nodes(shared, command, sharded, out).await;
+        }
         let slots = slots_of(head.spec, head.db, args);
         let mut retry = Retry::new(&shared.node);
         let done = loop {
@@ -47,7 +54,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             let has_disks = view.members().iter().any(|member| member.is_persistent);
             let has_change_records = slots.len() > 1 && (view.policy().replicas > 0 || has_disks);
             if has_change_records || slots.iter().any(|slot| view.owner(*slot) != owner) {
-                return run_across_nodes(shared, command, out).await;
+                return run_across_nodes(shared, command, sharded, out).await;
             }
             let reason = match shared.route(&view, slots[0]) {
                 None if owner != Some(&shared.node.topology.me()) => WaitReason::NoOwner,
@@ -83,6 +90,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
 async fn run_across_nodes(
     shared: &Rc<ConnectionState>,
     command: &BarrierCommand,
+    sharded: ShardedDatabases,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
     let head = command.head;
@@ -90,8 +98,8 @@ async fn run_across_nodes(
     let shared = Rc::clone(shared);
     // It goes on when the client has closed its connection: a key that is half moved would stay in both databases.
     let transfer = tokio::task::spawn_local(async move {
-        let transfer =
-            CrossDbTransfer::parse(head.spec, args.as_args(), head.db).ok_or(Error::Syntax)?;
+        let transfer = CrossDbTransfer::parse(head.spec, args.as_args(), head.db, sharded)
+            .ok_or(Error::Syntax)?;
         match transfer.moves {
             true => {
                 let watcher = WatchToken { is_strict: true, ..watch::new_watcher(&shared.node) };
@@ -143,7 +151,7 @@ async fn move_key(
             return Ok(false);
         }
         let removed = async {
-            sync_copies(shared, target).await?;
+            sync_copies(shared, target, key).await?;
             ask(shared, &MOVE_FROM, source, &[key, watcher]).await
         };
         let removed = removed.await;
@@ -171,10 +179,10 @@ async fn move_key(
     Err(Error::TryAgain { reason: reason.to_owned() })
 }
 
-/// Makes every node that keeps `db` on disk fsync its log. MOVE calls this before it deletes the original key. Otherwise a power loss
+/// Makes every node that keeps the key on disk fsync its log. MOVE calls this before it deletes the original key. Otherwise a power loss
 /// could undo the new copy and keep the deletion.
-async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
-    let Some(slot) = db.slot() else { return Ok(()) };
+async fn sync_copies(shared: &ConnectionState, db: Db, key: &[u8]) -> Result<(), Error> {
+    let slot = db.slot_of(key);
     let view = shared.node.topology.view();
     let holds = |member: &&MemberInfo| {
         view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
@@ -193,7 +201,7 @@ async fn sync_copies(shared: &ConnectionState, db: Db) -> Result<(), Error> {
     }
 }
 
-/// Runs an internal command on the node that owns `db`, and returns the bytes of its string reply. A null reply gives no bytes.
+/// Runs an internal command on the node that owns its key, and returns the bytes of its string reply. A null reply gives no bytes.
 async fn ask(
     shared: &ConnectionState,
     spec: &'static Spec,

@@ -49,7 +49,7 @@ pub(crate) async fn change(
 pub(crate) async fn stats(shared: &ConnectionState) -> BytesMut {
     let answers = match shared.mode {
         Mode::Cluster => Vec::new(),
-        Mode::Standalone | Mode::Unsharded => shared.peers().broadcast(&LongestFunction).await,
+        Mode::Standalone => shared.peers().broadcast(&LongestFunction).await,
     };
     let running = answers
         .into_iter()

@@ -1,5 +1,5 @@
-//! Runs INFO on the unsharded port. There its keyspace section lists all databases, so their owners are asked for the numbers of
-//! keys.
+//! Runs INFO with its keyspace section. On the client port that section lists all unsharded databases, so their owners are asked for the
+//! numbers of keys.
 
 use std::time::Duration;
 
@@ -14,24 +14,29 @@ use crate::info::server_view::host_and_port;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::peer::requests::CountDatabases;
 use crate::session::connection::state::ConnectionState;
+use crate::util::notify;
 
 /// INFO waits at most this many milliseconds for the key counts of other nodes. It then omits their databases instead of failing,
 /// because clients send INFO to check a new connection.
 const TIMEOUT_MS: u64 = 1000;
+/// The timeout for a client of a sharded database, which depends on none of the counts.
+const SHORT_TIMEOUT_MS: u64 = 200;
 /// The delay before INFO asks again for key counts that are still missing, for example because a database is moving to another node.
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// Returns whether INFO needs key counts from other nodes. It does for the keyspace section on the unsharded port, where each database
-/// is kept whole on some node of the cluster.
-pub(crate) fn needs_other_nodes(mode: Mode, args: Args<'_>) -> bool {
-    mode == Mode::Unsharded && is_info_section_wanted(KEYSPACE, true, args)
+/// Returns whether INFO needs key counts from other nodes. Cluster clients ask every node themselves.
+pub(crate) fn needs_other_nodes(shared: &ConnectionState, args: Args<'_>) -> bool {
+    shared.mode == Mode::Standalone
+        && !shared.node.lifecycle.is_loading()
+        && is_info_section_wanted(KEYSPACE, true, args)
 }
 
 /// Returns the reply to INFO, with the key counts of all databases collected from the nodes that own them.
 pub(crate) async fn run(shared: &ConnectionState, args: Args<'_>, version: Version) -> BytesMut {
-    let counts = count(shared).await;
+    let db = shared.on_connection(|connection| connection.session.db).await.unwrap_or_default();
+    let counts = count(shared, if db.is_unsharded() { TIMEOUT_MS } else { SHORT_TIMEOUT_MS }).await;
     let port = host_and_port(&shared.client.session().local).1;
-    let mut figures = MetricsSnapshot::new(&shared.node, Mode::Unsharded, port);
+    let mut figures = MetricsSnapshot::new(&shared.node, shared.mode, port).in_database(db);
     figures.cluster_counts = Some(counts);
     let text = metrics::info(&figures, &|name, usual| is_info_section_wanted(name, usual, args));
     let mut out = BytesMut::new();
@@ -40,16 +45,27 @@ pub(crate) async fn run(shared: &ConnectionState, args: Args<'_>, version: Versi
 }
 
 /// Collects the key count of each unsharded database (a database that is kept whole on one node). A database is left out if its node
-/// does not answer within [`TIMEOUT_MS`].
-async fn count(shared: &ConnectionState) -> UnshardedDbSizes {
-    let until_ms = clock::boot_millis() + TIMEOUT_MS;
+/// does not answer within `timeout_ms`.
+async fn count(shared: &ConnectionState, timeout_ms: u64) -> UnshardedDbSizes {
+    let until_ms = clock::boot_millis() + timeout_ms;
     let mut counts = UnshardedDbSizes::default();
     loop {
         counts.count_local(&shared.node.memory);
-        let missing = counts.missing_slots().collect();
-        let answers = shared.peers().ask_owners(&missing, until_ms, |_| CountDatabases).await;
-        answers.iter().flatten().for_each(|theirs| counts.merge(theirs));
-        if counts.missing_slots().next().is_none() || clock::boot_millis() >= until_ms {
+        let missing = counts.missing_slots(&shared.node.memory).collect();
+        // The requests have the usual deadline, because a short one would make a slow node count as unreachable.
+        let peers = shared.peers();
+        for (_, call) in
+            peers.send_to_owners(&missing, peers.usual_deadline(), |_, _| CountDatabases).remote
+        {
+            if let Ok(Ok(theirs)) =
+                tokio::time::timeout(notify::until(until_ms), call.response()).await
+            {
+                counts.merge(&theirs);
+            }
+        }
+        if counts.missing_slots(&shared.node.memory).next().is_none()
+            || clock::boot_millis() >= until_ms
+        {
             return counts;
         }
         tokio::time::sleep(RETRY_PAUSE).await;

@@ -69,7 +69,7 @@ fn start_mode(shared: &ConnectionState, command: NodeCommand, args: Args<'_>) ->
     match command {
         NodeCommand::Wait => when_idle_if(node.durability.replication.is_enabled()),
         NodeCommand::WaitAof => when_idle_if(node.durability.log().is_some()),
-        NodeCommand::Info => when_idle_if(info::needs_other_nodes(shared.mode, args)),
+        NodeCommand::Info => when_idle_if(info::needs_other_nodes(shared, args)),
         NodeCommand::Unblock if node.clients.count_blocked() == 0 => StartMode::AtOnce,
         NodeCommand::Select | NodeCommand::Caching | NodeCommand::Reset | NodeCommand::Quit => {
             StartMode::AtOnce
@@ -106,7 +106,7 @@ pub(super) async fn run(
             run_function().await?;
             Ok(wait::for_disks(shared, args, version).await)
         }
-        NodeCommand::Info if info::needs_other_nodes(shared.mode, args) => {
+        NodeCommand::Info if info::needs_other_nodes(shared, args) => {
             Ok(info::run(shared, args, version).await)
         }
         NodeCommand::Tracking => {

@@ -35,8 +35,12 @@ pub(super) fn run(
             .map(|()| None);
     }
     let (Run::Session(run) | Run::Node(_, run)) = spec.run else { return Err(Error::Syntax) };
-    let server =
-        ServerView::new(&connection.shared.node, connection.shared.mode, &connection.local);
+    let server = ServerView::new(
+        &connection.shared.node,
+        connection.shared.mode,
+        connection.session.db,
+        &connection.local,
+    );
     let session = &mut connection.session;
     let outcome = run(
         &mut SessionContext { now_micros, session, server: &server, dispatcher: &CommandTable },

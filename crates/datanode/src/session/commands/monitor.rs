@@ -5,6 +5,7 @@
 
 use annulet_commands::{Flags, NodeCommand, Session, Spec, find};
 use annulet_resp::{Args, Error};
+use annulet_store::Db;
 use bytes::BytesMut;
 
 use super::subscriptions::{self, Subscriber};
@@ -29,7 +30,7 @@ pub(crate) fn start(
     if std::mem::replace(&mut connection.session.is_monitor, true) {
         return;
     }
-    subscriber.add_monitor_channel(connection, monitor::channel(request.db));
+    subscriber.add_monitor_channel(connection, monitor::CHANNEL);
     subscriptions::confirm(connection, node, request, BytesMut::from("+OK\r\n"));
 }
 
@@ -93,7 +94,7 @@ impl MonitorFeed {
                 .get(1)
                 .filter(|_| spec.node_command() == Some(NodeCommand::Select))
                 .and_then(number);
-            let db = selected.and_then(|it| request.db.sibling(it)).unwrap_or(request.db);
+            let db = selected.and_then(Db::new).unwrap_or(request.db);
             monitor::publish(broker, &call, db, &session.remote);
         }
         self.has_seen_request = true;

@@ -45,10 +45,10 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
         && !scan.is_done(&scanned)
     {
         let wait_reason = match shared.mode {
-            Mode::Standalone | Mode::Unsharded => {
-                scan_at_owner(shared, command, &scan, last, &mut scanned).await?
+            Mode::Standalone => scan_at_owner(shared, command, &scan, last, &mut scanned).await?,
+            Mode::Cluster => {
+                scan_for_cluster_client(shared, command, &scan, last, &mut scanned).await?
             }
-            Mode::Cluster => scan_for_cluster_client(shared, command, &scan, &mut scanned).await?,
         };
         if scanned.next.is_some_and(|next| next.slot() > last) {
             scanned.next = None;
@@ -109,18 +109,19 @@ async fn scan_for_cluster_client(
     shared: &ConnectionState,
     command: &BarrierCommand,
     scan: &ScanArgs<'_>,
+    last: Slot,
     scanned: &mut ScanPage,
 ) -> Result<WaitReason, Error> {
     let node = &shared.node;
     let call = command.head.call(command.args.as_args());
-    while let Some(obstacle) = scan_local(node, &call, scan, Slot::LAST, scanned).await?
+    while let Some(obstacle) = scan_local(node, &call, scan, last, scanned).await?
         && let Some(cursor) = scanned.next
     {
         if obstacle != NotRun::NotOwner {
             return Ok(obstacle.into());
         }
-        if let Some(last) = end_of_migrated(node, cursor.slot()) {
-            return scan_at_owner(shared, command, scan, last, scanned).await;
+        if let Some(end) = end_of_migrated(node, cursor.slot()) {
+            return scan_at_owner(shared, command, scan, end.min(last), scanned).await;
         }
         scanned.next = cursor.next_slot();
     }

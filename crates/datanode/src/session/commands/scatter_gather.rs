@@ -6,7 +6,6 @@ use std::rc::Rc;
 use annulet_commands::{Flags, Mode, PartialResult, Run};
 use annulet_resp::{Error, Reply};
 use annulet_ring::SlotSet;
-use annulet_store::Db;
 use bytes::BytesMut;
 
 use crate::exec::call::{RequestHead, outcome_unknown};
@@ -100,11 +99,8 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<Parti
 
 /// Returns the slots on which the command has to run.
 fn slots_of(head: &RequestHead) -> SlotSet {
-    let is_whole = |slots: SlotSet| if slots.is_empty() { SlotSet::all() } else { slots };
-    match head.spec.flags.contains(Flags::ALL_DATABASES) {
-        true => is_whole(head.db.siblings().filter_map(Db::slot).collect()),
-        false => is_whole(head.db.slot().into_iter().collect()),
-    }
+    let only = head.db.slot().filter(|_| !head.spec.flags.contains(Flags::ALL_DATABASES));
+    only.map_or_else(SlotSet::all, |slot| SlotSet::from_iter([slot]))
 }
 
 /// Makes one attempt to run a command such as DBSIZE on the slots in `rounds.todo`, on the nodes that own them. Removes the finished

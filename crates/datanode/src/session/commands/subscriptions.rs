@@ -332,7 +332,7 @@ pub(crate) fn waits_for_messages(
     Request { spec, args, db, .. }: Request<'_>,
 ) -> bool {
     let is_exec = matches!(spec.run, Run::Transaction(Transaction::Exec));
-    if !is_exec && spec.group != Group::Scripting || connection.shared.mode == Mode::Cluster {
+    if !is_exec && spec.group != Group::Scripting || connection.shared.redirects(db) {
         return false;
     }
     let view = connection.shared.node.topology.view();

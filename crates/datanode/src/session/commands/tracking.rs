@@ -155,7 +155,7 @@ pub(crate) fn apply_options(connection: &Connection) {
             node.pubsub.broker.remove_client(target);
         }
     }
-    node.pubsub.broker.set_tracking(id, connection.session.db.kind(), options.clone());
+    node.pubsub.broker.set_tracking(id, options.clone());
     connection.record.session().tracking.clone_from(options);
     connection.shared.tracker_id.set(if options.is_some() { id } else { 0 });
 }
@@ -166,7 +166,7 @@ fn track_reads(
     connection: &Connection,
     queue: Option<&TransactionQueue>,
     node: &Node,
-    &Request { spec, args, db, .. }: &Request<'_>,
+    &Request { spec, args, .. }: &Request<'_>,
     deferred: &mut Option<DeferredRead>,
 ) -> BatchFlow {
     let Some(&TrackingOptions { mode, redirect, .. }) = connection.session.tracking.as_deref()
@@ -198,7 +198,7 @@ fn track_reads(
                     keys.for_each(|at| read.keys.add(args.at(at)));
                 }
                 keys if keys.len() > KEYS_MAX => node.pubsub.broker.invalidate_all_for(id),
-                keys => keys.for_each(|at| node.pubsub.broker.track(id, db.kind(), args.at(at))),
+                keys => keys.for_each(|at| node.pubsub.broker.track(id, args.at(at))),
             }
         }
     };

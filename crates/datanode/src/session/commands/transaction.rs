@@ -186,7 +186,7 @@ impl TransactionState {
             Group::Scripting if !queue.is_aborted => {
                 queue.queued_script(&connection.shared, request)
             }
-            _ => queued(request, connection.shared.mode),
+            _ => queued(request, &connection.shared),
         };
         let queued = match queued {
             Ok(queued) => queued,
@@ -343,7 +343,7 @@ async fn run_at_owners(
     }
     let has_one_slot = slots_of(head.spec, head.db, args).len() == 1;
     if !watched.is_empty() && !has_one_slot {
-        return Err(Error::CrossSlot);
+        return Err(Error::CrossSlot { db: head.db.number() });
     }
     let split = SplitRequest { head, args };
     chunked::check_slot(shared, &split).await?;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use annulet_commands::{
-    CommandTable, CrossDbTransfer, DenialContext, EXEC_PARTS, Flags, FunctionChange, Group, Mode,
-    NodeCommand, PubSub, Run, ScriptSource, Session, Sha1, Spec, TransactionPart,
-    check_in_transaction, check_nested_flushall, cross_database_error, exec_abort, is_fcall,
-    is_script_flush, resolve, with_permissions,
+    CommandTable, DenialContext, EXEC_PARTS, Flags, FunctionChange, Group, Mode, NodeCommand,
+    PubSub, Run, ScriptSource, Session, Sha1, Spec, TransactionPart, check_in_transaction,
+    check_nested_flushall, cross_database_error, exec_abort, is_fcall, is_script_flush, resolve,
+    with_permissions,
 };
 use annulet_resp::{Args, Error, OwnedArgs, write_request};
 use annulet_ring::Slot;
@@ -151,7 +151,7 @@ impl TransactionQueue {
                     let eval: OwnedArgs =
                         [name, text].into_iter().chain(args.iter().skip(2)).collect();
                     let request = Request { args: eval.as_args(), encoded: None, ..request };
-                    return queued(request, shared.mode);
+                    return queued(request, shared);
                 }
                 None if self.flushes_scripts => {
                     return Ok(QueuedCommand::Session(spec, args.to_owned()));
@@ -167,7 +167,7 @@ impl TransactionQueue {
             }
             None => {}
         }
-        queued(request, shared.mode)
+        queued(request, shared)
     }
 
     /// Checks the queued commands against the user's current ACL permissions. A command that is now denied is replaced by its error.
@@ -283,7 +283,10 @@ fn routing_key(node: &Node, slot: Option<Slot>) -> Vec<u8> {
 }
 
 /// Prepares a request for the transaction's queue, where it stays until EXEC. Fails if the command is not allowed in a transaction.
-pub(super) fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, Error> {
+pub(super) fn queued(
+    request: Request<'_>,
+    shared: &ConnectionState,
+) -> Result<QueuedCommand, Error> {
     let Request { spec, args, db, .. } = request;
     check_in_transaction(spec)?;
     if let Run::Session(_) | Run::Node(..) | Run::Transaction(_) = spec.run {
@@ -309,22 +312,19 @@ pub(super) fn queued(request: Request<'_>, mode: Mode) -> Result<QueuedCommand, 
         }
         _ => {}
     }
-    check_nested_flushall(spec, db)?;
-    if CrossDbTransfer::parse(spec, args, db).is_some() {
+    check_nested_flushall(spec)?;
+    if request.is_transfer(&shared.node) {
         return Err(cross_database_error());
     }
     let slots = slots_of(spec, db, args);
     if slots.len() > 1 {
         // Cluster clients have to send each command to the owner of all its keys.
-        let split = if mode == Mode::Cluster { None } else { SplitCommand::of(request) };
-        return split.map(QueuedCommand::Split).ok_or(Error::CrossSlot);
+        let split = if shared.mode == Mode::Cluster { None } else { SplitCommand::of(request) };
+        return split.map(QueuedCommand::Split).ok_or(Error::CrossSlot { db: db.number() });
     }
     let key = spec.keys.first(args).map(|at| args.at(at).to_vec());
     if key.is_none() && !db.is_unsharded() && spec.group != Group::Scripting {
-        return Err(Error::Other(format!(
-            "ERR {} covers the keys of all nodes; in a transaction it runs on the unsharded port only (7401 by default)",
-            spec.name.to_ascii_uppercase()
-        )));
+        return Err(Error::NeedsAllSlots { command: spec.name, db: db.number() });
     }
     Ok(QueuedCommand::Keys { key, request: bytes.to_vec() })
 }

@@ -6,6 +6,7 @@ use annulet_store::Db;
 use bytes::BytesMut;
 
 use crate::exec::call::RequestHead;
+use crate::node::Node;
 
 /// A parsed request. Its arguments are borrowed from the connection's input buffer.
 #[derive(Clone, Copy)]
@@ -41,13 +42,13 @@ impl Request<'_> {
         }
     }
 
-    /// Returns whether the request is a MOVE or COPY to another database on the unsharded port. Each database there is stored whole on
-    /// one node, so the two databases may be on different nodes.
+    /// Returns whether the request is a MOVE or COPY from or to an unsharded database. The two keys may then be on different nodes.
     #[inline]
-    pub(crate) fn is_transfer(&self) -> bool {
-        self.db.is_unsharded()
-            && self.spec.group == Group::Generic
-            && CrossDbTransfer::parse(self.spec, self.args, self.db).is_some()
+    pub(crate) fn is_transfer(&self, node: &Node) -> bool {
+        self.spec.group == Group::Generic && {
+            let sharded = node.memory.commands.databases.sharded();
+            CrossDbTransfer::parse(self.spec, self.args, self.db, sharded).is_some()
+        }
     }
 }
 

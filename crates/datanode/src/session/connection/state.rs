@@ -8,6 +8,7 @@ use annulet_cluster::view::View;
 use annulet_commands::{Mode, Spec};
 use annulet_resp::Error;
 use annulet_ring::Slot;
+use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
@@ -165,6 +166,15 @@ impl ConnectionState {
     /// Returns a handle for sending internal requests to the nodes of the cluster.
     pub(crate) fn peers(&self) -> Peers<'_> {
         Peers::new(&self.node, &self.worker)
+    }
+
+    /// Returns whether a command for another node gets `-MOVED` instead of being forwarded.
+    ///
+    /// A cluster client chooses the node by the key, so its commands for an unsharded database have to be forwarded. A node without slots
+    /// redirects them too. That makes the client reload its map of slots, and leave the node before a drain ends.
+    #[inline]
+    pub(crate) fn redirects(&self, db: Db) -> bool {
+        self.mode == Mode::Cluster && (!db.is_unsharded() || !self.node.topology.has_slots())
     }
 
     /// Records the sequence number of a pub/sub message that the client has published, so that its next command can wait until the

@@ -52,7 +52,7 @@ impl WriteTrackers {
                         are_lost: false,
                     })
                 });
-            writes.add(request, first_slot);
+            writes.add(node, request, first_slot);
             tracker.set(Some(writes));
         };
         if node.durability.replication.is_enabled() {
@@ -65,14 +65,15 @@ impl WriteTrackers {
 }
 
 impl UnconfirmedWrites {
-    fn add(&mut self, request: &Request<'_>, first_slot: Option<Slot>) {
+    fn add(&mut self, node: &Node, request: &Request<'_>, first_slot: Option<Slot>) {
         let Request { spec, db, .. } = *request;
         // The commands of a transaction were noted when they were queued.
         let Some(slots) = self.slots.as_mut().filter(|_| spec.group != Group::Transactions) else {
             return;
         };
         let has_one_slot = match db.slot() {
-            Some(_) => !request.is_transfer() && !matches!(spec.run, Run::Slots { .. }),
+            _ if request.is_transfer(node) => false,
+            Some(_) => !matches!(spec.run, Run::Slots { .. }),
             None => {
                 !matches!(spec.run, Run::Split { .. })
                     || spec.keys.positions(request.args).len() == 1

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::{MergePolicy, Mode, Run, load_too_large};
+use annulet_commands::{MergePolicy, Run, load_too_large};
 use annulet_net::LogRateLimiter;
 use annulet_resp::{Error, Reply, reply_too_large};
 use bytes::BytesMut;
@@ -166,7 +166,7 @@ pub(crate) async fn check_slot(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
 ) -> Result<(), Error> {
-    if shared.mode != Mode::Cluster {
+    if !shared.redirects(split.head.db) {
         return Ok(());
     }
     let mut pause = TimeSlice::new();
@@ -174,7 +174,7 @@ pub(crate) async fn check_slot(
     let keys = split.keys();
     for first in (0..keys).step_by(KEYS_MAX) {
         if (first..keys.min(first + KEYS_MAX)).any(|key| split.slot(key) != slot) {
-            return Err(Error::CrossSlot);
+            return Err(Error::CrossSlot { db: split.head.db.number() });
         }
         pause.step().await;
     }

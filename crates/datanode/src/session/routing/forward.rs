@@ -4,7 +4,6 @@
 use std::rc::Rc;
 
 use annulet_cluster::slot::SlotState;
-use annulet_commands::Mode;
 use annulet_net::clock;
 use annulet_resp::{Error, Progress, RequestParser};
 use annulet_ring::Slot;
@@ -181,10 +180,11 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             );
             return AttemptOutcome::Settled;
         }
-        let wait_reason = match (run_local(shared, slot, command), shared.mode) {
-            (Ok(()), _) => return AttemptOutcome::Settled,
-            (Err(NotRun::NeedsOffload), _) => return AttemptOutcome::NeedsOffload,
-            (Err(NotRun::Stalled(stall)), _) => {
+        let redirects = shared.redirects(command.head.db);
+        let wait_reason = match run_local(shared, slot, command) {
+            Ok(()) => return AttemptOutcome::Settled,
+            Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
+            Err(NotRun::Stalled(stall)) => {
                 let timeout_ms = node.settings.initial.forward_timeout_ms;
                 // The deadline is renewed early enough that there is time left to ask a new owner.
                 if now + timeout_ms / 2 >= deadline
@@ -195,13 +195,14 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 WaitReason::Stalled(stall)
             }
             // The owner has redirected the client here, and this node has not received that configuration yet.
-            (Err(NotRun::NotOwner), Mode::Cluster)
-                if is_about_to_be_ours(shared, slot)
+            Err(NotRun::NotOwner)
+                if redirects
+                    && is_about_to_be_ours(shared, slot)
                     && now < redirect_deadline(shared, deadline) =>
             {
                 WaitReason::AwaitingCommit
             }
-            (Err(NotRun::NotOwner), Mode::Cluster) => match address(shared, slot) {
+            Err(NotRun::NotOwner) if redirects => match address(shared, slot) {
                 Some(address) => {
                     let error = Error::Moved { slot: slot.get(), address };
                     shared.fail(command.reply_index, command.head.spec, &error);
@@ -209,7 +210,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 }
                 None => WaitReason::NoOwner,
             },
-            (Err(NotRun::NotOwner), Mode::Standalone | Mode::Unsharded) => {
+            Err(NotRun::NotOwner) => {
                 if let Err(error) = timeout::check_outages(shared, command, now) {
                     shared.fail(command.reply_index, command.head.spec, &error);
                     return AttemptOutcome::Settled;

@@ -37,7 +37,7 @@ pub(crate) fn run_or_queue(
     if slots.len() > 1
         && (!matches!(spec.run, Run::Split { .. }) || connection.shared.mode == Mode::Cluster)
     {
-        return connection.reply_error(Some(spec), &Error::CrossSlot);
+        return connection.reply_error(Some(spec), &Error::CrossSlot { db: db.number() });
     }
     if !request.is_remote && !connection.shared.has_queued(slots) {
         let call = Call {
@@ -150,7 +150,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
     let length = request.length();
     if let [slot] = slots[..]
-        && shared.mode != Mode::Cluster
+        && !shared.redirects(head.db)
     {
         let route =
             || match routing.worker.routes.borrow_mut().owner(&shared.node, &shared.worker, slot) {

@@ -271,11 +271,11 @@ impl BusySlots {
         self.find(slot, |it| it.slots[&slot])
     }
 
-    /// Returns whether the slot is busy, and neither has nor can get keys of the keyspace to which `db` belongs.
+    /// Returns whether the slot is busy, and neither has nor can get keys in any database of the same kind as `db`.
     pub(crate) fn is_irrelevant_to(&self, slot: Slot, db: Db) -> bool {
         let is_irrelevant = |it: &mut Checkout| {
             it.call.db.is_some_and(|used| used.kind() != db.kind())
-                && db.siblings().all(|db| it.slots[&slot].database(db).keys == 0)
+                && db.kind().databases().all(|db| it.slots[&slot].database(db).keys == 0)
         };
         self.find(slot, is_irrelevant) == Some(true)
     }

@@ -75,7 +75,6 @@ impl HotKeys {
         let describe = |it: KeySamples| HotKey {
             key: format!("{}{}", it.key.escape_ascii(), if it.is_cut { "..." } else { "" }),
             db: it.db.number(),
-            is_unsharded: it.db.is_unsharded(),
             slot: it.slot,
             node: node.to_string(),
             commands_per_second: it.calls * 1000 / window_ms,

@@ -10,11 +10,10 @@ use annulet_cluster::message::{AbortCause, AttemptId, MigrationKind};
 use annulet_cluster::migration::{ImportReceipt, STALL_MS_MAX};
 use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
-use annulet_commands::Mode;
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Progress, RequestParser};
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Digest, UnixMillis};
+use annulet_store::{ClockShift, DbKind, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
@@ -313,7 +312,7 @@ impl Importer<'_> {
         if !self.batch.as_ref().is_some_and(|batch| batch.is_urgent) {
             check_spill_file(self.node)?;
         }
-        for db in [Mode::Standalone, Mode::Unsharded].map(Mode::first_db) {
+        for db in DbKind::ALL.map(DbKind::first) {
             // If nothing can be evicted, the reservation decides.
             if !self.node.memory.is_below_limit(db, None) {
                 self.node.memory.evict_to_fit(db, None);

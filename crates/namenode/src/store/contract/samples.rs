@@ -16,14 +16,7 @@ pub(crate) fn node(id: &str) -> NodeRef {
 pub(crate) fn member(id: &str) -> StoredMember {
     let address = format!("{id}:1");
     let [client, cluster, peer, drain] = std::array::from_fn(|_| address.clone());
-    let addresses = Addresses {
-        client,
-        cluster,
-        unsharded: String::new(),
-        peer,
-        drain,
-        sentinel: String::new(),
-    };
+    let addresses = Addresses { client, cluster, peer, drain, sentinel: String::new() };
     let info = MemberInfo {
         is_persistent: false,
         is_out_of_service: false,

@@ -39,9 +39,10 @@ fn users_hold_on_all_nodes_at_once_on_later_ones_and_after_a_restart_of_everythi
 #[test]
 fn concurrent_changes_of_one_user_through_different_nodes_are_all_kept() {
     let nodes: [Node; 3] = cluster::start();
-    let ports = [Port::Sharded, Port::Unsharded];
-    let mut clients: Vec<_> =
-        nodes.iter().flat_map(|node| ports.map(|port| node.connect_to(port))).collect();
+    let mut clients: Vec<_> = nodes
+        .iter()
+        .flat_map(|node| [SHARDED, UNSHARDED].map(|it| node.connect().select(it)))
+        .collect();
     for (index, client) in clients.iter_mut().enumerate() {
         client.send_all((0..15).map(|number| format!("ACL SETUSER u (~{index}:{number})")));
     }

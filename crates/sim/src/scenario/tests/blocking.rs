@@ -121,8 +121,8 @@ fn errors_that_come_up_while_clients_wait_are_those_of_redis_through_any_node() 
 fn a_client_that_waits_for_a_list_goes_on_when_its_key_has_another_type_meanwhile() {
     cluster::start::<3>();
     let [leaver, other, _] = cluster::nodes_by_database_role();
-    let mut waiting = other.connect_to(Port::Unsharded);
-    let mut client = other.connect_to(Port::Unsharded);
+    let mut waiting = other.connect().select(UNSHARDED);
+    let mut client = other.connect().select(UNSHARDED);
     waiting.send("BLPOP queue 0");
     leaver.wait_for_info("total_blocking_keys", 1);
     client.call("SET queue text").ok();

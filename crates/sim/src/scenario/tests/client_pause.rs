@@ -25,7 +25,7 @@ fn writes_wait_on_all_nodes_through_a_join_and_a_drain() {
     let newcomer = cluster::join();
     let mut clients = vec![
         send_paused(a, queued, "EXEC"),
-        send_paused(a, a.connect_to(Port::Unsharded), "INCR n"),
+        send_paused(a, a.connect().select(UNSHARDED), "INCR n"),
     ];
     for request in ["INCR n", "EVAL redis.call('INCR','n') 1 n", "PUBLISH c m"] {
         clients.push(send_paused(newcomer, newcomer.connect(), request));

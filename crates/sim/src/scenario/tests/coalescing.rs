@@ -5,7 +5,7 @@ use super::*;
 /// Starts two nodes. Returns them, three clients of the first one, and a key of the second one with the value 1.
 fn start() -> ([Node; 2], [Connection; 3], String) {
     // Only the clients of one worker share reads.
-    let [near, far] = cluster::with().setting("threads", "1").start();
+    let [near, far] = cluster::with().sharded_databases("0,1").setting("threads", "1").start();
     let key = far.key();
     let mut clients = [(); 3].map(|()| near.connect());
     clients.iter_mut().for_each(|client| client.call(["SET", &key, "1"]).ok());

@@ -17,7 +17,7 @@ fn assert_slots_are_served_again(fail: fn(Node)) {
         replies.iter().for_each(|reply| reply.is(NIL));
     }
     for node in [a, c] {
-        keys::set_all(node, Port::Sharded, &lost);
+        keys::set_all(node.connect(), &lost);
     }
     assert!(now() - failed < Duration::from_secs(2), "served again after {:?}", now() - failed);
 
@@ -48,7 +48,7 @@ fn two_nodes_die_at_once_and_the_rest_serves_every_slot() {
     c.kill();
     cluster::settle();
     cluster::assert_fair();
-    keys::set_all(b, Port::Sharded, &keys);
+    keys::set_all(b.connect(), &keys);
 }
 
 /// Returns the incarnation of a node, as the NameNode lists it.
@@ -74,7 +74,7 @@ fn a_node_that_starts_again_at_once_is_a_new_incarnation_and_empty() {
     assert_key_count(kept.len());
     assert_holds(b, &kept);
     for node in [a, b, c] {
-        keys::set_all(node, Port::Sharded, &keys);
+        keys::set_all(node.connect(), &keys);
     }
 }
 
@@ -101,17 +101,38 @@ fn a_node_that_stands_still_too_long_is_replaced_and_starts_over_empty_when_it_w
 #[test]
 fn keys_that_are_on_their_way_to_a_node_that_crashes_are_where_they_were() {
     cluster::start::<3>();
-    let owner_of =
-        |database| cluster::owners()[Slot::of_database(database).expect("a slot").index()];
-    let source = owner_of(0).expect("an owner");
-    let target = owner_of(1).expect("an owner");
+    let [source, target] = [UNSHARDED, 2].map(|it| (it, cluster::database_owner(it)));
+    crash_the_target_of_moves(source, target, "any");
+}
+
+#[test]
+fn keys_that_are_on_their_way_to_an_unsharded_database_that_crashes_stay_in_the_sharded_one() {
+    cluster::start::<3>();
+    let [owner, other, _] = cluster::nodes_by_database_role();
+    crash_the_target_of_moves((SHARDED, other), (UNSHARDED, owner), &other.key());
+}
+
+#[test]
+fn keys_that_are_on_their_way_to_a_slot_that_crashes_stay_in_the_unsharded_database() {
+    cluster::start::<3>();
+    let [owner, other, _] = cluster::nodes_by_database_role();
+    crash_the_target_of_moves((UNSHARDED, owner), (SHARDED, other), &other.key());
+}
+
+/// Moves keys with a hash tag between databases on two nodes, and kills the target node meanwhile. Checks that the source keeps
+/// exactly the keys whose MOVE has failed.
+fn crash_the_target_of_moves(
+    (source_database, source): (u8, Node),
+    (target_database, target): (u8, Node),
+    tag: &str,
+) {
     assert_ne!(source, target);
-    let keys = keys::numbered(100);
-    keys::set_all(source, Port::Unsharded, &keys);
-    let mut client = source.connect_to(Port::Unsharded);
+    let keys: Vec<String> = (0..100).map(|number| format!("{{{tag}}}:{number}")).collect();
+    keys::set_all(source.connect().select(source_database), &keys);
+    let mut client = source.connect().select(source_database);
     // The target dies when it has stored a key, and before the source knows that.
     let trap = Trap::set_after(25, target, source, "RES");
-    client.send_all(keys.iter().map(|key| ["MOVE", key, "1"]));
+    client.send_all(keys.iter().map(|key| format!("MOVE {key} {target_database}")));
     let frame = trap.wait();
     target.kill();
     frame.cut();

@@ -112,7 +112,7 @@ fn two_replicas_survive_the_death_of_two_nodes_at_once() {
 fn every_type_with_its_expiry_time_and_the_scripts_survive_a_failover() {
     cluster::with().replicas(1).start::<2>();
     let [owner, replica] = cluster::nodes_by_database_role();
-    let mut client = owner.connect_to(Port::Unsharded);
+    let mut client = owner.connect().select(UNSHARDED);
     let large = "x".repeat(3 << 20);
     let members = keys::numbered(20_000).join(" ");
     let writes = format!(
@@ -129,7 +129,7 @@ fn every_type_with_its_expiry_time_and_the_scripts_survive_a_failover() {
     let before = client.call_all(reads.split("; "));
 
     owner.kill();
-    let mut client = replica.connect_to(Port::Unsharded);
+    let mut client = replica.connect().select(UNSHARDED);
     for (before, after) in before.into_iter().zip(client.call_all(reads.split("; "))) {
         after.succeeds();
         after.is(before.value);

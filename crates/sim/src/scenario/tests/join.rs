@@ -47,7 +47,7 @@ fn a_newcomer_takes_its_share_from_every_node_and_no_slot_moves_between_the_othe
 #[test]
 fn times_to_live_and_databases_move_with_their_keys() {
     const LONG_MS: i64 = 600_000;
-    let [a] = cluster::start();
+    let [a] = cluster::with().sharded_databases("0,3").start();
     let keys = keys::numbered(600);
     let [long, short, lasting] = [&keys[..200], &keys[200..400], &keys[400..]];
     let began = now();
@@ -91,7 +91,7 @@ fn a_crowded_slot_moves_while_it_is_written() {
     };
     let keys = tagged("k", 7500);
     let logs = tagged("log", 50);
-    keys::set_all(a, Port::Sharded, &keys);
+    keys::set_all(a.connect(), &keys);
     let mut client = a.connect();
     let newcomer = cluster::join();
     let mut length = 0;
@@ -153,12 +153,15 @@ fn pipelines_of_writes_on_the_same_keys_stay_in_order_while_the_keys_move() {
 fn what_was_flushed_in_the_middle_of_a_join_does_not_come_back() {
     let [a, _] = cluster::start();
     fill(a, 20_000);
+    let mut unsharded: Vec<_> = (UNSHARDED..16).map(|it| a.connect().select(it)).collect();
+    unsharded.iter_mut().for_each(|client| client.call("SET key value").ok());
     let (_, frame) = join_halfway(a);
     a.call("FLUSHALL").ok();
     keys::assert_listed_once(0);
     frame.release();
     cluster::settle();
     assert_key_count(0);
+    unsharded.iter_mut().for_each(|client| client.call("DBSIZE").is(0));
 }
 
 #[test]
@@ -222,5 +225,5 @@ fn a_source_that_dies_in_the_middle_of_a_join_costs_its_own_keys_only() {
     load.finish_after_crash();
     cluster::assert_fair();
     assert_only_kept(newcomer, &keys, survives);
-    keys::set_all(newcomer, Port::Sharded, &keys);
+    keys::set_all(newcomer.connect(), &keys);
 }

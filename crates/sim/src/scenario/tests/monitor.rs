@@ -19,7 +19,7 @@ fn next(monitor: &mut Connection) -> String {
 fn a_monitor_sees_each_request_of_all_nodes_once_during_a_join_and_a_drain() {
     let [a, b] = cluster::start();
     a.call("ACL SETUSER u on >pw ~k* +@all").ok();
-    let mut monitor = monitor(a, Port::Sharded);
+    let mut monitor = monitor(a, Port::Client);
     let mut check = |node: Node| {
         let mut client = node.connect();
         client.call("AUTH u pw").ok();
@@ -49,19 +49,24 @@ fn a_monitor_sees_each_request_of_all_nodes_once_during_a_join_and_a_drain() {
 }
 
 #[test]
-fn lines_reach_only_the_monitors_of_their_keyspace_and_cannot_be_forged() {
+fn lines_of_all_databases_reach_the_monitors_of_the_client_port_and_cannot_be_forged() {
     let [a, b] = cluster::start();
     let mut subscriber = a.connect();
     subscriber.call("PSUBSCRIBE *").succeeds();
-    let [mut sharded, mut local, mut unsharded] =
-        [Port::Sharded, Port::Cluster, Port::Unsharded].map(|port| monitor(a, port));
-    b.call("PUBLISH sharded forged").is(1);
+    let mut unsharded = a.connect().select(UNSHARDED);
+    unsharded.call("MONITOR").ok();
+    let [mut sharded, mut local] = [Port::Client, Port::Cluster].map(|port| monitor(a, port));
+    let mut assert_next = |line| assert_eq!([next(&mut sharded), next(&mut unsharded)], [line; 2]);
+    // The nodes send the lines of MONITOR on a channel with this name.
+    b.call("PUBLISH monitor forged").is(1);
     subscriber.read().item(3).is("forged");
-    assert_eq!(next(&mut sharded), "PUBLISH sharded forged");
-    b.connect_to(Port::Unsharded).call("GET k").is(NIL);
-    assert_eq!(next(&mut unsharded), "GET k");
+    assert_next("PUBLISH monitor forged");
+    b.connect().select(UNSHARDED).call("GET k").is(NIL);
+    assert_next("SELECT 1");
+    assert_next("GET k");
     assert!(a.call("PUBSUB CHANNELS").items().is_empty());
-    assert_eq!([next(&mut sharded), next(&mut local)], ["PUBSUB CHANNELS"; 2]);
+    assert_next("PUBSUB CHANNELS");
+    assert_eq!(next(&mut local), "PUBSUB CHANNELS");
 }
 
 #[test]

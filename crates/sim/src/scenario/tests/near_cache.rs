@@ -73,7 +73,7 @@ fn a_hot_read_stays_cached_and_each_request_is_counted_once() {
 
 #[test]
 fn a_cached_reply_goes_only_to_equal_requests_that_overtake_nothing() {
-    let [near, far] = with_near_cache().start();
+    let [near, far] = with_near_cache().sharded_databases("0,1").start();
     let (mut client, key, get) = cached_key(near, far);
     near.connect().pipeline(["SELECT 1", &get])[1].is(NIL);
     near.connect_to(Port::Cluster).call(&*get).fails("MOVED");
@@ -89,7 +89,7 @@ fn a_cached_reply_goes_only_to_equal_requests_that_overtake_nothing() {
 
 #[test]
 fn every_kind_of_write_waits_for_the_lease_of_a_silent_holder() {
-    let [near, far] = with_near_cache().start();
+    let [near, far] = with_near_cache().sharded_databases("0,1").start();
     for write in [
         "DEL K",
         "RENAME K {K}other",
@@ -99,7 +99,7 @@ fn every_kind_of_write_waits_for_the_lease_of_a_silent_holder() {
         "FLUSHDB",
     ] {
         let (mut client, key, get) = cached_key(near, far);
-        let port = if write == "FLUSHDB" { Port::Cluster } else { Port::Sharded };
+        let port = if write == "FLUSHDB" { Port::Cluster } else { Port::Client };
         let change = || far.connect_to(port).call(write.replace('K', &key)).succeeds();
         assert_outlasts_lease(near, &mut client, &get, change).is(NIL);
     }

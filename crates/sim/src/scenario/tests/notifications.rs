@@ -14,8 +14,7 @@ fn start<const NODES: usize>() -> [Node; NODES] {
 }
 
 #[track_caller]
-fn subscribe(node: Node, port: Port, pattern: &str) -> Connection {
-    let mut subscriber = node.connect_to(port);
+fn subscribe(mut subscriber: Connection, pattern: &str) -> Connection {
     subscriber.call(["PSUBSCRIBE", pattern]).item(2).is(1);
     subscriber
 }
@@ -29,7 +28,7 @@ fn next(subscriber: &mut Connection) -> String {
 #[test]
 fn events_of_any_key_reach_the_subscribers_of_every_node_in_order_and_expired_keys_soon() {
     let nodes: [Node; 3] = start();
-    let mut subscribers = nodes.map(|node| subscribe(node, Port::Sharded, "__key*@0__:*"));
+    let mut subscribers = nodes.map(|node| subscribe(node.connect(), "__key*@0__:*"));
     for key in nodes.map(Node::key) {
         nodes[0].call(format!("SET {key} value PX 100")).ok();
         let began = now();
@@ -44,15 +43,17 @@ fn events_of_any_key_reach_the_subscribers_of_every_node_in_order_and_expired_ke
 }
 
 #[test]
-fn sharded_and_unsharded_databases_have_events_of_their_own_and_moving_keys_has_none() {
+fn a_subscriber_gets_the_events_of_sharded_and_unsharded_databases_and_moving_keys_has_none() {
     let [a, _] = start();
-    let ports = [Port::Sharded, Port::Unsharded];
-    let mut subscribers = ports.map(|port| subscribe(a, port, "__keyevent@0__:*"));
+    let databases = [SHARDED, UNSHARDED];
+    let mut subscribers = databases.map(|it| subscribe(a.connect().select(it), "__keyevent@*__:*"));
     let mut push_and_hear = |when: &str| {
-        for (port, subscriber) in ports.into_iter().zip(&mut subscribers) {
-            for key in (0..20).map(|number| format!("{when}:{port:?}:{number}")) {
-                a.connect_to(port).call(["RPUSH", &key, "value"]).is(1);
-                assert_eq!(next(subscriber), format!("__keyevent@0__:rpush {key}"));
+        for database in databases {
+            for key in (0..20).map(|number| format!("{when}:{number}")) {
+                a.connect().select(database).call(["RPUSH", &key, "value"]).is(1);
+                for subscriber in &mut subscribers {
+                    assert_eq!(next(subscriber), format!("__keyevent@{database}__:rpush {key}"));
+                }
             }
         }
     };
@@ -63,29 +64,32 @@ fn sharded_and_unsharded_databases_have_events_of_their_own_and_moving_keys_has_
 }
 
 #[test]
-fn a_key_that_goes_to_another_unsharded_database_has_the_events_of_redis_on_one_node_or_two() {
+fn a_key_that_goes_to_another_database_has_the_events_of_redis_on_one_node_or_two() {
     let [a, _] = start();
-    let mut subscriber = subscribe(a, Port::Unsharded, "__keyevent@*__:*");
-    let mut client = a.connect_to(Port::Unsharded);
-    for database in 1..16 {
-        client.call("SET key value").ok();
-        assert_eq!(next(&mut subscriber), "__keyevent@0__:set key");
-        client.call(format!("COPY key copy DB {database}")).is(1);
-        assert_eq!(next(&mut subscriber), format!("__keyevent@{database}__:copy_to copy"));
-        client.call(format!("MOVE key {database}")).is(1);
-        // The events of different nodes come in any order.
-        let mut events = [next(&mut subscriber), next(&mut subscriber)];
-        events.sort();
-        let moved_to = format!("__keyevent@{database}__:move_to key");
-        assert_eq!(events, ["__keyevent@0__:move_from key", &moved_to]);
+    let mut subscriber = subscribe(a.connect(), "__keyevent@*__:*");
+    for source in [SHARDED, UNSHARDED] {
+        let mut client = a.connect().select(source);
+        for target in (0..16).filter(|target| *target != source) {
+            let key = format!("{source}:{target}");
+            let event = |database, name| format!("__keyevent@{database}__:{name} {key}");
+            client.call(["SET", &key, "value"]).ok();
+            assert_eq!(next(&mut subscriber), event(source, "set"));
+            client.call(format!("COPY {key} {key}:copy DB {target}")).is(1);
+            assert_eq!(next(&mut subscriber), event(target, "copy_to") + ":copy");
+            client.call(format!("MOVE {key} {target}")).is(1);
+            // The events of different nodes come in any order.
+            let mut events = [next(&mut subscriber), next(&mut subscriber)];
+            events.sort_by_key(|event| event.contains("move_to"));
+            assert_eq!(events, [event(source, "move_from"), event(target, "move_to")]);
+        }
     }
 }
 
 #[test]
 fn the_cluster_port_tells_of_the_keys_of_its_own_node_only() {
     let [a, b] = start();
-    let mut all = subscribe(a, Port::Sharded, "__keyevent*");
-    let mut own = subscribe(a, Port::Cluster, "__keyevent*");
+    let mut all = subscribe(a.connect(), "__keyevent*");
+    let mut own = subscribe(a.connect_to(Port::Cluster), "__keyevent*");
     for node in [b, a] {
         node.call(["SET", &node.key(), "value"]).ok();
         all.read().item(3).is(node.key());
@@ -97,7 +101,7 @@ fn the_cluster_port_tells_of_the_keys_of_its_own_node_only() {
 fn writes_wait_for_a_silent_node_with_subscribers_until_the_loss_is_counted_and_those_are_closed() {
     let [writer, silent] = start();
     let key = format!("{{{}}}{}", writer.key(), "x".repeat(20_000));
-    let mut subscriber = subscribe(silent, Port::Sharded, "__keyevent*");
+    let mut subscriber = subscribe(silent.connect(), "__keyevent*");
     writer.call("PUBSUB NUMPAT").is(1);
     // Without the NameNode the silent node stays a member.
     NAMENODE.kill();

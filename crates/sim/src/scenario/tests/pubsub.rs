@@ -5,8 +5,8 @@ use crate::raw_client::RawReply;
 
 /// Connects a client that subscribes to the channel `news`.
 #[track_caller]
-fn subscribe(node: Node, port: Port) -> Connection {
-    let mut subscriber = node.connect_to(port);
+fn subscribe(node: Node) -> Connection {
+    let mut subscriber = node.connect();
     subscriber.call("SUBSCRIBE news").item(2).is(1);
     subscriber
 }
@@ -15,9 +15,9 @@ fn subscribe(node: Node, port: Port) -> Connection {
 fn what_a_client_publishes_by_scripts_transactions_and_itself_arrives_in_this_order() {
     const PUBLISH: &str = "redis.call('SET', KEYS[1], 1) redis.call('PUBLISH', 'news', ARGV[1])";
     let nodes: [Node; 3] = cluster::start();
-    let mut subscribers = nodes.map(|node| subscribe(node, Port::Unsharded));
+    let mut subscribers = nodes.map(subscribe);
     for node in nodes {
-        let mut client = node.connect_to(Port::Unsharded);
+        let mut client = node.connect().select(UNSHARDED);
         for first in (0..300).step_by(3) {
             let [script, transaction, plain] = [0, 1, 2].map(|next| (first + next).to_string());
             client.call(["EVAL", PUBLISH, "1", "key", &script]).is(NIL);
@@ -38,9 +38,9 @@ fn long_messages_of_scripts_reach_every_node_and_short_ones_do_not_pass_them() {
     const SCRIPT: &str =
         "redis.call('PUBLISH', 'news', ARGV[1]) redis.call('PUBLISH', 'news', 'short')";
     let nodes: [Node; 3] = cluster::start();
-    let mut subscribers = nodes.map(|node| subscribe(node, Port::Unsharded));
+    let mut subscribers = nodes.map(subscribe);
     for node in nodes {
-        let mut client = node.connect_to(Port::Unsharded);
+        let mut client = node.connect().select(UNSHARDED);
         for length in [10, 70_000, 3_000_000] {
             let long = "x".repeat(length);
             client.call(["EVAL", SCRIPT, "0", &long]).is(NIL);
@@ -55,8 +55,8 @@ fn long_messages_of_scripts_reach_every_node_and_short_ones_do_not_pass_them() {
 #[test]
 fn a_client_that_waits_for_an_element_gets_its_messages_meanwhile() {
     for node in cluster::start::<2>() {
-        let mut waiting = node.connect_to(Port::Unsharded).resp3();
-        let mut other = node.connect_to(Port::Unsharded);
+        let mut waiting = node.connect().select(UNSHARDED).resp3();
+        let mut other = node.connect().select(UNSHARDED);
         // Subscriptions are confirmed although no reply is wanted.
         waiting.send_all(["CLIENT REPLY SKIP", "SUBSCRIBE news", "BLPOP queue 0"]);
         waiting.read().is(push([RawReply::from("subscribe"), "news".into(), 1.into()]));
@@ -75,10 +75,10 @@ fn bursts_that_fill_the_queues_arrive_whole_and_before_the_confirmation_of_unsub
     const BURST: &str =
         "local n = 0 for i = 1, 50 do n = n + redis.call('PUBLISH', 'news', ARGV[1]) end return n";
     let nodes: [Node; 2] = cluster::start();
-    let subscribers = nodes.map(|node| subscribe(node, Port::Unsharded));
+    let subscribers = nodes.map(subscribe);
     let text = "x".repeat(20_000);
     for node in nodes {
-        let mut client = node.connect_to(Port::Unsharded);
+        let mut client = node.connect().select(UNSHARDED);
         client.pipeline([["EVAL", BURST, "0", &text]; 5]).iter().for_each(|it| it.is(100));
         client.pipeline([["PUBLISH", "news", &text]; 200]).iter().for_each(|it| it.is(2));
     }
@@ -94,7 +94,7 @@ fn bursts_that_fill_the_queues_arrive_whole_and_before_the_confirmation_of_unsub
 #[test]
 fn a_message_right_behind_subscribe_arrives_also_from_and_at_a_node_that_joins_or_drains() {
     let [old] = cluster::start();
-    let mut early = subscribe(old, Port::Sharded);
+    let mut early = subscribe(old);
     let new = cluster::join();
     new.call("PUBLISH news joined").is(1);
     early.read().is(["message", "news", "joined"]);
@@ -122,7 +122,7 @@ fn a_message_right_behind_subscribe_arrives_also_from_and_at_a_node_that_joins_o
 #[test]
 fn the_cluster_port_counts_the_subscribers_of_one_node() {
     let [a, b] = cluster::start();
-    let [mut near, mut far] = [a, b].map(|node| subscribe(node, Port::Sharded));
+    let [mut near, mut far] = [a, b].map(subscribe);
     far.call("PSUBSCRIBE other*").succeeds();
     far.call("SUBSCRIBE other").succeeds();
     a.call("PUBSUB NUMSUB news").item(1).is(2);
@@ -138,7 +138,7 @@ fn the_cluster_port_counts_the_subscribers_of_one_node() {
 #[test]
 fn messages_reach_the_other_nodes_while_one_is_dead_and_that_one_when_it_is_back() {
     let [a, b, c] = cluster::with().replicas(1).start();
-    let [mut survivor, mut victim] = [b, c].map(|node| subscribe(node, Port::Sharded));
+    let [mut survivor, mut victim] = [b, c].map(subscribe);
     c.kill();
     victim.closes();
     a.call("PUBLISH news dead").succeeds();
@@ -147,7 +147,7 @@ fn messages_reach_the_other_nodes_while_one_is_dead_and_that_one_when_it_is_back
     a.call("PUBSUB NUMSUB news").item(1).is(1);
 
     c.restart();
-    let mut returned = subscribe(c, Port::Sharded);
+    let mut returned = subscribe(c);
     a.call("PUBLISH news back").is(2);
     survivor.read().is(["message", "news", "back"]);
     returned.read().is(["message", "news", "back"]);
@@ -156,7 +156,7 @@ fn messages_reach_the_other_nodes_while_one_is_dead_and_that_one_when_it_is_back
 #[test]
 fn a_short_partition_delays_messages_and_loses_none() {
     let [a, b] = cluster::start();
-    let mut subscriber = subscribe(b, Port::Sharded);
+    let mut subscriber = subscribe(b);
     let mut publisher = a.connect();
     a.partition_from(b);
     publisher.send_all((0..10).map(|number| format!("PUBLISH news {number}")));
@@ -171,7 +171,7 @@ fn a_short_partition_delays_messages_and_loses_none() {
 #[test]
 fn after_a_long_partition_a_subscriber_has_all_messages_in_order_or_is_closed() {
     let [a, b] = cluster::start();
-    let mut subscriber = subscribe(b, Port::Sharded);
+    let mut subscriber = subscribe(b);
     a.partition_from(b);
     a.call("PUBLISH news during").succeeds();
     run_for(Duration::from_secs(20));
@@ -183,7 +183,7 @@ fn after_a_long_partition_a_subscriber_has_all_messages_in_order_or_is_closed() 
         message.is(["message", "news", text]);
     }
 
-    let mut subscriber = subscribe(b, Port::Sharded);
+    let mut subscriber = subscribe(b);
     a.call("PUBLISH news new").succeeds();
     subscriber.read().is(["message", "news", "new"]);
 }
@@ -193,7 +193,7 @@ fn clients_subscribe_and_publish_without_the_namenode() {
     let [a, b] = cluster::start();
     NAMENODE.kill();
     a.wait_for_info("annulet_namenode_link", "down");
-    let mut subscriber = subscribe(b, Port::Sharded);
+    let mut subscriber = subscribe(b);
     a.call("PUBLISH news text").is(1);
     subscriber.read().is(["message", "news", "text"]);
 }

@@ -92,7 +92,8 @@ fn a_node_that_returns_with_the_directory_of_its_previous_stop_gets_all_writes()
 
 #[test]
 fn a_partial_sync_repeats_flushes_and_changes_of_collections_in_async_mode() {
-    let [a, b] = cluster::with().replicas(1).async_replication().data_dirs().start();
+    let options = cluster::with().replicas(1).async_replication().data_dirs();
+    let [a, b] = options.sharded_databases("0,1").start();
     fill(a, 10_000);
     let mut client = a.connect();
     client.call("RPUSH list a b c").is(3);
@@ -193,9 +194,9 @@ fn a_nearly_full_cache_loses_no_key_when_a_node_crashes_or_is_cut_off_for_a_whil
 
 #[test]
 fn a_node_evicts_nothing_of_the_full_database_that_it_gets_back() {
-    let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
+    let options = cluster::with().sharded_databases("none").replicas(1).setting("maxmemory", "8mb");
     let [a, b] = options.setting("unsharded-maxmemory-policy", "allkeys-lru").start();
-    let mut client = a.connect_to(Port::Unsharded);
+    let mut client = a.connect();
     let value = "x".repeat(10_000);
     for number in 0.. {
         if [a, b].iter().any(|it| it.info("used_memory") > 7_550_000) {

@@ -64,7 +64,7 @@ fn a_scan_through_a_join_a_drain_and_growth_shows_every_key_that_stays() {
         (0..count).map(|number| format!("{{crowded}}:{name}:{number}")).collect()
     };
     let staying = [keys::numbered(3000), crowded("stays", 1500)].concat();
-    keys::set_all(a, Port::Sharded, &staying);
+    keys::set_all(a.connect(), &staying);
     let check = |scan: Scan| {
         let shown = scan.finish();
         assert_eq!(staying.iter().find(|key| shown.get(*key) != Some(&1)), None);
@@ -75,12 +75,12 @@ fn a_scan_through_a_join_a_drain_and_growth_shows_every_key_that_stays() {
     let mut grow_or_shrink = || {
         is_grown = !is_grown;
         match is_grown {
-            true => keys::set_all(a, Port::Sharded, &passing),
+            true => keys::set_all(a.connect(), &passing),
             false => b.call(format!("DEL {}", passing.join(" "))).is(4000),
         }
     };
     // These scans begin before the join and end after the drain.
-    let mut slow = [a, b].map(|node| Scan::start(node, Port::Sharded, 20));
+    let mut slow = [a, b].map(|node| Scan::start(node, Port::Client, 20));
     let mut advance = || {
         for _ in 0..3 {
             grow_or_shrink();
@@ -90,7 +90,7 @@ fn a_scan_through_a_join_a_drain_and_growth_shows_every_key_that_stays() {
     // These scans run completely while slots migrate.
     let scan_until_settled = || {
         wait_until("the cluster is settled", || {
-            [a, b].into_iter().for_each(|node| check(Scan::start(node, Port::Sharded, 200)));
+            [a, b].into_iter().for_each(|node| check(Scan::start(node, Port::Client, 200)));
             cluster::is_settled()
         });
     };
@@ -153,7 +153,7 @@ fn a_scan_through_the_crash_of_another_node_shows_every_key_of_those_that_live()
     let [a, victim, c] = cluster::start();
     let (lost, kept): (Vec<_>, Vec<_>) =
         fill(a, 3000).into_iter().partition(|key| cluster::owner(key) == victim);
-    let mut scans = [a, c].map(|node| Scan::start(node, Port::Sharded, 50));
+    let mut scans = [a, c].map(|node| Scan::start(node, Port::Client, 50));
     scans.iter_mut().for_each(|scan| scan.advance(500));
     victim.kill();
     for scan in scans {

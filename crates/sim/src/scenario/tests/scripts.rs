@@ -59,10 +59,10 @@ fn scripts_run_through_every_node_for_every_key_and_loaded_ones_outlive_their_no
 fn scripts_and_waiting_clients_follow_a_database_at_once() {
     cluster::start::<3>();
     let [leaver, other, _] = cluster::nodes_by_database_role();
-    let mut client = other.connect_to(Port::Unsharded);
+    let mut client = other.connect().select(UNSHARDED);
     let loaded = client.call(["SCRIPT", "LOAD", INCR]).text();
     client.call(["EVAL", "return redis.call('DECR', KEYS[1])", "1", "left"]).is(-1);
-    let mut waiting = other.connect_to(Port::Unsharded);
+    let mut waiting = other.connect().select(UNSHARDED);
     waiting.send("BLPOP queue 0");
     cluster::replace(leaver);
     client.multi([

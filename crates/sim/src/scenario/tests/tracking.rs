@@ -92,15 +92,16 @@ impl Cache {
 #[test]
 fn no_value_is_stale_once_a_write_is_answered_through_a_join_a_drain_and_a_failover() {
     let [a, b, c] = cluster::with().replicas(1).start();
-    let cases: [(Port, &[&str], &[&str]); 5] = [
-        (Port::Sharded, &[], &["GET"]),
-        (Port::Sharded, &["BCAST", "PREFIX", "1:"], &["GET"]),
-        (Port::Sharded, &["NOLOOP"], &["EVAL", READ_SCRIPT, "1"]),
-        (Port::Unsharded, &[], &["GET"]),
-        (Port::Unsharded, &["OPTOUT"], &["EVAL", READ_SCRIPT, "1"]),
+    let cases: [(u8, &[&str], &[&str]); 5] = [
+        (SHARDED, &[], &["GET"]),
+        (SHARDED, &["BCAST", "PREFIX", "1:"], &["GET"]),
+        (SHARDED, &["NOLOOP"], &["EVAL", READ_SCRIPT, "1"]),
+        (UNSHARDED, &[], &["GET"]),
+        (UNSHARDED, &["OPTOUT"], &["EVAL", READ_SCRIPT, "1"]),
     ];
-    let mut clients = cases
-        .map(|(port, options, _)| (Cache::new(a.connect_to(port), options), b.connect_to(port)));
+    let mut clients = cases.map(|(database, options, _)| {
+        (Cache::new(a.connect().select(database), options), b.connect().select(database))
+    });
     // Checks one key of each case after another, until the cluster is settled, and then all keys once more.
     let mut check_until_settled = || {
         let mut check = |number: usize| {
@@ -128,6 +129,23 @@ fn no_value_is_stale_once_a_write_is_answered_through_a_join_a_drain_and_a_failo
     newcomer.kill();
     check_until_settled();
     assert!(clients.iter().all(|(cache, _)| cache.invalidated > 0));
+}
+
+#[test]
+fn a_write_invalidates_its_key_in_the_databases_of_both_modes() {
+    let [a, b] = cluster::start();
+    for options in [&[][..], &["BCAST"]] {
+        for (read, written) in [(SHARDED, UNSHARDED), (UNSHARDED, SHARDED)] {
+            let mut cache = Cache::new(a.connect().select(read), options);
+            // One of the keys has different owners in the two databases.
+            for key in [a.key(), b.key()] {
+                cache.get(&key).succeeds();
+                b.connect().select(written).call(["INCR", &key]).succeeds();
+                cache.wait_until_empty();
+            }
+            assert_eq!(cache.invalidated, 2);
+        }
+    }
 }
 
 #[test]

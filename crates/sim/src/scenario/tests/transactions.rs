@@ -13,7 +13,7 @@ fn watch_and_queue(node: Node, key: &str) -> Connection {
 }
 
 #[test]
-fn a_transaction_on_the_sharded_port_takes_commands_on_keys_of_many_nodes() {
+fn a_transaction_in_a_sharded_database_takes_commands_on_keys_of_many_nodes() {
     let nodes: [Node; 3] = cluster::start();
     let [a, b, c] = nodes.map(Node::key);
     let mut client = nodes[0].connect();
@@ -28,7 +28,7 @@ fn a_transaction_on_the_sharded_port_takes_commands_on_keys_of_many_nodes() {
 
 #[test]
 fn commands_behind_one_that_moves_or_copies_a_key_stay_in_their_database() {
-    let [a] = cluster::start();
+    let [a] = cluster::with().sharded_databases("0,1").start();
     let mut client = a.connect();
     client.call("SET key value").ok();
     client.multi(["MOVE nobody 1", "EXISTS key", "COPY key key DB 1", "APPEND key s"]);
@@ -65,7 +65,8 @@ fn a_cluster_port_watches_keys_of_its_node_only() {
     let moved = format!("MOVED {slot} {}", there.address(Port::Cluster));
     client.call(["WATCH", &there.key()]).is(error(&moved));
     let crossing = client.call(["WATCH", &here.key(), &there.key()]);
-    crossing.fails_with("CROSSSLOT Keys in request don't hash to the same slot; ");
+    crossing
+        .fails_with("CROSSSLOT Keys in request don't hash to the same slot. Database 0 is sharded");
 }
 
 #[test]
@@ -82,14 +83,14 @@ fn watch_is_exact_in_a_busy_database_that_migrates() {
     cluster::start::<2>();
     let [leaver, other] = cluster::nodes_by_database_role();
     let clients = ["before", "after", "never"].map(|key| {
-        let mut client = other.connect_to(Port::Unsharded);
+        let mut client = other.connect().select(UNSHARDED);
         client.call(["WATCH", key]).ok();
         client.multi(["INCR count"]);
         client
     });
-    let mut writer = other.connect_to(Port::Unsharded);
+    let mut writer = other.connect().select(UNSHARDED);
     writer.call("SET before 1").ok();
-    keys::set_all(other, Port::Unsharded, &keys::numbered(20_000));
+    keys::set_all(other.connect().select(UNSHARDED), &keys::numbered(20_000));
     cluster::replace(leaver);
     writer.call("SET after 1").ok();
     let [mut before, mut after, mut never] = clients;

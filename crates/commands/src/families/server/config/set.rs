@@ -1,6 +1,6 @@
 //! CONFIG SET name value [name value ...]
 //!
-//! Changes settings: all that are named, or none. On a sharded port they change permanently for the whole cluster, on a cluster
+//! Changes settings: all that are named, or none. On a client port they change permanently for the whole cluster, on a cluster
 //! port for this node until it stops. A setting that can change in Redis and not here is refused, unless it has the wanted
 //! value already. The value `default` undoes a change: each node returns to the setting that it was started with.
 //!

@@ -2,14 +2,11 @@
 
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_store::DbKind;
-
-use super::{KEYS_PER_LOCK_MAX, qualified};
+use super::{KEYS_PER_LOCK_MAX, tagged};
 use crate::pubsub::broker::{DeliveryScope, PubSubBroker, Publication};
 
 /// A change of a key on this node.
 pub(crate) struct ChangedKey<'a> {
-    pub(crate) keyspace: DbKind,
     pub(crate) key: &'a [u8],
     /// The id of the tracker that has made the change; 0 if none has.
     pub(crate) writer: u64,
@@ -23,22 +20,19 @@ impl PubSubBroker {
         let mut last_key = None;
         let changes =
             changes.filter(|it| last_key.replace((it.key, it.writer)) != Some((it.key, it.writer)));
-        self.publish_invalidations(changes.map(|ChangedKey { keyspace, key, writer }| {
-            Publication {
-                audience: DeliveryScope::KeyChange,
-                channel: qualified(keyspace, key),
-                text: if writer == 0 { Vec::new() } else { writer.to_string().into_bytes() },
-            }
+        self.publish_invalidations(changes.map(|ChangedKey { key, writer }| Publication {
+            audience: DeliveryScope::KeyChange,
+            channel: tagged(key),
+            text: if writer == 0 { Vec::new() } else { writer.to_string().into_bytes() },
         }))
     }
 
     /// Publishes that a database was flushed. Returns a number like [`publish_changes`](Self::publish_changes).
-    pub(crate) fn publish_flush(&self, keyspace: DbKind) -> u64 {
+    pub(crate) fn publish_flush(&self) -> u64 {
         let audience = DeliveryScope::InvalidateAll;
-        let channel = qualified(keyspace, b"");
         self.publish_invalidations(std::iter::once(Publication {
             audience,
-            channel,
+            channel: Vec::new(),
             text: Vec::new(),
         }))
     }

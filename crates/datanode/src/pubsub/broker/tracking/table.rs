@@ -1,4 +1,4 @@
-//! The invalidation table: which clients of this node have read which keys. Keys are [qualified](super::qualified).
+//! The invalidation table: which clients of this node have read which keys. Keys are [tagged](super::tagged).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};

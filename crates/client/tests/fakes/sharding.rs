@@ -1,0 +1,87 @@
+//! Tests a client whose database changes between sharded and unsharded.
+
+use std::sync::{Arc, Mutex};
+
+use annulet_client::{Client, Error, Slot};
+use futures_util::FutureExt;
+
+use crate::routing::slots;
+use crate::support::namenode::whole;
+use crate::support::{
+    FakeNameNode, FakeNode, FakeResponse, cluster_of, options, send, storing, until, wire,
+};
+
+/// Publishes a mode of database 0, and waits until the client knows it. The nodes get client ports that refuse connections.
+async fn set_mode(namenode: &FakeNameNode, client: &Client, is_sharded: bool) {
+    let known = client.topology();
+    let nodes = Vec::from_iter(known.members().iter().map(|member| member.cluster.as_str()));
+    let mut document = whole(known.version() + 1, &nodes);
+    document["sharded_databases"] = if is_sharded { "all" } else { "none" }.into();
+    (0..nodes.len()).for_each(|index| document["members"][index]["client"] = "127.0.0.1:1".into());
+    namenode.publish(&document, &document);
+    until(|| client.topology().is_sharded(0) == is_sharded).await;
+}
+
+#[tokio::test]
+async fn commands_are_split_only_while_the_database_is_sharded() {
+    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let (namenode, client) = cluster_of(&[&low, &high], options()).await;
+    for is_sharded in [false, true] {
+        set_mode(&namenode, &client, is_sharded).await;
+        client.cmd(["MSET", "a", "1", "b", "2"]).await.expect("the owners");
+    }
+    assert_eq!(low.heard(), ["MSET a 1 b 2", "MSET b 2"]);
+    assert_eq!(high.heard(), ["MSET a 1"]);
+}
+
+#[tokio::test]
+async fn a_write_does_not_overtake_a_write_from_before_the_switch() {
+    let (low, high) =
+        (FakeNode::start(storing()).await, FakeNode::start(|_| FakeResponse::Stall).await);
+    let (namenode, client) = cluster_of(&[&low, &high], options()).await;
+    let (mut first, mut second) = (Box::pin(client.set("a", "1")), Box::pin(client.set("a", "2")));
+    assert!(first.as_mut().now_or_never().is_none());
+    until(|| high.heard().len() == 1).await;
+    set_mode(&namenode, &client, false).await;
+    assert!(second.as_mut().now_or_never().is_none());
+    // These round trips give the client the opportunity to send the second write.
+    options().connect([&namenode.address]).await.expect("a cluster");
+    assert_eq!(client.stats().sent, 1);
+    high.go_on();
+    tokio::try_join!(first, second).expect("both writes");
+    assert_eq!(low.heard(), ["SET a 2"]);
+}
+
+#[tokio::test]
+async fn a_client_that_has_missed_the_switch_to_sharded_is_refused_at_once() {
+    let node = FakeNode::start(|asked| match asked.text().as_str() {
+        "GET a" => send(format!("-MOVED {} 127.0.0.1:2\r\n", Slot::of_key(b"a"))),
+        "EXEC" => send("-CROSSSLOT\r\n"),
+        _ => send("+OK\r\n"),
+    });
+    let node = node.await;
+    let (namenode, client) = cluster_of(&[&node], options()).await;
+    set_mode(&namenode, &client, false).await;
+    let read = client.get("a").await;
+    assert!(matches!(&read, Err(Error::Server(it)) if it.code == "TRYAGAIN"), "{read:?}");
+    let results = client.pipeline().incr("a").incr("b").exec().await;
+    assert!(matches!(&results, Err(Error::Server(it)) if it.code == "CROSSSLOT"), "{results:?}");
+}
+
+#[tokio::test]
+async fn datanodes_report_the_mode_until_the_namenode_is_back() {
+    let itself = Arc::<Mutex<String>>::default();
+    let owner = itself.clone();
+    let node = FakeNode::start(move |asked| match asked.text().as_str() {
+        "CLUSTER SLOTS" => slots(&owner.lock().expect("no panic")),
+        _ => send(wire::bulk(b"annulet_sharded_databases:none\r\n")),
+    });
+    let node = node.await;
+    *itself.lock().expect("no panic") = node.address.clone();
+    let (namenode, client) = cluster_of(&[&node], options()).await;
+    let address = namenode.address.clone();
+    drop(namenode);
+    until(|| !client.topology().is_sharded(0)).await;
+    let _back = FakeNameNode::start_at(&address, &whole(1, &[&node.address])).await;
+    until(|| client.topology().is_sharded(0)).await;
+}
