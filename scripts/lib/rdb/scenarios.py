@@ -244,6 +244,10 @@ def full_target(setup):
     setup.run("restore", source.rdb, fails_with=["at least", "nothing was changed"])
     source.pipeline([["DEL", *range(640, 900)], ["SAVE"]])
     setup.run("restore", source.rdb, fails_with=["evicted", "incomplete copy"])
+    expect("may have been evicted" in setup.run("restore", source.rdb, "--flush", "--allow-evictions"), True)
+    setup.run("import", source.url, "--once", "--db", "5:0", "--flush", fails_with=["no keys to import"])
+    source.pipeline([["RPUSH", "parts", *(noise(50_000) for _ in range(30))], ["SAVE"]])
+    setup.run("restore", source.rdb, "--flush", "--allow-evictions", fails_with=["may be incomplete"])
     setup.clear()
     setup.run("restore", source.rdb, "--db", "0:1", fails_with=["OOM", "raise maxmemory"])
     for node in nodes:

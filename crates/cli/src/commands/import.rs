@@ -85,6 +85,10 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     }
     let snapshots = download(&mut upstreams, stop).await?;
     let mut report = load::check_all(&snapshots, &target.databases, &args.load, stop)?;
+    // An empty database may be a queue that is idle now, so only an import that would delete keys is refused.
+    if args.load.flush {
+        report.check_chosen(&target.databases, "import")?;
+    }
     if !report.skipped_keys.is_complete() {
         let text = "too many keys are skipped to recognize later writes to them, so nothing was changed; delete them at the source";
         return Err(CliError::Failed(text.to_owned()));

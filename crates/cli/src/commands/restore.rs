@@ -11,7 +11,7 @@ use crate::output::{self, count};
 use crate::transfer::args::{LoadArgs, RestoreArgs};
 use crate::transfer::databases::{self, DatabaseMap};
 use crate::transfer::load::{self, LoadedKeys, RdbFile};
-use crate::transfer::loss::LossCounters;
+use crate::transfer::loss::{LossCounters, eviction_error};
 use crate::transfer::target::Target;
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, deadlines};
 
@@ -22,26 +22,23 @@ const TWO_FILES_ADVICE: &str = "is from a build that wrote two files, such as du
 pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     let stop = StopRequest::listen(deadlines::RESUME_ADVICE)?;
     let files = args.files.iter().map(|path| open(path)).collect::<CliResult<Vec<_>>>()?;
-    let args = &args.load;
+    let RestoreArgs { load: args, allow_evictions, .. } = args;
     let databases = choose_databases(&files, args.db.as_ref(), &stop)?;
     let mut target = Target::connect(&args.node, databases).await?;
     if !args.flush {
         target.check_empty().await?;
     }
     let mut report = load::check_all(&files, &target.databases, args, &stop)?;
-    let found = &report.databases_with_keys;
-    if !found.is_empty() && found.iter().all(|db| target.databases.excludes(*db)) {
-        return Err(CliError::Failed(format!(
-            "the chosen databases have no keys to restore, so nothing was changed; there are keys for --db {}",
-            databases::list(found)
-        )));
-    }
+    report.check_chosen(&target.databases, "restore")?;
     report.prepare(&mut target, args).await?;
-    let loaded = fill(&mut target, &files, args, &stop).await;
+    let loaded = fill(&mut target, &files, args, *allow_evictions, &stop).await;
     let loaded = deadlines::resume(&args.node, &mut target, loaded).await?;
     let mut text = target.summary("restored", &loaded.counts);
     if loaded.expired > 0 {
         text += &format!("; {} had expired", count(loaded.expired, "more key"));
+    }
+    if loaded.may_be_evicted {
+        text += "; some of them may have been evicted";
     }
     output::print(&(text + &load::skipped_note(report.unsupported)))
 }
@@ -51,6 +48,7 @@ async fn fill(
     target: &mut Target,
     files: &[RdbFile],
     args: &LoadArgs,
+    allow_evictions: bool,
     stop: &StopRequest,
 ) -> CliResult<LoadedKeys> {
     if args.flush {
@@ -61,8 +59,24 @@ async fn fill(
     for file in files {
         file.load(target, clock::unix_millis().cast_signed(), &mut loaded, stop).await?;
     }
-    counters.check(&args.node, target).await?;
-    let checked = target.check_counts(&loaded.counts, false).await;
+    let evicting = counters.evicting_node(&args.node, target).await?;
+    match &evicting {
+        None => {}
+        Some(node) if loaded.has_values_in_parts => {
+            return Err(eviction_error(
+                node,
+                ". --allow-evictions cannot help, because a value of more than 1 MiB may be incomplete",
+            ));
+        }
+        Some(node) if !allow_evictions => {
+            return Err(eviction_error(
+                node,
+                ", or add --allow-evictions if these keys are a cache",
+            ));
+        }
+        Some(_) => loaded.may_be_evicted = true,
+    }
+    let checked = target.check_counts(&loaded.counts, loaded.may_be_evicted).await;
     checked.map(|()| loaded).map_err(|error| match files.len() {
         1 => error,
         _ => CliError::Failed(format!("{error}. Or several files have the same key")),

@@ -62,6 +62,9 @@ pub(crate) struct RestoreArgs {
     /// RDB files: one of `annulet backup`, or one of each Redis or Valkey primary
     #[arg(required = true, value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
+    /// Succeed although the nodes evict keys meanwhile, as they do beside a full cache. Restored keys may be among them
+    #[arg(long)]
+    pub(crate) allow_evictions: bool,
     #[command(flatten)]
     pub(crate) load: LoadArgs,
 }

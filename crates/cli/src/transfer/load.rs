@@ -46,7 +46,7 @@ pub(crate) struct CheckReport {
     pub(crate) skipped_keys: SkippedKeys,
     pub(crate) libraries: SourceLibraries,
     /// The databases that have keys in the files, chosen or not, by their numbers there.
-    pub(crate) databases_with_keys: BTreeSet<u64>,
+    databases_with_keys: BTreeSet<u64>,
     /// A lower bound of the memory that the loaded keys take, in bytes.
     memory_bytes_min: u64,
 }
@@ -61,6 +61,18 @@ impl CheckReport {
         }
         self.check_capacity(LossCounters::read(&args.node, target).await?.capacity_bytes)?;
         self.libraries.write(target, args.flush).await
+    }
+
+    /// Fails if only databases that are not chosen have keys, which suggests a mistake in `--db`. `verb` names the command.
+    pub(crate) fn check_chosen(&self, databases: &DatabaseMap, verb: &str) -> CliResult {
+        let found = &self.databases_with_keys;
+        if found.is_empty() || found.iter().any(|db| !databases.excludes(*db)) {
+            return Ok(());
+        }
+        Err(CliError::Failed(format!(
+            "the chosen databases have no keys to {verb}, so nothing was changed; there are keys for --db {}",
+            super::databases::list(found)
+        )))
     }
 
     /// Fails if the keys cannot fit into `capacity_bytes`.
@@ -82,6 +94,10 @@ pub(crate) struct LoadedKeys {
     pub(crate) counts: KeyCounts,
     /// The number of keys that were left out because they have expired.
     pub(crate) expired: u64,
+    /// Whether some key was written by several commands. An eviction between them would have left a part of its value.
+    pub(crate) has_values_in_parts: bool,
+    /// Whether a node has evicted keys meanwhile, which `--allow-evictions` permits.
+    pub(crate) may_be_evicted: bool,
 }
 
 /// One pass over a file, which shows its progress.
@@ -231,7 +247,8 @@ impl RdbFile {
                 continue;
             }
             loaded.counts[usize::from(db)] += 1;
-            for mut words in plan.commands(&key.key, key.expires_at) {
+            for (index, mut words) in plan.commands(&key.key, key.expires_at).enumerate() {
+                loaded.has_values_in_parts |= index > 0;
                 deadlines::suspend(&mut words, self.is_import)
                     .map_err(|reason| self.failed(reason))?;
                 target.push(db, words).await?;

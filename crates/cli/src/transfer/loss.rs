@@ -92,6 +92,15 @@ impl LossCounters {
 
     /// Fails if keys of the chosen databases may have been evicted or lost since these counters were read.
     pub(crate) async fn check(&self, node: &NodeArgs, target: &mut Target) -> CliResult {
+        self.evicting_node(node, target).await?.map_or(Ok(()), |it| Err(eviction_error(&it, "")))
+    }
+
+    /// Returns the address of a node that has evicted keys since these counters were read. Fails if keys may have been lost otherwise.
+    pub(crate) async fn evicting_node(
+        &self,
+        node: &NodeArgs,
+        target: &mut Target,
+    ) -> CliResult<Option<String>> {
         let now = Self::read(node, target).await?;
         for (name, reason) in STABLE_FIELDS {
             if field(&now.info, name)? != field(&self.info, name)? {
@@ -100,13 +109,18 @@ impl LossCounters {
         }
         for (incarnation, (address, evicted)) in &now.evictions {
             if *evicted != self.evictions.get(incarnation).map_or(0, |before| before.1) {
-                return Err(CliError::Failed(format!(
-                    "the node {address} has evicted keys; add nodes or raise maxmemory"
-                )));
+                return Ok(Some(address.clone()));
             }
         }
-        Ok(())
+        Ok(None)
     }
+}
+
+/// Returns the error for evictions on the node with this address. `advice` continues its last sentence.
+pub(crate) fn eviction_error(address: &str, advice: &str) -> CliError {
+    CliError::Failed(format!(
+        "the node {address} has evicted keys; add nodes or raise maxmemory{advice}"
+    ))
 }
 
 /// The epochs at which the slots last began empty, as a sum.

@@ -76,7 +76,7 @@ fn overfill(node: &Node, db: Db) -> usize {
     (0..2 * LIMIT / 10_000).filter(is_refused).count()
 }
 
-/// Returns the shares of the limit that the sharded and the unsharded keyspace take, in percent.
+/// Returns the shares of the limit that the sharded and the unsharded databases take, in percent.
 fn shares(node: &Node) -> [u64; 2] {
     DbKind::ALL.map(|kind| node.slots.keyspace().used_bytes_of(kind) * 100 / LIMIT)
 }
@@ -97,7 +97,7 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
 }
 
 #[tokio::test]
-async fn two_keyspaces_that_evict_share_the_memory_and_refuse_nothing() {
+async fn two_kinds_of_databases_that_evict_share_the_memory_and_refuse_nothing() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let node = &member.node;
     let unsharded = Db::unsharded(0).expect("a database");

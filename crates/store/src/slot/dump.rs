@@ -26,7 +26,7 @@ use crate::value::{AnyCollection, Type};
 
 /// A chunk ends when it has this many bytes.
 const CHUNK_BYTES_MAX: usize = 128 * 1024;
-/// A chunk ends after this many blocks of scan positions, which may hold only keys of the other keyspace.
+/// A chunk ends after this many blocks of scan positions, which may hold only keys of the other kind of database.
 const CHUNK_BLOCKS_MAX: usize = 128;
 /// Entries up to this many bytes are written with their whole block, which has some dozens.
 const SMALL_ENTRY_BYTES_MAX: u64 = 4096;
