@@ -25,6 +25,8 @@ pub struct CommandRoute {
 pub enum Route {
     /// The owner of the command's keys, which are in one slot.
     Owner,
+    /// The owner of the command's keys if they are in one slot, and otherwise any node on its client port.
+    OwnerOrClientPort,
     /// The owners of the command's keys, each for those that it owns. Their replies are merged.
     Owners(MergePolicy),
     /// Any node can run the command.

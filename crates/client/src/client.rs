@@ -99,7 +99,8 @@ impl Client {
     }
 
     /// Runs a command. In a sharded database, a command whose keys are in several slots is split, if the replies can be merged:
-    /// MGET, MSET, DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not.
+    /// MGET, MSET, DEL, UNLINK, EXISTS, TOUCH. Each part is atomic, the whole is not. SINTER, BITOP, COPY and the other commands that
+    /// only read their sources go to a client port, whose node fetches the values.
     ///
     /// A blocking command, such as BLPOP, waits on a connection of its own, for its own timeout plus that of the client.
     /// Dropping its future closes that connection and ends the wait, but an element that the node pops before it notices is

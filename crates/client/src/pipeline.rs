@@ -8,8 +8,9 @@ use crate::{Client, Command, Error, SetOptions, Value};
 ///
 /// The replies have the order of the commands. Commands on one slot run in that order too; commands on different slots
 /// run concurrently. A command without keys, such as PUBLISH or FLUSHALL, keeps its place, which costs a round trip.
-/// Only [`Self::exec`] is atomic. A command that fails does not stop the others. In a sharded database, the keys of a
-/// command must be in one slot; use [`Client::run`] for MGET and others over several slots.
+/// Only [`Self::exec`] is atomic. A command that fails does not stop the others. In a sharded database, a command that
+/// reads across slots, such as SUNIONSTORE, keeps its place too. The keys of any other command must be in one slot; use
+/// [`Client::run`] for MGET and others that are split.
 ///
 /// ```no_run
 /// # async fn example(client: annulet_client::Client) -> Result<(), annulet_client::Error> {

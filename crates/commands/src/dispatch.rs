@@ -5,6 +5,7 @@
 //! its commands through [`call`].
 
 pub(crate) mod call;
+pub(crate) mod cross_slot;
 pub(crate) mod table;
 
 use annulet_resp::{Args, Error, Reply};

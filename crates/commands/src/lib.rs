@@ -52,7 +52,10 @@ pub use api::spec::{
 pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
-pub use dispatch::table::{TABLE, find, is_module_command, number, resolve, unsupported_reason};
+pub use dispatch::cross_slot::home_slot_request;
+pub use dispatch::table::{
+    TABLE, find, find_internal, is_module_command, number, resolve, unsupported_reason,
+};
 pub use families::connection::hello::HelloOptions;
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
@@ -65,8 +68,8 @@ pub use families::scripting::{
 };
 pub use families::server::info::is_info_section_wanted;
 pub use families::transactions::{
-    CHECK_MEMORY, EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, find_internal,
-    needs_memory, scripts_named_by, visit_requests,
+    CHECK_MEMORY, EXEC_PARTS, TransactionPart, UNWATCH_KEYS, WATCH_KEYS, exec_abort, needs_memory,
+    scripts_named_by, visit_requests,
 };
 pub use util::glob::{Glob, MatchState};
 pub use util::rdb::{

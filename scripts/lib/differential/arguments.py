@@ -36,6 +36,8 @@ class Arguments:
         self.last_ms = 1
         # Whether all keys begin with the tag.
         self.in_one_slot = False
+        # Whether the command is outside of a transaction, so that its collections may be in any slot.
+        self.is_alone = False
 
     def fill(self, template):
         """A command in this template."""
@@ -85,6 +87,8 @@ class Arguments:
         """One of a few keys for values of one type; rarely another."""
         if self.random.randrange(60) == 0:
             return self.tagged()
+        if self.tag and self.is_alone and not self.in_one_slot and self.random.randrange(3) == 0:
+            return self.chosen(b"%s%d" % (name, self.random.randrange(2)))
         return self.chosen(b"%s%s%d" % (self.tag, name, self.random.randrange(3)))
 
     def hash(self):

@@ -61,9 +61,10 @@ class CommandGenerator:
                 batch += commands
         return batch
 
-    def command(self, template, may_break):
+    def command(self, template, is_alone):
+        self.arguments.is_alone = is_alone
         words = self.arguments.fill(template)
-        if may_break and self.random.randrange(BROKEN_ONE_IN) == 0:
+        if is_alone and self.random.randrange(BROKEN_ONE_IN) == 0:
             words = self.broken(words)
         if self.random.randrange(8) == 0:
             words[0] = self.random.choice((words[0].lower(), words[0].capitalize()))

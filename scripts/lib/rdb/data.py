@@ -52,7 +52,7 @@ def fill(connection, server, scale, databases=DATABASES):
 
 
 def random_writes(draw, server, is_cluster):
-    """A few commands, of which some may fail. Their keys have one hash tag, except those of MSET and DEL."""
+    """A few commands, of which some may fail. Their keys have one hash tag, except in commands that take keys of any slots."""
     tag = draw.randrange(8)
 
     def key(kind):
@@ -85,7 +85,8 @@ def random_writes(draw, server, is_cluster):
     if not is_cluster:
         # MOVE takes keys without a deadline, which may be a millisecond later on another node.
         choices += [["SELECT", draw.choice(DATABASES)], ["MOVE", f"m{word}", draw.choice(DATABASES)],
-                    ["MSET", f"m{word}", 1, f"m{short}", 2], ["DEL", f"m{word}", f"m{short}"]]
+                    ["MSET", f"m{word}", 1, f"m{short}", 2], ["DEL", f"m{word}", f"m{short}"], ["COPY", f"m{word}", f"m{short}", "REPLACE"],
+                    ["SUNIONSTORE", f"u{word}", f"u{word}", key("t")], ["BITOP", "XOR", f"b{word}", f"b{word}", key("s")]]
     commands = draw.choices(choices, k=8)
     return [["MULTI"], *commands, ["EXEC"]] if draw.random() < 0.3 else commands
 

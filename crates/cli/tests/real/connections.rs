@@ -177,7 +177,7 @@ fn commands_on_two_keys_run_where_their_slot_is_and_never_across_slots() {
             }
             assert_eq!(client.call(&["DEL", &a, &c]), Value::Integer(2));
             assert!(client.call(&["RENAME", &a, "elsewhere"]).is_crossing());
-            assert!(client.call(&["COPY", &a, "elsewhere"]).is_crossing());
+            assert!(client.call(&["RENAMENX", &a, "elsewhere"]).is_crossing());
             let mut node = Client::connect(port + CLUSTER);
             let reply = node.call(&["RENAME", &b, &a]);
             match port == owner {

@@ -79,13 +79,15 @@ fn move_every_type(cluster: &Cluster, route: &[u8]) {
         }
         client = next;
     }
-    client.call(&["SETRANGE", "longer", "2000000", "end"]);
+    client.call(&["SETRANGE", "longer", "3000000", "end"]);
     let owners = cluster.owners();
     let sources = [Some(database_owner(cluster, 0)), owners[Slot::of_key(b"longer").index()]];
     let remote = (1..16).find(|&it| !sources.contains(&Some(database_owner(cluster, it))));
-    let refused =
-        client.call(&["MOVE", "longer", &remote.expect("a third node").to_string()]).text();
-    assert!(refused.contains("use DUMP and RESTORE"), "{refused}");
+    let remote = remote.expect("a third node");
+    assert_eq!(client.call(&["MOVE", "longer", &remote.to_string()]), Value::Integer(1));
+    let mut there = Client::connect(ports[0]);
+    there.select(remote);
+    assert_eq!(there.call(&["GETRANGE", "longer", "3000000", "-1"]), Value::bulk("end"));
     let same = Value::error("ERR source and destination objects are the same");
     assert_eq!(client.call(&["MOVE", "text", "0"]), same);
     assert_eq!(client.call(&["MOVE", "text", "16"]), Value::error("ERR DB index is out of range"));

@@ -25,6 +25,7 @@ mod command_order;
 mod concurrent_resizes;
 mod connections;
 mod crash;
+mod cross_slot;
 mod database_modes;
 mod databases;
 mod dev;

@@ -84,6 +84,9 @@ impl Command {
         let database = database.filter(|_| !matches!(known.route, Route::Whole | Route::Anywhere));
         let slot = match (self.slot(known.keys, database), known.route) {
             (Err(_), Route::Owners(merge)) => return self.split(known.keys, access, merge),
+            (Err(_), Route::OwnerOrClientPort) if has_client_port() => {
+                return Ok(CommandRequests::One(Target::Any(Port::Client), self.encode(access)));
+            }
             (slot, _) => slot?,
         };
         if let Some(timeout_argument) = self.timeout_argument(known) {

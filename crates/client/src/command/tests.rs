@@ -59,8 +59,16 @@ fn a_command_that_says_that_it_only_reads_is_believed() {
 }
 
 #[test]
+fn commands_that_read_across_slots_go_to_a_client_port() {
+    assert_eq!(target("SINTER a b"), (Target::Any(Port::Client), Access::Read));
+    assert_eq!(target("COPY a b"), (Target::Any(Port::Client), Access::Write));
+    let without_port = command("SINTER a b").into_requests(None, || false);
+    assert!(matches!(without_port, Err(Error::CrossSlot { .. })));
+}
+
+#[test]
 fn keys_in_several_slots_are_refused_unless_the_command_can_be_split() {
-    for text in ["RENAME a b", "MSETNX a 1 b 2", "SINTER a b", "EVAL script 2 a b", "LCS a b"] {
+    for text in ["RENAME a b", "MSETNX a 1 b 2", "SMOVE a b m", "EVAL script 2 a b"] {
         let error = command(text).into_requests(None, || true).expect_err(text);
         assert!(matches!(error, Error::CrossSlot { .. }), "{text}: {error}");
     }

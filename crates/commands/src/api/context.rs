@@ -2,6 +2,7 @@
 
 mod cost;
 mod events;
+mod foreign;
 mod limits;
 mod nested;
 mod slot;

@@ -60,7 +60,8 @@ pub enum Run {
     Session(SessionRun),
     /// Runs like `Session`, but the DataNode adds steps of its own before or after the function, or replaces the function.
     Node(NodeCommand, SessionRun),
-    /// All keys are in one slot; the caller answers CROSSSLOT when they are not.
+    /// All keys are in one slot; the caller answers CROSSSLOT when they are not, unless the command
+    /// [reads across slots](Spec::reads_across_slots).
     Keys(KeysRun),
     /// Keys in any slots. The caller may split the command by owner (each key with the arguments up to the next one), run each
     /// part, and merge the replies. On one slot it runs like `Keys`.
@@ -279,6 +280,24 @@ impl Spec {
                 false
             }
         }
+    }
+
+    /// Returns whether the command takes keys of several slots because it only reads its sources, as SUNIONSTORE does. That holds on
+    /// the client port, outside of scripts and transactions. It is false for commands that are [split](Run::Split), such as MGET.
+    #[inline]
+    pub const fn reads_across_slots(&self) -> bool {
+        self.flags.contains(Flags::READS_ACROSS_SLOTS)
+    }
+
+    /// Returns the key that a command which [reads across slots](Self::reads_across_slots) changes. Returns `None` if it changes none,
+    /// and for all other commands.
+    #[inline]
+    pub fn destination<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
+        if !self.flags.contains(Flags::READS_ACROSS_SLOTS.and(Flags::WRITE)) {
+            return None;
+        }
+        let is_second = matches!(self.keys, Keys::Two(first, _) if first.contains(Flags::READ));
+        self.keys.positions(args).nth(is_second.into()).map(|at| args.at(at))
     }
 
     /// Returns which command this is, if its row has [`Run::Node`].

@@ -10,7 +10,10 @@ use annulet_resp::{Args, Error};
 
 pub(super) use self::unsupported::is_unsupported;
 pub use self::unsupported::{is_module_command, unsupported_reason};
+use super::cross_slot::{READ_ACROSS, STORE_ACROSS};
 use crate::api::spec::Spec;
+use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
+use crate::families::transactions::{CHECK_MEMORY, EXEC_PARTS, UNWATCH_KEYS, WATCH_KEYS};
 use crate::families::{
     bitmap, cluster, connection, geo, hash, hyperloglog, key, list, pubsub, scripting, server, set,
     sorted_set, stream, string, transactions,
@@ -56,12 +59,21 @@ pub fn number(spec: &Spec) -> usize {
     }
 }
 
+/// Returns the row of a command that only nodes send.
+pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
+    let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM, &READ_ACROSS, &STORE_ACROSS];
+    [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
+        .into_iter()
+        .chain(transfers)
+        .find(|spec| spec.name.as_bytes() == name)
+}
+
 #[cold]
 fn number_of_internal(spec: &Spec) -> usize {
     let whole: &[u8] = match spec.name {
         "*watch" => b"watch",
         "*unwatch" => b"unwatch",
-        "*value" | "*copy-to" => b"copy",
+        "*value" | "*copy-to" | "*read-across" | "*store-across" => b"copy",
         "*move-to" | "*move-from" => b"move",
         _ => b"exec",
     };
@@ -180,7 +192,7 @@ mod tests {
             ("*move-to", "move"),
             ("*move-from", "move"),
         ] {
-            let internal = transactions::find_internal(name.as_bytes()).expect("a row");
+            let internal = find_internal(name.as_bytes()).expect("a row");
             assert_eq!(TABLE[number(internal)].name, whole);
         }
     }

@@ -19,15 +19,3 @@ pub use exec::{
 pub(crate) use specs::ROWS;
 pub(crate) use watch::parse_watcher;
 pub use watch::{UNWATCH_KEYS, WATCH_KEYS};
-
-use crate::api::spec::Spec;
-use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
-
-/// Returns the row of a command that only nodes send.
-pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
-    let transfers = [&VALUE, &COPY_TO, &MOVE_TO, &MOVE_FROM];
-    [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
-        .into_iter()
-        .chain(transfers)
-        .find(|spec| spec.name.as_bytes() == name)
-}

@@ -101,8 +101,11 @@ fn keys(facts: &Facts) -> &'static str {
 }
 
 fn route(facts: &Facts) -> &'static str {
-    let run = TABLE.iter().find(|spec| spec.name == facts.name).map(|spec| &spec.run);
-    if matches!(run, Some(Run::Slots { .. } | Run::Scan)) {
+    let spec = TABLE.iter().find(|spec| spec.name == facts.name);
+    if spec.is_some_and(|spec| spec.reads_across_slots()) {
+        return "Route::OwnerOrClientPort";
+    }
+    if matches!(spec.map(|spec| spec.run), Some(Run::Slots { .. } | Run::Scan)) {
         return "Route::Whole";
     }
     if is_about_connection(facts) {

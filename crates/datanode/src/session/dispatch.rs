@@ -12,8 +12,8 @@ use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
 use super::commands::transaction::TransactionState;
 use super::commands::{
-    acl, blocking, client_pause, cross_db_move, keyless, local, monitor, scan, scatter_gather,
-    scripts, subscriptions, tracking, transaction,
+    acl, blocking, client_pause, cross_db_move, cross_slot, keyless, local, monitor, scan,
+    scatter_gather, scripts, subscriptions, tracking, transaction,
 };
 use super::connection::Connection;
 use super::connection::request::{BatchFlow, Request};
@@ -183,6 +183,16 @@ impl RequestDispatcher {
                 // No slot keeps a script without keys, and so its messages, behind earlier commands.
                 if slots.is_empty() && !is_idle {
                     return BatchFlow::Hold;
+                }
+                if spec.reads_across_slots()
+                    && slots.len() > 1
+                    && connection.shared.mode != Mode::Cluster
+                {
+                    if !is_idle {
+                        return BatchFlow::Hold;
+                    }
+                    cross_slot::spawn(&connection.shared, request);
+                    return BatchFlow::Continue;
                 }
                 if spec.group == Group::Scripting {
                     scripts::cache(node, request);

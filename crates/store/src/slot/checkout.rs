@@ -41,8 +41,12 @@ pub struct OwnedEntries<'k> {
 impl<'k> OwnedEntries<'k> {
     pub(super) fn empty<S>(guard: &SlotGuard<'k, S>) -> Self {
         let (hash, shared) = guard.shared();
+        Self::new(guard.slot(), hash, shared)
+    }
+
+    fn new(slot: Slot, hash: &'k KeyHasher, shared: &'k SharedState) -> Self {
         OwnedEntries {
-            slot: guard.slot(),
+            slot,
             checkout_id: None,
             hash,
             shared,
@@ -78,6 +82,13 @@ impl<'k> OwnedEntries<'k> {
         swap(&mut self.rows, slot.tables.own);
         swap(&mut self.directory, slot.tables.directory);
         swap(&mut self.metadata, slot.metadata);
+    }
+}
+
+impl<'k> Entries<'k> {
+    /// Returns an empty table for keys of `slot`. It is no part of the keyspace, and its changes are recorded nowhere.
+    pub fn temporary(&self, slot: Slot) -> OwnedEntries<'k> {
+        OwnedEntries::new(slot, self.hash, self.shared)
     }
 }
 

@@ -29,7 +29,11 @@ pub(crate) const SPEC: Spec = Spec {
     group: Group::Generic,
     arity: Arity::AtLeast(3),
     keys: Keys::Two(Flags::READ.and(Flags::ACCESS), Flags::OVERWRITE.and(Flags::UPDATE)),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::KEYSPACE).and(Flags::COPIES_TO_DATABASE),
+    flags: Flags::WRITE
+        .and(Flags::DENY_OOM)
+        .and(Flags::KEYSPACE)
+        .and(Flags::COPIES_TO_DATABASE)
+        .and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(run),
     extras: &Extras {
         events: EventRule::Copy,

@@ -4,14 +4,16 @@
 //! names that clients cannot call:
 //!
 //! ```text
-//! *value key                    the encoded value and deadline; null if there is no such key
+//! *value (key bytes)...         each encoded value and deadline; its size if that is above `bytes`; null if there is no such key
 //! *copy-to key replace value    stores the value unless the key exists and `replace` is empty. Returns 1, or null if not stored
 //! *move-to key watcher value    stores the value unless the key exists, and watches the key. Returns 1, or null if not stored
 //! *move-from key watcher        removes the key unless it has changed since it was watched. Returns 1 if it was removed, or 0
 //! ```
 
+use std::sync::Arc;
+
 use annulet_ring::ShardedDatabases;
-use annulet_store::value::AnyCollection;
+use annulet_store::value::{AnyCollection, Collection};
 use annulet_store::{ClockShift, Db};
 
 use super::copy::CopyOptions;
@@ -20,9 +22,14 @@ use crate::api::database;
 use crate::api::prelude::*;
 use crate::families::transactions::parse_watcher;
 
-/// The largest value that goes to another node, in bytes of memory. It is decoded while its database is locked, which takes up to
-/// 15 ms.
-const VALUE_BYTES_MAX: u64 = 1024 * 1024;
+/// Encoding or decoding a string takes as long as reading it this many times.
+const STRING_PASSES: usize = 4;
+/// Decoding a byte of a collection takes as long as reading this many bytes.
+const COLLECTION_PASSES: usize = 200;
+/// A value keeps its deadlines if the receiver's clock is at most this far from the time at which it was read, in milliseconds.
+const SAME_CLOCK_MS_MAX: u64 = 100;
+/// The length of the three times that begin an encoded value.
+const HEADER_BYTES: usize = 24;
 
 /// A key that MOVE or COPY takes from one database to another, of which at least one is unsharded.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +72,8 @@ const READ: Spec = Spec {
     summary: "Takes a key to a database on another node.",
     since: "7.2.0",
     group: Group::Generic,
-    arity: Arity::Exactly(2),
-    keys: Keys::Every { first: 1, step: 1 },
+    arity: Arity::Pairs(3),
+    keys: Keys::Every { first: 1, step: 2 },
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Split { run: read, merge: MergePolicy::Values },
     extras: &Extras::NONE,
@@ -83,7 +90,7 @@ const STORE: Spec = Spec {
     ..READ
 };
 
-/// Reads a value for another node.
+/// Reads values for another slot.
 pub static VALUE: Spec = READ;
 
 /// Stores the value of a key that is copied.
@@ -110,19 +117,26 @@ pub static MOVE_FROM: Spec = Spec {
 };
 
 fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let key = args.at(1);
-    if cx.memory_bytes(key).is_some_and(|bytes| bytes > VALUE_BYTES_MAX) {
-        return Err(Error::Other(format!(
-            "ERR the other database is on another node, is of the other mode, or has replicas: use DUMP and RESTORE for a value of more than {VALUE_BYTES_MAX} bytes"
-        )));
-    }
-    let value = cx.cloned(key);
-    // COPY reports a missing key. This step uses COPY's rules for events, but must not report one.
-    cx.discard_miss_events();
-    reply.array(1);
-    match value {
-        Some((value, expiry)) => reply.bulk(&encode(&value, expiry, cx.now())),
-        None => reply.null(),
+    let mut total_bytes = 0;
+    let mut total_members = 0;
+    reply.array(args.len() / 2);
+    for at in (1..args.len()).step_by(2) {
+        let key = args.at(at);
+        let bytes = cx.value_bytes(key);
+        if bytes as i64 > parse_integer(args.at(at + 1)).ok_or_else(damaged)? {
+            reply.integer(bytes as i64);
+            continue;
+        }
+        total_bytes += bytes;
+        total_members += cx.value_len(key) - cx.string_len(key);
+        cx.budget(Cost::Bytes(total_bytes * STRING_PASSES))?;
+        cx.budget(Cost::Members(total_members))?;
+        match cx.cloned(key) {
+            Some((value, expiry)) => reply.bulk(&encode(&value, expiry, cx.now())),
+            None => reply.null(),
+        }
+        // The command that uses the value counts its own hits and misses.
+        cx.discard_lookups();
     }
     Ok(())
 }
@@ -131,7 +145,7 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, moves: boo
     let watcher = moves.then(|| parse_watcher(args.at(2))).transpose()?;
     let key = args.at(1);
     let replaces = !moves && !args.at(2).is_empty();
-    let damaged = || Error::Other("ERR a value was damaged on its way".to_owned());
+    cx.budget(decoding_cost(args.iter().skip(3)))?;
     let is_free = replaces || !cx.exists(key);
     // The key is the destination, so its absence is no miss.
     cx.discard_miss_events();
@@ -158,10 +172,20 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
     Ok(())
 }
 
-/// Returns `[now u64][deadline u64, 0 for none]`, then 0 and a string, or an encoded collection.
+/// Returns the error for an internal request that is not valid.
+pub(crate) fn damaged() -> Error {
+    Error::Other("ERR a value was damaged on its way".to_owned())
+}
+
+/// Returns three times of 8 bytes: now, the key's deadline, and the earliest deadline of a hash field. 0 stands for no deadline.
+/// They are followed by 0 and a string, or by an encoded collection.
 fn encode(value: &OwnedValue, expiry: Expiry, now: UnixMillis) -> Vec<u8> {
-    let mut out = now.0.to_le_bytes().to_vec();
-    out.extend_from_slice(&expiry.deadline().map_or(0, |deadline| deadline.0).to_le_bytes());
+    let field_deadline = match value {
+        OwnedValue::Collection(AnyCollection::Hash(hash)) => hash.view().next_deadline(),
+        _ => None,
+    };
+    let times = [Some(now), expiry.deadline(), field_deadline];
+    let mut out = times.map(|time| time.map_or(0, |it| it.0).to_le_bytes()).concat();
     let mut string = |value: &[u8]| {
         out.push(0);
         out.extend_from_slice(value);
@@ -174,15 +198,48 @@ fn encode(value: &OwnedValue, expiry: Expiry, now: UnixMillis) -> Vec<u8> {
     out
 }
 
-fn decode(bytes: &[u8], now: UnixMillis) -> Option<(OwnedValue, Expiry)> {
-    let (sender_now, bytes) = bytes.split_first_chunk()?;
-    let (deadline, value) = bytes.split_first_chunk()?;
-    let sender_now = UnixMillis(u64::from_le_bytes(*sender_now));
-    let clock = ClockShift { sender_now, receiver_now: now };
-    let deadline = Some(UnixMillis(u64::from_le_bytes(*deadline))).filter(|it| it.0 > 0);
+/// Returns the cost of calling [`decode`] for all these values.
+pub(crate) fn decoding_cost<'a>(values: impl Iterator<Item = &'a [u8]>) -> Cost {
+    let cost = |value: &[u8]| match value.get(HEADER_BYTES) {
+        Some(0) => value.len() * STRING_PASSES,
+        _ => value.len() * COLLECTION_PASSES,
+    };
+    Cost::Bytes(values.map(cost).sum())
+}
+
+/// Decodes a reply to [`VALUE`]. The deadlines stay as they are, unless the clocks differ or a deadline has passed on the way. Then the
+/// remaining times stay as they are, so that the receiver sees what the sender has read.
+pub(crate) fn decode(bytes: &[u8], now: UnixMillis) -> Option<(OwnedValue, Expiry)> {
+    let (header, value) = bytes.split_at_checked(HEADER_BYTES)?;
+    let times: [[u8; 8]; 3] = header.as_chunks().0.try_into().ok()?;
+    let [sender_now, deadlines @ ..] = times.map(|time| UnixMillis(u64::from_le_bytes(time)));
+    let deadlines = deadlines.map(|it| Some(it).filter(|it| it.0 > 0));
+    let keeps_deadlines = now.0.abs_diff(sender_now.0) <= SAME_CLOCK_MS_MAX
+        && deadlines.iter().flatten().all(|deadline| *deadline > now);
+    let clock = match keeps_deadlines {
+        true => ClockShift::NONE,
+        false => ClockShift { sender_now, receiver_now: now },
+    };
     let value = match value.split_first()? {
-        (0, string) => OwnedValue::Copied(string.to_vec()),
+        (0, string) => OwnedValue::Shared(Arc::new(string.to_vec())),
         _ => OwnedValue::Collection(AnyCollection::decode(value, clock)?),
     };
-    Some((value, deadline.map(|deadline| clock.shift(deadline)).into()))
+    Some((value, deadlines[0].map(|deadline| clock.shift(deadline)).into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deadline_is_kept_unless_the_clocks_differ_or_it_has_passed_on_the_way() {
+        for (deadline, now, expected) in
+            [(9000, 1005, 9000), (9000, 995, 9000), (9000, 3000, 11_000), (1005, 1005, 1010)]
+        {
+            let expiry = Expiry::At(UnixMillis(deadline));
+            let encoded = encode(&OwnedValue::Copied(vec![]), expiry, UnixMillis(1000));
+            let (_, expiry) = decode(&encoded, UnixMillis(now)).expect("a value");
+            assert_eq!(expiry.deadline(), Some(UnixMillis(expected)));
+        }
+    }
 }

@@ -32,7 +32,7 @@ pub(crate) const SINTER: Spec = Spec {
     group: Group::Set,
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },
-    flags: Flags::READ.and(Flags::ACCESS),
+    flags: Flags::READ.and(Flags::ACCESS).and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, intersection)),
     extras: &Extras::NONE,
 };
@@ -56,7 +56,7 @@ pub(crate) const SINTERSTORE: Spec = Spec {
     summary: "Stores the members that all of several sets have.",
     arity: Arity::AtLeast(3),
     keys: Keys::Into(1),
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE),
+    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE).and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, intersection)),
     extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
     ..SINTER
@@ -65,7 +65,11 @@ pub(crate) const SINTERSTORE: Spec = Spec {
 pub(crate) const SUNIONSTORE: Spec = Spec {
     name: "sunionstore",
     summary: "Stores the members that any of several sets has.",
-    flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::OVERWRITE).and(Flags::UPDATE),
+    flags: Flags::WRITE
+        .and(Flags::DENY_OOM)
+        .and(Flags::OVERWRITE)
+        .and(Flags::UPDATE)
+        .and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, union)),
     ..SINTERSTORE
 };

@@ -11,12 +11,13 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use annulet_cluster::message::MemberInfo;
-use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, VALUE, WATCH_KEYS};
+use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, WATCH_KEYS};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use annulet_ring::ShardedDatabases;
 use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
+use super::value_fetch::ValueFetch;
 use super::watch;
 use super::watch::WatchRegistration;
 use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown, slots_of};
@@ -32,6 +33,8 @@ use crate::session::routing::split::SplitRequest;
 
 /// MOVE between databases starts again if the key changes while it is being copied. It fails after this many attempts.
 const TRIES_MAX: usize = 100;
+/// MOVE makes no further attempt once its attempts have copied this many bytes.
+const COPIED_BYTES_MAX: usize = 100 * 1024 * 1024;
 
 /// Starts a task that runs MOVE or COPY between two databases, which may be on different nodes. The connection's later requests wait
 /// until the task ends.
@@ -123,13 +126,26 @@ async fn copy_key(
     transfer: CrossDbTransfer<'_>,
     source: Db,
 ) -> Result<bool, Error> {
-    let value = ask(shared, &VALUE, source, &[transfer.key]).await?;
-    if value.is_empty() {
-        return Ok(false);
-    }
     let replaces: &[u8] = if transfer.replaces { b"1" } else { b"" };
-    let stored = ask(shared, &COPY_TO, transfer.target, &[transfer.new, replaces, &value]).await?;
-    Ok(!stored.is_empty())
+    Ok(copy_value(shared, transfer, source, &COPY_TO, replaces).await?.is_some())
+}
+
+/// Reads the value, and stores it in the target database with the internal command `store`, whose second argument is `option`. Returns
+/// the length of the encoded value, or `None` if nothing was stored.
+async fn copy_value(
+    shared: &ConnectionState,
+    transfer: CrossDbTransfer<'_>,
+    source: Db,
+    store: &'static Spec,
+    option: &[u8],
+) -> Result<Option<usize>, Error> {
+    let report = RefCell::default();
+    let mut fetch = ValueFetch::begin(shared, source, [transfer.key].into_iter(), &report).await?;
+    let mut pair = OwnedArgs::default();
+    fetch.append_to(&mut pair).await?;
+    let Some(value) = pair.as_args().get(1) else { return Ok(None) };
+    let stored = ask(shared, store, transfer.target, &[transfer.new, option, value]).await?;
+    Ok((!stored.is_empty()).then_some(value.len()))
 }
 
 async fn move_key(
@@ -139,16 +155,16 @@ async fn move_key(
     watcher: &[u8],
 ) -> Result<bool, Error> {
     let CrossDbTransfer { key, target, .. } = transfer;
+    let mut copied_bytes = 0;
     for _ in 0..TRIES_MAX {
+        if copied_bytes >= COPIED_BYTES_MAX {
+            break;
+        }
         // The key is watched before its value is read, so that every change after the read is noticed.
         ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;
-        let value = ask(shared, &VALUE, source, &[key]).await?;
-        if value.is_empty() {
-            return Ok(false);
-        }
-        let stored = ask(shared, &MOVE_TO, target, &[key, watcher, &value]).await?;
-        if stored.is_empty() {
-            return Ok(false);
+        match copy_value(shared, transfer, source, &MOVE_TO, watcher).await? {
+            Some(bytes) => copied_bytes += bytes,
+            None => return Ok(false),
         }
         let removed = async {
             sync_copies(shared, target, key).await?;
@@ -214,7 +230,5 @@ async fn ask(
     let split = SplitRequest { head, args: args.as_args() };
     let [answer] =
         split::run_parts(shared, &split, 0..1, &RefCell::default()).await?.into_strings();
-    // The value, and its request to the other node.
-    shared.set_barrier_bytes(2 * answer.len());
     Ok(answer)
 }

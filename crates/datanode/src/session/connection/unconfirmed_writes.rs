@@ -79,7 +79,8 @@ impl UnconfirmedWrites {
                     || spec.keys.positions(request.args).len() == 1
             }
         };
-        match db.slot().or(first_slot).filter(|_| has_one_slot) {
+        let destination = spec.destination(request.args).map(|key| db.slot_of(key));
+        match db.slot().or(destination).or(first_slot).filter(|_| has_one_slot) {
             Some(slot) if slots.contains(&slot) => {}
             Some(slot) if slots.len() < WRITTEN_SLOTS_MAX => slots.push(slot),
             Some(_) | None => self.slots = None,

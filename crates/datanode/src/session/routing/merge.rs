@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use annulet_commands::{MergePolicy, Run};
 use annulet_resp::{Error, Reply};
+use bytes::BytesMut;
 
 /// The size in bytes that is assumed for an array element when memory is reserved.
 const ELEMENT_BYTES: usize = 80;
@@ -16,6 +17,8 @@ const RESERVED_ELEMENTS_MAX: usize = 128;
 pub(crate) enum MergedReply {
     Sum(i64),
     Ok,
+    /// The command is not split, and this is its encoded reply.
+    Whole(BytesMut),
     /// The command is a transaction that did not run, because a watched key has changed.
     Aborted,
     /// The reply is an array with one encoded element for each key.
@@ -36,8 +39,8 @@ impl MergedReply {
         match run {
             Run::Split { merge: MergePolicy::Sum, .. } => Self::Sum(0),
             Run::Split { merge: MergePolicy::Values, .. } => Self::values(keys),
+            Run::Keys(_) => Self::Whole(BytesMut::new()),
             Run::Split { merge: MergePolicy::Ok, .. }
-            | Run::Keys(_)
             | Run::Blocking(_)
             | Run::Session(_)
             | Run::Node(..)
@@ -68,6 +71,7 @@ impl MergedReply {
             (Self::Sum(sum), Some((b':', number))) => {
                 *sum += annulet_resp::parse_integer(number).ok_or_else(unexpected)?;
             }
+            (Self::Whole(whole), _) => whole.extend_from_slice(reply),
             (Self::Ok, Some((b'+', _))) => {}
             (Self::Values { first, elements, bytes }, Some((b'*', _))) => {
                 let mut end = 0;
@@ -98,18 +102,14 @@ impl MergedReply {
     pub(crate) fn elements(&self) -> impl ExactSizeIterator<Item = &[u8]> {
         let (elements, bytes) = match self {
             Self::Values { elements, bytes, .. } => (&elements[..], &bytes[..]),
-            Self::Sum(_) | Self::Ok | Self::Aborted => (&[][..], &[][..]),
+            Self::Sum(_) | Self::Ok | Self::Whole(_) | Self::Aborted => (&[][..], &[][..]),
         };
         elements.iter().map(|element| bytes.get(element.clone()).unwrap_or_default())
     }
 
     /// Returns the reply's array elements, one per key, without their RESP encoding. A null element becomes the empty string.
     fn strings(&self) -> Vec<Vec<u8>> {
-        let string = |element: &[u8]| {
-            let (line, _) = split_line(element)?;
-            element.get(line.len() + 2..element.len().checked_sub(2)?).map(<[u8]>::to_vec)
-        };
-        self.elements().map(|element| string(element).unwrap_or_default()).collect()
+        self.elements().map(|element| string_of(element).unwrap_or_default().to_vec()).collect()
     }
 
     /// Returns the approximate length of the complete reply, in bytes.
@@ -118,6 +118,7 @@ impl MergedReply {
         const LINE_BYTES_MAX: usize = 24;
         match self {
             Self::Values { bytes, .. } => LINE_BYTES_MAX + bytes.len(),
+            Self::Whole(whole) => whole.len(),
             Self::Sum(_) | Self::Ok | Self::Aborted => LINE_BYTES_MAX,
         }
     }
@@ -143,10 +144,16 @@ impl MergedReply {
         match self {
             Self::Sum(sum) => reply.integer(*sum),
             Self::Ok => reply.ok(),
+            Self::Whole(whole) => reply.raw(whole),
             Self::Aborted => reply.null_array(),
             Self::Values { .. } => self.elements().for_each(|element| reply.raw(element)),
         }
     }
+}
+
+/// Returns the bytes of an encoded bulk string, or `None` for a null.
+pub(crate) fn string_of(element: &[u8]) -> Option<&[u8]> {
+    split_line(element)?.1.strip_suffix(b"\r\n")
 }
 
 fn split_line(reply: &[u8]) -> Option<(&[u8], &[u8])> {
@@ -176,8 +183,6 @@ fn split_element(reply: &[u8]) -> Option<(&[u8], &[u8])> {
 
 #[cfg(test)]
 mod tests {
-    use bytes::BytesMut;
-
     use super::*;
 
     #[test]

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
-use annulet_commands::Keys;
+use annulet_commands::{Keys, Run};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write_request};
 use annulet_ring::Slot;
@@ -269,17 +269,23 @@ fn send_parts(
     let mut request = BytesMut::with_capacity(PART_BYTES);
     let mut local = None;
     let mut forwarded = 0;
+    // Such a command has its keys in one slot, and further arguments besides them.
+    let is_whole = matches!(split.head.spec.run, Run::Keys(_));
     for (part, (owner, range)) in owners.iter().enumerate() {
         let keys = &todo[range.clone()];
         let wait_reason = match owner {
             SlotOwner::Missing => WaitReason::NoOwner,
             SlotOwner::Local => {
-                local = Some((part, split.part(keys)));
+                local =
+                    Some((part, if is_whole { split.args.to_owned() } else { split.part(keys) }));
                 continue;
             }
             SlotOwner::Remote(route) => {
                 request.clear();
-                write_request(&mut request, split.part_args(keys));
+                match is_whole {
+                    true => write_request(&mut request, split.args.iter()),
+                    false => write_request(&mut request, split.part_args(keys)),
+                }
                 let handler = Rc::clone(parts) as Rc<dyn ResponseHandler>;
                 let sent = route.owner.ask((handler, part), now_ms, deadline, |id, out| {
                     let budget_ms = deadline.saturating_sub(now_ms);
@@ -486,6 +492,7 @@ impl SplitRequest<'_> {
 const fn key_layout(keys: Keys) -> (usize, usize) {
     match keys {
         Keys::Every { first, step } => (first as usize, step as usize),
+        Keys::Counted(count) => (count as usize + 1, 1),
         // Only commands with keys at equal distances are split.
         _ => (1, 1),
     }

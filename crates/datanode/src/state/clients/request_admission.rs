@@ -11,6 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use tokio::sync::{Semaphore, SemaphorePermit};
+
 use crate::state::stats;
 
 /// A request is admitted after this time even if there is no room.
@@ -29,6 +31,32 @@ pub(crate) struct RequestAdmission {
     pub(super) request_bytes: AtomicU64,
     /// The sum of all reservations, in bytes.
     reserved_bytes: AtomicUsize,
+    pub(crate) fetches: FetchAdmission,
+}
+
+/// The queue of the commands that fetch large values from other slots (decision 0090). Their limit may change, so each permit stands
+/// for a fixed share of it.
+#[derive(Debug)]
+pub(crate) struct FetchAdmission(Semaphore);
+
+impl Default for FetchAdmission {
+    fn default() -> Self {
+        Self(Semaphore::new(Self::SHARES))
+    }
+}
+
+impl FetchAdmission {
+    const SHARES: usize = 1 << 16;
+
+    /// Waits until `bytes` fit within `limit_bytes` together with the earlier reservations, and reserves them. Cancel safe.
+    pub(crate) async fn reserve(
+        &self,
+        bytes: usize,
+        limit_bytes: usize,
+    ) -> Option<SemaphorePermit<'_>> {
+        let shares = bytes.saturating_mul(Self::SHARES).div_ceil(limit_bytes.max(1));
+        self.0.acquire_many(shares.min(Self::SHARES) as u32).await.ok()
+    }
 }
 
 /// Memory that is reserved for the rest of one large request. Dropping it releases the memory.
