@@ -91,17 +91,25 @@ impl AdminClient {
     /// # Errors
     /// When there is no reply, or an error.
     pub(crate) async fn call(&mut self, command: &[&str]) -> CliResult<Value> {
-        match self.connection.call(command).await {
-            Ok(value) => Ok(value),
-            Err(CallError::Server(error)) if is_unknown_command(&error) => {
-                Err(self.command_error(command, &format!("{error}; this is {NOT_A_NAMENODE}")))
+        self.try_call(command).await.map_err(|error| self.explain(command, error))
+    }
+
+    /// Sends a command like [`Self::call`], for a caller that handles some error codes itself.
+    pub(crate) async fn try_call(&mut self, command: &[&str]) -> Result<Value, CallError> {
+        self.connection.call(command).await
+    }
+
+    /// Returns the message for a command that has failed.
+    pub(crate) fn explain(&self, command: &[&str], error: CallError) -> CliError {
+        let reason = match error {
+            CallError::Server(error) if is_unknown_command(&error) => {
+                format!("{error}; this is {NOT_A_NAMENODE}")
             }
-            Err(CallError::Server(error)) if error.code == "NOAUTH" => {
-                Err(self.command_error(command, secret::ADVICE))
-            }
-            Err(CallError::Server(error)) => Err(self.command_error(command, &error.message)),
-            Err(error) => Err(self.command_error(command, &error.to_string())),
-        }
+            CallError::Server(error) if error.code == "NOAUTH" => secret::ADVICE.to_owned(),
+            CallError::Server(error) => error.message,
+            error => error.to_string(),
+        };
+        self.command_error(command, &reason)
     }
 
     /// Parses a document that [`Self::query_json`] has returned.

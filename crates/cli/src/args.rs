@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use annulet_cluster::policy::{REPLICAS_MAX, ReplicationMode};
 use annulet_net::leader::parse_addresses;
 use annulet_net::settings::SettingsTable;
-use annulet_ring::ShardedDatabases;
+use annulet_ring::{DATABASES, ShardedDatabases};
 use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use crate::kubernetes::StatefulSetPod;
@@ -47,6 +47,10 @@ pub(crate) enum Command {
     Forget(ForgetArgs),
     /// Migrate slots until every node has the share that its weight says, and move hot slots off overloaded nodes; or show what would migrate
     Rebalance(RebalanceArgs),
+    /// Spread the keys of a database over all nodes, as a cache needs; the database must be empty
+    Shard(ShardArgs),
+    /// Keep a database on one node, where it behaves like a single Redis; the database must be empty
+    Unshard(ShardArgs),
     /// Print every change of the topology as it happens
     Watch(WatchArgs),
     /// Delete all users and passwords that ACL and CONFIG SET have stored, if you are locked out
@@ -301,6 +305,18 @@ pub(crate) struct DrainArgs {
 pub(crate) struct ForgetArgs {
     /// Id of the node, as `annulet nodes` shows it. Make sure that its process has ended
     pub(crate) node: String,
+    #[command(flatten)]
+    pub(crate) admin: AdminArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ShardArgs {
+    /// Number of the database, 0 to 15
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    pub(crate) db: u8,
+    /// Delete the keys of the database if its mode changes
+    #[arg(long)]
+    pub(crate) flush: bool,
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
 }

@@ -14,6 +14,7 @@ pub(crate) mod rebalance;
 pub(crate) mod reset_users;
 pub(crate) mod restore;
 pub(crate) mod ring;
+pub(crate) mod shard;
 pub(crate) mod status;
 pub(crate) mod watch;
 

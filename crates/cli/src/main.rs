@@ -53,6 +53,8 @@ fn run(command: Command) -> CliResult {
         Command::Forget(args) => on_runtime(commands::forget::run(&args)),
         Command::Drain(args) => on_runtime(commands::drain::run(&args)),
         Command::Rebalance(args) => on_runtime(commands::rebalance::run(&args)),
+        Command::Shard(args) => on_runtime(commands::shard::run(&args, true)),
+        Command::Unshard(args) => on_runtime(commands::shard::run(&args, false)),
         Command::ResetUsers(args) => on_runtime(commands::reset_users::run(&args)),
         Command::Watch(args) => on_runtime(commands::watch::run(&args)),
         Command::Backup(args) => on_runtime(commands::backup::run(&args)),

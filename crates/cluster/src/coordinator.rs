@@ -90,6 +90,7 @@ use refusals::RecentRefusals;
 use registration::IdTakeover;
 pub use replicas::ReplicationStatus;
 use settings::PendingSettingsChange;
+use sharding::PendingSwitch;
 use slot_table::SlotTable;
 use stale_store::Startup;
 use status::PendingStatusRequest;
@@ -241,6 +242,8 @@ pub struct Coordinator {
     settings: Settings,
     /// Requested changes of settings that wait until decisions are allowed.
     pending_settings: Vec<PendingSettingsChange>,
+    /// The switch of a database's mode whose administrator waits for an answer.
+    switch: Option<PendingSwitch>,
     /// The store is empty: until this time it waits for nodes of its former cluster.
     survivors_until_ms: Option<u64>,
     /// When the copies that members have loaded from disk are looked at next.
@@ -305,6 +308,7 @@ impl Coordinator {
             members_rank: stored.members_rank,
             settings: stored.settings,
             pending_settings: Vec::new(),
+            switch: None,
             survivors_until_ms: None,
             restored_check_ms: 0,
             positions_due_ms: 0,
@@ -372,6 +376,7 @@ impl Coordinator {
             Event::Drain { request, id, stay } => self.drain_requested(request, &id, stay),
             Event::Forget { request, id } => self.forget_requested(request, &id),
             Event::ResetUsers { request } => self.reset_users_requested(request),
+            Event::SwitchMode { request, switch } => self.switch_requested(now_ms, request, switch),
             Event::Rebalance { request, weights, dry_run } => {
                 self.rebalance_requested(request, &weights, dry_run)
             }
@@ -398,6 +403,8 @@ impl Coordinator {
         }
         self.apply_pending_settings(now_ms);
         self.discard_removed_replicas();
+        // This comes last, because any other decision of this step aborts a switch.
+        self.advance_switch(now_ms);
     }
 
     fn tick(&mut self, now_ms: u64) {

@@ -135,6 +135,7 @@ pub mod policy;
 pub mod read_lease;
 pub mod replication;
 pub mod settings;
+pub mod sharding;
 pub mod slot;
 pub mod timeline;
 pub mod view;

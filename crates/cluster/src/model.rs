@@ -10,6 +10,7 @@
 //!
 //! [`explore`] searches breadth first, so that a violation is shown with one of the shortest ways to it. [`replication`] is a second
 //! model, of replicas and failover. [`gate`] is a third one, of the reply gate alone, and [`read_leases`] checks the near cache.
+//! [`mode_switch`] checks the switch of a database's mode.
 
 mod action;
 mod control_link;
@@ -18,6 +19,7 @@ mod explore;
 mod gate;
 mod liveness;
 mod migration_stream;
+mod mode_switch;
 mod name_node;
 mod read_leases;
 mod replication;

@@ -62,11 +62,23 @@ pub enum Mutant {
     M31,
     /// A write recalls the read leases on its keys, but does not wait for them.
     M32,
+    /// An owner runs commands whatever the mode of their database is, and also while that database is closed.
+    M33,
+    /// A member reports the keys of a closed database without waiting for running commands. In the model only.
+    M34,
+    /// Owners delete the keys of a database when it is closed, before the commit. In the model only.
+    M35,
+    /// A switch of a database's mode goes on after a failover. In the model only.
+    M36,
+    /// The NameNode accepts a report about an earlier attempt to switch a database. In the model only.
+    M37,
+    /// The NameNode switches a database back before the keys from the previous switch are deleted. In the model only.
+    M38,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -84,6 +96,7 @@ impl Mutant {
         Self::M30,
         Self::M31,
         Self::M32,
+        Self::M33,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

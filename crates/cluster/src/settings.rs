@@ -68,6 +68,12 @@ pub const READ_LEASES: &str = "read-leases";
 
 /// The setting with the [`ShardedDatabases`]. Only the NameNode changes it. It is absent in a new cluster with the default modes.
 pub const SHARDED_DATABASES: &str = "sharded-databases";
+/// The setting with the number of the database whose mode is being [switched](crate::sharding), or [`DEFAULT`].
+pub const CLOSED_DATABASE: &str = "closed-database";
+/// The setting with a decimal bit mask of the databases whose mode has ever been switched.
+pub const SWITCHED_DATABASES: &str = "switched-databases";
+/// The settings that make up the [`Sharding`](crate::sharding::Sharding). They override none of the nodes.
+pub const SHARDING: [&str; 3] = [SHARDED_DATABASES, CLOSED_DATABASE, SWITCHED_DATABASES];
 
 /// The limit that a change of the settings would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -169,7 +175,7 @@ impl Settings {
         let set = self
             .0
             .iter()
-            .filter(|(name, _)| !matches!(name.as_str(), CLIENT_PAUSE | SHARDED_DATABASES))
+            .filter(|(name, _)| *name != CLIENT_PAUSE && !SHARDING.contains(&name.as_str()))
             .filter(|(name, it)| !is_sensitive(name) && !it.value.eq_ignore_ascii_case(DEFAULT));
         set.map(|(name, setting)| (name.clone(), setting.value.clone())).collect()
     }
@@ -207,8 +213,8 @@ impl Settings {
     }
 
     /// Changes one of the NameNode's own short settings. The limits do not apply, so that no other setting can prevent the change.
-    pub(crate) fn set_reserved(&mut self, name: &str, value: String, version: u64) {
-        self.0.insert(name.to_owned(), Setting { value, version });
+    pub(crate) fn set_reserved(&mut self, name: &str, value: impl std::fmt::Display, version: u64) {
+        self.0.insert(name.to_owned(), Setting { value: value.to_string(), version });
     }
 
     fn users_bytes(&self) -> usize {

@@ -30,7 +30,9 @@ pub use api::context::{CommandLimits, PromotionBudget, load_too_large};
 pub use api::context::{
     Context, NestedProgress, OwnedValue, PubSubMessage, SlotContext, Supervisor,
 };
-pub use api::database::{DatabaseModes, check_nested_flushall, cross_database_error};
+pub use api::database::{
+    DatabaseAccess, DatabaseModes, check_nested_flushall, cross_database_error,
+};
 pub use api::dispatcher::Dispatcher;
 pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
 pub use api::expiry::Expiry;

@@ -29,6 +29,7 @@ pub(crate) mod gather;
 mod invoke;
 mod load;
 mod locked_slots;
+pub(crate) mod mode_switch;
 pub(crate) mod offload;
 pub(crate) mod read_leases;
 mod recall;

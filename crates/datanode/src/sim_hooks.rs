@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
+use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
 use annulet_net::sim;
 use annulet_resp::Args;
@@ -38,6 +39,8 @@ pub struct ExecutedCommand {
     pub slot: Slot,
     /// The slot's epoch when the command ran.
     pub epoch: Epoch,
+    /// The database, in the mode for which the command was sent.
+    pub db: Db,
     /// Whether the command may write.
     pub write: bool,
     /// The number of the slot's latest effect before it, and after it.
@@ -61,6 +64,7 @@ pub(crate) fn ran(
     node: &Node,
     guard: &mut SlotGuard<'_, SlotRole>,
     before: u64,
+    db: Db,
     write: bool,
     args: Args<'_>,
 ) {
@@ -71,6 +75,7 @@ pub(crate) fn ran(
         node: node.topology.me(),
         slot: guard.slot(),
         epoch: guard.companion().epoch(),
+        db,
         write,
         sequence: (before, guard.entries().sequence()),
         args: [arg(0), arg(1), arg(2)],
@@ -213,6 +218,26 @@ impl NodeInspector {
     pub fn has_diverged(&self) -> bool {
         let state = self.0.upgrade().map(|node| node.network.control_link.borrow().clone());
         state == Some(ControlLinkState::Diverged)
+    }
+
+    /// Returns whether the node has closed a database for a switch of its mode.
+    pub fn has_closed_database(&self) -> bool {
+        let view = self.0.upgrade().map(|node| node.topology.view());
+        view.is_some_and(|it| Sharding::of(it.settings()).closed.is_some())
+    }
+
+    /// Returns the number of keys that the node stores in the other mode of their databases, as an owner or not.
+    pub fn hidden_keys(&self) -> usize {
+        let Some(node) = self.0.upgrade().filter(|node| node.topology.cluster_id().is_some())
+        else {
+            return 0;
+        };
+        let hidden = || Db::all().filter(|db| node.memory.commands.databases.current(*db) != *db);
+        let count = |slot| -> usize {
+            let mut guard = node.slots.keyspace().lock(slot);
+            hidden().map(|db| guard.entries().len(db)).sum()
+        };
+        Slot::all().map(count).sum()
     }
 
     /// A number that rises whenever a slot begins or ceases to be served.

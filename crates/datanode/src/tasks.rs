@@ -12,6 +12,7 @@
 //! | [`handover`] | control | hands the slots to their replicas before a planned restart |
 //! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
 //! | [`housekeeping`] | its own | active expiry, reports of accesses, defragmentation, measurements |
+//! | [`mode_switch`] | that of the housekeeping | reports the keys of a database whose mode is being switched, and deletes them afterwards |
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 
@@ -21,6 +22,7 @@ pub(crate) mod drain;
 pub(crate) mod handover;
 pub(crate) mod housekeeping;
 pub(crate) mod migration;
+pub(crate) mod mode_switch;
 pub(crate) mod near_cache;
 pub(crate) mod persistence;
 pub(crate) mod replication;

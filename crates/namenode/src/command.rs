@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulet_cluster::coordinator::NameNodeLocation;
 use annulet_cluster::message::{IncompatibleRelease, Registration, ToNameNode, check_protocol};
+use annulet_cluster::sharding::ModeSwitch;
 use annulet_resp::{Args, Error, Version, parse_integer};
 use annulet_ring::NodeId;
 
@@ -43,6 +44,8 @@ pub(crate) enum Command {
     Forget { id: NodeId },
     /// `RESETUSERS`.
     ResetUsers,
+    /// `SHARD db [FLUSH]` or `UNSHARD db [FLUSH]`.
+    SwitchMode(ModeSwitch),
     /// `REBALANCE [DRYRUN] [WEIGHT id weight ...]`.
     Rebalance { weights: BTreeMap<NodeId, u32>, dry_run: bool },
     /// `STANDBY json`: a stand-by says where it runs.
@@ -103,6 +106,8 @@ impl Command {
             b"forget" => exactly(2, "forget")
                 .and_then(|()| Ok(Self::Forget { id: parse_id(args.at(1))? }))?,
             b"resetusers" => exactly(1, "resetusers").map(|()| Self::ResetUsers)?,
+            b"shard" => parse_switch(args, true)?,
+            b"unshard" => parse_switch(args, false)?,
             b"rebalance" => parse_rebalance(args)?,
             b"standby" => exactly(2, "standby").and_then(|()| parse_standby(args.at(1)))?,
             b"client" => parse_client(args)?,
@@ -173,6 +178,8 @@ impl Command {
             Self::Drain { .. } => "drain",
             Self::Forget { .. } => "forget",
             Self::ResetUsers => "resetusers",
+            Self::SwitchMode(ModeSwitch { is_sharded: true, .. }) => "shard",
+            Self::SwitchMode(_) => "unshard",
             Self::Rebalance { .. } => "rebalance",
             Self::Standby(_) => "standby",
             Self::ClientId | Self::ClientName | Self::Accepted => "client",
@@ -254,6 +261,17 @@ fn parse_drain(args: Args<'_>) -> Result<Command, Error> {
         return Err(Error::WrongArity { command: "drain" });
     }
     Ok(Command::Drain { id: parse_id(args.at(1))?, stay })
+}
+
+fn parse_switch(args: Args<'_>, is_sharded: bool) -> Result<Command, Error> {
+    let flush = match args.len() {
+        2 => false,
+        3 if args.at(2).eq_ignore_ascii_case(b"flush") => true,
+        _ => return Err(Error::Syntax),
+    };
+    let db = String::from_utf8_lossy(args.at(1)).parse().ok();
+    let db = db.filter(|db| *db < annulet_ring::DATABASES).ok_or(Error::DbIndexOutOfRange)?;
+    Ok(Command::SwitchMode(ModeSwitch { db, is_sharded, flush }))
 }
 
 fn parse_id(text: &[u8]) -> Result<NodeId, Error> {

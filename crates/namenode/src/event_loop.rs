@@ -15,6 +15,7 @@ use annulet_cluster::coordinator::{
 };
 use annulet_cluster::message::{Registration, ToNode};
 use annulet_cluster::mutant::{self, Mutant};
+use annulet_cluster::sharding::ModeSwitch;
 use annulet_net::tls::TlsContext;
 use annulet_net::{Backoff, FrameReader, FrameWriter, LogRateLimiter, Stream, clock, task};
 use annulet_resp::{Limits, write_request};
@@ -48,6 +49,8 @@ pub(crate) enum LoopInput {
     Forget { id: NodeId, answer: oneshot::Sender<Result<usize, AdminError>> },
     /// Discard the stored users.
     ResetUsers { answer: oneshot::Sender<Result<(), AdminError>> },
+    /// Shard or unshard a database.
+    SwitchMode { switch: ModeSwitch, answer: oneshot::Sender<Result<Option<u64>, AdminError>> },
     /// Drain a node.
     Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), AdminError>> },
     /// Computes a new plan, or with `dry_run` only what it would move.
@@ -81,6 +84,7 @@ enum ReplySender {
     Drain(oneshot::Sender<Result<(), AdminError>>),
     Forget(oneshot::Sender<Result<usize, AdminError>>),
     ResetUsers(oneshot::Sender<Result<(), AdminError>>),
+    SwitchMode(oneshot::Sender<Result<Option<u64>, AdminError>>),
     Rebalance(oneshot::Sender<Result<RebalancePlan, AdminError>>),
     Status(oneshot::Sender<Status>),
 }
@@ -181,6 +185,9 @@ impl EffectDispatcher {
                 drop(reply_sender.send(result))
             }
             (Some(ReplySender::Forget(reply_sender)), AdminReply::Forget(result)) => {
+                drop(reply_sender.send(result))
+            }
+            (Some(ReplySender::SwitchMode(reply_sender)), AdminReply::SwitchMode(result)) => {
                 drop(reply_sender.send(result))
             }
             (Some(ReplySender::Rebalance(reply_sender)), AdminReply::Rebalance(result)) => {
@@ -309,6 +316,10 @@ impl EventLoop {
                 LoopInput::ResetUsers { answer } => Event::ResetUsers {
                     request: self.dispatcher.ask(ReplySender::ResetUsers(answer)),
                 },
+                LoopInput::SwitchMode { switch, answer } => {
+                    let request = self.dispatcher.ask(ReplySender::SwitchMode(answer));
+                    Event::SwitchMode { request, switch }
+                }
                 LoopInput::Rebalance { weights, dry_run, answer } => {
                     let request = self.dispatcher.ask(ReplySender::Rebalance(answer));
                     Event::Rebalance { request, weights, dry_run }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::coordinator::NameNodeLocation;
+use annulet_cluster::coordinator::{AdminError, NameNodeLocation};
 use annulet_cluster::message::{Refusal, Registration, ToNode};
 use annulet_net::secret::{self, ServerHandshake};
 use annulet_net::tcp::TcpStream;
@@ -336,40 +336,23 @@ impl Session {
             Command::Ring => self.read(StateQuery::Ring).await,
             Command::Status => self.status().await,
             Command::Rebalance { weights, dry_run } => {
-                let (answer, rebalance) = oneshot::channel();
-                match self
-                    .shared
-                    .ask(LoopInput::Rebalance { weights, dry_run, answer }, rebalance)
-                    .await
-                {
-                    Ok(Ok(rebalance)) => self.reply().bulk(&crate::publisher::json(&rebalance)),
-                    Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
-                    Err(error) => self.reply().error(&error),
-                }
+                let input = |answer| LoopInput::Rebalance { weights, dry_run, answer };
+                self.decide(input, |reply, it| reply.bulk(&crate::publisher::json(&it))).await
             }
             Command::Drain { id, stay } => {
-                let (answer, drained) = oneshot::channel();
-                match self.shared.ask(LoopInput::Drain { id, stay, answer }, drained).await {
-                    Ok(Ok(())) => self.reply().ok(),
-                    Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
-                    Err(error) => self.reply().error(&error),
-                }
+                self.decide(|answer| LoopInput::Drain { id, stay, answer }, |it, ()| it.ok()).await
             }
             Command::Forget { id } => {
-                let (answer, forgotten) = oneshot::channel();
-                match self.shared.ask(LoopInput::Forget { id, answer }, forgotten).await {
-                    Ok(Ok(lost_slots)) => self.reply().integer(lost_slots as i64),
-                    Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
-                    Err(error) => self.reply().error(&error),
-                }
+                let input = |answer| LoopInput::Forget { id, answer };
+                self.decide(input, |reply, lost_slots| reply.integer(lost_slots as i64)).await
             }
             Command::ResetUsers => {
-                let (answer, reset) = oneshot::channel();
-                match self.shared.ask(LoopInput::ResetUsers { answer }, reset).await {
-                    Ok(Ok(())) => self.reply().ok(),
-                    Ok(Err(reason)) => self.reply().error(&Error::Other(format!("ERR {reason}"))),
-                    Err(error) => self.reply().error(&error),
-                }
+                self.decide(|answer| LoopInput::ResetUsers { answer }, |it, ()| it.ok()).await
+            }
+            Command::SwitchMode(switch) => {
+                let input = |answer| LoopInput::SwitchMode { switch, answer };
+                self.decide(input, |reply, keys| reply.integer(keys.map_or(-1, |it| it as i64)))
+                    .await
             }
             Command::Standby(location) => self.note_standby(*location),
             Command::ClientId => {
@@ -391,6 +374,20 @@ impl Session {
             }
         }
         SessionAction::Continue
+    }
+
+    /// Has the coordinator decide about an administrator's request. `write` writes the reply unless the request is refused.
+    async fn decide<T>(
+        &mut self,
+        input: impl FnOnce(oneshot::Sender<Result<T, AdminError>>) -> LoopInput,
+        write: impl FnOnce(&mut Reply<'_>, T),
+    ) {
+        let (answer, decided) = oneshot::channel();
+        match self.shared.ask(input(answer), decided).await {
+            Ok(Ok(outcome)) => write(&mut self.reply(), outcome),
+            Ok(Err(it)) => self.reply().error(&Error::Other(format!("{} {it}", it.code()))),
+            Err(error) => self.reply().error(&error),
+        }
     }
 
     fn note_standby(&mut self, location: NameNodeLocation) {

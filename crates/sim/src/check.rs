@@ -8,6 +8,7 @@ mod durability;
 mod expire;
 mod freeze;
 mod linearizability;
+mod mode_switch;
 mod objects;
 mod ownership;
 mod quiescence;
@@ -30,6 +31,7 @@ pub(crate) use data_loss::{ExcusedLosses, check as check_resets};
 pub(crate) use durability::{DurabilityChecker, check_start_error, note_outage};
 pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
+pub(crate) use mode_switch::are_switches_complete;
 pub(crate) use objects::check as check_objects;
 pub(crate) use quiescence::{awaits_operator, is_settled, leftovers};
 pub(crate) use replicas::{check_no_client_errors, replica_differences, watch_leases};
@@ -117,6 +119,7 @@ impl Checkers {
         for ran in sim_hooks::take_executed() {
             durability.ran(&ran);
             self.ownership.ran(world, &ran, &mut self.violations);
+            mode_switch::ran(world, &ran, &mut self.violations);
             self.note(&ran);
         }
         for copy in sim_hooks::take_restored() {

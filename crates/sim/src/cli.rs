@@ -57,6 +57,9 @@ struct Args {
     /// Whether the near cache is on, and clients read hot keys; by default the seed chooses, and with --mutants it is on only for M32.
     #[arg(long)]
     near_cache: Option<bool>,
+    /// Whether an administrator keeps switching the mode of database 15; by default the seed chooses, and with --mutants only M33 has switches.
+    #[arg(long, value_name = "true|false")]
+    switches: Option<bool>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -78,9 +81,9 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let Args { replicas, replication, data_dirs, etcd, spill, near_cache, .. } = args;
+    let Args { replicas, replication, data_dirs, etcd, spill, near_cache, switches, .. } = args;
     let mut options =
-        RunOptions { faults, replicas, replication, data_dirs, etcd, spill, near_cache };
+        RunOptions { faults, replicas, replication, data_dirs, etcd, spill, near_cache, switches };
     let outcome = match args.seed {
         Some(seed) => {
             let mutant = chosen.first().copied();
@@ -89,6 +92,7 @@ pub(crate) fn main() -> ExitCode {
             options.etcd = etcd.or(mutant.map(Mutant::needs_etcd));
             options.spill = spill.or(mutant.map(|_| false));
             options.near_cache = near_cache.or(mutant.map(|it| it == Mutant::M32));
+            options.switches = switches.or(mutant.map(|it| it == Mutant::M33));
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {

@@ -8,9 +8,12 @@ use std::time::Duration;
 use annulet_cluster::coordinator::{Decision, DurableState, SlotRecord, StoreState};
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::policy::ClusterPolicy;
+use annulet_cluster::sharding::Sharding;
 use annulet_namenode::{MetaStore, StoreError};
 use annulet_net::sim;
 use annulet_ring::{Epoch, NodeRef, Slot};
+
+use crate::object::SWITCHED_DATABASE;
 
 /// A handle to the disk of a run.
 #[derive(Debug, Clone)]
@@ -43,8 +46,21 @@ pub(crate) struct DiskContent {
     pub(crate) commits: Vec<Commit>,
     /// Number of slots that changed their owner by a commit.
     pub(crate) migrations: u64,
+    /// The switches of the database that changes its mode.
+    pub(crate) modes: ModeHistory,
     /// Decisions that violate an invariant.
     pub(crate) violations: Vec<String>,
+}
+
+/// What the NameNode has decided about the mode of [`SWITCHED_DATABASE`].
+#[derive(Debug, Default)]
+pub(crate) struct ModeHistory {
+    /// The present mode; `None` until the cluster has a member.
+    pub(crate) is_sharded: Option<bool>,
+    /// The times at which switches were committed.
+    pub(crate) commits: Vec<Duration>,
+    /// When the NameNode first went on without the latest commit, because its store was lost or rolled back.
+    pub(crate) lost_at: Option<Duration>,
 }
 
 /// One decision about a slot.
@@ -185,6 +201,26 @@ impl DiskContent {
         }
     }
 
+    /// Records how one write to the store changes the mode of [`SWITCHED_DATABASE`].
+    fn note_mode(&mut self, before: &DurableState, after: &DurableState) {
+        let is_sharded = after.settings.sharded_databases().contains(SWITCHED_DATABASE);
+        // A write without a new version reaches no node.
+        if after.version == before.version
+            || after.members.is_empty()
+            || self.modes.is_sharded.replace(is_sharded) != Some(!is_sharded)
+        {
+            return;
+        }
+        let before = Sharding::of(&before.settings);
+        if before.closed.is_some() && before.sharded.contains(SWITCHED_DATABASE) != is_sharded {
+            self.modes.commits.push(sim::elapsed());
+        } else if self.restores > 0 {
+            self.modes.lost_at.get_or_insert(sim::elapsed());
+        } else {
+            self.violations.push("K1: the mode of an open database changes".to_owned());
+        }
+    }
+
     /// Records a decision about one slot, before it replaces `before` in the store.
     fn note(&mut self, slot: Slot, before: &SlotRecord, after: &SlotRecord) {
         let restores = self.restores;
@@ -271,6 +307,7 @@ impl MetaStore for Disk {
             }
             stored.apply(decision)?;
         }
+        content.note_mode(&before, &stored);
         content.stored = Some(stored);
         Ok(())
     }

@@ -18,6 +18,8 @@ pub(crate) use model::ObjectState;
 pub(crate) const MEMBERS: u8 = 3;
 /// Number of objects of each kind in sharded databases, and also in unsharded ones.
 const OBJECTS_PER_KIND: u8 = 3;
+/// The database whose mode is switched in some runs.
+pub(crate) const SWITCHED_DATABASE: u8 = 15;
 
 /// The type of an object, and how clients use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,44 +57,56 @@ impl ObjectKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Object {
     pub(crate) kind: ObjectKind,
-    /// Whether the object is in an unsharded database.
-    pub(crate) is_unsharded: bool,
+    /// The sharded database 0, one of the unsharded databases 1 to 3, or [`SWITCHED_DATABASE`].
+    pub(crate) database: u8,
     /// Distinguishes objects of one kind.
     pub(crate) number: u8,
 }
 
 impl Object {
-    /// Returns all objects of a run.
+    /// Returns the objects in the databases that keep their modes.
     pub(crate) fn all() -> Vec<Self> {
         let mut all = Vec::new();
         for kind in ObjectKind::ALL {
             for number in 0..OBJECTS_PER_KIND {
-                all.extend([false, true].map(|is_unsharded| Self { kind, is_unsharded, number }));
+                all.extend([0, 1 + number].map(|database| Self { kind, database, number }));
             }
         }
         all
     }
 
-    /// Returns the number of the object's database: 0 for a sharded object, and 1 to 3 for an unsharded one.
-    pub(crate) fn database(self) -> u8 {
-        if self.is_unsharded { 1 + self.number } else { 0 }
+    /// Returns the objects in [`SWITCHED_DATABASE`].
+    pub(crate) fn switched() -> Vec<Self> {
+        let kinds = [ObjectKind::Register, ObjectKind::Lock, ObjectKind::Queue, ObjectKind::Bank];
+        kinds.map(|kind| Self { kind, database: SWITCHED_DATABASE, number: 0 }).to_vec()
     }
 
-    /// Returns the object's key, or the prefix of its keys. Only in a sharded database is it a hash tag.
+    /// Whether the mode of the object's database changes.
+    pub(crate) fn is_switched(self) -> bool {
+        self.database == SWITCHED_DATABASE
+    }
+
+    fn may_be_sharded(self) -> bool {
+        self.database == 0 || self.is_switched()
+    }
+
+    /// Returns the object's key, or the prefix of its keys. It is a hash tag only if the database may be sharded.
     pub(crate) fn key(self) -> String {
-        let Self { kind, is_unsharded, number } = self;
-        if is_unsharded { format!("{kind:?}:{number}") } else { format!("{{{kind:?}:{number}}}") }
+        let name = format!("{:?}:{}", self.kind, self.number);
+        if self.may_be_sharded() { format!("{{{name}}}") } else { name }
     }
 
-    /// Returns the slot of the object's keys.
-    pub(crate) fn slot(self) -> Slot {
-        let database = Slot::of_database(self.database()).filter(|_| self.is_unsharded);
-        database.unwrap_or_else(|| Slot::of_key(self.key().as_bytes()))
+    /// Returns the slot of the object's keys for each mode that its database may have.
+    pub(crate) fn slots(self) -> Vec<Slot> {
+        let sharded = self.may_be_sharded().then(|| Slot::of_key(self.key().as_bytes()));
+        let unsharded = Slot::of_database(self.database).filter(|_| self.database != 0);
+        sharded.into_iter().chain(unsharded).collect()
     }
 }
 
 impl fmt::Display for Object {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (database {}, slot {})", self.key(), self.database(), self.slot())
+        let slots: Vec<String> = self.slots().iter().map(Slot::to_string).collect();
+        write!(f, "{} (database {}, slot {})", self.key(), self.database, slots.join(" or "))
     }
 }

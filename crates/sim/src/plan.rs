@@ -24,6 +24,10 @@ const SPILL_PERCENT: u64 = 20;
 const NEAR_CACHE_STREAM: u64 = 0x4e_a2ca;
 /// Percentage of seeds in which the near cache is on.
 const NEAR_CACHE_PERCENT: u64 = 30;
+/// The stream of random numbers that decides about switches of a database's mode.
+const SWITCH_STREAM: u64 = 0x5a_17c4;
+/// Percentage of seeds with such switches.
+const SWITCH_PERCENT: u64 = 30;
 
 /// The largest number of DataNodes of a run.
 pub(crate) const NODES_MAX: usize = 5;
@@ -105,6 +109,8 @@ pub struct RunOptions {
     pub spill: Option<bool>,
     /// Whether the near cache is on, and clients read hot keys; `None`: the seed chooses.
     pub near_cache: Option<bool>,
+    /// Whether an administrator keeps switching the mode of a database; `None`: the seed chooses.
+    pub switches: Option<bool>,
 }
 
 /// The plan of a run. Times count from the moment at which the clients begin.
@@ -124,6 +130,8 @@ pub(crate) struct RunPlan {
     pub(crate) spills: bool,
     /// Whether the near cache is on, and clients read hot keys.
     pub(crate) has_near_cache: bool,
+    /// Whether an administrator keeps switching the mode of a database that clients use.
+    pub(crate) switches_modes: bool,
     /// The kind of the fault, if the only event is one fault of a settled cluster. A single crash has synchronous replicas.
     pub(crate) single_fault: Option<FaultKind>,
     /// Joins, and the requests of an administrator.
@@ -161,6 +169,8 @@ impl RunPlan {
         plan.has_near_cache = options
             .near_cache
             .unwrap_or(Random::new(seed, NEAR_CACHE_STREAM).percent(NEAR_CACHE_PERCENT));
+        plan.switches_modes =
+            options.switches.unwrap_or(Random::new(seed, SWITCH_STREAM).percent(SWITCH_PERCENT));
         plan
     }
 
@@ -264,6 +274,7 @@ impl RunPlan {
             has_etcd: false,
             spills: false,
             has_near_cache: false,
+            switches_modes: false,
             single_fault: None,
             changes,
             faults,

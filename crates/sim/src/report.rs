@@ -25,6 +25,8 @@ pub struct Report {
     pub failovers: usize,
     /// Number of those promotions that took a copy from disk.
     pub restored: usize,
+    /// Number of committed switches of a database's mode.
+    pub switches: usize,
     /// Number of slots that became empty.
     pub resets: usize,
     /// Number of faults by kind.
@@ -43,13 +45,14 @@ impl fmt::Display for Report {
             migrations,
             failovers,
             resets,
+            switches,
             elapsed,
             ..
         } = self;
         let seconds = elapsed.as_secs_f64();
         write!(
             f,
-            "seed {seed}: {replication}, {requests} requests, {acknowledged} acknowledged, {migrations} slots migrated, {failovers} failed over, {resets} resets, {seconds:.1} s of virtual time"
+            "seed {seed}: {replication}, {requests} requests, {acknowledged} acknowledged, {migrations} slots migrated, {failovers} failed over, {resets} resets, {switches} mode switches, {seconds:.1} s of virtual time"
         )
     }
 }
@@ -67,6 +70,7 @@ pub struct Summary {
     migrations: u64,
     failovers: usize,
     restored: usize,
+    switches: usize,
 }
 
 impl Summary {
@@ -81,14 +85,15 @@ impl Summary {
         self.migrations += report.migrations;
         self.failovers += report.failovers;
         self.restored += report.restored;
+        self.switches += report.switches;
     }
 
     /// Returns one line about all runs, which took `took`.
     pub fn line(&self, took: Duration) -> String {
-        let Self { ran, failed, requests, migrations, failovers, restored, .. } = self;
+        let Self { ran, failed, requests, migrations, failovers, restored, switches, .. } = self;
         let a_minute = *ran as f64 / took.as_secs_f64() * 60.0;
         format!(
-            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated, {failovers} failed over, {restored} of them to a disk"
+            "{ran} seeds, {failed} with violations; {a_minute:.0} seeds a minute; {requests} requests, {migrations} slots migrated, {failovers} failed over, {restored} of them to a disk, {switches} mode switches"
         )
     }
 }

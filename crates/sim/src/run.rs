@@ -165,6 +165,10 @@ impl Simulation<'_> {
         if self.plan.has_near_cache {
             self.client(workload::use_hot_keys);
         }
+        if self.plan.switches_modes {
+            self.client(workload::use_switched_objects);
+            self.client(workload::switch_modes);
+        }
         self.work();
         self.until(RETRANSMISSION_MAX, "I25: all late bytes have arrived", |_| {
             !firewall::has_late_bytes()
@@ -185,6 +189,9 @@ impl Simulation<'_> {
         let values = self.read();
         // A drain or a change of settings may have been accepted at the last moment.
         if self.checks.violations.is_empty() && self.settle() {
+            self.until(REST_MAX, "K4: all databases are open, and no key is hidden", |run| {
+                check::are_switches_complete(&run.world)
+            });
             self.sweep();
             self.compare_replicas();
         }
@@ -459,6 +466,7 @@ impl Simulation<'_> {
             replication: self.replication_summary(),
             failovers: content.failovers.len(),
             restored: self.world.durability.borrow().restored_count(),
+            switches: content.modes.commits.len(),
             resets: content.resets.len(),
             faults: self
                 .faults

@@ -97,6 +97,9 @@ impl SeedRunner {
         if let Some(near_cache) = self.options.near_cache {
             command.args(["--near-cache", &near_cache.to_string()]);
         }
+        if let Some(switches) = self.options.switches {
+            command.args(["--switches", &switches.to_string()]);
+        }
         if let Some(mutant) = self.mutant {
             command.args(["--mutants", &format!("{mutant:?}")]);
         }

@@ -19,13 +19,13 @@ use annulet_net::sim::Random;
 use crate::history::{Outcome, Reply};
 use crate::world::SimCluster;
 
-pub(crate) use admin::{drain, forget_failed_nodes, set_replicas};
+pub(crate) use admin::{drain, forget_failed_nodes, set_replicas, switch_modes};
 pub(crate) use append::{by_library, by_pipeline};
 pub(crate) use counter::{COUNTERS, REGISTER_PREFIX, by_raw_client, counter_key};
 pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};
 pub(crate) use fill::fill;
 pub(crate) use hot_keys::use_hot_keys;
-pub(crate) use objects::{read_objects, use_objects};
+pub(crate) use objects::{read_objects, use_objects, use_switched_objects};
 use recording_client::RecordingClient;
 pub(crate) use snapshots::request_snapshots;
 pub(crate) use stable_keys::{STABLE_PREFIX, scan_stable_keys};

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const KEYS: usize = 50;
 
 #[track_caller]
-fn call(client: &mut Client, line: &str) -> Value {
+pub(crate) fn call(client: &mut Client, line: &str) -> Value {
     client.call(&line.split(' ').collect::<Vec<_>>())
 }
 
@@ -31,7 +31,7 @@ fn is_sharded(client: &mut Client) -> bool {
 
 /// Returns the reply to DBSIZE.
 #[track_caller]
-fn count_keys(port: u16, database: u8) -> usize {
+pub(crate) fn count_keys(port: u16, database: u8) -> usize {
     call(&mut Client::connect(Endpoint { port, database }), "DBSIZE").integer() as usize
 }
 

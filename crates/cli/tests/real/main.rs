@@ -51,6 +51,7 @@ mod metrics;
 mod migration_faults;
 mod migration_limits;
 mod migrations;
+mod mode_switch;
 mod multi_node_commands;
 mod namenode_outage;
 mod namenode_restore;

@@ -6,6 +6,7 @@ use annulet_ring::{NodeId, NodeRef};
 
 use super::{AdminError, Decision, RebalancePlan, Status};
 use crate::message::{Config, Registration, ToNameNode, ToNode};
+use crate::sharding::ModeSwitch;
 
 /// The number of a control link, assigned by the NameNode; never used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -84,6 +85,13 @@ pub enum Event {
         /// Answered with [`AdminReply::ResetUsers`].
         request: RequestId,
     },
+    /// An administrator asks to shard or unshard a database.
+    SwitchMode {
+        /// Answered with [`AdminReply::SwitchMode`].
+        request: RequestId,
+        /// The database and its new mode.
+        switch: ModeSwitch,
+    },
     /// An administrator asks for a new plan, perhaps with other weights.
     Rebalance {
         /// Answered with [`AdminReply::Rebalance`].
@@ -156,6 +164,8 @@ pub enum AdminReply {
     Forget(Result<usize, AdminError>),
     /// The reason why the users stay, if they do.
     ResetUsers(Result<(), AdminError>),
+    /// The number of keys that the switch deletes, `None` if the database had that mode already, or the reason why nothing has changed.
+    SwitchMode(Result<Option<u64>, AdminError>),
     /// What moves, or would move, or the reason why nothing does.
     Rebalance(Result<RebalancePlan, AdminError>),
     /// Whether the cluster is settled.

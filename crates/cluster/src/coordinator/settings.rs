@@ -163,6 +163,7 @@ impl Coordinator {
     /// so that every node applies the same ones.
     pub(super) fn recover_settings(&mut self, reported: &Settings) {
         self.settings.learn(reported);
+        self.keep_hidden_keys_of_closed_database();
         if !self.settings.is_empty() {
             self.settings.decide_anew(self.version + 1);
             self.publish_settings();

@@ -298,6 +298,7 @@ impl Coordinator {
         warnings.extend(self.disk_warnings());
         warnings.extend(self.health_warnings());
         warnings.extend(self.refusal_warnings());
+        warnings.extend(self.hidden_key_warnings());
         let releases = self.members.values().map(|member| member.release.as_str());
         let releases: BTreeSet<&str> = releases.filter(|it| !it.is_empty()).collect();
         if releases.len() > 1 {
@@ -405,6 +406,7 @@ impl Coordinator {
         }
         reasons.extend(self.health_unsettled_reasons());
         reasons.extend(self.replication_unsettled_reasons());
+        reasons.extend(self.switch_unsettled_reason());
         reasons.extend(self.absence_unsettled_reasons());
         for id in self.takeovers.keys() {
             reasons.push(format!("a new process claims the id {id}"));

@@ -23,6 +23,7 @@ mod restart;
 mod restored_copies;
 mod second_cluster;
 mod settings;
+mod sharding;
 mod stale_store;
 mod status;
 

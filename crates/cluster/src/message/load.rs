@@ -4,6 +4,7 @@ use annulet_ring::{NodeId, Slot};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthReport, SpillStats, Traffic, Workload};
+use crate::sharding::ClosedReport;
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,6 +90,12 @@ pub struct Load {
     /// Whether clients get `-LOADING`, or find the ports not open yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_loading: bool,
+    /// The node's report about the database that is being switched, once it has stopped using that database.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub closed_database: Option<ClosedReport>,
+    /// The databases of which the node serves keys in the other mode, and does not delete them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hidden_databases: Vec<u8>,
     /// The node's spill file, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spill: Option<Box<SpillStats>>,

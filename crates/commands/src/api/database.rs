@@ -1,6 +1,6 @@
 //! The modes of the logical databases, and the rules for commands that name another database.
 
-use std::sync::atomic::AtomicU16;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_catalogue::Flags;
@@ -11,24 +11,52 @@ use annulet_store::Db;
 use crate::api::context::Context;
 use crate::api::spec::Spec;
 
-/// One node's copy of which databases are sharded. Readers take no lock.
+/// One node's copy of which databases are sharded, and which are open. Readers take no lock.
+///
+/// The low 32 bits say for each [code](Db::code) whether it is open. The 16 bits above them are the sharded databases.
 #[derive(Debug)]
-pub struct DatabaseModes(AtomicU16);
+pub struct DatabaseModes(AtomicU64);
+
+/// Whether a command may use a database in the mode for which it was sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DatabaseAccess {
+    /// The command may run.
+    Open,
+    /// The database is being switched. It will open again, in either mode.
+    Closed,
+    /// The database has the other mode now.
+    Switched,
+}
 
 impl DatabaseModes {
     pub(crate) const fn new(sharded: ShardedDatabases) -> Self {
-        Self(AtomicU16::new(sharded.bits()))
+        let bits = sharded.bits();
+        Self(AtomicU64::new((bits as u64) << 32 | (!bits as u64) << 16 | bits as u64))
     }
 
     /// Returns the sharded databases.
     #[inline]
     pub fn sharded(&self) -> ShardedDatabases {
-        ShardedDatabases::from_bits(self.0.load(SeqCst))
+        ShardedDatabases::from_bits((self.0.load(SeqCst) >> 32) as u16)
     }
 
-    /// Replaces the modes.
-    pub fn set(&self, sharded: ShardedDatabases) {
-        self.0.store(sharded.bits(), SeqCst);
+    /// Replaces the modes. `is_open` says for each database of both kinds whether it admits commands.
+    pub fn set(&self, sharded: ShardedDatabases, is_open: impl Fn(Db) -> bool) {
+        let open: u64 = Db::all().filter(|db| is_open(*db)).map(|db| 1 << db.code()).sum();
+        self.0.store(u64::from(sharded.bits()) << 32 | open, SeqCst);
+    }
+
+    /// Returns whether a command may use `db`. An answer of `Open` holds for a slot while that slot is locked or checked out.
+    #[inline(always)]
+    pub fn access(&self, db: Db) -> DatabaseAccess {
+        let open = self.0.load(SeqCst);
+        if open >> db.code() & 1 == 1 {
+            DatabaseAccess::Open
+        } else if open >> db.in_other_mode().code() & 1 == 1 {
+            DatabaseAccess::Switched
+        } else {
+            DatabaseAccess::Closed
+        }
     }
 
     /// Returns the database that the number of `db` means now.
@@ -48,9 +76,14 @@ pub(crate) fn parse(word: &[u8], sharded: ShardedDatabases) -> Result<Db, Error>
         .ok_or(Error::DbIndexOutOfRange)
 }
 
-/// Refuses a MOVE or COPY to another database unless the new key's slot is locked, and both databases are of the same kind. The node has
+/// Refuses a MOVE or COPY to another database unless that is open, the new key's slot is locked, and both databases are of the same kind. The node has
 /// checked its memory only for the kind of the selected database.
 pub(crate) fn check_locked(cx: &mut Context<'_>, other: Db, key: &[u8]) -> Result<(), Error> {
+    if other != cx.db() && cx.databases().access(other) != DatabaseAccess::Open {
+        return Err(Error::Restriction(format!(
+            "TRYAGAIN The mode of database {other} is being switched"
+        )));
+    }
     if other.kind() == cx.db().kind() && cx.in_db(other, |cx| cx.holds(key)) {
         Ok(())
     } else {

@@ -116,7 +116,7 @@ impl Harness {
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let entries = guards.iter_mut().map(|guard| guard.entries());
                 let limits = annulet_commands::CommandLimits::new(self.maxmemory);
-                limits.databases.set(ShardedDatabases::ALL);
+                limits.databases.set(ShardedDatabases::ALL, |db| !db.is_unsharded());
                 let mut cx = Context::new(now, db, entries);
                 cx.set_limits(&limits);
                 if self.limits_cost {

@@ -2,7 +2,7 @@
 
 use annulet_cluster::slot::Access;
 use annulet_cluster::slot::SlotState;
-use annulet_commands::{EventClass, Flags, Group, exec_abort};
+use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, exec_abort};
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
@@ -32,6 +32,8 @@ pub(super) enum Refusal {
     NoReplicas,
     /// The client gets `-MISCONF`.
     Disk(DiskFault),
+    /// The client gets `-TRYAGAIN`: the command was sent for the mode that its database had before a switch.
+    ModeSwitched,
 }
 
 fn stalled(stall: Stall) -> Refusal {
@@ -66,6 +68,7 @@ impl Refusal {
             }
             Self::NoReplicas => no_replicas(),
             Self::Disk(fault) => disk_error(call, fault),
+            Self::ModeSwitched => switched_error(call),
         });
         report.is_rejected = true;
         Ok(())
@@ -77,6 +80,17 @@ pub(super) fn disk_error(call: &Call<'_>, fault: DiskFault) -> Error {
     match call.spec.group == Group::Transactions {
         true => exec_abort(&fault.error()),
         false => fault.error(),
+    }
+}
+
+/// Returns the reply to a command whose database has got the other mode.
+pub(super) fn switched_error(call: &Call<'_>) -> Error {
+    let reason =
+        format!("The mode of database {} was switched while the command was under way", call.db);
+    // The first attempt of a retry may have run.
+    match call.spec.is_write() && call.dedup.is_some_and(|it| it.first_attempt.is_some()) {
+        true => Error::Indeterminate { reason },
+        false => Error::TryAgain { reason },
     }
 }
 
@@ -138,6 +152,18 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             SlotState::Promoting { .. } => Err(stalled(Stall::Promotion)),
             _ => Err(stalled(Stall::Migration)),
         },
+        // The mode is read under the slot's lock, which the count for a switch takes too. So that count misses no write (R30).
+        Access::Run
+            if let access @ (DatabaseAccess::Closed | DatabaseAccess::Switched) = node.memory.commands.databases.access(call.db)
+                // Watchers have to be removed in any mode.
+                && !std::ptr::eq(call.spec, &UNWATCH_KEYS) =>
+        {
+            Err(if access == DatabaseAccess::Closed {
+                stalled(Stall::ModeSwitch)
+            } else {
+                Refusal::ModeSwitched
+            })
+        }
         Access::Run if guard.is_checked_out() => {
             // Under the slot's lock, which the check-in takes too: the wake-up cannot be missed.
             node.slots.busy.await_slot(slot);

@@ -119,6 +119,8 @@ async fn wait_for_element(
             }
             Err(Refusal::NotRun(NotRun::Stalled(stall)))
                 if refuses_writes || stall.ends_by_itself(node.network.has_namenode()) => {}
+            // The node of the client sends the request again, in the new mode.
+            Err(Refusal::ModeSwitched) => return WaitOutcome::NotRun,
             Err(refusal) => return refuse(refusal, &call, request.version, hold),
         }
         pinned = PinnedValues::default();
@@ -144,6 +146,7 @@ async fn wait_for_element(
         && node.slots.holds(slot)
         && !node.slots.fence.rejects(slot, request.routed_by)
         && !is_orphaned(node, request)
+        && node.memory.commands.databases.current(request.db) == request.db
     {
         // An unavailable slot becomes available with a change, which ends the wait below.
         let mut will_be_admitted = false;

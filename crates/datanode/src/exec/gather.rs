@@ -7,7 +7,7 @@ use annulet_net::{clock, random};
 use annulet_resp::Error;
 use annulet_ring::SlotSet;
 
-use super::admission::{Refusal, admit, no_replicas};
+use super::admission::{Refusal, admit, no_replicas, switched_error};
 use super::call::{Call, NotRun};
 use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invoke::Invocation;
@@ -93,6 +93,7 @@ pub(crate) async fn gather_local(
                     }
                 }
                 Err(Refusal::NoReplicas) => return Err(no_replicas()),
+                Err(Refusal::ModeSwitched) => return Err(switched_error(call)),
                 Err(Refusal::Disk(fault)) => return Err(fault.error()),
                 Err(refusal) => {
                     if refusal != Refusal::NotRun(NotRun::NotOwner) {

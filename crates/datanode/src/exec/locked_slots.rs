@@ -172,6 +172,7 @@ impl<'n> LockedSlots<'_, 'n> {
                 self.invocation.node,
                 guard,
                 before,
+                call.db,
                 call.spec.is_write(),
                 call.args,
             );

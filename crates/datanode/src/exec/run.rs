@@ -7,7 +7,7 @@ use annulet_store::{Db, KeyHash};
 use bytes::BytesMut;
 use smallvec::SmallVec;
 
-use super::admission::{Refusal, admit};
+use super::admission::{Refusal, admit, switched_error};
 use super::call::{Call, NotRun};
 use super::recall;
 use crate::exec::invoke::Invocation;
@@ -153,7 +153,11 @@ pub(super) fn replay(
             Ok(Some(executed))
         }
         Err(Refusal::NotRun(reason)) => Err(reason),
-        // Admission refuses no blocked client for good. If it did, the retry would have to wait as such a client does.
+        Err(Refusal::ModeSwitched) => {
+            Reply::new(out, Version::Resp2).error(&switched_error(call));
+            Ok(Some(executed))
+        }
+        // Admission refuses no blocked client for these reasons. If it did, the retry would have to wait as such a client does.
         Err(Refusal::OutOfMemory | Refusal::BusyScript) => Err(NotRun::Stalled(Stall::Busy)),
         Err(Refusal::NoReplicas) => Err(NotRun::Stalled(Stall::TooFewReplicas)),
         Err(Refusal::Disk(_)) => Err(NotRun::Stalled(Stall::DiskFault)),

@@ -5,7 +5,7 @@ use annulet_net::clock;
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
-use super::admission::{Refusal, admit};
+use super::admission::{Refusal, admit, switched_error};
 use super::call::{Call, NotRun};
 use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
@@ -56,6 +56,7 @@ pub(crate) async fn scan_local(
                 obstacle = Some(reason);
                 break;
             }
+            Err(Refusal::ModeSwitched) => return Err(switched_error(call)),
             Err(_) => return Err(busy_error()),
         }
         while !scan.compare(page, COMPARED_BYTES_MAX) {

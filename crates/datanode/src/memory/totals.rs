@@ -1,9 +1,11 @@
 //! The sums over all slots of a node, for heartbeats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_cluster::message::UnevictableMemory;
+use annulet_cluster::sharding::Sharding;
 use annulet_ring::{NodeRef, Slot};
+use annulet_store::Db;
 
 use super::Memory;
 use super::capacity::ImportCapacity;
@@ -19,6 +21,8 @@ pub(crate) struct OwnedSlotTotals {
     pub(crate) unevictable: UnevictableMemory,
     /// The served slots that are far larger than the others.
     pub(crate) oversized_slots: Vec<Slot>,
+    /// The databases that have keys in their other mode, although no switch has hidden them.
+    pub(crate) hidden_databases: BTreeSet<u8>,
     /// By owner: the bytes of the slots of which this node is a replica.
     pub(crate) replica_bytes: BTreeMap<NodeRef, u64>,
 }
@@ -34,10 +38,20 @@ impl Memory {
         let mut content_sizes = Vec::new();
         let has_replicas = view.policy().replicas > 0;
         let is_replica = |slot| has_replicas && view.replicas(slot).contains(&me);
+        let sharding = Sharding::of(view.settings());
+        // A database that is closed in this view may have opened in its new mode since.
+        let is_open_and_unswitched = |db: &Db| {
+            sharding.admits(db.number(), !db.is_unsharded())
+                && !sharding.discards_hidden_keys(db.number())
+        };
+        let unexpected: Vec<Db> =
+            Db::all().filter(is_open_and_unswitched).map(Db::in_other_mode).collect();
         // In a large cluster most slots have nothing to count, and locking them would cost more than all the rest.
         for slot in Slot::all().filter(|&slot| !self.topology.is_remote(slot) || is_replica(slot)) {
             let figures = self.slots.stats(slot);
             if figures.serves {
+                let hidden = unexpected.iter().filter(|db| figures.database(**db).keys > 0);
+                served.hidden_databases.extend(hidden.map(|db| db.number()));
                 served.keys += figures.keys;
                 served.bytes += figures.bytes;
                 served.content_bytes += figures.content_bytes;

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering::SeqCst;
 use annulet_cluster::message::{AttemptId, ClusterId, CopyVersion};
 use annulet_cluster::message::{Config as Topology, SlotsConfig};
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
-use annulet_cluster::settings::{ACL_RECOVERED, READ_LEASES, SHARDED_DATABASES};
+use annulet_cluster::settings::{ACL_RECOVERED, READ_LEASES, SHARDING};
+use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{
     Access, Assignment, Role, Slot as SlotRole, SlotEffect, SlotEvent, SlotState,
 };
@@ -257,9 +258,15 @@ pub(crate) fn configure(
     node.durability.replication.set_policy(view.policy());
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
-    node.memory.commands.databases.set(view.settings().sharded_databases());
+    let sharding = Sharding::of(view.settings());
+    node.memory
+        .commands
+        .databases
+        .set(sharding.sharded, |db| sharding.admits(db.number(), !db.is_unsharded()));
     let mut changed = before.settings().clone().learn(view.settings());
-    changed.retain(|(name, _)| !matches!(*name, ACL_RECOVERED | READ_LEASES | SHARDED_DATABASES));
+    changed.retain(|(name, _)| {
+        !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)
+    });
     configured::remove_superseded(node, view.settings(), &mut changed);
     let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
@@ -270,6 +277,7 @@ pub(crate) fn configure(
     // A former owner may not have sent its last invalidations, and a failover may undo writes that were read.
     let mut invalidates_caches =
         has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
+    invalidates_caches |= sharding.sharded != before.settings().sharded_databases();
     let has_read_leases = view.settings().has_read_leases();
     for change in &topology.slots {
         let is_new =

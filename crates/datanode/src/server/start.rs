@@ -32,7 +32,8 @@ use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{
-    configured, control, drain, handover, housekeeping, near_cache, replication, watchdog,
+    configured, control, drain, handover, housekeeping, mode_switch, near_cache, replication,
+    watchdog,
 };
 use crate::util::job_thread::JobThread;
 use crate::{peer, session};
@@ -181,7 +182,9 @@ impl DataNode {
         let slot_work = JobThread::start()?;
         tokio::spawn(control::run(Arc::clone(&node), queue, slot_work));
         let keeper = Arc::clone(&node);
-        task::thread("annulet-keeper", move || housekeeping::run(keeper))?;
+        task::thread("annulet-keeper", async move || {
+            tokio::join!(biased; housekeeping::run(Arc::clone(&keeper)), mode_switch::run(keeper));
+        })?;
         let evicting = Arc::clone(&node);
         task::thread("annulet-evictor", async move || {
             evicting.memory.run_background_eviction(&evicting.lifecycle).await

@@ -111,9 +111,12 @@ impl ConnectionLoop {
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
-        // A new connection has not looked at the modes yet, and a node that was loading has learned them since.
-        self.connection.session.db =
-            node.memory.commands.databases.current(self.connection.session.db);
+        // The connection keeps its database number when the mode is switched. A new connection learns the mode in the same way.
+        let db = node.memory.commands.databases.current(self.connection.session.db);
+        if db != self.connection.session.db {
+            self.connection.session.db = db;
+            self.dispatcher.transaction.note_mode_switch();
+        }
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
         let end = self.read_batch(&input, buffers);

@@ -29,11 +29,13 @@ pub(crate) enum Stall {
     Subscribers = 10,
     /// The near caches of other nodes have a key that the command may change, and their leases are being recalled.
     LeaseRecall = 11,
+    /// The command's database is closed while its mode is switched, which ends with a decision of the NameNode.
+    ModeSwitch = 12,
 }
 
 impl Stall {
     /// All stalls, in the order of their numbers.
-    pub(crate) const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 13] = [
         Self::Migration,
         Self::Promotion,
         Self::Busy,
@@ -46,13 +48,14 @@ impl Stall {
         Self::Spill,
         Self::Subscribers,
         Self::LeaseRecall,
+        Self::ModeSwitch,
     ];
 
     /// Returns whether the stall ends without a repair. A command waits for such a stall beyond its deadline.
     /// `has_namenode` says whether this node's link to the NameNode is up.
     pub(crate) fn ends_by_itself(self, has_namenode: bool) -> bool {
         match self {
-            Self::Migration | Self::Promotion => has_namenode,
+            Self::Migration | Self::Promotion | Self::ModeSwitch => has_namenode,
             Self::Busy
             | Self::Paused
             | Self::LogBacklog
@@ -79,6 +82,7 @@ impl Stall {
             Self::Spill => "spill",
             Self::Subscribers => "subscribers",
             Self::LeaseRecall => "lease_recall",
+            Self::ModeSwitch => "mode_switch",
         }
     }
 
@@ -99,6 +103,9 @@ impl Stall {
             Self::Spill => "waits for its owner to spill values to disk",
             Self::Subscribers => "waits for published messages to be delivered",
             Self::LeaseRecall => "waits for the near caches of other nodes to drop a key",
+            Self::ModeSwitch => {
+                "waits for the NameNode to finish switching the mode of this database"
+            }
         }
     }
 }

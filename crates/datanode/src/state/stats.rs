@@ -19,6 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::message::{DatabaseLoad, Traffic, Workload};
+use annulet_cluster::sharding::ClosedReport;
 use annulet_ring::Slot;
 use annulet_store::Db;
 
@@ -122,6 +123,10 @@ pub(crate) struct Stats {
     pub(crate) content_bytes: AtomicU64,
     pub(crate) used_bytes_peak: AtomicU64,
     pub(crate) keys: AtomicU64,
+    /// This node's report about the database whose mode is being switched.
+    pub(crate) closed_database: parking_lot::Mutex<Option<ClosedReport>>,
+    /// The databases that had keys in their other mode at the last measurement, although no switch has hidden them.
+    pub(crate) hidden_databases: parking_lot::Mutex<Vec<u8>>,
     /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.
     pub(crate) databases: parking_lot::Mutex<Vec<DatabaseLoad>>,
 }

@@ -492,6 +492,8 @@ impl ControlLink<'_> {
                 .is_some_and(|it| it.has_unsynced_topology()),
             is_loading: node.lifecycle.is_loading()
                 || !node.lifecycle.has_opened_ports.load(Relaxed),
+            closed_database: *node.stats.closed_database.lock(),
+            hidden_databases: node.stats.hidden_databases.lock().clone(),
             spill: memory::spill::heartbeat_stats(&node.memory),
             unreachable: node.network.unreachable.ids(&node.topology.view()),
             health: *node.lifecycle.health.report.lock(),

@@ -246,6 +246,7 @@ fn measure(node: &Node) {
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
     let databases = database_sizes::database_loads(&node.memory);
     *node.stats.databases.lock() = databases;
+    *node.stats.hidden_databases.lock() = Vec::from_iter(served.hidden_databases);
     *node.stats.oversized_slots.lock() = served.oversized_slots;
     *node.durability.replica.bytes_by_owner.lock() = served.replica_bytes;
     *node.memory.unevictable.lock() = served.unevictable;

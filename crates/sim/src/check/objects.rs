@@ -1,4 +1,4 @@
-//! I8, I17, I18, I22 for objects of all types: their histories are linearizable as long as no data loss is excused.
+//! I8, I17, I18, I22, K2, K3 for objects of all types: their histories are linearizable as long as no data loss is excused.
 //! Even after a loss, no transfer is half applied and a slot that became empty delivers no element twice.
 
 mod search;
@@ -21,15 +21,18 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, excused: &Excused
         by_object.entry(operation.object).or_default().push(operation.clone());
     }
     for (object, operations) in by_object {
+        let slots = object.slots();
+        let mode_lost_at = world.disk.content().modes.lost_at.filter(|_| object.is_switched());
+        let losses = slots.iter().filter_map(|slot| excused.since(*slot)).chain(mode_lost_at);
         let results = [
             check_balances(&operations),
             // An asynchronous replica may have missed a pop.
-            if excused.is_rolled_back(object.slot()) {
+            if slots.iter().any(|slot| excused.is_rolled_back(*slot)) {
                 Ok(())
             } else {
                 check_deliveries(&operations)
             },
-            check_linearizable(&operations, excused.since(object.slot())),
+            check_linearizable(&operations, losses.min()),
         ];
         for violation in results.into_iter().filter_map(Result::err) {
             checks.violated(violation);

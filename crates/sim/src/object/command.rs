@@ -56,6 +56,7 @@ pub(crate) enum Command {
     StreamAdd { value: i64 },
     Balances { by: Atomicity },
     Transfer { from: u8, to: u8, amount: i64, by: Atomicity },
+    FlushBySwitch,
 }
 
 impl Command {
@@ -111,6 +112,7 @@ impl Command {
             (0..MEMBERS).map(|member| format!("{prefix}{member}")).collect()
         };
         let line = match self {
+            Self::FlushBySwitch => unreachable!("the administrator sends this to the NameNode"),
             Self::Get => format!("GET {key}"),
             Self::Set { value } => format!("SET {key} {value}"),
             Self::Lock { holder } => format!("SET {key} {holder} NX"),

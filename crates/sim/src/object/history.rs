@@ -8,7 +8,8 @@ use crate::raw_client::RawReply;
 /// The error codes that promise that a command did not run.
 const REFUSALS: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "MISCONF"];
 /// The reasons for `-EXECABORT` that faults cause. The workload checks the errors of queued commands.
-const ABORT_REASONS: [&str; 4] = ["MISCONF", "LOADING", "CLUSTERDOWN", "previous errors"];
+const ABORT_REASONS: [&str; 5] =
+    ["MISCONF", "LOADING", "CLUSTERDOWN", "previous errors", "was switched"];
 
 /// The outcome of an operation as its client knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -23,6 +23,10 @@ impl ObjectState {
     /// Runs a command on the object with this key, and returns its reply.
     pub(crate) fn apply(&mut self, command: Command, key: &str) -> RawReply {
         match command {
+            Command::FlushBySwitch => {
+                *self = Self::default();
+                RawReply::Null
+            }
             Command::Get => optional(self.string),
             Command::Lock { .. } if self.string.is_some() => RawReply::Null,
             Command::Set { value } | Command::Lock { holder: value } => {

@@ -94,6 +94,7 @@ impl ClusterBuilder {
             has_etcd: false,
             spills: false,
             has_near_cache: false,
+            switches_modes: false,
             single_fault: None,
             changes: Vec::new(),
             faults: Vec::new(),

@@ -12,6 +12,7 @@ mod functions;
 mod health;
 mod join;
 mod migration_faults;
+mod mode_switch;
 mod monitor;
 mod namenode_outage;
 mod near_cache;

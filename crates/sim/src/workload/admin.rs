@@ -3,11 +3,20 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use annulet_net::sim::{self, Random};
+
+use super::think;
+use crate::object::{Command, Completion, Object, SWITCHED_DATABASE};
 use crate::raw_client::{RawClient, RawReply};
 use crate::world::{SimCluster, node_name};
 
 /// Pause before a request that has failed is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The longest pause between two switches, in milliseconds.
+const SWITCH_PAUSE_MS_MAX: u64 = 300;
+const FLUSH_PERCENT: u64 = 60;
+/// The error codes that promise that a switch has changed nothing.
+const SWITCH_REFUSALS: [&str; 3] = ["NOTEMPTY", "ABORTED", "TRYAGAIN"];
 
 /// Asks the NameNode to drain a node, until it has answered.
 pub(crate) async fn drain(world: Rc<SimCluster>, host: u32, index: usize) -> turmoil::Result {
@@ -42,6 +51,47 @@ pub(crate) async fn set_replicas(
             }
         }
         tokio::time::sleep(RETRY_PAUSE).await;
+    }
+    Ok(())
+}
+
+/// Keeps switching the mode of a database. A switch with a flush enters the history of each object there as one deletion (K2).
+pub(crate) async fn switch_modes(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
+    world.boot_client(host);
+    let mut random = Random::new(world.seed, u64::from(host));
+    let db = SWITCHED_DATABASE.to_string();
+    let mut is_sharded = false;
+    while !world.stop.get() {
+        think(&mut random, SWITCH_PAUSE_MS_MAX).await;
+        let Ok(mut wire) = RawClient::connect(&world.leader().address()).await else { continue };
+        let mut request = vec![if is_sharded { "UNSHARD" } else { "SHARD" }, &db];
+        let mut deletions = Vec::new();
+        if random.percent(FLUSH_PERCENT) {
+            request.push("FLUSH");
+            let mut history = world.objects.borrow_mut();
+            let invoke = |object| history.invoke(object, &[Command::FlushBySwitch], sim::elapsed());
+            deletions.extend(Object::switched().into_iter().map(invoke));
+        }
+        let answer = wire.call(&request).await;
+        tracing::info!(?request, ?answer, "switch");
+        let has_switched = match answer {
+            // The reply is -1 if the database had that mode already.
+            Ok(RawReply::Integer(keys)) => {
+                is_sharded = !is_sharded;
+                keys >= 0
+            }
+            Ok(RawReply::Error(text)) if SWITCH_REFUSALS.iter().any(|it| text.starts_with(it)) => {
+                false
+            }
+            _ => continue,
+        };
+        let mut history = world.objects.borrow_mut();
+        for id in deletions {
+            match has_switched {
+                true => history.end(id, RawReply::Null, sim::elapsed()),
+                false => history.operations[id].completion = Completion::Refused,
+            }
+        }
     }
     Ok(())
 }

@@ -19,12 +19,25 @@ const CONTENTION_PERIOD_MS: u64 = 100;
 const CONTENTION_PERCENT: u64 = 60;
 /// The stream of random numbers for the preferred objects.
 const CONTENTION_STREAM: u64 = 0xc0_7e57;
+/// Percentage of seconds in which clients only read the switched database, and the stream of random numbers that chooses them.
+const READ_ONLY_PERCENT: u64 = 30;
+const READ_ONLY_STREAM: u64 = 0x4e_ad01;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs the clients until the run stops them.
 pub(crate) async fn use_objects(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
+    run_clients(world, host, Object::all()).await
+}
+
+/// Runs clients of the database whose mode is switched, until the run stops them.
+pub(crate) async fn use_switched_objects(world: Rc<SimCluster>, host: u32) -> turmoil::Result {
+    run_clients(world, host, Object::switched()).await
+}
+
+async fn run_clients(world: Rc<SimCluster>, host: u32, objects: Vec<Object>) -> turmoil::Result {
     world.boot_client(host);
-    let spawn = |number| tokio::task::spawn_local(client(Rc::clone(&world), host, number));
+    let spawn =
+        |number| tokio::task::spawn_local(client(Rc::clone(&world), host, number, objects.clone()));
     for client in (0..CLIENTS).map(spawn).collect::<Vec<_>>() {
         client.await?;
     }
@@ -34,7 +47,7 @@ pub(crate) async fn use_objects(world: Rc<SimCluster>, host: u32) -> turmoil::Re
 /// Reads every object through `node` once the cluster is settled, so that no lost write goes unnoticed.
 pub(crate) async fn read_objects(world: &SimCluster, node: &str) -> Result<(), String> {
     let mut client = ObjectClient::open(node).await?;
-    for object in Object::all() {
+    for object in [Object::all(), Object::switched()].concat() {
         let replies = client.pipeline(world, object, &[Command::read(object.kind)]).await?;
         if let [RawReply::Error(error)] = replies.as_slice() {
             world.report_violation(format!("I25: {object} could not be read in the end: {error}"));
@@ -43,10 +56,10 @@ pub(crate) async fn read_objects(world: &SimCluster, node: &str) -> Result<(), S
     Ok(())
 }
 
-async fn client(world: Rc<SimCluster>, host: u32, number: u32) {
+async fn client(world: Rc<SimCluster>, host: u32, number: u32, objects: Vec<Object>) {
     let mut random = Random::new(world.seed, (u64::from(number) << 32) | u64::from(host));
     while !world.stop.get() {
-        if let Err(error) = session(&world, &mut random, number.into()).await {
+        if let Err(error) = session(&world, &mut random, number.into(), &objects).await {
             tracing::debug!(number, %error, "the connection is unusable");
             tokio::time::sleep(RECONNECT_PAUSE).await;
         }
@@ -54,9 +67,13 @@ async fn client(world: Rc<SimCluster>, host: u32, number: u32) {
 }
 
 /// Sends some pipelines through one node.
-async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result<(), String> {
+async fn session(
+    world: &SimCluster,
+    random: &mut Random,
+    holder: i64,
+    objects: &[Object],
+) -> Result<(), String> {
     let nodes = world.started_nodes();
-    let objects = Object::all();
     let node = &nodes[random.below(nodes.len() as u64) as usize];
     let mut client = ObjectClient::open(node).await?;
     for _ in 0..10 + random.below(60) {
@@ -75,6 +92,7 @@ async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result
         let [first, second] =
             [value, value + 1].map(|value| Command::random(object.kind, random, holder, value));
         let commands = match random.below(10) {
+            _ if object.is_switched() && is_read_only(world) => vec![read],
             0..3 => vec![first],
             // These reads are coalesced.
             3 => vec![Command::read(object.kind), read],
@@ -87,6 +105,11 @@ async fn session(world: &SimCluster, random: &mut Random, holder: i64) -> Result
         think(random, 40).await;
     }
     Ok(())
+}
+
+/// Whether clients only read the switched database at present. It then stays empty after a flush, and can be switched without one.
+fn is_read_only(world: &SimCluster) -> bool {
+    Random::new(world.seed ^ READ_ONLY_STREAM, sim::elapsed().as_secs()).percent(READ_ONLY_PERCENT)
 }
 
 /// The connection of one client, which selects the database of each object that it uses.
@@ -112,8 +135,8 @@ impl ObjectClient {
         let key = object.key();
         let mut requests: Vec<_> = commands.iter().map(|command| command.requests(&key)).collect();
         let Self { connection, database } = self;
-        if *database != object.database() {
-            *database = object.database();
+        if *database != object.database {
+            *database = object.database;
             requests[0].insert(0, vec!["SELECT".to_owned(), database.to_string()]);
         }
         let first = world.objects.borrow_mut().invoke(object, commands, sim::elapsed());
@@ -131,7 +154,12 @@ impl ObjectClient {
                 }
             }
             let answer = connection.receive().await;
-            world.note_answer(connection, &answer);
+            // A switch may fail the commands that are under way, even without any fault.
+            if !(object.is_switched()
+                && matches!(&answer, Ok(RawReply::Error(it)) if it.contains("was switched")))
+            {
+                world.note_answer(connection, &answer);
+            }
             let reply = answer?;
             world.objects.borrow_mut().end(id, reply.clone(), sim::elapsed());
             replies.push(reply);

@@ -58,6 +58,11 @@ impl Db {
         if sharded.contains(number) { Db::new(number) } else { Db::unsharded(number) }
     }
 
+    /// Returns the database with the same number and the other kind.
+    pub const fn in_other_mode(self) -> Db {
+        Db((self.0 + DATABASES) % ALL_DATABASES)
+    }
+
     /// Returns whether all keys of the database are in a single slot.
     pub const fn is_unsharded(self) -> bool {
         self.0 >= DATABASES

@@ -121,7 +121,16 @@ fn all_to_name_node() -> Vec<ToNameNode> {
         ToNameNode::Heartbeat {
             sequence: 1,
             version: 2,
-            load: Load { keys: u64::MAX, ..Load::default() },
+            load: Load {
+                keys: u64::MAX,
+                closed_database: Some(crate::sharding::ClosedReport {
+                    version: 2,
+                    old_keys: 3,
+                    new_keys: 4,
+                }),
+                hidden_databases: vec![15],
+                ..Load::default()
+            },
         },
         ToNameNode::Commit { attempt: attempt(), target: node("b:2", 5), slots: at_epoch.clone() },
         ToNameNode::Abort {

@@ -10,6 +10,7 @@ use annulet_commands::{BlockingSpec, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
+use annulet_store::Db;
 use bytes::BytesMut;
 
 use crate::blocked_clients::{ArrivalOrder, BlockedRequest};
@@ -74,7 +75,7 @@ async fn run(
     command: &BarrierCommand,
     out: &mut BytesMut,
 ) -> Result<(), Error> {
-    let RequestHead { spec, db, .. } = command.head;
+    let RequestHead { spec, mut db, .. } = command.head;
     let args = command.args.as_args();
     if spec.keys.positions(args).len() > KEYS_MAX {
         return Err(Error::Other(format!(
@@ -82,9 +83,11 @@ async fn run(
             spec.name.to_ascii_uppercase()
         )));
     }
-    let [slot] = slots_of(spec, db, args)[..] else {
-        return Err(Error::CrossSlot { db: db.number() });
+    let slot_in = |db: Db| match slots_of(spec, db, args)[..] {
+        [slot] => Ok(slot),
+        _ => Err(Error::CrossSlot { db: db.number() }),
     };
+    let mut slot = slot_in(db)?;
     let since = (clock::unix_micros(), random::u64());
     let deadline = match timeout(spec, args)? {
         None | Some(0) => u64::MAX,
@@ -112,6 +115,11 @@ async fn run(
             retry.wait(slot, &WaitReason::Unreachable(reason)).await?;
             continue;
         }
+        // The wait goes on after a switch of the database's mode, unless a lost attempt may have taken an element in the old mode.
+        let current = shared.node.memory.commands.databases.current(db);
+        if current != db && shared.local_retry(command.reply_index).is_none() {
+            (db, slot) = (current, slot_in(current)?);
+        }
         let denial = shared.blocking.denial();
         match blocking.unblocked() {
             // The attempt that was lost may have taken an element.
@@ -131,7 +139,7 @@ async fn run(
             _ => LONG_POLL_MS_MAX,
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
-        let turn = LongPoll { slot, since, has_waited: has_run, budget_ms };
+        let turn = LongPoll { db, slot, since, has_waited: has_run, budget_ms };
         match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
             WaitOutcome::Reply(done) => {
                 command.report.replace(done.report);
@@ -169,6 +177,7 @@ async fn run(
 /// The parameters of one long poll: a period of limited length in which a command such as BLPOP waits for data on the node that owns
 /// its slot. The command repeats such polls until its own timeout.
 struct LongPoll {
+    db: Db,
     slot: Slot,
     since: ArrivalOrder,
     /// True if the blocking command has already waited for data in an earlier long poll.
@@ -181,11 +190,11 @@ struct LongPoll {
 async fn ask(
     shared: &ConnectionState,
     command: &BarrierCommand,
-    LongPoll { slot, since, has_waited, budget_ms }: LongPoll,
+    LongPoll { db, slot, since, has_waited, budget_ms }: LongPoll,
     args: OwnedArgs,
     cancellation: &Cancellation,
 ) -> Result<WaitOutcome, Error> {
-    let head = command.head;
+    let head = RequestHead { db, ..command.head };
     let view = shared.node.topology.view();
     if view.owner(slot) == Some(&shared.node.topology.me()) {
         let RequestHead { spec, db, version } = head;

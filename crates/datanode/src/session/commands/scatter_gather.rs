@@ -193,6 +193,7 @@ fn unfinished(head: &RequestHead, slots: usize) -> Error {
 fn partial_failure(head: &RequestHead, error: Error) -> Error {
     let obstacle = match &*error.code() {
         "BUSY" if head.spec.is_write() => "is busy running a script",
+        "TRYAGAIN" if head.spec.is_write() => "has switched the mode of the selected database",
         "NOREPLICAS" => "has too few replicas",
         "MISCONF" => "is on a disk that is full or has failed",
         _ => return error,

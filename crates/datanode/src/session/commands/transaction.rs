@@ -112,8 +112,12 @@ impl TransactionState {
                     (Transaction::Multi, true) => return fail("ERR MULTI calls can not be nested"),
                     (Transaction::Exec, false) => return fail("ERR EXEC without MULTI"),
                     (Transaction::Exec, true) => {
+                        let is_switched = self.queue().is_some_and(|it| it.has_seen_mode_switch);
                         self.discard(it);
-                        return fail("EXECABORT Transaction discarded because of previous errors.");
+                        return fail(match is_switched {
+                            true => "EXECABORT Transaction discarded because the mode of the database was switched.",
+                            false => "EXECABORT Transaction discarded because of previous errors.",
+                        });
                     }
                     (Transaction::Discard, false) => return fail("ERR DISCARD without MULTI"),
                     (Transaction::Watch, _) => {
@@ -159,6 +163,16 @@ impl TransactionState {
             return connection.reply_error(spec, &exec_abort(error));
         }
         connection.reply_error(spec, error);
+    }
+
+    /// Makes an open transaction fail at EXEC, because its commands were checked for the previous mode of its database.
+    #[cold]
+    pub(crate) fn note_mode_switch(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.is_aborted = true;
+            queue.has_seen_mode_switch = true;
+            queue.memory_check = MemoryCheck::default();
+        }
     }
 
     /// Makes EXEC check the queued commands again, because the user's permissions have changed.
@@ -336,6 +350,11 @@ async fn run_at_owners(
     let args = args.as_args();
     if args.len() == 1 {
         return Ok(MergedReply::Ok);
+    }
+    if watched.iter().any(|it| it.db == head.db.in_other_mode()) {
+        // A switch of the mode counts as a change of every watched key.
+        watch::release(shared, watched.to_vec());
+        return Ok(MergedReply::Aborted);
     }
     if watched.iter().any(|it| it.db != head.db) {
         let reason = "ERR a watched key is in another database than the one selected now: SELECT the database before WATCH";

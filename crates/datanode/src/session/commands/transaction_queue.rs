@@ -43,6 +43,8 @@ pub(crate) struct TransactionQueue {
     pub(super) bytes: usize,
     /// True if a command was refused instead of being queued. EXEC then fails.
     pub(super) is_aborted: bool,
+    /// True if the transaction is aborted because its database has got the other mode.
+    pub(super) has_seen_mode_switch: bool,
     /// The scripts that the queued commands will add to the script cache, by their SHA1.
     pub(super) new_scripts: BTreeMap<Sha1, Vec<u8>>,
     /// True if SCRIPT FLUSH has been queued.

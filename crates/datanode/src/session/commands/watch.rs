@@ -30,6 +30,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// One key of a WATCH, with the token that identifies this WATCH on the node that owns the key. That node drops the token when the key
 /// changes.
+#[derive(Clone)]
 pub(crate) struct WatchRegistration {
     pub(crate) db: Db,
     pub(crate) key: Vec<u8>,

@@ -14,7 +14,7 @@ struct Story {
 
 impl Story {
     fn new(kind: ObjectKind) -> Self {
-        let object = Object { kind, is_unsharded: false, number: 0 };
+        let object = Object { kind, database: 0, number: 0 };
         Self { object, history: ObjectHistory::default(), now: Duration::ZERO }
     }
 

@@ -12,7 +12,7 @@ fn with_near_cache() -> cluster::ClusterBuilder {
 
 /// Repeats a read until the near cache of the client's node has answered it for a while.
 #[track_caller]
-fn warm(node: Node, client: &mut Connection, read: &str) {
+pub(super) fn warm(node: Node, client: &mut Connection, read: &str) {
     let hits = node.info(HITS);
     wait_until("the read is cached", || {
         (0..10).for_each(|_| client.call(read).succeeds());

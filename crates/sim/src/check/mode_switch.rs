@@ -1,0 +1,43 @@
+//! K1: commands run only in the mode that the NameNode has committed. K3: only keys of the other mode are discarded.
+//! K4: in the end all databases are open, and no hidden key is left.
+//!
+//! The checker of the objects covers K2 and the rest of K3. In their histories, only a switch with a flush deletes anything.
+
+use annulet_datanode::sim_hooks::ExecutedCommand;
+
+use super::Violations;
+use crate::object::SWITCHED_DATABASE;
+use crate::world::{SimCluster, TICK};
+
+/// Checks K1 and K3 for a command that ran.
+pub(super) fn ran(world: &SimCluster, ran: &ExecutedCommand, violations: &mut Violations) {
+    let ExecutedCommand { at, ref node, slot, epoch, db, .. } = *ran;
+    if db.number() != SWITCHED_DATABASE {
+        return;
+    }
+    let content = world.disk.content();
+    let modes = &content.modes;
+    // The order of a command and a commit in the same step is unknown. A node that was declared dead may go on (R15).
+    if modes.commits.last().is_some_and(|commit| at <= *commit + TICK)
+        || modes.lost_at.is_some()
+        || content.is_left_behind(node, slot, epoch)
+    {
+        return;
+    }
+    let is_current = modes.is_sharded != Some(db.is_unsharded());
+    // No client sends FLUSHDB to this database.
+    let (rule, what) = match (ran.args[0] == b"FLUSHDB", is_current) {
+        (false, false) => ("K1", "runs a command in the former mode"),
+        (true, true) => ("K3", "discards keys in the present mode"),
+        _ => return,
+    };
+    violations.add(format!("{rule}: at {at:?} {node} {what} of database {db}, in slot {slot}"));
+}
+
+/// Whether no node has a closed database or a hidden key, not even as a replica. The loss of a commit excuses hidden keys.
+pub(crate) fn are_switches_complete(world: &SimCluster) -> bool {
+    let may_hide_keys = world.disk.content().modes.lost_at.is_some();
+    let processes = world.processes.borrow();
+    let mut nodes = processes.values().filter_map(|it| it.inspector.as_ref());
+    nodes.all(|node| !node.has_closed_database() && (may_hide_keys || node.hidden_keys() == 0))
+}

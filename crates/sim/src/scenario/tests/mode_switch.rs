@@ -1,0 +1,264 @@
+//! A switch of a database's mode happens completely or not at all, whatever fails meanwhile.
+
+use annulet_datanode::sim_hooks::NodeInspector;
+
+use super::*;
+use crate::check;
+use crate::object::SWITCHED_DATABASE as DB;
+use crate::raw_client::RawReply;
+use crate::scenario::runner::{self, step_until};
+
+const KEYS: usize = 600;
+
+fn client(node: Node) -> Connection {
+    node.connect().select(DB)
+}
+
+fn fill_database(node: Node) {
+    keys::set_all(client(node), &keys::numbered(KEYS));
+}
+
+/// Returns the owner of the database in its unsharded mode, and another node.
+fn owner_and_other() -> (Node, Node) {
+    let owner = cluster::database_owner(DB);
+    (owner, cluster::nodes().into_iter().find(|it| *it != owner).expect("two nodes run"))
+}
+
+fn inspector(node: Node) -> NodeInspector {
+    runner::with(|it| it.world.processes.borrow()[&node.host()].inspector.clone()).expect("it runs")
+}
+
+/// Begins a switch with a flush, of which `late` does not hear. Returns when all other nodes have closed the database.
+#[track_caller]
+fn begin_without(late: Node) -> (Connection, HeldFrame) {
+    let mut admin = NAMENODE.connect();
+    let trap = Trap::set(NAMENODE, late, "CONFIG");
+    admin.send("SHARD 15 FLUSH");
+    let frame = trap.wait();
+    wait_until("the database is closed", || {
+        cluster::nodes().into_iter().all(|it| it == late || inspector(it).has_closed_database())
+    });
+    (admin, frame)
+}
+
+/// Runs a switch with a flush up to its commit, of which `late` does not hear.
+#[track_caller]
+fn commit_without(late: Node) -> (Connection, HeldFrame) {
+    let mut admin = NAMENODE.connect();
+    let trap = Trap::set_after(1, NAMENODE, late, "CONFIG");
+    admin.send("SHARD 15 FLUSH");
+    (admin, trap.wait())
+}
+
+/// Waits until no database is closed and no key is hidden. Checks the modes and the number of keys through each node.
+#[track_caller]
+fn assert_ends_with(sharded: &str, keys: usize) {
+    cluster::settle();
+    wait_until("K4", || runner::with(|it| check::are_switches_complete(&it.world)));
+    for node in cluster::nodes() {
+        assert_eq!(node.info_text("annulet_sharded_databases"), sharded);
+        client(node).call("DBSIZE").is(keys as i64);
+    }
+}
+
+/// Checks that the database is sharded and empty, and that a switch back brings no key back.
+#[track_caller]
+fn assert_flushed() {
+    assert_ends_with("0,15", 0);
+    NAMENODE.call("UNSHARD 15").is(0);
+    assert_ends_with("0", 0);
+}
+
+#[test]
+fn a_namenode_that_dies_before_the_commit_reopens_the_old_mode() {
+    let [_, _] = cluster::start();
+    let (owner, other) = owner_and_other();
+    fill_database(other);
+    let (_admin, frame) = begin_without(other);
+    NAMENODE.kill();
+    frame.cut();
+    for node in [owner, other] {
+        client(node).call("SET new v").fails("TRYAGAIN");
+        node.call(["SET", &owner.key(), "v"]).ok();
+    }
+    NAMENODE.start();
+    assert_ends_with("0", KEYS);
+}
+
+#[test]
+fn a_namenode_that_dies_after_the_commit_publishes_the_new_mode() {
+    let [_, _] = cluster::start();
+    let (owner, other) = owner_and_other();
+    fill_database(other);
+    let (_admin, frame) = commit_without(owner);
+    NAMENODE.kill();
+    frame.cut();
+    client(owner).call("GET k:0").fails("TRYAGAIN");
+    NAMENODE.start();
+    assert_flushed();
+}
+
+#[test]
+fn a_failover_before_the_commit_aborts_the_switch_and_keeps_all_keys() {
+    let [_, _, _] = cluster::with().replicas(1).start();
+    let (owner, other) = owner_and_other();
+    fill_database(other);
+    let (mut admin, frame) = begin_without(owner);
+    client(owner).call("SET late v").ok();
+    owner.kill();
+    frame.cut();
+    admin.read().fails("ABORTED");
+    assert_ends_with("0", KEYS + 1);
+}
+
+#[test]
+fn a_replica_that_is_promoted_after_the_commit_deletes_the_keys() {
+    let [_, _, _] = cluster::with().replicas(1).start();
+    let (owner, other) = owner_and_other();
+    fill_database(other);
+    let (mut admin, frame) = commit_without(owner);
+    assert!(inspector(owner).has_closed_database());
+    owner.kill();
+    frame.cut();
+    admin.read().is(KEYS as i64);
+    assert_flushed();
+}
+
+#[test]
+fn the_deletion_goes_on_after_a_power_loss() {
+    let nodes: [Node; 2] = cluster::with().data_dirs().sharded_databases("0,15").start();
+    fill_database(nodes[0]);
+    let kept = fill(nodes[0], 100);
+    // Within this time `everysec` syncs the keys.
+    run_for(Duration::from_secs(2));
+    // The first node loses deletions that it has not synced. The second one has not begun to delete.
+    let mut admin = NAMENODE.connect();
+    let trap = Trap::set_after(1, NAMENODE, nodes[1], "CONFIG");
+    admin.send("UNSHARD 15 FLUSH");
+    let frame = trap.wait();
+    step_until("the deletion has begun", || {
+        let node = inspector(nodes[0]);
+        (!node.has_closed_database() && node.hidden_keys() < KEYS / 4).then_some(())
+    });
+    nodes.iter().for_each(|it| it.lose_power());
+    frame.cut();
+    nodes.iter().for_each(|it| it.start());
+    assert_ends_with("0", 0);
+    NAMENODE.call("SHARD 15").is(0);
+    cluster::restart_all();
+    assert_ends_with("0,15", 0);
+    assert_holds(nodes[0], &kept);
+}
+
+#[test]
+fn a_silent_node_makes_a_switch_time_out_and_no_client_gets_an_error() {
+    let [_, _, _] = cluster::start();
+    cluster::config_set("cluster-node-timeout", "30000");
+    let (owner, other) = owner_and_other();
+    let silent = cluster::nodes().into_iter().find(|it| ![owner, other].contains(it)).unwrap();
+    fill_database(other);
+    let mut blocked = client(other);
+    blocked.send("BLPOP queue 0");
+    let mut transaction = client(other);
+    transaction.multi(["INCR count"]);
+    silent.pause();
+    let (mut admin, frame) = begin_without(silent);
+    frame.release();
+    let requests = ["INCR count", "GET k:0", "DBSIZE", "SCAN 0", "BLPOP none 0.1"];
+    let mut waiting = Vec::new();
+    for (node, request) in [owner, other].into_iter().flat_map(|it| requests.map(|r| (it, r))) {
+        let mut client = client(node);
+        client.send(request);
+        waiting.push(client);
+    }
+    admin.read().fails_with(&format!("{} has not closed the database", silent.id()));
+    waiting.iter_mut().for_each(|it| it.read().succeeds());
+    transaction.call("EXEC").is([3]);
+    client(owner).call("RPUSH queue job").is(1);
+    blocked.read().is(["queue", "job"]);
+    silent.resume();
+    assert_ends_with("0", KEYS + 1);
+}
+
+#[test]
+fn no_near_cache_answers_with_a_key_that_a_switch_has_flushed() {
+    let [_, _] = cluster::with().setting("near_cache_size", "1mb").start();
+    let (owner, holder) = owner_and_other();
+    let key = owner.key();
+    let get = format!("GET {key}");
+    let [mut reader, mut writer] = [holder, owner].map(client);
+    writer.call(["SET", &key, "old"]).ok();
+    near_cache::warm(holder, &mut reader, &get);
+    // The holder hears neither of the recall nor of the commit.
+    holder.partition_from(owner);
+    let (mut admin, frame) = commit_without(holder);
+    wait_until("the owner has the new mode", || !inspector(owner).has_closed_database());
+    writer.call(&*get).is(NIL);
+    reader.send(&*get);
+    cluster::heal();
+    reader.read().fails("TRYAGAIN");
+    frame.release();
+    admin.read().is(1);
+    reader.call(&*get).is(NIL);
+    assert_flushed();
+    reader.call(&*get).is(NIL);
+}
+
+#[test]
+fn a_switch_recalls_the_read_leases_of_all_slots_at_once() {
+    let [holder, owner] = cluster::with().setting("near_cache_size", "4mb").start();
+    let mut reader = holder.connect();
+    let keys: Vec<_> =
+        fill(owner, 400).into_iter().filter(|it| cluster::owner(it) == owner).collect();
+    wait_until("most slots have leases", || {
+        reader.call_all(keys.iter().map(|it| ["GET", it]));
+        owner.info("annulet_read_leases") > 150
+    });
+    let began = now();
+    let (_admin, frame) = commit_without(holder);
+    assert!(now() - began < Duration::from_millis(30), "it took {:?}", now() - began);
+    frame.release();
+}
+
+#[test]
+fn a_switch_invalidates_client_side_caches_and_tracking_goes_on() {
+    let nodes: [Node; 2] = cluster::start();
+    let mut writer = client(nodes[0]);
+    let mut readers = nodes.map(|it| client(it).resp3());
+    readers.iter_mut().for_each(|it| it.call("CLIENT TRACKING ON").ok());
+    let invalidation = |keys: RawReply| push(["invalidate".into(), keys]);
+    writer.call("SET k v").ok();
+    for switch in ["SHARD 15 FLUSH", "UNSHARD 15 FLUSH"] {
+        readers.iter_mut().for_each(|it| it.call("GET k").is("v"));
+        NAMENODE.call(switch).is(1);
+        for reader in &mut readers {
+            reader.read().is(invalidation(NIL));
+            reader.call("GET k").is(NIL);
+        }
+        writer.call("SET k v").ok();
+        readers.iter_mut().for_each(|it| it.read().is(invalidation(["k"].into())));
+        wait_until("K4", || runner::with(|it| check::are_switches_complete(&it.world)));
+    }
+}
+
+#[test]
+fn info_keyspace_leaves_out_the_databases_of_a_silent_owner_in_time() {
+    let [_, _] = cluster::start();
+    cluster::config_set("cluster-node-timeout", "30000");
+    let (owner, other) = owner_and_other();
+    fill_database(other);
+    let line = format!("db15:keys={KEYS},");
+    other.call("INFO keyspace").contains(&line);
+    owner.pause();
+    let owned = (1..=DB).filter(|db| cluster::database_owner(*db) == owner).count();
+    for (db, limit_ms) in [(SHARDED, 200), (DB, 1000)] {
+        let mut client = other.connect().select(db);
+        let began = now();
+        let info = client.call("INFO").text();
+        assert!(now() - began < Duration::from_millis(limit_ms + 20), "{:?}", now() - began);
+        assert!(!info.contains("db15:"), "{info}");
+        assert!(info.contains(&format!("annulet_databases_not_counted:{owned}\r")), "{info}");
+    }
+    owner.resume();
+    wait_until("the owner is counted", || other.call("INFO keyspace").text().contains(&line));
+}
