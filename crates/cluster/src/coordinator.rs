@@ -50,6 +50,7 @@ mod restored_copies;
 mod second_cluster;
 mod settings;
 mod sharding;
+mod sharding_advice;
 mod slot_table;
 mod stale_store;
 mod status;

@@ -60,6 +60,7 @@ pub use dispatch::table::{
 };
 pub use families::connection::hello::HelloOptions;
 pub use families::key::scan::{ScanArgs, ScanCursor, ScanPage};
+pub use families::key::sort::pattern::is_sort_pattern_local;
 pub use families::key::transfer::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, VALUE};
 pub use families::scripting::fcall::is_fcall;
 pub use families::scripting::function::change::{FunctionChange, load_libraries, load_library};

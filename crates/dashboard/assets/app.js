@@ -83,11 +83,13 @@ function showDatabases({ status, nodes }) {
   const unused = nodes.map(({ id, databases }) => [id, databases.filter((it) => !it.keys).map((it) => it.db).join(", ")]).filter(([, list]) => list);
   const usedColumns = [
     ["Node", "", (it) => nodeLabel(it.node)],
-    ["DB", "number", (it) => it.db],
+    ["Unsharded", "number", (it) => it.db],
     ["Keys", "number", (it) => count(it.keys)],
     ["Memory", "number", (it) => bytes(it.bytes)],
   ];
-  const unusedColumns = [["Node", "", ([id]) => nodeLabel(id)], ["Empty databases", "number fill", ([, list]) => list]];
+  const unusedColumns = [["Node", "", ([id]) => nodeLabel(id)], ["Unsharded, empty", "number fill", ([, list]) => list]];
+  show("sharded", `sharded: ${status.sharded_databases.replaceAll(",", ", ")}`);
+  show("notes", ...(status.notes ?? []).map((text) => element("p", "", text)));
   show("databases", used.length ? table(used, usedColumns) : "", unused.length ? table(unused, unusedColumns) : "");
 }
 

@@ -115,6 +115,13 @@ pub enum Error {
         /// The number of the selected database.
         db: u8,
     },
+    /// A pattern of SORT may name keys of other slots.
+    CrossSlotPattern {
+        /// `BY` or `GET`.
+        option: &'static str,
+        /// The number of the selected database.
+        db: u8,
+    },
     /// The slot is served elsewhere.
     Moved {
         /// The slot of the key: 0 to 16383.
@@ -249,7 +256,13 @@ impl Error {
     /// Returns whether a single Redis would have run the command that has failed with this error. No script or transaction is
     /// prepared for such an error, so it must not leave one half applied.
     pub fn is_restriction(&self) -> bool {
-        matches!(self, Self::Restriction(_) | Self::CrossSlot { .. } | Self::NeedsAllSlots { .. })
+        matches!(
+            self,
+            Self::Restriction(_)
+                | Self::CrossSlot { .. }
+                | Self::NeedsAllSlots { .. }
+                | Self::CrossSlotPattern { .. }
+        )
     }
 
     /// Returns the error for an unknown command, with the beginning of the request.

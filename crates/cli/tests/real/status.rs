@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, address, fill, info, text};
+use crate::support::cluster::{Cluster, address, fill, info, key_of_each, text};
 use crate::support::{Client, Value, unsharded, wait};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -49,13 +49,64 @@ fn status_warns_of_crossslot_errors_and_of_a_full_database() {
     let mut client = Client::connect(port);
     assert!(client.call(&["BRPOP", "a", "b", "1"]).is_crossing());
     assert!(client.call(&["EVAL", "return redis.call('get', 'a')", "1", "b"]).is_error());
-    wait_for_status(&cluster, "CROSSSLOT errors: 2,");
+    wait_for_status(&cluster, "refused requests: 2)");
 
     assert_eq!(client.call(&["CONFIG", "SET", "maxmemory", "16mb"]), Value::ok());
     let mut queue = Client::connect(unsharded(port));
     let job = "x".repeat(50_000);
     assert!((0..1000).any(|_| queue.call(&["RPUSH", "jobs", &job]).is_error()));
-    for part in ["is full", "OOM errors: 1,", "maxmemory = \"16mb\""] {
+    for part in ["is full", "annulet shard 1", "OOM errors: 1,", "maxmemory = \"16mb\""] {
         wait_for_status(&cluster, part);
     }
+}
+
+/// Sends requests in one pipeline. Commas separate the requests, and single spaces their arguments.
+fn send(client: &mut Client, requests: &str) {
+    let requests: Vec<Vec<_>> = requests.split(", ").map(|it| it.split(' ').collect()).collect();
+    client.pipeline(&requests);
+}
+
+#[test]
+fn status_names_a_refused_command_and_its_client_even_if_a_remote_script_catches_the_error() {
+    let cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    let remote = &key_of_each(&cluster)[&ports[1]];
+    let cases = [
+        ("RENAME secret b", "RENAME"),
+        ("BRPOP secret b 1", "BRPOP"),
+        ("SORT REMOTE BY secret*", "SORT"),
+        ("MULTI, KEYS secret, EXEC", "KEYS"),
+        ("MULTI, SMOVE a b secret, EXEC", "SMOVE"),
+        ("WATCH secret, MULTI, INCR b, EXEC", "EXEC"),
+        ("EVAL return 2 secret b", "EVAL"),
+        ("EVAL redis.pcall('scan',0) 0", "SCAN in EVAL"),
+        ("EVAL redis.pcall('keys','secret') 1 REMOTE", "KEYS in EVAL"),
+        ("EVAL redis.call('incr',KEYS[1]);redis.pcall('get','secret') 1 REMOTE", "GET in EVAL"),
+        ("MULTI, GET a, EVAL redis.pcall('dbsize') 1 REMOTE, EXEC", "DBSIZE in EXEC"),
+    ];
+    for (count, (requests, command)) in (1..).zip(cases) {
+        let requests = requests.replace("REMOTE", remote);
+        let requests = format!("CLIENT SETNAME app, CLIENT SETINFO LIB-NAME lib, {requests}");
+        send(&mut Client::connect(ports[0]), &requests);
+        wait_for_status(&cluster, &format!("name=app lib-name=lib; refused requests: {count})"));
+        let warnings = cluster.ask("STATUS")["warnings"].to_string();
+        assert!(warnings.contains(&format!("\"{command} was refused")), "{warnings}");
+        assert!(
+            warnings.contains("client 127.0.0.1:") && !warnings.contains("secret"),
+            "{warnings}"
+        );
+    }
+}
+
+#[test]
+fn split_transactions_are_counted_once_and_are_no_warning() {
+    let cluster = Cluster::start(2);
+    for port in cluster.ports() {
+        let requests = "MULTI, INCR a, INCR b, EXEC, MULTI, DEL a b, PING, EXEC, MULTI, INCR a, INCR {a}b, EXEC";
+        send(&mut Client::connect(port), requests);
+        send(&mut Client::connect(unsharded(port)), requests);
+        assert_eq!(info(port, "annulet_split_transactions"), 2);
+    }
+    wait_for_status(&cluster, "note: split transactions since the nodes started: 4;");
+    assert!(!text(&cluster.annulet(&["status"])).contains("warning"));
 }

@@ -26,6 +26,9 @@ pub struct Status {
     /// Problems that do not keep the cluster from being settled, one sentence each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+    /// Information and advice about the modes of the databases, one sentence each. A healthy cluster may have notes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub notes: Vec<String>,
     /// The cluster.
     pub cluster_id: ClusterId,
     /// The topology version.
@@ -246,6 +249,7 @@ impl Coordinator {
         let live =
             self.members.values().filter(|it| it.link.is_some() && it.failure_checked_ms.is_none());
         live.for_each(|member| traffic.add(&member.load.traffic));
+        let databases = self.databases();
         Status {
             namenodes: match self.namenodes.len() {
                 ..=1 => Vec::new(),
@@ -254,6 +258,7 @@ impl Coordinator {
             settled: reasons.is_empty(),
             reasons,
             warnings,
+            notes: self.sharding_notes(&databases),
             cluster_id: self.identity.cluster_id.clone(),
             version: self.version,
             generation: self.identity.generation,
@@ -264,7 +269,7 @@ impl Coordinator {
             replication: self.replication_status(),
             fault_tolerance,
             sharded_databases: self.settings.sharded_databases(),
-            databases: self.databases(),
+            databases,
             traffic,
             losses: self.recent_losses(),
             settings: self.settings.overrides(),
@@ -299,6 +304,7 @@ impl Coordinator {
         warnings.extend(self.health_warnings());
         warnings.extend(self.refusal_warnings());
         warnings.extend(self.hidden_key_warnings());
+        warnings.extend(self.sharding_warnings());
         let releases = self.members.values().map(|member| member.release.as_str());
         let releases: BTreeSet<&str> = releases.filter(|it| !it.is_empty()).collect();
         if releases.len() > 1 {
@@ -520,9 +526,6 @@ fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator
             false => format!("{id} was full and refused writes ({errors})"),
         }
     });
-    let crossslot = load.crossslot_errors.map(|RecentErrors { count, seconds_ago }| {
-        format!("{id} refused commands (CROSSSLOT errors: {count}, the latest {seconds_ago} s ago); job queues, locks and scripts need an unsharded database")
-    });
     let spill = load.spill.as_deref();
     let unwritable = spill.and_then(|it| it.write_error.as_ref()).map(|error| {
         format!("{id} cannot spill more values ({error}), so its eviction policy applies; check its disk and free space, raise spill-max or add a node")
@@ -530,5 +533,5 @@ fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator
     let unreadable = spill.map(|it| it.read_errors).filter(|count| *count > 0).map(|count| {
         format!("{id} could not read spilled values (errors: {count}); check its disk, and restart it if replicas or a data directory have its keys")
     });
-    [full, oom, crossslot, unwritable, unreadable].into_iter().flatten()
+    [full, oom, unwritable, unreadable].into_iter().flatten()
 }

@@ -54,9 +54,11 @@ pub struct Load {
     pub databases: Vec<DatabaseLoad>,
     /// Whether keys that the eviction policies may keep take nearly all of the memory limit.
     pub is_full: bool,
-    /// CROSSSLOT replies, if the latest one is recent.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub crossslot_errors: Option<RecentErrors>,
+    /// For each database, the latest command of the node's clients that was refused because the database is sharded, if that is recent.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sharding_refusals: Vec<ShardingRefusal>,
+    /// Number of transactions of the node's clients that had keys in several slots, since the node started.
+    pub split_transactions: u64,
     /// OOM replies, if the latest one is recent.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oom_errors: Option<RecentErrors>,
@@ -161,5 +163,20 @@ pub struct RecentErrors {
     /// Number of replies since the node started, or since CONFIG RESETSTAT.
     pub count: u64,
     /// Seconds since the latest reply.
+    pub seconds_ago: u64,
+}
+
+/// The latest command that was refused because its database is sharded. It names no key and no value.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ShardingRefusal {
+    /// The number of the database.
+    pub db: u8,
+    /// The name of the command, as in `RENAME`. If a script has called it, as in `SCAN in EVALSHA`.
+    pub command: String,
+    /// The client's address, name and library in printable ASCII, as in `10.0.0.7:51234 name=worker lib-name=redis-py`.
+    pub client: String,
+    /// Number of requests with a refused command in this database. It starts again after ten minutes without one.
+    pub count: u64,
+    /// Seconds since the command was refused.
     pub seconds_ago: u64,
 }

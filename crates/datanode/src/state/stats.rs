@@ -9,6 +9,7 @@ mod hot_slots;
 mod latency_spikes;
 pub(crate) mod monitored_calls;
 mod report;
+mod sharding_refusals;
 mod slot_loads;
 mod slow_log;
 
@@ -31,6 +32,7 @@ pub(crate) use self::latency_spikes::LatencySpikes;
 pub(crate) use self::report::{
     CallCount, CallReport, Completion, Lookups, NestedCalls, ReadKeys, Timing,
 };
+use self::sharding_refusals::ShardingRefusals;
 use self::slot_loads::SlotLoads;
 pub(crate) use self::slow_log::{SlowCall, SlowLog, password_predicate};
 use super::stall::Stall;
@@ -52,6 +54,9 @@ pub(crate) struct Stats {
     pub(crate) calls: CommandCounters,
     /// Error replies.
     pub(crate) errors: ErrorCounts,
+    pub(crate) sharding_refusals: ShardingRefusals,
+    /// The number of transactions of this node's clients that had keys in several slots.
+    pub(crate) split_transactions: AtomicU64,
     /// For each [`Stall`], the number of attempts to run a command that it has delayed.
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
@@ -239,6 +244,7 @@ impl Stats {
         *self.baseline() = counted;
         self.calls.reset();
         self.errors.reset();
+        self.sharding_refusals.reset();
         self.stalls.iter().for_each(|count| count.store(0, Relaxed));
         self.lock_micros_max.store(0, Relaxed);
     }

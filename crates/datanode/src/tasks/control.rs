@@ -499,7 +499,8 @@ impl ControlLink<'_> {
             health: *node.lifecycle.health.report.lock(),
             is_full: database_sizes::is_full(&node.memory, &databases),
             databases,
-            crossslot_errors: node.stats.errors.recent("CROSSSLOT", clock::boot_millis()),
+            sharding_refusals: node.stats.sharding_refusals.recent(clock::boot_millis()),
+            split_transactions: stats::get(&node.stats.split_transactions),
             oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
         };
         ToNameNode::Heartbeat { sequence, version, load }

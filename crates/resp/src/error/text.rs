@@ -4,6 +4,20 @@ use std::fmt;
 
 use super::Error;
 
+/// An error that is due to a sharded database names that database within this many bytes.
+const DATABASE_OFFSET_MAX: usize = 256;
+
+impl Error {
+    /// Returns the number of the database if an encoded reply refuses a command because that database is sharded. Such a reply has the
+    /// sentence "Database N is sharded".
+    #[cold]
+    pub fn sharded_database_in(reply: &[u8]) -> Option<u8> {
+        let line = reply[..reply.len().min(DATABASE_OFFSET_MAX)].strip_prefix(b"-")?;
+        let (_, rest) = str::from_utf8(line).ok()?.split_once(". Database ")?;
+        rest.split_once(" is sharded")?.0.parse().ok()
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -34,6 +48,12 @@ impl fmt::Display for Error {
                 f,
                 "ERR {} covers the keys of all nodes, so it cannot run in a transaction or a script. Database {db} is sharded: {}",
                 command.to_ascii_uppercase(),
+                unshard_advice(*db)
+            ),
+            Self::CrossSlotPattern { option, db } => write!(
+                f,
+                "ERR {option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots. \
+                 Database {db} is sharded: give the pattern the {{hash tag}} of the key, or {}",
                 unshard_advice(*db)
             ),
             Self::Moved { slot, address } => write!(f, "MOVED {slot} {address}"),

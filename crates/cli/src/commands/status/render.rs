@@ -66,6 +66,9 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         size(bytes)
     );
     text += &format!("sharded databases: {}\n", status.sharded_databases);
+    for note in &status.notes {
+        text += &format!("note: {note}\n");
+    }
     if status.replication.replicas > 0 {
         text += &format!("{}\n", describe_replication(&status.replication));
     }

@@ -1,6 +1,7 @@
 //! Tests of the status: when a cluster is settled, and the reasons when it is not.
 
 use super::*;
+use crate::message::{DatabaseLoad, ShardingRefusal};
 
 #[test]
 fn a_cluster_at_rest_is_settled() {
@@ -183,7 +184,7 @@ fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
     world.settle();
     assert_eq!(world.status().losses, []);
     for (name, keys) in [("b", 20), ("c", 300)] {
-        let databases = vec![crate::message::DatabaseLoad { db: 3, keys: 1, bytes: 50 }];
+        let databases = vec![DatabaseLoad { db: 3, keys: 1, bytes: 50 }];
         let load = Load { keys, databases, ..Load::default() };
         world.send(name, ToNameNode::Heartbeat { sequence: 1000, version: 2, load });
         world.kill(name);
@@ -200,4 +201,37 @@ fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
     let LossTotals { dead_nodes, lost_keys, lost_slots } = world.coordinator.loss_totals();
     assert_eq!((dead_nodes, lost_keys), (2, 320));
     assert!(lost_slots > 0);
+}
+
+#[test]
+fn the_latest_refusal_of_all_nodes_is_a_warning_while_its_database_is_sharded() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    for (name, db, command, seconds_ago) in
+        [("a", 0, "RENAME", 9), ("b", 0, "SCAN in EVAL", 4), ("b", 1, "LMOVE", 0)]
+    {
+        let command = command.to_owned();
+        let client = format!("{name}:1");
+        let refusal = ShardingRefusal { db, command, client, count: 3, seconds_ago };
+        world.process(name).load.sharding_refusals.push(refusal);
+    }
+    world.heartbeats();
+    let warnings = world.status().warnings;
+    let expected = "SCAN in EVAL was refused 4 s ago because database 0 is sharded (client b:1; refused requests: 6)";
+    assert!(matches!(&warnings[..], [only] if only.starts_with(expected)), "{warnings:?}");
+}
+
+#[test]
+fn sharding_is_advised_from_half_of_a_node_on() {
+    let notes = |names: &[&'static str], bytes, memory_bytes_max| {
+        let mut world = TestCluster::of(names);
+        let owner = world.status().databases.remove(0).node;
+        let databases = vec![DatabaseLoad { db: 1, keys: 1, bytes }];
+        world.process(&owner).load = Load { databases, memory_bytes_max, ..Load::default() };
+        world.heartbeats();
+        world.status().notes.concat()
+    };
+    assert_eq!(notes(&["a", "b"], 499, 1000), "");
+    assert_eq!(notes(&["a", "b"], 500, 0), "");
+    assert!(notes(&["a", "b"], 500, 1000).ends_with("cache, spread it with \"annulet shard 1\""));
+    assert!(notes(&["a"], 500, 1000).contains("add nodes and spread it"));
 }

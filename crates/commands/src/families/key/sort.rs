@@ -25,7 +25,7 @@
 //! 3) "1"
 
 mod options;
-mod pattern;
+pub(crate) mod pattern;
 
 use std::cmp::Ordering;
 use std::collections::hash_map::{Entry, HashMap};

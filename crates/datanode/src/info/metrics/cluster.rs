@@ -149,6 +149,8 @@ pub(super) const ANNULET: &[MetricRow] = &[
         "annulet_forwarded_commands_total",
         "Commands forwarded to the owner of their keys",
     ),
+    MetricRow::counter("annulet_split_transactions", |it| get(&it.node.stats.split_transactions))
+        .exported("annulet_split_transactions_total", "Transactions with keys in several slots"),
     MetricRow::counter("annulet_coalesced_reads", |it| get(&it.node.stats.coalesced_reads))
         .exported(
             "annulet_coalesced_reads_total",

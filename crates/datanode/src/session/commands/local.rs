@@ -56,6 +56,8 @@ pub(super) fn run(
         }
         // The user may have changed, and denials in scripts are logged with that of the record.
         Ok(()) if spec.flags.contains(Flags::NO_AUTH) => connection.update_record(),
+        // This may be CLIENT SETNAME or SETINFO. A refusal later in the same pipeline takes the client's names from the record.
+        Ok(()) if args.len() > 2 => connection.update_record(),
         outcome => outcome?,
     }
     match spec.node_command() {

@@ -9,7 +9,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Group, NodeCommand, Run, Spec, Transaction, exec_abort, no_script};
+use annulet_commands::{Group, Mode, NodeCommand, Run, Spec, Transaction, exec_abort, no_script};
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
@@ -29,7 +29,7 @@ use crate::session::connection::state::{ConnectionState, encode};
 use crate::session::routing::merge::MergedReply;
 use crate::session::routing::split::SplitRequest;
 use crate::session::routing::{chunked, split, start};
-use crate::state::stats::CallReport;
+use crate::state::stats::{self, CallReport};
 
 /// The queued commands of a transaction may take at most this many bytes, because they may have to be forwarded to another node in one
 /// message. They also count towards `maxmemory-clients`.
@@ -250,6 +250,10 @@ impl TransactionState {
         if !is_exclusive {
             let request = Request { spec: &PARTS, args: args.as_args(), encoded: None, ..request };
             let slots = slots_of(&PARTS, request.db, request.args);
+            // The cluster port refuses such a transaction.
+            if slots.len() > 1 && connection.shared.mode != Mode::Cluster {
+                stats::add(&node.stats.split_transactions, 1);
+            }
             return start::run_or_queue(connection, node, &request, &slots);
         }
         barrier::spawn(&connection.shared, request, async move |shared, command, out| {
@@ -368,6 +372,9 @@ async fn run_at_owners(
     chunked::check_slot(shared, &split).await?;
     match has_one_slot {
         true => split::run_in_one_slot(shared, &split, command).await,
-        false => split::run_parts(shared, &split, 0..split.keys(), &command.report).await,
+        false => {
+            stats::add(&shared.node.stats.split_transactions, 1);
+            split::run_parts(shared, &split, 0..split.keys(), &command.report).await
+        }
     }
 }

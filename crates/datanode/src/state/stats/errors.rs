@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 const CODES_MAX: usize = 128;
 const OTHERS: &str = "OTHER";
 /// How long an error reply counts as recent, in seconds.
-const RECENT_S: u64 = 600;
+pub(super) const RECENT_S: u64 = 600;
 
 /// The error replies with one code.
 #[derive(Debug, Default)]

@@ -53,16 +53,18 @@ fn value(cx: &mut Context<'_>, pattern: &[u8], member: &[u8]) -> Result<Option<V
 }
 
 /// Checks that the keys of a pattern lie in the slot that the command has locked, whatever the member is.
-pub(super) fn check_slot(cx: &Context<'_>, option: &str, pattern: &[u8]) -> Outcome {
-    let position = |wanted: u8| pattern.iter().position(|byte| *byte == wanted);
-    // Without a star it names no key.
-    let Some(star) = position(b'*') else { return Ok(()) };
-    let tag = position(b'{').zip(position(b'}'));
-    let has_tag = tag.is_some_and(|(open, close)| open + 1 < close && close < star);
-    if cx.db().is_unsharded() || has_tag && cx.holds(pattern) {
+pub(super) fn check_slot(cx: &Context<'_>, option: &'static str, pattern: &[u8]) -> Outcome {
+    if cx.db().is_unsharded() || is_sort_pattern_local(pattern, |key| cx.holds(key)) {
         return Ok(());
     }
-    Err(Error::Restriction(format!(
-        "ERR {option} option of SORT denied in cluster mode when keys formed by the pattern may be in different slots."
-    )))
+    Err(Error::CrossSlotPattern { option, db: cx.db().number() })
+}
+
+/// Returns whether a BY or GET pattern names only keys in the slot of its command. `is_in_slot` tells that for one key.
+pub fn is_sort_pattern_local(pattern: &[u8], is_in_slot: impl FnOnce(&[u8]) -> bool) -> bool {
+    let position = |wanted: u8| pattern.iter().position(|byte| *byte == wanted);
+    // Without a star it names no key.
+    let Some(star) = position(b'*') else { return true };
+    let tag = position(b'{').zip(position(b'}'));
+    tag.is_some_and(|(open, close)| open + 1 < close && close < star) && is_in_slot(pattern)
 }
