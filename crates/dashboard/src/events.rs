@@ -1,8 +1,7 @@
 //! Derives joins, failovers and losses from two overviews.
 
-use annulet_cluster::coordinator::{NodeLoss, NodeRow, Overview, ReplicationStatus};
+use annulet_cluster::coordinator::{NodeLoss, NodeRow, Overview};
 use annulet_cluster::message::MemberState;
-use annulet_cluster::policy::ReplicationMode;
 use serde::Serialize;
 
 /// The label of an event.
@@ -33,8 +32,7 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
     let of_same_leader = before.filter(|it| it.status.generation == now.status.generation);
     let deaths = now.dead_nodes.saturating_sub(of_same_leader.map_or(0, |it| it.dead_nodes));
     let losses = now.status.losses.iter().take(deaths as usize);
-    let mut events: Vec<_> =
-        losses.clone().rev().map(|it| death(it, &now.status.replication, now_ms)).collect();
+    let mut events: Vec<_> = losses.clone().rev().map(|it| death(it, now_ms)).collect();
     let Some(before) = before else { return events };
     let mut add = |kind, text| events.push(ClusterEvent { at_ms: now_ms, kind, text });
     if of_same_leader.is_none() {
@@ -77,7 +75,7 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
     events
 }
 
-fn death(loss: &NodeLoss, replication: &ReplicationStatus, now_ms: u64) -> ClusterEvent {
+fn death(loss: &NodeLoss, now_ms: u64) -> ClusterEvent {
     let kind = if loss.slots == 0 { EventKind::Failover } else { EventKind::Loss };
     let mut text = match (loss.slots, loss.keys) {
         (0, _) => format!("{} died; no slot was lost", loss.node),
@@ -86,7 +84,7 @@ fn death(loss: &NodeLoss, replication: &ReplicationStatus, now_ms: u64) -> Clust
         }
         (slots, None) => format!("{} died with all keys in {slots} slots", loss.node),
     };
-    if loss.slots == 0 && replication.replicas > 0 && replication.mode == ReplicationMode::Async {
+    if loss.slots == 0 && loss.had_async_replicas {
         text += ", but its latest async writes may be lost";
     }
     if !loss.databases.is_empty() {

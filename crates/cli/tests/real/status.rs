@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, address, fill, info, key_of_each, text};
+use crate::support::cluster::{Cluster, ONE_REPLICA, address, fill, info, key_of_each, text};
 use crate::support::{Client, Value, unsharded, wait};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -109,4 +109,19 @@ fn split_transactions_are_counted_once_and_are_no_warning() {
     }
     wait_for_status(&cluster, "note: split transactions since the nodes started: 4;");
     assert!(!text(&cluster.annulet(&["status"])).contains("warning"));
+}
+
+#[test]
+fn after_a_failover_status_shows_all_keys_or_says_that_some_are_not_counted() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA]);
+    let ports = cluster.ports();
+    fill(ports[0], "k", 300);
+    wait_for_status(&cluster, ", 300 keys in");
+    cluster.take_node(ports[1]).kill();
+    wait::until("the survivor has counted all keys", PATIENCE, || {
+        let screen = text(&cluster.annulet(&["status"]));
+        let is_counted = screen.contains("failover:") && !screen.contains("not counted yet");
+        assert!(!is_counted || screen.contains(", 300 keys in"), "{screen}");
+        is_counted
+    });
 }

@@ -26,6 +26,9 @@ pub struct NodeLoss {
     pub keys: Option<u64>,
     /// The unsharded databases that had keys in the node's last heartbeat.
     pub databases: Vec<u8>,
+    /// Whether the cluster had async replicas at that time, which may have lacked the node's latest writes.
+    #[serde(default)]
+    pub had_async_replicas: bool,
 }
 
 /// Sums of all losses since the NameNode started.
@@ -87,6 +90,7 @@ impl Coordinator {
             slots,
             keys: member.heard_ms.map(|_| keys),
             databases: databases.map(|database| database.db).collect(),
+            had_async_replicas: is_replicated && !self.policy().is_sync(),
         };
         let LossHistory { latest, totals } = &mut self.losses;
         latest.push_front(LossRecord { at_ms: self.last_tick_ms, loss });

@@ -12,6 +12,8 @@ use crate::sharding::ClosedReport;
 pub struct Load {
     /// Keys in the slots that the node serves.
     pub keys: u64,
+    /// Number of slots that `keys` covers. Just after a failover, the node owns more slots than it has counted.
+    pub counted_slots: u64,
     /// Bytes of the keys in the slots that the node serves, including their spilled values.
     pub used_bytes: u64,
     /// Bytes that count towards the memory limit: of all slots, and of the buffers of clients.

@@ -13,6 +13,7 @@ use super::capacity::ImportCapacity;
 /// Sums over all slots of a node.
 #[derive(Debug, Default)]
 pub(crate) struct OwnedSlotTotals {
+    pub(crate) slots: u64,
     pub(crate) keys: u64,
     /// Bytes of entries and tables.
     pub(crate) bytes: u64,
@@ -67,6 +68,7 @@ impl Memory {
             (4 * served.content_bytes / slots.max(1)).max(served.content_bytes / 64);
         let oversized = content_sizes.into_iter().filter(|(_, bytes)| *bytes > usual_bytes_max);
         served.oversized_slots = oversized.map(|(slot, _)| slot).collect();
+        served.slots = slots;
         served.unevictable = capacity.summary(&sizes, slots);
         served
     }

@@ -132,6 +132,8 @@ pub(crate) struct Stats {
     pub(crate) closed_database: parking_lot::Mutex<Option<ClosedReport>>,
     /// The databases that had keys in their other mode at the last measurement, although no switch has hidden them.
     pub(crate) hidden_databases: parking_lot::Mutex<Vec<u8>>,
+    /// The number of slots that `keys` and `databases` cover. It is written after them, and read before them.
+    pub(crate) counted_slots: AtomicU64,
     /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.
     pub(crate) databases: parking_lot::Mutex<Vec<DatabaseLoad>>,
 }

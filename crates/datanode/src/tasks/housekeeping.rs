@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
 use annulet_cluster::message::{Traffic, WORKLOAD_WINDOW_MS};
@@ -247,6 +247,7 @@ fn measure(node: &Node) {
     let databases = database_sizes::database_loads(&node.memory);
     *node.stats.databases.lock() = databases;
     *node.stats.hidden_databases.lock() = Vec::from_iter(served.hidden_databases);
+    node.stats.counted_slots.store(served.slots, Release);
     *node.stats.oversized_slots.lock() = served.oversized_slots;
     *node.durability.replica.bytes_by_owner.lock() = served.replica_bytes;
     *node.memory.unevictable.lock() = served.unevictable;

@@ -4,7 +4,6 @@ use annulet_cluster::coordinator::{
     DatabaseRow, FaultTolerance, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
 };
 use annulet_cluster::message::{HotKey, MemberState, Traffic};
-use annulet_cluster::policy::ReplicationMode;
 use annulet_ring::SLOT_COUNT;
 
 use crate::output::{
@@ -39,8 +38,8 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         text += &format!("{} {warning}\n", style.paint("warning:", Colour::Yellow));
     }
     for loss in &status.losses {
-        let is_failover = loss.slots == 0 && status.replication.replicas > 0;
-        let is_async = is_failover && status.replication.mode == ReplicationMode::Async;
+        let is_failover = loss.slots == 0;
+        let is_async = is_failover && loss.had_async_replicas;
         let caveat = if is_async { "; its latest async writes may be lost" } else { "" };
         let label = match is_failover {
             true => style.paint("failover:", Colour::Yellow),
@@ -55,15 +54,12 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     if nodes.is_empty() || status.is_store_stale {
         return text;
     }
-    let keys = nodes.iter().map(|node| node.load.keys).sum();
-    let bytes = nodes.iter().map(|node| node.load.memory_bytes).sum();
     text += &format!(
-        "\n{}\n{}, {} of {SLOT_COUNT} slots served, {} in {}\n",
+        "\n{}\n{}, {} of {SLOT_COUNT} slots served, {}\n",
         table(nodes, style),
         count(status.members as u64, "member"),
         status.slots_assigned.min(SLOT_COUNT.saturating_sub(status.replication.unavailable_slots)),
-        count(keys, "key"),
-        size(bytes)
+        describe_keys(nodes)
     );
     text += &format!("sharded databases: {}\n", status.sharded_databases);
     for note in &status.notes {
@@ -95,6 +91,17 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         }
     }
     text
+}
+
+/// Returns the keys and the memory of all nodes. A node counts the keys of a slot up to a second after it begins to serve that slot.
+fn describe_keys(nodes: &[NodeRow]) -> String {
+    let sum = |figure: fn(&NodeRow) -> u64| nodes.iter().map(figure).sum::<u64>();
+    let keys = count(sum(|it| it.load.keys), "key");
+    let text = format!("{keys} in {}", size(sum(|it| it.load.memory_bytes)));
+    match sum(|it| it.slots as u64).saturating_sub(sum(|it| it.load.counted_slots)) {
+        0 => text,
+        slots => format!("{text}; the keys of {} are not counted yet", count(slots, "slot")),
+    }
 }
 
 /// Returns one line on the reads and one on the bytes between zones, if there are any.
@@ -318,7 +325,7 @@ mod tests {
         let node = |(id, state, slots, weight, connected): &(&str, &str, u64, u32, bool)| {
             serde_json::from_value(serde_json::json!({
                 "id": id, "state": state, "slots": slots, "keys": slots / 8, "memory_bytes": slots * 100,
-                "memory_bytes_max": 1 << 30, "evicted_keys": 7,
+                "memory_bytes_max": 1 << 30, "evicted_keys": 7, "counted_slots": slots,
                 "connections": 2, "heartbeat_age_ms": 12, "connected": connected, "weight": weight, "pid": 1,
                 "incarnation": "00", "client": id, "cluster": "", "peer": "", "drain": "",
             }))
@@ -400,6 +407,23 @@ mod tests {
              2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n\
              sharded databases: 0\n"
         );
+    }
+
+    #[test]
+    fn a_failover_looks_like_no_loss_before_its_keys_are_counted_and_after_replicas_are_turned_off()
+    {
+        let still = serde_json::json!({"planned": 0, "under_way": 0, "done": 0, "total": 0});
+        let mut status = status(&[], still);
+        let loss = serde_json::json!({"node": "b", "seconds_ago": 1, "slots": 0, "databases": [], "had_async_replicas": true});
+        status.losses.push(serde_json::from_value(loss).expect("a loss"));
+        let mut nodes = nodes(&[("a", "active", 16384, 100, true)]);
+        nodes[0].load.counted_slots = 8192;
+        let text = render(&status, &nodes, Style::PLAIN);
+        assert!(
+            text.contains("failover: b died 1 s ago; no slot was lost; its latest async"),
+            "{text}"
+        );
+        assert!(text.contains("; the keys of 8192 slots are not counted yet\n"), "{text}");
     }
 
     #[test]
