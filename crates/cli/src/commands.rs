@@ -7,6 +7,7 @@ pub(crate) mod dev;
 pub(crate) mod drain;
 pub(crate) mod forget;
 pub(crate) mod import;
+pub(crate) mod import_check;
 pub(crate) mod man_pages;
 pub(crate) mod namenode;
 pub(crate) mod nodes;

@@ -1,5 +1,6 @@
 """The parts of scripts/rdb.
 
+check       the scenarios for import --check
 data        values of every type and encoding, random writes, and the comparison of two servers
 databases   the scenarios for databases of both modes, and for --db
 scenarios   the other scenarios, and the lists of all

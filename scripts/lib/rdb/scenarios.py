@@ -6,7 +6,7 @@ import signal
 from .. import resp
 from ..processes import free_port
 from ..servers import CLUSTER_OFFSET, free_node_ports
-from . import data, databases
+from . import check, data, databases
 from .setup import PATIENCE_S, ended, expect, finish, library, until
 
 MIB = 1024 * 1024
@@ -88,6 +88,7 @@ def cluster_import(setup):
     for node in nodes:
         node.pipeline([["CLUSTER", "MEET", "127.0.0.1", other.port] for other in nodes])
     until("the cluster forms", lambda: all(b"cluster_state:ok" in node.query("CLUSTER", "INFO") for node in nodes))
+    check.check_cluster(setup, nodes)
     ports, draw, commands = [node.port for node in nodes], random.Random(1), list(data.values(setup.server, 16))
     for node in nodes:
         node.query("ACL", "SETUSER", "copy", "on", ">pass", "+psync", "+replconf", "+info", "+cluster|nodes")
@@ -452,6 +453,6 @@ def large_data(setup):
 
 
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
-         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import]
+         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
        failover_during_backup, large_data, databases.two_file_backup, databases.renumbered_import]

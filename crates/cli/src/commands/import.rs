@@ -72,6 +72,9 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
         server_name: args.source_tls_server_name.clone(),
     };
     let source = Source::parse(&args.url, args.source_password.as_deref(), tls)?;
+    if args.check {
+        return super::import_check::run(source, args).await;
+    }
     let stop = &StopRequest::listen(deadlines::RESUME_ADVICE)?;
     let node = &args.load.node;
     let mut target = Target::connect(node, args.load.db.clone().unwrap_or_default()).await?;

@@ -76,6 +76,12 @@ pub(crate) struct ImportArgs {
     /// Finish after the first copy, without waiting for Ctrl-C
     #[arg(long)]
     pub(crate) once: bool,
+    /// Copy nothing: watch the source's commands, and report which databases can be sharded. Needs no annulet cluster. Uses MONITOR, which slows the source
+    #[arg(long, conflicts_with_all = ["once", "flush"])]
+    pub(crate) check: bool,
+    /// How long --check watches; Ctrl-C ends it earlier
+    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "check", conflicts_with_all = ["once", "flush"])]
+    pub(crate) duration: u64,
     /// The password of the source, if the URL has none
     #[arg(long, value_name = "PASSWORD", env = "ANNULET_SOURCE_PASSWORD", hide_env_values = true)]
     pub(crate) source_password: Option<String>,

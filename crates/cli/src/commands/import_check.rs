@@ -1,0 +1,145 @@
+//! `annulet import --check`: watches a running Redis with MONITOR, and reports which databases can be sharded (docs/decisions/0091).
+
+mod classifier;
+mod monitor;
+mod report;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use annulet_client::Connection;
+use annulet_net::{Stream, clock};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use self::classifier::TrafficClassifier;
+use self::monitor::{MonitorLine, MonitorParser};
+use self::report::TrafficReport;
+use crate::error::{CliError, CliResult};
+use crate::output::{self, ProgressReporter, count};
+use crate::transfer::StopRequest;
+use crate::transfer::args::ImportArgs;
+use crate::transfer::source::{SOURCE_TIMEOUT, Source, SourceState};
+
+const POLL_PAUSE: Duration = Duration::from_millis(100);
+const READ_BYTES: usize = 64 * 1024;
+/// The longest reply to MONITOR itself, in bytes.
+const REPLY_BYTES_MAX: u64 = 1024;
+
+pub(crate) async fn run(source: Source, args: &ImportArgs) -> CliResult {
+    let stop = StopRequest::listen("nothing was changed")?;
+    let report = Arc::new(Mutex::new(TrafficReport::default()));
+    let (end, has_ended) = watch::channel(());
+    let mut monitors = JoinSet::new();
+    for source in source.primaries().await? {
+        let link = start_monitor(&source, &report).await?;
+        let report = Arc::clone(&report);
+        let has_ended = has_ended.clone();
+        monitors.spawn(async move {
+            let outcome = read_commands(link, &report, has_ended).await;
+            outcome.map_err(|error| format!("cannot watch {}: {error}", source.address))
+        });
+    }
+    output::announce(&format!(
+        "Watching {} for {} s; Ctrl-C ends earlier. MONITOR slows the source, and can halve the throughput of a busy one.",
+        count(monitors.len() as u64, "server"),
+        args.duration
+    ));
+    let began_ms = clock::boot_millis();
+    let seconds = || clock::boot_millis().saturating_sub(began_ms) / 1000;
+    let mut progress = ProgressReporter::new();
+    // A monitor that fails drops its receiver.
+    drop(has_ended);
+    while seconds() < args.duration
+        && !stop.is_requested()
+        && end.receiver_count() == monitors.len()
+    {
+        let commands = count(lock(&report).commands(), "command");
+        progress.show(seconds(), args.duration, &format!("{commands} with keys"));
+        tokio::time::sleep(POLL_PAUSE).await;
+    }
+    drop((progress, end));
+    let seconds = seconds();
+    for outcome in monitors.join_all().await {
+        outcome.map_err(|reason| CliError::Failed(format!("{reason}; run the check again")))?;
+    }
+    output::print(&lock(&report).render(&args.load.db.clone().unwrap_or_default(), seconds))
+}
+
+fn lock(report: &Mutex<TrafficReport>) -> MutexGuard<'_, TrafficReport> {
+    report.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Adds the source's numbers of keys to the report, and returns a connection on which the source has accepted MONITOR.
+async fn start_monitor(
+    source: &Source,
+    report: &Mutex<TrafficReport>,
+) -> CliResult<BufReader<Stream>> {
+    let failed = |error| source.failed(&error);
+    let mut connection = Connection::over(source.connect().await.map_err(failed)?);
+    let state = SourceState::of(&mut connection).await.map_err(failed)?;
+    source.check_role(&state)?;
+    for (db, keys) in state.counts {
+        lock(report).database(db).keys += keys;
+    }
+    let mut link = BufReader::with_capacity(READ_BYTES, source.connect().await.map_err(failed)?);
+    let mut reply = String::new();
+    let exchange = async {
+        link.write_all(b"MONITOR\r\n").await?;
+        link.flush().await?;
+        timeout(SOURCE_TIMEOUT, (&mut link).take(REPLY_BYTES_MAX).read_line(&mut reply)).await?
+    };
+    exchange.await.map_err(|error| failed(error.into()))?;
+    match reply.trim_end() {
+        "+OK" => Ok(link),
+        reply => Err(CliError::Failed(format!(
+            "the source {} refuses MONITOR ({reply}); allow +monitor, or check a test server that runs the same application",
+            source.address
+        ))),
+    }
+}
+
+/// Classifies all commands that the source runs until the sender of `has_ended` is dropped.
+async fn read_commands(
+    mut link: BufReader<Stream>,
+    report: &Mutex<TrafficReport>,
+    mut has_ended: watch::Receiver<()>,
+) -> io::Result<()> {
+    let mut parser = MonitorParser::default();
+    let mut classifier = TrafficClassifier::default();
+    let mut is_ending = false;
+    loop {
+        let mut bytes = tokio::select! {
+            bytes = link.fill_buf() => bytes?,
+            _ = has_ended.changed(), if !is_ending => {
+                // The reply follows all commands so far, even if it is an error. It also shows that a silent source was still connected.
+                link.write_all(b"PING\r\n").await?;
+                link.flush().await?;
+                is_ending = true;
+                continue;
+            }
+            () = tokio::time::sleep(SOURCE_TIMEOUT), if is_ending => return Err(io::ErrorKind::TimedOut.into()),
+        };
+        let length = bytes.len();
+        if length == 0 {
+            return Err(io::Error::other("the source has closed the connection"));
+        }
+        while let Some(line) = parser.next_line(&mut bytes) {
+            match line {
+                MonitorLine::Command(command) => {
+                    classifier.add(&command, lock(report).database(command.db.into()))
+                }
+                MonitorLine::Reply if is_ending => return Ok(()),
+                MonitorLine::Reply | MonitorLine::Malformed => {
+                    return Err(io::Error::other("its MONITOR has an unknown format"));
+                }
+            }
+        }
+        link.consume(length);
+    }
+}

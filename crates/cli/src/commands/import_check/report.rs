@@ -1,0 +1,181 @@
+//! Collects the findings of `annulet import --check` for each database, and formats them.
+
+use std::collections::BTreeMap;
+
+use annulet_ring::ShardedDatabases;
+
+use crate::output::count;
+use crate::transfer::databases::DatabaseMap;
+
+/// The most examples for one problem in one database. Each has another command.
+pub(super) const EXAMPLES_MAX: usize = 5;
+
+/// Why a command would not run unchanged in a sharded database, or why that is not known.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Problem {
+    CrossSlot,
+    WatchAcrossSlots,
+    UndeclaredKey,
+    NeedsAllSlots,
+    SplitTransaction,
+    Unsupported,
+    UnsupportedWhenNested,
+    TooLarge,
+    TooManyTransactions,
+    UnixSocket,
+    UnknownCaller,
+}
+
+/// Whether the traffic of a database would run sharded, from the best case to the worst.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Verdict {
+    Runs,
+    NotAtomic,
+    Unknown,
+    Fails,
+}
+
+impl Problem {
+    /// Returns what the problem means for its database, and its heading in the report.
+    fn meaning(self) -> (Verdict, &'static str) {
+        use Verdict::{Fails, NotAtomic, Unknown};
+        match self {
+            Self::CrossSlot => (Fails, "commands and scripts with keys in several slots"),
+            Self::WatchAcrossSlots => (Fails, "transactions with WATCH and keys in several slots"),
+            Self::UndeclaredKey => (Fails, "scripts that use an undeclared key of another slot"),
+            Self::NeedsAllSlots => (Fails, "commands on all keys in a script or transaction"),
+            Self::SplitTransaction => (NotAtomic, "transactions that would be split"),
+            Self::Unsupported => (Unknown, "commands that annulet lacks in both modes"),
+            Self::UnsupportedWhenNested => {
+                (Unknown, "refused in a script or transaction, in both modes")
+            }
+            Self::TooLarge => (Unknown, "commands or keys that are too large to check"),
+            Self::TooManyTransactions => {
+                (Unknown, "transactions not checked, as too many were open")
+            }
+            Self::UnixSocket => {
+                (Unknown, "transactions on a Unix socket, whose clients look alike")
+            }
+            Self::UnknownCaller => {
+                (Unknown, "commands of scripts whose declared keys are not known")
+            }
+        }
+    }
+}
+
+/// The occurrences of one problem in one database.
+#[derive(Default)]
+pub(super) struct Finding {
+    pub(super) count: u64,
+    /// The keys and the client of the first occurrence, by the name of the command.
+    pub(super) examples: BTreeMap<String, String>,
+}
+
+/// What is known about one database of the source.
+#[derive(Default)]
+pub(super) struct DatabaseTraffic {
+    /// The number of keys when the check began.
+    pub(super) keys: u64,
+    /// The number of commands with keys. Other commands, such as the INFO of an exporter, say nothing about the application.
+    pub(super) commands: u64,
+    pub(super) findings: BTreeMap<Problem, Finding>,
+}
+
+impl DatabaseTraffic {
+    /// Counts one occurrence of a problem.
+    pub(super) fn add(
+        &mut self,
+        problem: Problem,
+        command: String,
+        example: impl FnOnce() -> String,
+    ) {
+        let finding = self.findings.entry(problem).or_default();
+        finding.count += 1;
+        if finding.examples.len() < EXAMPLES_MAX {
+            finding.examples.entry(command).or_insert_with(example);
+        }
+    }
+
+    fn is_unused(&self) -> bool {
+        self.keys == 0 && self.commands == 0 && self.findings.is_empty()
+    }
+
+    fn verdict(&self) -> Verdict {
+        let best = if self.commands == 0 { Verdict::Unknown } else { Verdict::Runs };
+        self.findings.keys().map(|problem| problem.meaning().0).fold(best, Verdict::max)
+    }
+
+    fn render(&self) -> String {
+        let verdict = match self.verdict() {
+            Verdict::Runs => "would run sharded",
+            Verdict::NotAtomic => "would run sharded, but some transactions would not be atomic",
+            Verdict::Unknown if self.findings.is_empty() => "unknown, because it had no traffic",
+            Verdict::Unknown => "unknown",
+            Verdict::Fails => "must be unsharded",
+        };
+        let mut text = format!(
+            "{verdict} ({}, {})\n",
+            count(self.keys, "key"),
+            count(self.commands, "command")
+        );
+        for (problem, finding) in &self.findings {
+            text += &format!("  {}: {}\n", problem.meaning().1, finding.count);
+            for (command, example) in &finding.examples {
+                text += &format!("    {command} {example}\n");
+            }
+        }
+        text
+    }
+}
+
+/// The traffic of all servers, by the number of the database at the source.
+#[derive(Default)]
+pub(super) struct TrafficReport(BTreeMap<u64, DatabaseTraffic>);
+
+impl TrafficReport {
+    pub(super) fn database(&mut self, db: u64) -> &mut DatabaseTraffic {
+        self.0.entry(db).or_default()
+    }
+
+    /// Returns the number of commands with keys in all databases.
+    pub(super) fn commands(&self) -> u64 {
+        self.0.values().map(|traffic| traffic.commands).sum()
+    }
+
+    /// Returns the report on the chosen `databases`. Its last line has the recommended modes, by the numbers in annulet.
+    pub(super) fn render(&self, databases: &DatabaseMap, seconds: u64) -> String {
+        let mut text = String::from("\n");
+        let mut unchanged = ShardedDatabases::NONE;
+        let mut running = ShardedDatabases::NONE;
+        for (&db, traffic) in &self.0 {
+            if databases.excludes(db) || traffic.is_unused() {
+                continue;
+            }
+            text += &format!("database {db}: {}", traffic.render());
+            let Some(target) = databases.target(db) else {
+                text +=
+                    &format!("  annulet has no database {db}; renumber it, as in --db {db}:1\n");
+                continue;
+            };
+            if u64::from(target) != db {
+                text += &format!("  it becomes database {target} in annulet\n");
+            }
+            unchanged = unchanged.with(target, traffic.verdict() == Verdict::Runs);
+            running = running.with(target, traffic.verdict() <= Verdict::NotAtomic);
+        }
+        if self.commands() == 0 {
+            text +=
+                "No command with keys was seen. Run the check again while the application works.\n";
+        }
+        text += &format!(
+            "\nThis covers only the commands of these {seconds} s. An unsharded database must fit on one node.\n\
+             Keep job queues and locks unsharded: a sharded database orders a pipeline only within each slot, and evicts keys by default.\n"
+        );
+        if running != unchanged {
+            text += &format!(
+                "If the split transactions need not be atomic, as in most caches, you can use --sharded-databases {running}\n"
+            );
+        }
+        text + &format!("Recommended: --sharded-databases {unchanged}\n")
+    }
+}
