@@ -85,6 +85,7 @@ use member::{HealthCheck, Member};
 use node_losses::LossHistory;
 pub use node_losses::{LossTotals, NodeLoss};
 pub use overview::{Overview, PendingMigration};
+use placement::DatabaseSizes;
 use plan::{BootstrapState, MigrationPlan};
 pub use rebalance::{PlannedMigration, RebalancePlan, SlotShare};
 use refusals::RecentRefusals;
@@ -223,6 +224,7 @@ pub struct Coordinator {
     bootstrap: BootstrapState,
     plan: MigrationPlan,
     balancer: LoadBalancer,
+    database_sizes: DatabaseSizes,
     probes: PendingProbes,
     /// The members with the most broken connections at the last tick, the worst first; empty if no connection is broken.
     suspects: Vec<NodeId>,
@@ -290,6 +292,7 @@ impl Coordinator {
             bootstrap: BootstrapState::new(is_new),
             plan: MigrationPlan::default(),
             balancer: LoadBalancer::default(),
+            database_sizes: DatabaseSizes::default(),
             probes: PendingProbes::default(),
             suspects: Vec::new(),
             losses: LossHistory::default(),
@@ -420,6 +423,7 @@ impl Coordinator {
         }
         self.promote_returned_replicas();
         self.resume_trimming();
+        self.plan.is_rebalancing &= self.plan.done < self.plan.total;
         self.balance_load(now_ms);
         self.log_overdue_migrations(now_ms);
         self.establish_if_due(now_ms);

@@ -114,6 +114,9 @@ pub struct Registration {
     /// The timeline history in the node's latest configuration (R21).
     #[serde(default, skip_serializing_if = "TimelineHistory::is_empty")]
     pub timelines: TimelineHistory,
+    /// The [large slots](UnevictableMemory::large_slots) of the node. A new NameNode makes its first plan before any heartbeat.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub large_slots: Vec<SlotSize>,
     /// What the node's data directory holds; `None` if it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskReport>,

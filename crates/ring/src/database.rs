@@ -25,6 +25,11 @@ impl Slot {
         const SCALE: u16 = (16384 / SLOT_COUNT) as u16;
         Self::new(UNSHARDED_SLOTS.get(usize::from(number))? / SCALE)
     }
+
+    /// Returns the number of the database that lies in this slot while it is unsharded, if there is one.
+    pub fn database(self) -> Option<u8> {
+        (0..DATABASES).find(|&number| Self::of_database(number) == Some(self))
+    }
 }
 
 /// The set of databases whose keys are spread over all slots. Every other database is *unsharded*: it lies in

@@ -64,6 +64,8 @@ struct SlotRun {
     slots: Vec<Slot>,
     /// The number of unsharded databases in them.
     databases: usize,
+    /// Whether the run is a single slot whose copies do not move to even out the shares.
+    is_pinned: bool,
     holders: Vec<usize>,
     /// The owner, then the replicas that are placed so far.
     placed: Vec<usize>,
@@ -87,10 +89,13 @@ struct Shares<'a> {
 ///
 /// In order of priority: a replica is as isolated as possible from the slot's other copies; shares follow the weights; copies stay
 /// where they are. A result that is passed back as `holders` is returned again, in any order.
+///
+/// The copies of `pinned` slots stay whatever the shares are. If such a slot has too many, the first of its `holders` keep theirs.
 pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
     ring: &Ring,
     candidates: &[ReplicaCandidate],
     replicas: usize,
+    pinned: &SlotSet,
     holders: impl Fn(Slot) -> H,
 ) -> SlotMap<Vec<NodeId>> {
     let indices: BTreeMap<&NodeId, usize> =
@@ -99,17 +104,24 @@ pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
     for (slot, owner) in ring.owners() {
         let Some(&owner) = indices.get(owner) else { continue };
         let holders: Vec<usize> = holders(slot).filter_map(|id| indices.get(id).copied()).collect();
+        let is_pinned = pinned.contains(slot);
         match runs.last_mut() {
             Some(run)
                 if run.placed == [owner]
                     && run.holders == holders
+                    && !is_pinned
+                    && !run.is_pinned
                     && !slot.index().is_multiple_of(RUN_SLOTS_MAX) =>
             {
                 run.slots.push(slot)
             }
-            Some(_) | None => {
-                runs.push(SlotRun { slots: vec![slot], databases: 0, holders, placed: vec![owner] })
-            }
+            Some(_) | None => runs.push(SlotRun {
+                slots: vec![slot],
+                databases: 0,
+                is_pinned,
+                holders,
+                placed: vec![owner],
+            }),
         }
     }
 
@@ -124,8 +136,11 @@ pub fn place_replicas<'a, H: Iterator<Item = &'a NodeId>>(
         // Present copies come first, so that new ones do not use up their nodes' shares.
         for run in &mut runs {
             let kept = shares.most_isolated(run).filter(|node| run.holders.contains(node));
-            if let Some(node) = kept.min_by_key(|&node| shares.weighted(node, shares.totals[node]))
-            {
+            let kept = match run.is_pinned {
+                true => kept.min_by_key(|node| run.holders.iter().position(|it| it == node)),
+                false => kept.min_by_key(|&node| shares.weighted(node, shares.totals[node])),
+            };
+            if let Some(node) = kept {
                 shares.place(node, run);
             }
         }
@@ -222,7 +237,7 @@ impl<'a> Shares<'a> {
         is_eligible: impl Fn(&SlotRun, usize) -> bool,
     ) -> bool {
         let mut has_moved = false;
-        for run in runs {
+        for run in runs.iter_mut().filter(|run| !run.is_pinned) {
             for node in run.placed.clone().into_iter().skip(1) {
                 if self.totals[node] <= self.limits[node] {
                     continue;

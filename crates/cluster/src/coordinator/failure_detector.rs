@@ -48,6 +48,8 @@ impl Coordinator {
             let disk_faults =
                 |it: &Member| (it.is_spill_unwritable(), it.load.disk_error.is_some());
             let disk_faults_before = disk_faults(member);
+            self.database_sizes
+                .update(&load, |slot| self.slots.get(slot).owner.as_ref() == Some(node));
             member.load = load;
             member.health_check = None;
             member.absence_noted = false;

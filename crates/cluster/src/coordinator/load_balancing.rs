@@ -11,7 +11,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use annulet_ring::{DATABASES, NodeId, Ring, SLOT_COUNT, Slot, SlotSet};
+use annulet_ring::{NodeId, Ring, SLOT_COUNT, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use self::history::{INTERVALS, LoadHistory, LoadInterval};
@@ -398,7 +398,7 @@ pub(super) fn percent(part: u64, total: u64) -> u64 {
 
 /// Returns the name of a slot for messages, with its unsharded database if it has one.
 fn slot_name(slot: Slot) -> String {
-    match (0..DATABASES).find(|&db| Slot::of_database(db) == Some(slot)) {
+    match slot.database() {
         Some(db) => format!("slot {slot} (unsharded database {db})"),
         None => format!("slot {slot}"),
     }

@@ -1,15 +1,17 @@
-//! Corrects a balanced ring so that every node has memory for the unevictable keys of its slots.
+//! Corrects a balanced ring so that every node has memory for the unevictable keys of its slots, and no large database moves needlessly.
 //!
 //! Sizes come from heartbeats and may be out of date. That is safe: a target checks its memory itself, and each refusal
 //! leads to a new plan.
 
 mod bin_packing;
+mod large_databases;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{NodeId, Ring, Slot, SlotSet, balance};
 
 use self::bin_packing::{BinPacking, NodeBin, SizedSlot};
+pub(super) use self::large_databases::DatabaseSizes;
 use super::{Coordinator, Member};
 use crate::message::{MemberState, SlotSize};
 
@@ -43,6 +45,7 @@ impl Coordinator {
     pub(super) fn place(&self, rebalance: Option<&BTreeMap<NodeId, u32>>) -> (Ring, Placement) {
         let places = self.with_handovers(self.projected_ring());
         let balanced = self.preferred_ring(&places, rebalance.unwrap_or(&BTreeMap::new()));
+        let balanced = self.with_large_databases(&places, balanced, rebalance.is_some());
         let kept = rebalance.is_none().then(|| self.ring_during_absences(&balanced)).flatten();
         let ring = self.with_handovers(kept.unwrap_or(balanced));
         let ring_members = self.members.iter().filter(|(_, member)| member.has_share());

@@ -54,6 +54,8 @@ pub(super) struct MigrationPlan {
     /// pair, one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
     pub(super) failed_slots: BTreeMap<Slot, u64>,
     pub(super) placement: Placement,
+    /// Whether the migrations of an administrator's rebalance have not ended yet.
+    pub(super) is_rebalancing: bool,
     /// Whether some slots have surplus replicas that could not be removed yet.
     pub(super) is_trimming_deferred: bool,
     /// Whether new replicas wait for the return of a node, and so take only free memory.

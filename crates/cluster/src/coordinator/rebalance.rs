@@ -93,6 +93,7 @@ impl Coordinator {
             }
             self.set_ring(ring);
             self.plan.reset_backoffs();
+            self.plan.is_rebalancing |= !has_shares;
             self.replan();
             self.start_swaps(&rebalance.by_load.swaps);
         }

@@ -226,6 +226,7 @@ impl Coordinator {
             self.store_initial_modes();
         }
         self.refusals.remove(&node.id);
+        self.database_sizes.add_unknown(&registration.large_slots);
         self.bootstrap.start(now_ms + self.options.bootstrap_ms);
         self.startup.obeyed |= !self.is_rebuilding();
         let Some(member) = self.members.get_mut(&node.id) else { return };

@@ -61,15 +61,24 @@ impl Coordinator {
         let sharing = self.members.values().filter(|member| member.has_share());
         let candidates: Vec<ReplicaCandidate> = sharing.map(candidate).collect();
         let returned: Vec<_> = self.returned_nodes().collect();
+        let large: SlotSet = self.large_databases().map(|(slot, _)| slot).collect();
         let holders = |slot| {
             let arriving = self.plan.under_way.values().filter(move |it| it.slots.contains(slot));
             let present = self.slots.get(slot).holders().chain(arriving.map(|it| &it.target));
             let former = returned.iter().filter(move |(_, it)| it.held.contains(slot));
-            former.map(|(id, _)| *id).chain(present.map(|node| &node.id))
+            let mut present: Vec<&NodeId> = present.map(|node| &node.id).collect();
+            if large.contains(slot) {
+                // The last plan decides which copy is surplus, so that no full sync is in vain.
+                present.sort_by_key(|id| !self.target_replicas(slot).contains(id));
+            }
+            former.map(|(id, _)| *id).chain(present)
         };
         let replicas = self.policy().replicas;
-        let targets =
-            (replicas > 0).then(|| place_replicas(&self.ring, &candidates, replicas, holders));
+        let targets = (replicas > 0).then(|| {
+            let mut targets = place_replicas(&self.ring, &candidates, replicas, &large, holders);
+            self.relieve_replicas(&mut targets);
+            targets
+        });
         self.replica_targets = targets;
     }
 

@@ -206,6 +206,7 @@ impl TestCluster {
         let known = process.view.version() > 0;
         Registration {
             disk: process.disk.clone(),
+            large_slots: process.load.unevictable.large_slots.clone(),
             protocol: PROTOCOL_VERSION,
             is_reconnect: false,
             is_suspended: false,
@@ -249,8 +250,7 @@ impl TestCluster {
     }
 
     fn disconnect(&mut self, name: &'static str) {
-        let link = self.processes.get_mut(name).unwrap().link.take();
-        if let Some(link) = link {
+        if let Some(link) = self.process(name).link.take() {
             self.step(Event::LinkLost { link });
         }
     }

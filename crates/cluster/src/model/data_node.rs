@@ -85,6 +85,7 @@ impl ModelDataNode {
         let known = self.view.version() > 0;
         Registration {
             disk: None,
+            large_slots: Vec::new(),
             cluster_id: known.then(ModelCluster::cluster_id),
             hash_seed: known.then_some(0),
             epoch_max: self.view.epoch_max(),

@@ -180,6 +180,7 @@ impl ModelCluster {
     pub(super) fn registration(node: &NodeRef) -> Registration {
         Registration {
             disk: None,
+            large_slots: Vec::new(),
             protocol: PROTOCOL_VERSION,
             is_reconnect: false,
             is_suspended: false,

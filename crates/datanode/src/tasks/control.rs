@@ -326,9 +326,11 @@ impl ControlLink<'_> {
         let node = self.node;
         let view = self.node.durability.latest_known_view(&self.node.topology);
         let terms = disk.iter().flat_map(|disk| disk.copies.values().map(|copy| copy.term));
+        let large_slots = node.memory.unevictable.lock().large_slots.clone();
         Registration {
             protocol: PROTOCOL_VERSION,
             cluster_id: node.topology.cluster_id().cloned(),
+            large_slots,
             node: node.topology.me(),
             addresses: node.settings.resolved.announce.clone(),
             weight: node.settings.initial.weight,

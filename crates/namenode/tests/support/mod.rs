@@ -270,6 +270,7 @@ impl Link {
         let [client, cluster, drain] = [1, 2, 3].map(|port| format!("127.0.0.1:{port}"));
         Registration {
             disk: None,
+            large_slots: Vec::new(),
             domain: Default::default(),
             protocol: PROTOCOL_VERSION,
             is_reconnect: false,

@@ -31,7 +31,9 @@ impl Layout {
         let members: Vec<Member> = candidates.iter().map(|it| it.member.clone()).collect();
         let ring = balance(&self.ring, &members);
         Self {
-            replicas: place_replicas(&ring, candidates, replicas, |slot| self.holders(slot)),
+            replicas: place_replicas(&ring, candidates, replicas, &SlotSet::new(), |slot| {
+                self.holders(slot)
+            }),
             ring,
         }
     }

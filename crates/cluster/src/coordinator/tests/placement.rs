@@ -1,5 +1,7 @@
 //! Tests of placement by memory, with nodes that report their sizes and refuse what does not fit.
 
+mod large_databases;
+
 use super::*;
 use crate::message::{SlotSize, SpillStats, UnevictableMemory};
 

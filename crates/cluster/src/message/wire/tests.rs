@@ -96,6 +96,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
     vec![
         ToNameNode::Register(Registration {
             disk: None,
+            large_slots: Vec::new(),
             protocol: super::super::PROTOCOL_VERSION,
             is_reconnect: false,
             is_suspended: false,
