@@ -13,7 +13,7 @@ use crate::error::DiskError;
 use crate::snapshot::SNAPSHOT_FILES;
 
 /// The version of all files of a directory, including the encoding of effects.
-pub(crate) const FORMAT: u32 = 3;
+pub(crate) const FORMAT: u32 = 4;
 const IDENTITY: &str = "identity";
 const FIRST_LINE: &str = "annulet data directory, format ";
 const IDENTITY_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -62,8 +62,8 @@ pub struct DiskUsage {
 pub struct DataDirectory {
     path: PathBuf,
     pub(crate) checksum_seed: u32,
-    /// The format and the identity that it had when it was opened; `None` if it was new.
-    initial: Option<(u32, Identity)>,
+    /// The identity that it had when it was opened; `None` if it was new.
+    initial: Option<Identity>,
     /// Whether a [`LogWriter`](crate::LogWriter) was opened.
     pub(crate) has_log_writer: AtomicBool,
     _lock: DirectoryLock,
@@ -89,9 +89,8 @@ impl DataDirectory {
         };
         let identity_path = path.join(IDENTITY);
         if directory.names()?.iter().any(|name| name == IDENTITY) {
-            let (format, IdentityFile { checksum_seed, identity }) = read_identity(&identity_path)?;
-            (directory.checksum_seed, directory.initial) =
-                (checksum_seed, Some((format, identity)));
+            let IdentityFile { checksum_seed, identity } = read_identity(&identity_path)?;
+            (directory.checksum_seed, directory.initial) = (checksum_seed, Some(identity));
         } else if !directory.logs()?.is_empty() || !directory.snapshots()?.is_empty() {
             return Err(DiskError::damaged(&identity_path, "the file is missing"));
         }
@@ -105,7 +104,15 @@ impl DataDirectory {
 
     /// Returns the identity that the directory had when it was opened; `None` if it was new.
     pub fn initial_identity(&self) -> Option<&Identity> {
-        self.initial.as_ref().map(|(_, identity)| identity)
+        self.initial.as_ref()
+    }
+
+    /// Puts back the identity file that the directory had when it was opened.
+    ///
+    /// # Errors
+    /// As [`Self::save_identity`].
+    pub fn restore_identity(&self) -> Result<(), DiskError> {
+        self.initial.as_ref().map_or(Ok(()), |identity| self.save_identity(identity))
     }
 
     /// Replaces the identity file, atomically and durably. One with a cluster needs a [log](crate::LogWriter::open).
@@ -113,28 +120,11 @@ impl DataDirectory {
     /// # Errors
     /// When it cannot be written; then it is the old one or the new one.
     pub fn save_identity(&self, identity: &Identity) -> Result<(), DiskError> {
-        self.write_identity(FORMAT, identity)
-    }
-
-    /// Puts back the identity file that the directory had when it was opened, so that the release that wrote it can still use it.
-    ///
-    /// # Errors
-    /// As [`Self::save_identity`].
-    pub fn restore_identity(&self) -> Result<(), DiskError> {
-        let Some((format, identity)) = &self.initial else { return Ok(()) };
-        // The log may have records of the present format by now.
-        self.write_identity(
-            if self.has_log_writer.load(SeqCst) { FORMAT } else { *format },
-            identity,
-        )
-    }
-
-    fn write_identity(&self, format: u32, identity: &Identity) -> Result<(), DiskError> {
         let content =
             IdentityFile { checksum_seed: self.checksum_seed, identity: identity.clone() };
         let json = serde_json::to_string(&content).expect("an identity has string keys only");
         let text =
-            format!("{FIRST_LINE}{format}\n{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
+            format!("{FIRST_LINE}{FORMAT}\n{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));
         let path = self.path.join(IDENTITY);
         let temporary = path.with_extension(TEMPORARY);
         let write = || {
@@ -171,6 +161,18 @@ impl DataDirectory {
         let outdated = self.logs()?.into_iter().filter(|&start| start < position);
         outdated
             .map(|start| self.log_path(start))
+            .try_for_each(|path| fs::remove(&path).map_err(DiskError::io(&path, "remove")))
+    }
+
+    /// Removes the unfinished snapshot files that a crash has left behind. No snapshot may be under way.
+    ///
+    /// # Errors
+    /// When a file cannot be removed.
+    pub fn remove_unfinished_snapshots(&self) -> Result<(), DiskError> {
+        let names = self.names()?;
+        (0..SNAPSHOT_FILES)
+            .map(|index| self.snapshot_path(index).with_added_extension(TEMPORARY))
+            .filter(|path| names.iter().any(|name| path.ends_with(name)))
             .try_for_each(|path| fs::remove(&path).map_err(DiskError::io(&path, "remove")))
     }
 
@@ -222,8 +224,8 @@ impl DataDirectory {
     }
 }
 
-/// Returns the format of a directory, and the content of its identity file.
-fn read_identity(path: &Path) -> Result<(u32, IdentityFile), DiskError> {
+/// Returns the content of an identity file.
+fn read_identity(path: &Path) -> Result<IdentityFile, DiskError> {
     let read = || {
         let file = File::open(path)?;
         let mut bytes = vec![0; file.size()?.min(IDENTITY_BYTES_MAX) as usize];
@@ -232,16 +234,17 @@ fn read_identity(path: &Path) -> Result<(u32, IdentityFile), DiskError> {
     let bytes = read().map_err(DiskError::io(path, "read"))?;
     let text = String::from_utf8_lossy(&bytes);
     let mut lines = text.lines();
-    let format = match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
-        // Each format has only added to the one before. The identity file gets the new number before the log is written.
-        Some(format @ 1..=FORMAT) => format,
+    match lines.next().and_then(|line| line.strip_prefix(FIRST_LINE)?.parse().ok()) {
+        Some(FORMAT) => {}
+        Some(found @ ..FORMAT) => {
+            return Err(DiskError::OutdatedFormat { path: path.to_owned(), found });
+        }
         Some(found) => return Err(DiskError::UnknownFormat { path: path.to_owned(), found }),
         None => return Err(DiskError::damaged(path, "it is no identity file of a DataNode")),
-    };
+    }
     let json = lines.next().unwrap_or_default();
     if lines.next() != Some(&format!("{:08x}", crc32fast::hash(json.as_bytes()))) {
         return Err(DiskError::damaged(path, "checksum mismatch"));
     }
-    let content = serde_json::from_str(json);
-    Ok((format, content.map_err(|error| DiskError::damaged(path, error.to_string()))?))
+    serde_json::from_str(json).map_err(|error| DiskError::damaged(path, error.to_string()))
 }

@@ -30,6 +30,14 @@ pub enum DiskError {
         /// What is wrong, and where.
         reason: String,
     },
+    /// The directory has a format that this release no longer reads.
+    #[error("{}: the data directory has format {found}, and this release reads format {}; nothing was changed. To move the keys, run the cluster and \"annulet backup\" with the release that wrote it, and then \"annulet restore\" into a new cluster", path.display(), crate::directory::FORMAT)]
+    OutdatedFormat {
+        /// The identity file.
+        path: PathBuf,
+        /// Its format number.
+        found: u32,
+    },
     /// The directory has a format that this release does not know.
     #[error("{}: the data directory has format {found}, and this release reads format {}; run the release that wrote it", path.display(), crate::directory::FORMAT)]
     UnknownFormat {

@@ -1,4 +1,4 @@
-//! Reads a directory: the snapshot files in parallel, then the log from the checkpoint of each slot on. Changes nothing.
+//! Reads a directory: the snapshot files, then the log from the checkpoint of each slot on. Both are applied in parallel. Changes nothing.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -9,13 +9,16 @@ use std::sync::atomic::{AtomicU64, AtomicUsize};
 use annulet_net::fs::File;
 use annulet_net::task;
 use annulet_ring::Slot;
-use annulet_store::varint::ByteReader;
+use annulet_store::varint::{ByteReader, put_number};
 
 use crate::block::{BlockHeader, BlockReader, HEADER_BYTES, NextBlock};
 use crate::directory::DataDirectory;
 use crate::error::DiskError;
 use crate::record::Record;
-use crate::snapshot::{SNAPSHOT_FILES, slots_of_snapshot};
+use crate::snapshot::{SNAPSHOT_FILES, slots_of_snapshot, snapshot_of_slot};
+
+/// Bytes of the log's records that are collected, and then applied in parallel.
+const BATCH_BYTES: usize = 2 * 1024 * 1024;
 
 /// How far loading is, for other threads.
 #[derive(Debug, Default)]
@@ -62,16 +65,39 @@ pub struct TornTail {
     pub bytes: u64,
 }
 
-/// Why a record cannot be loaded although the checksum of its block is right.
-#[derive(Debug, thiserror::Error)]
-enum RecordError<E> {
-    #[error("a malformed record in the block")]
-    Malformed,
-    #[error("a slot out of sequence")]
-    OutOfSequence,
-    /// The caller of [`DataDirectory::load`] has refused the record.
-    #[error("{0}")]
-    Refused(E),
+/// Records of one log file that wait to be applied.
+#[derive(Default)]
+struct ReplayBatch {
+    /// By the snapshot file of their slots: the encoded records, each after the file offset of its block. One thread applies each queue.
+    queues: [Vec<u8>; SNAPSHOT_FILES],
+    bytes: usize,
+}
+
+impl ReplayBatch {
+    fn push(&mut self, record: Record<'_>, offset: u64) {
+        let queue = &mut self.queues[record.slot().map_or(0, snapshot_of_slot)];
+        let start = queue.len();
+        put_number(queue, offset);
+        record.encode(queue);
+        self.bytes += queue.len() - start;
+    }
+}
+
+/// Calls `work` with each item, on several threads. Returns one of the errors, if there are any.
+fn for_each_in_parallel<T: Sync>(
+    items: &[T],
+    work: impl Fn(&T) -> Result<(), DiskError> + Sync,
+) -> Result<(), DiskError> {
+    let next = AtomicUsize::new(0);
+    let outcomes = task::in_parallel(items.len(), || {
+        std::iter::from_fn(|| items.get(next.fetch_add(1, Relaxed))).try_for_each(&work)
+    });
+    outcomes.into_iter().collect()
+}
+
+/// Returns the error for the block at `offset` of a file.
+fn damaged_at(path: &Path, offset: u64, reason: impl Display) -> DiskError {
+    DiskError::damaged(path, format!("{reason} at byte {offset}"))
 }
 
 struct Loader<'a, F> {
@@ -95,15 +121,10 @@ impl DataDirectory {
     {
         let usage = self.usage()?;
         let snapshots = self.snapshots()?;
-        let next = AtomicUsize::new(0);
         progress.total_bytes.store(usage.log_bytes + usage.snapshot_bytes, Relaxed);
         let checkpoints = Slot::all().map(|_| AtomicU64::new(0)).collect();
         let loader = Loader { directory: self, progress, apply, checkpoints };
-        let outcomes = task::in_parallel(SNAPSHOT_FILES, || {
-            std::iter::from_fn(|| snapshots.get(next.fetch_add(1, Relaxed)))
-                .try_for_each(|&index| loader.load_snapshot(index))
-        });
-        outcomes.into_iter().collect::<Result<(), _>>()?;
+        for_each_in_parallel(&snapshots, |&index| loader.load_snapshot(index))?;
 
         let checkpoints = || loader.checkpoints.iter().map(|it| it.load(Relaxed));
         let first = checkpoints().min().unwrap_or(0);
@@ -148,7 +169,7 @@ impl DataDirectory {
     }
 }
 
-impl<F: Fn(Record<'_>) -> Result<(), E>, E: Display> Loader<'_, F> {
+impl<F: Fn(Record<'_>) -> Result<(), E> + Sync, E: Display> Loader<'_, F> {
     fn reader(&self, path: &Path, position: u64) -> Result<BlockReader, DiskError> {
         File::open(path)
             .and_then(|file| BlockReader::new(file, self.directory.checksum_seed, position))
@@ -161,26 +182,24 @@ impl<F: Fn(Record<'_>) -> Result<(), E>, E: Display> Loader<'_, F> {
         let mut slots = slots_of_snapshot(index).peekable();
         loop {
             let offset = reader.offset;
-            let damaged =
-                |reason: &str| DiskError::damaged(&path, format!("{reason} at byte {offset}"));
+            let damaged = |reason: &str| damaged_at(&path, offset, reason);
             let (header, payload) = match reader.next().map_err(DiskError::io(&path, "read"))? {
                 NextBlock::Block(_, []) if slots.peek().is_none() => break,
                 NextBlock::Block(header, payload) => (header, payload),
                 NextBlock::End => return Err(damaged("the file is truncated")),
                 NextBlock::Invalid(reason) => return Err(damaged(reason)),
             };
-            self.for_each_record(header, payload, |record, _| match record {
+            self.for_each_record(header, payload, damaged, |record, _| match record {
                 _ if record.slot().is_some_and(|slot| slots.peek() != Some(&slot)) => {
-                    Err(RecordError::OutOfSequence)
+                    Err(damaged("a slot out of sequence"))
                 }
                 Record::Checkpoint { slot, position } => {
                     self.checkpoints[slot.index()].store(position, Relaxed);
                     slots.next();
                     Ok(())
                 }
-                _ => (self.apply)(record).map_err(RecordError::Refused),
-            })
-            .map_err(|error| damaged(&error.to_string()))?;
+                _ => (self.apply)(record).map_err(|error| damaged_at(&path, offset, error)),
+            })?;
         }
         match reader.offset == reader.file_bytes {
             true => Ok(()),
@@ -196,22 +215,28 @@ impl<F: Fn(Record<'_>) -> Result<(), E>, E: Display> Loader<'_, F> {
         let mut reader = self.reader(&path, start)?;
         // The blocks that no later header has named as durable: the lowest durable position that would prove each, and its offset.
         let mut unsynced = VecDeque::new();
+        let mut batch = ReplayBatch::default();
         let torn_tail = loop {
             let offset = reader.offset;
-            let damaged =
-                |reason: &str| DiskError::damaged(&path, format!("{reason} at byte {offset}"));
+            let damaged = |reason: &str| damaged_at(&path, offset, reason);
             match reader.next().map_err(DiskError::io(&path, "read"))? {
                 NextBlock::Block(header, payload) => {
                     while unsynced.pop_front_if(|(end, _)| *end <= header.synced).is_some() {}
                     // A sync marker is written after the sync that it names, so only a later position shows that it is durable.
                     unsynced.push_back((header.position + header.length.max(1), offset));
-                    self.for_each_record(header, payload, |record, position| match record.slot() {
-                        Some(slot) if position < self.checkpoints[slot.index()].load(Relaxed) => {
-                            Ok(())
-                        }
-                        Some(_) | None => (self.apply)(record).map_err(RecordError::Refused),
-                    })
-                    .map_err(|error| damaged(&error.to_string()))?;
+                    self.for_each_record(
+                        header,
+                        payload,
+                        damaged,
+                        |record, position| match record.slot() {
+                            Some(slot)
+                                if position < self.checkpoints[slot.index()].load(Relaxed) =>
+                            {
+                                Ok(())
+                            }
+                            Some(_) | None => self.replay(&mut batch, record, &path, offset),
+                        },
+                    )?;
                 }
                 NextBlock::End => break None,
                 NextBlock::Invalid(reason) => {
@@ -228,6 +253,7 @@ impl<F: Fn(Record<'_>) -> Result<(), E>, E: Display> Loader<'_, F> {
                 }
             }
         };
+        self.apply_batch(&mut batch, &path)?;
         let synced_offset = unsynced.front().map_or(reader.offset, |(_, offset)| *offset);
         Ok(LogEnd {
             start,
@@ -238,17 +264,50 @@ impl<F: Fn(Record<'_>) -> Result<(), E>, E: Display> Loader<'_, F> {
         })
     }
 
+    /// Adds a record of the block at `offset` to the batch, and applies the batch when it is full.
+    fn replay(
+        &self,
+        batch: &mut ReplayBatch,
+        record: Record<'_>,
+        path: &Path,
+        offset: u64,
+    ) -> Result<(), DiskError> {
+        // A large record is not copied.
+        if matches!(record, Record::Changes { effects, .. } if effects.len() >= BATCH_BYTES) {
+            self.apply_batch(batch, path)?;
+            return (self.apply)(record).map_err(|error| damaged_at(path, offset, error));
+        }
+        batch.push(record, offset);
+        if batch.bytes < BATCH_BYTES { Ok(()) } else { self.apply_batch(batch, path) }
+    }
+
+    /// Applies the records of a batch, and empties it.
+    fn apply_batch(&self, batch: &mut ReplayBatch, path: &Path) -> Result<(), DiskError> {
+        let mut queues = Vec::from(std::mem::take(batch).queues);
+        queues.retain(|queue| !queue.is_empty());
+        for_each_in_parallel(&queues, |queue| {
+            let mut rest = ByteReader(queue);
+            while let Some(offset) = rest.number() {
+                let record = Record::decode(&mut rest).expect("the batch has encoded it");
+                (self.apply)(record).map_err(|error| damaged_at(path, offset, error))?;
+            }
+            Ok(())
+        })
+    }
+
     /// Calls `visit` with each record of a block and its position.
     fn for_each_record(
         &self,
         header: BlockHeader,
         payload: &[u8],
-        mut visit: impl FnMut(Record<'_>, u64) -> Result<(), RecordError<E>>,
-    ) -> Result<(), RecordError<E>> {
+        damaged: impl Fn(&str) -> DiskError,
+        mut visit: impl FnMut(Record<'_>, u64) -> Result<(), DiskError>,
+    ) -> Result<(), DiskError> {
         let mut rest = ByteReader(payload);
         while !rest.0.is_empty() {
             let position = header.position + (payload.len() - rest.0.len()) as u64;
-            visit(Record::decode(&mut rest).ok_or(RecordError::Malformed)?, position)?;
+            let record = Record::decode(&mut rest);
+            visit(record.ok_or_else(|| damaged("a malformed record in the block"))?, position)?;
         }
         self.progress.loaded_bytes.fetch_add((HEADER_BYTES + payload.len()) as u64, Relaxed);
         Ok(())

@@ -1,4 +1,5 @@
-//! Writes snapshot files. Each holds every sixteenth slot, so a compaction needs little spare disk, and loading uses several cores.
+//! Writes snapshot files. Each holds a sixteenth of the slots and one unsharded database at most. So a compaction needs little spare
+//! disk, and saving and loading can use several cores.
 
 use std::path::PathBuf;
 
@@ -11,12 +12,18 @@ use crate::error::DiskError;
 
 /// The number of snapshot files.
 pub const SNAPSHOT_FILES: usize = 16;
-/// Bytes after which the file is synced, so that the log's syncs do not wait behind a large one.
+/// The most unsynced bytes of all files that are being written, so that the log's syncs do not wait behind a large one.
 const UNSYNCED_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// Returns the slots of one snapshot file.
+/// Returns the index of the snapshot file that holds a slot.
+pub(crate) fn snapshot_of_slot(slot: Slot) -> usize {
+    slot.database().map_or(slot.index(), usize::from) % SNAPSHOT_FILES
+}
+
+/// Returns the slots of one snapshot file, in the file's order.
 pub fn slots_of_snapshot(index: usize) -> impl Iterator<Item = Slot> {
-    Slot::all().skip(index).step_by(SNAPSHOT_FILES)
+    let ordinary = Slot::all().skip(index).step_by(SNAPSHOT_FILES);
+    ordinary.filter(|slot| slot.database().is_none()).chain(Slot::of_database(index as u8))
 }
 
 /// A snapshot file under a temporary name, which is removed unless it is committed.
@@ -29,18 +36,32 @@ pub struct SnapshotWriter<'a> {
     offset: u64,
     position: u64,
     synced_offset: u64,
+    unsynced_bytes_max: u64,
 }
 
 impl<'a> SnapshotWriter<'a> {
-    /// Begins the file with this index. There must be no other writer.
+    /// Begins the file with this index. Up to `writers` files are written at a time, each with another index.
     ///
     /// # Errors
     /// When it cannot be created.
-    pub fn create(directory: &'a DataDirectory, index: usize) -> Result<Self, DiskError> {
-        // One name for all, so that crashes leave no more than one such file.
-        let path = directory.path().join("snapshot").with_extension(TEMPORARY);
+    pub fn create(
+        directory: &'a DataDirectory,
+        index: usize,
+        writers: usize,
+    ) -> Result<Self, DiskError> {
+        let path = directory.snapshot_path(index).with_added_extension(TEMPORARY);
+        let unsynced_bytes_max = UNSYNCED_BYTES_MAX / writers.max(1) as u64;
         let file = File::create(&path).map_err(DiskError::io(&path, "create"))?;
-        Ok(Self { directory, index, path, file, offset: 0, position: 0, synced_offset: 0 })
+        Ok(Self {
+            directory,
+            index,
+            path,
+            file,
+            offset: 0,
+            position: 0,
+            synced_offset: 0,
+            unsynced_bytes_max,
+        })
     }
 
     /// Writes whole records as one block.
@@ -64,7 +85,7 @@ impl<'a> SnapshotWriter<'a> {
             .map_err(DiskError::io(&self.path, "write"))?;
         self.offset += (HEADER_BYTES + records.len()) as u64;
         self.position += records.len() as u64;
-        if records.is_empty() || self.offset - self.synced_offset >= UNSYNCED_BYTES_MAX {
+        if records.is_empty() || self.offset - self.synced_offset >= self.unsynced_bytes_max {
             self.file.sync().map_err(DiskError::io(&self.path, "sync"))?;
             self.synced_offset = self.offset;
         }
@@ -84,7 +105,7 @@ impl<'a> SnapshotWriter<'a> {
 
 impl Drop for SnapshotWriter<'_> {
     fn drop(&mut self) {
-        // It is gone after a commit. If it stays, the next snapshot replaces it.
+        // It is gone after a commit. If it stays, the next snapshot removes it.
         let _ = fs::remove(&self.path);
     }
 }

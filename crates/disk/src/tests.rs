@@ -65,7 +65,7 @@ impl Fixture {
         self.write(1);
         self.sync();
         for index in first_index..SNAPSHOT_FILES {
-            let mut file = SnapshotWriter::create(&self.directory, index).unwrap();
+            let mut file = SnapshotWriter::create(&self.directory, index, 1).unwrap();
             let mut records = Vec::new();
             for slot in slots_of_snapshot(index) {
                 records.extend(
@@ -229,13 +229,75 @@ fn after_a_failed_sync_everything_unsynced_is_written_again() {
 }
 
 #[test]
-fn a_directory_in_use_or_of_a_later_format_is_refused() {
+fn a_directory_in_use_or_of_another_format_is_refused() {
     let fixture = Fixture::new();
     assert!(matches!(load(fixture.folder.path()), Err(DiskError::InUse { .. })));
     let (folder, _) = fixture.close();
     std::fs::write(folder.path().join("identity"), "annulet data directory, format 99\nanything")
         .unwrap();
     assert!(matches!(load(folder.path()), Err(DiskError::UnknownFormat { found: 99, .. })));
+    std::fs::write(folder.path().join("identity"), "annulet data directory, format 3\n").unwrap();
+    assert!(load(folder.path()).unwrap_err().to_string().contains("annulet backup"));
+}
+
+#[test]
+fn each_slot_is_in_one_snapshot_file_and_each_database_in_another_one() {
+    let mut slots = Vec::new();
+    for index in 0..SNAPSHOT_FILES {
+        assert!(slots_of_snapshot(index).all(|slot| snapshot::snapshot_of_slot(slot) == index));
+        assert!(slots_of_snapshot(index).filter_map(Slot::database).eq([index as u8]));
+        slots.extend(slots_of_snapshot(index));
+    }
+    slots.sort_unstable();
+    assert!(Slot::all().eq(slots));
+}
+
+#[test]
+fn the_unfinished_snapshot_files_of_a_crash_are_removed() {
+    let mut fixture = Fixture::new();
+    fixture.snapshot(0);
+    let before = files(fixture.folder.path());
+    let _writers =
+        [1, 2].map(|index| SnapshotWriter::create(&fixture.directory, index, 2).unwrap());
+    assert_eq!(files(fixture.folder.path()).len(), before.len() + 2);
+    fixture.directory.remove_unfinished_snapshots().unwrap();
+    assert_eq!(files(fixture.folder.path()), before);
+}
+
+#[test]
+fn a_long_log_is_applied_in_the_order_of_each_slot_and_a_refusal_names_its_block() {
+    let mut fixture = Fixture::new();
+    let mut written = BTreeMap::<Slot, Vec<u64>>::new();
+    let mut offsets = vec![0];
+    for sequence in 0..600 {
+        let slot = Slot::of_database((sequence % 5) as u8).unwrap();
+        let effects = &vec![0; if sequence == 300 { 3 << 20 } else { 10_000 }];
+        let mut bytes = Vec::new();
+        Record::Changes { slot, sequence, effects }.encode(&mut bytes);
+        fixture.log.append(Vec::new(), &bytes);
+        written.entry(slot).or_default().push(sequence);
+        offsets.push(offsets[sequence as usize] + block::HEADER_BYTES + bytes.len());
+    }
+    fixture.log.write().unwrap();
+    let load_except = |refused| {
+        let loaded = Mutex::new(BTreeMap::<Slot, Vec<u64>>::new());
+        let end = fixture.directory.load(&LoadProgress::default(), |record| match record {
+            Record::Changes { slot, sequence, .. } if Some(sequence) != refused => {
+                loaded.lock().unwrap().entry(slot).or_default().push(sequence);
+                Ok(())
+            }
+            _ => Err("refused"),
+        });
+        end.map(|_| loaded.into_inner().unwrap())
+    };
+    assert_eq!(load_except(None).unwrap(), written);
+    for refused in [7, 300, 599] {
+        let error = load_except(Some(refused)).unwrap_err().to_string();
+        assert!(
+            error.contains(&format!("refused at byte {};", offsets[refused as usize])),
+            "{error}"
+        );
+    }
 }
 
 #[test]

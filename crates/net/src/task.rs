@@ -172,10 +172,15 @@ pub fn spawn_on_disk<T: Send + 'static>(
     tokio::spawn(on_disk(work))
 }
 
+/// Returns the number of cores that the process may use. It is fixed in the simulation, so that no run depends on the machine.
+pub fn cores() -> usize {
+    if cfg!(annulet_sim) { 4 } else { std::thread::available_parallelism().map_or(1, usize::from) }
+}
+
 /// Runs `work` on as many threads as there are cores, `threads_max` at most, and returns the result of each.
 #[cfg(not(annulet_sim))]
 pub fn in_parallel<T: Send>(threads_max: usize, work: impl Fn() -> T + Sync) -> Vec<T> {
-    let threads = std::thread::available_parallelism().map_or(1, usize::from).min(threads_max);
+    let threads = cores().min(threads_max);
     std::thread::scope(|scope| {
         // If no thread can be started, this one does all the work.
         let spawn = |_| std::thread::Builder::new().spawn_scoped(scope, &work).ok();

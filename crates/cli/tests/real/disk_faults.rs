@@ -92,7 +92,7 @@ fn a_directory_in_use_of_another_cluster_or_format_or_outdated_stops_the_start()
     let other_port = cluster.next_port();
     let [foreign, older, empty] =
         ["foreign", "older", "empty"].map(|name| cluster.directory.path().join(name));
-    copy_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-1"), &foreign);
+    copy_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-4"), &foreign);
     assert_refused(
         &cluster,
         other_port,

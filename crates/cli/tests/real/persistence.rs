@@ -4,12 +4,8 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use annulet_cluster::coordinator::Decision;
-use annulet_cluster::settings;
-use annulet_namenode::{MetaStore, RedbStore};
 use rustix::process::Signal;
 
-use crate::database_modes::assert_modes;
 use crate::support::cluster::{
     CLUSTER, DATA_DIRS, ONE_REPLICA, Variable, address, assert_holds, fill, info, key_of_each,
 };
@@ -92,39 +88,56 @@ fn all_types_survive_in_the_snapshot_and_in_the_log_also_on_the_disk_of_a_replic
 
 /// To write the directory of a new format, stop a node by SIGTERM after [`write_twice`] with SAVE in between.
 #[test]
-fn a_directory_of_format_1_is_loaded() {
+fn a_directory_of_format_4_is_loaded() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
     let port = cluster.ports()[0];
     write_twice(port, || ());
-    let expected = read_database(port.into());
+    let expected = read_all_types(port);
     cluster.kill_all();
     for folder in [cluster.data_dir(port), cluster.directory.path().join("data")] {
         std::fs::remove_dir_all(folder).expect("removed");
     }
     copy_directory(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-1"),
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-4"),
         &cluster.data_dir(port),
     );
     cluster.restart_namenode();
     cluster.start_node(port);
     cluster.wait_until_loaded();
-    assert!(read_database(port.into()) == expected);
+    assert!(read_all_types(port) == expected);
+}
 
-    // The directory has the same keys under the unsharded code of database 0. No command changes a mode and keeps the keys,
-    // so the test writes the other mode into the NameNode's store.
-    cluster.kill_all();
-    let mut store = RedbStore::open(&cluster.directory.path().join("data")).expect("the store");
-    let mut state = store.load().expect("it is read").expect("a cluster");
-    let version = state.version + 1;
-    let none = [(settings::SHARDED_DATABASES.to_owned(), "none".to_owned())];
-    state.settings.set(none.into(), version).expect("it is set");
-    store.apply(&[Decision::Version(version), Decision::Settings(state.settings)]).expect("stored");
-    drop(store);
-    cluster.restart_namenode();
-    cluster.start_node(port);
-    cluster.wait_until_loaded();
-    assert_modes(&[port], "none");
-    assert!(read_database(port.into()) == expected);
+#[test]
+fn large_databases_are_saved_to_files_of_their_own_while_they_change() {
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, FREQUENT_SNAPSHOTS]);
+    let port = cluster.ports()[0];
+    let connect = |db: u8| {
+        let mut client = Client::connect(port);
+        assert_eq!(client.call(&["SELECT", &db.to_string()]), Value::ok());
+        client
+    };
+    let for_each_key = |command: &str, rest: &[String]| -> Vec<Vec<String>> {
+        (0..1000).map(|key| [&[command.to_owned(), key.to_string()], rest].concat()).collect()
+    };
+    let mut clients = [1, 2, 3, 4].map(connect);
+    let mut expected = String::new();
+    while info(port, "rdb_saves") < 4 {
+        let part = if expected.is_empty() { "v".repeat(1000) } else { expected.len().to_string() };
+        expected += &part;
+        let requests = for_each_key("APPEND", &[part]);
+        for client in &mut clients {
+            assert!(!client.pipeline(&requests).iter().any(Value::is_error));
+        }
+        run(port, "BGSAVE");
+    }
+    for index in 0..16 {
+        let path = cluster.data_dir(port).join(format!("{index:02}.snapshot"));
+        let bytes = std::fs::metadata(path).expect("a file").len();
+        assert_eq!(bytes > 1_000_000, (1..=4).contains(&index), "file {index} has {bytes} bytes");
+    }
+    cluster.restart_all();
+    let expected = vec![Value::bulk(expected); 1000];
+    assert!((1..=4).all(|db| connect(db).pipeline(&for_each_key("GET", &[])) == expected));
 }
 
 pub(crate) fn copy_directory(from: &Path, to: &Path) {

@@ -25,7 +25,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         log.write().unwrap();
         path.join(format!("{:020}.log", 0))
     } else {
-        let mut snapshot = SnapshotWriter::create(&directory, 0).unwrap();
+        let mut snapshot = SnapshotWriter::create(&directory, 0, 1).unwrap();
         let mut checkpoints = Vec::new();
         slots_of_snapshot(0).for_each(|slot| Record::Checkpoint { slot, position: 0 }.encode(&mut checkpoints));
         snapshot.write(records).unwrap();

@@ -22,6 +22,8 @@ pub(crate) enum PersistenceError {
     Thread(io::Error),
     #[error("the log cannot be written")]
     LogFailed,
+    #[error("a thread that wrote snapshot files has stopped")]
+    WriterStopped,
     #[error(transparent)]
     Spill(#[from] SpillOverflow),
 }

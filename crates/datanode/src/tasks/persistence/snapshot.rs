@@ -2,7 +2,10 @@
 //!
 //! There is no fork and no copy of the data. A small slot is encoded under one lock. A large one is read like the source of a migration,
 //! in chunks that include the changes to what was read before. Either way the slot is complete at one position of the log.
+//!
+//! The files are independent of each other. If several of them have a large slot, several *writers* each take one file after another.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +14,7 @@ use annulet_disk::{DiskUsage, Record, SNAPSHOT_FILES, SnapshotWriter, slots_of_s
 use annulet_net::{clock, task};
 use annulet_ring::Slot;
 use annulet_store::{ExportProgress, SpilledEntries};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use super::error::PersistenceError;
@@ -35,6 +39,10 @@ const CHUNK_BYTES: usize = 128 * 1024;
 const LOG_BYTES_MIN: u64 = 1024 * 1024;
 /// The most bytes by which a chunk grows while changes wait behind a large value of its slot.
 const CATCH_UP_BYTES_MAX: usize = 1024 * 1024;
+/// The most threads that write one snapshot.
+const WRITERS_MAX: usize = 4;
+/// A slot is worth a writer of its own if it has 1/64 of the node's data, and more than one chunk.
+const LARGE_SLOT_SHARE: u64 = 64;
 
 /// Writes a snapshot whenever one is requested or the log has grown, until the node stops.
 pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
@@ -100,24 +108,14 @@ fn space_limit(position: u64, usage: DiskUsage) -> u64 {
 }
 
 /// Writes one snapshot and keeps its status. Returns whether it has succeeded.
-async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) -> bool {
+async fn save(node: &Arc<Node>, persistence: &Persistence, rotator: &mut LogRotator) -> bool {
     let started_ms = clock::boot_millis();
     let changes = persistence.log.changes();
     {
         let mut status = persistence.snapshots.lock();
         (status.started, status.started_ms) = (status.requested, started_ms);
     }
-    let mut snapshot = Snapshot {
-        node,
-        persistence,
-        records: Vec::new(),
-        effects: Vec::new(),
-        spilled: SpilledEntries::default(),
-        sequence: 0,
-        end_records: Vec::new(),
-        pause_at: u64::MAX,
-    };
-    let outcome = snapshot.write_all(rotator).await;
+    let outcome = write_all(node, persistence, rotator).await;
     let usage = measure(persistence);
     let duration_ms = clock::boot_millis() - started_ms;
     pause_writes_at(node, space_limit(persistence.log.position(), usage));
@@ -142,8 +140,139 @@ async fn save(node: &Node, persistence: &Persistence, rotator: &mut LogRotator) 
     outcome.is_ok()
 }
 
-/// One snapshot that is being written.
-struct Snapshot<'a> {
+/// Replaces all snapshot files, and then removes the log before them. Returns only when all writers have ended.
+async fn write_all(
+    node: &Arc<Node>,
+    persistence: &Persistence,
+    rotator: &mut LogRotator,
+) -> Result<(), PersistenceError> {
+    let Persistence { directory, log, .. } = persistence;
+    directory.remove_unfinished_snapshots()?;
+    let start = tokio::select! {
+        biased;
+        () = log.until_failed() => return Err(PersistenceError::LogFailed),
+        start = rotator.rotate_once() => start?,
+    };
+    let usage = measure(persistence);
+    let pause_at = space_limit(log.position(), usage);
+    let writers = writer_count(node, persistence, usage);
+    let snapshot = Arc::new(Snapshot {
+        files: Mutex::new(0..SNAPSHOT_FILES),
+        writers,
+        states: Mutex::new([WriterState::Idle; WRITERS_MAX]),
+        pause_at,
+    });
+    let spawn = |number| {
+        let node = Arc::clone(node);
+        let snapshot = Arc::clone(&snapshot);
+        let (sender, outcome) = oneshot::channel();
+        // The thread inherits the low priority. If it cannot be started, the other writers take its files.
+        let spawned = task::thread("annulet-snapshot", move || async move {
+            let Some(persistence) = &node.durability.persistence else { return };
+            let mut stop = node.lifecycle.stop.subscribe();
+            tokio::select! {
+                biased;
+                _ = stop.wait_for(|stop| *stop) => {}
+                outcome = snapshot.write_files(&node, persistence, number) => drop(sender.send(outcome)),
+            }
+        });
+        spawned.ok().map(|()| outcome)
+    };
+    let others: Vec<_> = (1..writers).filter_map(spawn).collect();
+    let mut outcome = snapshot.write_files(node, persistence, 0).await;
+    for other in others {
+        outcome = outcome.and(other.await.unwrap_or(Err(PersistenceError::WriterStopped)));
+    }
+    outcome?;
+    rotator.start = None;
+    Ok(directory.remove_logs_before(start)?)
+}
+
+/// Returns how many threads should write the next snapshot.
+fn writer_count(node: &Node, persistence: &Persistence, usage: DiskUsage) -> usize {
+    let content_bytes = node.memory.content_bytes();
+    // Each writer needs disk space for its new file beside the old one.
+    if usage.available_bytes / 2 < content_bytes || persistence.snapshots.lock().has_last_failed() {
+        return 1;
+    }
+    let bytes_min = (content_bytes / LARGE_SLOT_SHARE).max(CHUNK_BYTES as u64);
+    let is_large = |slot| node.slots.stats(slot).content_bytes > bytes_min;
+    let large_files = (0..SNAPSHOT_FILES).filter(|&index| slots_of_snapshot(index).any(is_large));
+    let cores = task::cores();
+    large_files.count().clamp(1, (cores / 2).clamp(2, WRITERS_MAX).min(cores))
+}
+
+/// What the writers of one snapshot share.
+struct Snapshot {
+    /// The indices of the files that no writer has begun.
+    files: Mutex<Range<usize>>,
+    writers: usize,
+    /// The state of each writer, by its number.
+    states: Mutex<[WriterState; WRITERS_MAX]>,
+    /// The position of the log from which writes pause, because it would take the disk space that the snapshot needs.
+    pause_at: u64,
+}
+
+/// What one writer is doing, as far as it concerns the pause of writes.
+#[derive(Clone, Copy, PartialEq)]
+enum WriterState {
+    /// The writer has not started, or has ended.
+    Idle,
+    /// The writer makes progress, and this many bytes of changes to its slot wait for it.
+    Writing { backlog_bytes: u64 },
+    /// The writer's slot is busy or migrates.
+    Waiting,
+}
+
+/// Returns the position of the log from which writes pause while the writers are in these states.
+fn pause_position(states: &[WriterState], space_limit: u64, backlog_bytes_max: u64) -> u64 {
+    let backlogs = states.iter().filter_map(|state| match *state {
+        WriterState::Writing { backlog_bytes } => Some(backlog_bytes),
+        WriterState::Idle | WriterState::Waiting => None,
+    });
+    match backlogs.reduce(u64::saturating_add) {
+        Some(bytes) if bytes >= backlog_bytes_max => 0,
+        // A migration or a script of one slot must not hold up the others.
+        None if states.contains(&WriterState::Waiting) => u64::MAX,
+        Some(_) | None => space_limit,
+    }
+}
+
+impl Snapshot {
+    /// Runs the writer with this number, until no file is left. After an error no writer begins a further file.
+    async fn write_files(
+        &self,
+        node: &Node,
+        persistence: &Persistence,
+        number: usize,
+    ) -> Result<(), PersistenceError> {
+        let mut writer = FileWriter {
+            snapshot: self,
+            number,
+            node,
+            persistence,
+            records: Vec::new(),
+            effects: Vec::new(),
+            spilled: SpilledEntries::default(),
+            sequence: 0,
+            end_records: Vec::new(),
+        };
+        let outcome = loop {
+            let Some(index) = self.files.lock().next() else { break Ok(()) };
+            if let Err(error) = writer.write_file(index).await {
+                *self.files.lock() = Range::default();
+                break Err(error);
+            }
+        };
+        writer.set_state(WriterState::Idle);
+        outcome
+    }
+}
+
+/// One writer of a snapshot.
+struct FileWriter<'a> {
+    snapshot: &'a Snapshot,
+    number: usize,
     node: &'a Node,
     persistence: &'a Persistence,
     /// Records that are not written yet.
@@ -155,8 +284,6 @@ struct Snapshot<'a> {
     sequence: u64,
     /// The records that follow that part if it was the last one.
     end_records: Vec<u8>,
-    /// The position of the log from which writes pause, because it would take the disk space that the snapshot needs.
-    pause_at: u64,
 }
 
 /// The outcome of one lock of a slot.
@@ -190,41 +317,43 @@ impl LogRotator {
     }
 }
 
-impl Snapshot<'_> {
-    async fn write_all(&mut self, rotator: &mut LogRotator) -> Result<(), PersistenceError> {
+impl FileWriter<'_> {
+    /// Notes what this writer is doing, and pauses or resumes the node's writes.
+    fn set_state(&self, state: WriterState) {
+        let backlog_bytes_max = self.node.memory.budget.limit(BufferClass::ExportBacklog);
+        // The lock is held to the end, so that an older position cannot replace a newer one.
+        let mut states = self.snapshot.states.lock();
+        states[self.number] = state;
+        pause_writes_at(
+            self.node,
+            pause_position(&*states, self.snapshot.pause_at, backlog_bytes_max),
+        );
+    }
+
+    async fn write_file(&mut self, index: usize) -> Result<(), PersistenceError> {
         let Persistence { directory, log, .. } = self.persistence;
-        let start = tokio::select! {
-            biased;
-            () = log.until_failed() => return Err(PersistenceError::LogFailed),
-            start = rotator.rotate_once() => start?,
-        };
-        self.pause_at = space_limit(log.position(), measure(self.persistence));
-        for index in 0..SNAPSHOT_FILES {
-            let mut file = SnapshotWriter::create(directory, index)?;
-            for slot in slots_of_snapshot(index) {
-                let mut export_id = None;
-                let outcome = self.write_slot(slot, &mut export_id, &mut file).await;
-                self.stop_export(slot, export_id).await;
-                outcome?;
-            }
-            if index == 0 {
-                // After the checkpoints, so that every later topology is in a log file that is loaded.
-                Record::Topology(
-                    self.node
-                        .durability
-                        .view_after_pending_config(&self.node.topology)
-                        .to_config()
-                        .encode()
-                        .as_bytes(),
-                )
-                .encode(&mut self.records);
-            }
-            self.write_records(&mut file).await?;
-            log.sync().await.map_err(|_| PersistenceError::LogFailed)?;
-            task::on_disk(|| file.commit()).await?;
+        let mut file = SnapshotWriter::create(directory, index, self.snapshot.writers)?;
+        for slot in slots_of_snapshot(index) {
+            let mut export_id = None;
+            let outcome = self.write_slot(slot, &mut export_id, &mut file).await;
+            self.stop_export(slot, export_id).await;
+            outcome?;
         }
-        rotator.start = None;
-        directory.remove_logs_before(start).map_err(PersistenceError::Disk)
+        if index == 0 {
+            // After the checkpoints, so that every later topology is in a log file that is loaded.
+            Record::Topology(
+                self.node
+                    .durability
+                    .view_after_pending_config(&self.node.topology)
+                    .to_config()
+                    .encode()
+                    .as_bytes(),
+            )
+            .encode(&mut self.records);
+        }
+        self.write_records(&mut file).await?;
+        log.sync().await.map_err(|_| PersistenceError::LogFailed)?;
+        Ok(task::on_disk(|| file.commit()).await?)
     }
 
     async fn write_slot(
@@ -245,21 +374,16 @@ impl Snapshot<'_> {
             self.finish_part(slot)?;
             task::preemption_point();
             has_overflowed |= matches!(step, SlotStep::Overflowed);
-            pause_writes_at(
-                node,
-                match step {
-                    SlotStep::More { backlog_bytes }
-                        if has_overflowed
-                            || backlog_bytes as u64
-                                >= node.memory.budget.limit(BufferClass::ExportBacklog) =>
-                    {
-                        0
-                    }
-                    SlotStep::More { .. } | SlotStep::Done | SlotStep::Overflowed => self.pause_at,
-                    // A migration or a script of one slot must not hold up the others.
-                    SlotStep::Wait => u64::MAX,
-                },
-            );
+            self.set_state(match step {
+                SlotStep::More { .. } if has_overflowed => {
+                    WriterState::Writing { backlog_bytes: u64::MAX }
+                }
+                SlotStep::More { backlog_bytes } => {
+                    WriterState::Writing { backlog_bytes: backlog_bytes as u64 }
+                }
+                SlotStep::Done | SlotStep::Overflowed => WriterState::Writing { backlog_bytes: 0 },
+                SlotStep::Wait => WriterState::Waiting,
+            });
             if self.records.len() >= CHUNK_BYTES {
                 self.write_records(file).await?;
             }
@@ -351,7 +475,7 @@ impl Snapshot<'_> {
             }
         };
         while export_id.is_some() && self.node.slots.lock(slot).map(stop).is_none() {
-            pause_writes_at(self.node, u64::MAX);
+            self.set_state(WriterState::Waiting);
             tokio::time::sleep(SLOT_POLL_INTERVAL).await;
         }
     }
@@ -370,5 +494,23 @@ impl Snapshot<'_> {
 fn pause_writes_at(node: &Node, position: u64) {
     if node.durability.log().is_some_and(|log| log.pause_at(position)) {
         node.slots.changed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::WriterState::{Idle, Waiting, Writing};
+    use super::pause_position;
+
+    #[test]
+    fn the_writers_share_one_backlog_limit_and_the_space_limit_holds_unless_all_wait() {
+        let writing = |backlog_bytes| Writing { backlog_bytes };
+        let position = |states: [_; 2]| pause_position(&states, 7000, 100);
+        assert_eq!(position([writing(60), writing(30)]), 7000);
+        assert_eq!(position([writing(60), writing(40)]), 0);
+        assert_eq!(position([writing(u64::MAX), writing(1)]), 0);
+        assert_eq!(position([Waiting, writing(0)]), 7000);
+        assert_eq!(position([Waiting, Idle]), u64::MAX);
+        assert_eq!(position([Idle, Idle]), 7000);
     }
 }
