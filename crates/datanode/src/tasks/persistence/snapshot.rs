@@ -24,6 +24,7 @@ use crate::node::Node;
 use crate::state::buffer_budget::BufferClass;
 use crate::state::lock_time::measured;
 use crate::state::slots::SlotLock;
+use crate::state::stats;
 
 /// How often the size of the log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,6 +42,8 @@ const LOG_BYTES_MIN: u64 = 1024 * 1024;
 const CATCH_UP_BYTES_MAX: usize = 1024 * 1024;
 /// The most threads that write one snapshot.
 const WRITERS_MAX: usize = 4;
+/// A node with fewer commands per second may write a snapshot on all its cores.
+const IDLE_COMMANDS_PER_SECOND: u64 = 100;
 /// A slot is worth a writer of its own if it has 1/64 of the node's data, and more than one chunk.
 const LARGE_SLOT_SHARE: u64 = 64;
 
@@ -198,8 +201,10 @@ fn writer_count(node: &Node, persistence: &Persistence, usage: DiskUsage) -> usi
     let bytes_min = (content_bytes / LARGE_SLOT_SHARE).max(CHUNK_BYTES as u64);
     let is_large = |slot| node.slots.stats(slot).content_bytes > bytes_min;
     let large_files = (0..SNAPSHOT_FILES).filter(|&index| slots_of_snapshot(index).any(is_large));
-    let cores = task::cores();
-    large_files.count().clamp(1, (cores / 2).clamp(2, WRITERS_MAX).min(cores))
+    // Writers on all cores would delay requests, despite their low priority.
+    let is_idle = stats::get(&node.stats.pace) < IDLE_COMMANDS_PER_SECOND;
+    let cores = if is_idle { task::cores() } else { task::cores() / 2 };
+    large_files.count().min(cores).clamp(1, WRITERS_MAX)
 }
 
 /// What the writers of one snapshot share.
