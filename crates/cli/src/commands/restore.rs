@@ -9,7 +9,7 @@ use annulet_net::clock;
 use crate::error::{CliError, CliResult};
 use crate::output::{self, count};
 use crate::transfer::args::{LoadArgs, RestoreArgs};
-use crate::transfer::databases::{self, DatabaseMap};
+use crate::transfer::databases::DatabaseMap;
 use crate::transfer::load::{self, LoadedKeys, RdbFile};
 use crate::transfer::loss::{LossCounters, eviction_error};
 use crate::transfer::target::Target;

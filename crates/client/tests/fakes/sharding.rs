@@ -24,7 +24,8 @@ async fn set_mode(namenode: &FakeNameNode, client: &Client, is_sharded: bool) {
 
 #[tokio::test]
 async fn commands_are_split_only_while_the_database_is_sharded() {
-    let (low, high) = (FakeNode::start(storing()).await, FakeNode::start(storing()).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(storing()).await;
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
     for is_sharded in [false, true] {
         set_mode(&namenode, &client, is_sharded).await;
@@ -36,10 +37,11 @@ async fn commands_are_split_only_while_the_database_is_sharded() {
 
 #[tokio::test]
 async fn a_write_does_not_overtake_a_write_from_before_the_switch() {
-    let (low, high) =
-        (FakeNode::start(storing()).await, FakeNode::start(|_| FakeResponse::Stall).await);
+    let low = FakeNode::start(storing()).await;
+    let high = FakeNode::start(|_| FakeResponse::Stall).await;
     let (namenode, client) = cluster_of(&[&low, &high], options()).await;
-    let (mut first, mut second) = (Box::pin(client.set("a", "1")), Box::pin(client.set("a", "2")));
+    let mut first = Box::pin(client.set("a", "1"));
+    let mut second = Box::pin(client.set("a", "2"));
     assert!(first.as_mut().now_or_never().is_none());
     until(|| high.heard().len() == 1).await;
     set_mode(&namenode, &client, false).await;

@@ -17,11 +17,6 @@ use super::report::{DatabaseTraffic, Problem};
 /// The most clients in WATCH or MULTI that are followed. MONITOR does not show that a client has disconnected.
 pub(super) const TRANSACTIONS_MAX: usize = 20_000;
 
-/// Returns whether a command takes keys of several slots if it is sent alone, but not in a transaction or a script.
-pub(super) fn reads_across_slots(_spec: &Spec) -> bool {
-    false
-}
-
 /// The first key, and the first key in another slot, each with its slot and its printable name.
 #[derive(Default)]
 struct KeySample(Vec<(Slot, String)>);
@@ -182,7 +177,7 @@ impl TrafficClassifier {
         match self.transactions.get_mut(&command.client).filter(|it| it.has_multi) {
             Some(_) if let Some(problem) = check_nested(spec) => return Some(problem),
             Some(transaction) => transaction.keys.add(keys(spec, command)),
-            None => takes_any_keys |= reads_across_slots(spec),
+            None => takes_any_keys |= spec.reads_across_slots(),
         }
         if sample.crosses_slots() && !takes_any_keys {
             return Some(Problem::CrossSlot);

@@ -1,6 +1,6 @@
 //! Tests of `annulet import --check`, from the lines of MONITOR to the report.
 
-use super::classifier::{TRANSACTIONS_MAX, reads_across_slots};
+use super::classifier::TRANSACTIONS_MAX;
 use super::monitor::{ARG_BYTES_MAX, COMMAND_BYTES_MAX};
 use super::report::{EXAMPLES_MAX, Problem};
 use super::*;
@@ -84,8 +84,7 @@ fn each_problem_is_found_once() {
 
 #[test]
 fn a_read_across_slots_runs_only_alone() {
-    let sinter = annulet_commands::find(b"sinter").unwrap();
-    assert_eq!(problems("SINTER a b").is_empty(), reads_across_slots(sinter));
+    assert_eq!(problems("SINTER a b"), []);
     assert!(problems("MULTI, SINTER a b, EXEC").contains(&Problem::CrossSlot));
     assert_eq!(problems("EVAL s 1 a, 0 lua> SINTER a b"), [Problem::UndeclaredKey]);
 }

@@ -77,17 +77,7 @@ async fn run(
 ) -> Result<(), Error> {
     let RequestHead { spec, mut db, .. } = command.head;
     let args = command.args.as_args();
-    if spec.keys.positions(args).len() > KEYS_MAX {
-        return Err(Error::Other(format!(
-            "ERR {} takes at most {KEYS_MAX} keys",
-            spec.name.to_ascii_uppercase()
-        )));
-    }
-    let slot_in = |db: Db| match slots_of(spec, db, args)[..] {
-        [slot] => Ok(slot),
-        _ => Err(Error::CrossSlot { db: db.number() }),
-    };
-    let mut slot = slot_in(db)?;
+    let mut slot = slot_of(command, db)?;
     let since = (clock::unix_micros(), random::u64());
     let deadline = match timeout(spec, args)? {
         None | Some(0) => u64::MAX,
@@ -118,7 +108,7 @@ async fn run(
         // The wait goes on after a switch of the database's mode, unless a lost attempt may have taken an element in the old mode.
         let current = shared.node.memory.commands.databases.current(db);
         if current != db && shared.local_retry(command.reply_index).is_none() {
-            (db, slot) = (current, slot_in(current)?);
+            (db, slot) = (current, slot_of(command, current)?);
         }
         let denial = shared.blocking.denial();
         match blocking.unblocked() {
@@ -171,6 +161,20 @@ async fn run(
                     .await?;
             }
         }
+    }
+}
+
+/// Returns the slot of a blocking command in `db`. Fails if its keys are too many, or in several slots.
+fn slot_of(command: &BarrierCommand, db: Db) -> Result<Slot, Error> {
+    let spec = command.head.spec;
+    let args = command.args.as_args();
+    if spec.keys.positions(args).len() > KEYS_MAX {
+        let name = spec.name.to_ascii_uppercase();
+        return Err(Error::Other(format!("ERR {name} takes at most {KEYS_MAX} keys")));
+    }
+    match slots_of(spec, db, args)[..] {
+        [slot] => Ok(slot),
+        _ => Err(Error::CrossSlot { db: db.number() }),
     }
 }
 
