@@ -23,6 +23,10 @@ use crate::util::time_slice::TimeSlice;
 const CHUNK_KEYS_MAX: usize = 64;
 /// The first pass gets values of up to this many bytes of memory, which includes every HyperLogLog.
 const SMALL_BYTES_MAX: usize = 20 * 1024;
+/// The first pass has no reservation, so it gets about this many bytes in all. Further values count as large, unless they are tiny.
+const UNRESERVED_BYTES_MAX: usize = 256 * 1024;
+/// The first pass always gets a value of up to this many bytes, which costs little more than its key does.
+const TINY_BYTES_MAX: usize = 256;
 /// The highest limit for the values of one command, in bytes. It keeps their request within the limits of a link.
 const FETCHED_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The approximate memory of a fetched key besides its name and its value, in bytes.
@@ -67,7 +71,8 @@ impl<'a> ValueFetch<'a> {
         while keys.peek().is_some() {
             let chunk: Vec<_> =
                 keys.by_ref().take(CHUNK_KEYS_MAX).filter(|key| seen.insert(*key)).collect();
-            let reply = fetch.ask(&chunk, SMALL_BYTES_MAX).await?;
+            let share = UNRESERVED_BYTES_MAX.saturating_sub(fetch.bytes) / chunk.len().max(1);
+            let reply = fetch.ask(&chunk, share.clamp(TINY_BYTES_MAX, SMALL_BYTES_MAX)).await?;
             for (key, element) in chunk.into_iter().zip(reply.elements()) {
                 fetch.count(KEY_BYTES + key.len() + element.len())?;
                 let value = (size_of_large(element).map(SourceValue::Large))
