@@ -182,6 +182,10 @@ impl TrafficClassifier {
         if sample.crosses_slots() && !takes_any_keys {
             return Some(Problem::CrossSlot);
         }
+        // Such a command would run, but a sharded database evicts jobs by default.
+        if matches!(spec.run, Run::Blocking(_)) && spec.is_write() {
+            return Some(Problem::JobQueue);
+        }
         check_patterns(spec, command, sample)
     }
 }

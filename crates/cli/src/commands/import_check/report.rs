@@ -18,6 +18,7 @@ pub(super) enum Problem {
     UndeclaredKey,
     NeedsAllSlots,
     SplitTransaction,
+    JobQueue,
     Unsupported,
     UnsupportedWhenNested,
     TooLarge,
@@ -45,6 +46,7 @@ impl Problem {
             Self::UndeclaredKey => (Fails, "scripts that use an undeclared key of another slot"),
             Self::NeedsAllSlots => (Fails, "commands on all keys in a script or transaction"),
             Self::SplitTransaction => (NotAtomic, "transactions that would be split"),
+            Self::JobQueue => (Unknown, "blocking pops, which suggest a job queue"),
             Self::Unsupported => (Unknown, "commands that annulet lacks in both modes"),
             Self::UnsupportedWhenNested => {
                 (Unknown, "refused in a script or transaction, in both modes")

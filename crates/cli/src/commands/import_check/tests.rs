@@ -61,6 +61,7 @@ fn traffic_that_runs_sharded_has_no_problem() {
 fn each_problem_is_found_once() {
     for (commands, problem) in [
         ("BRPOP a b 1", Problem::CrossSlot),
+        ("BRPOP a 1", Problem::JobQueue),
         ("SORT a by weight*", Problem::CrossSlot),
         ("SORT a GET {b}*", Problem::CrossSlot),
         ("EVALSHA s 2 a b, 0 lua> GET c", Problem::CrossSlot),
