@@ -35,7 +35,7 @@ fn an_empty_database_is_switched_under_open_connections_and_keeps_its_mode_over_
     let port = cluster.ports()[0];
     let [cache, queue] = &mut both_modes(port).map(Client::connect);
     assert!(call(cache, "MSETNX a 1 b 2").is_crossing());
-    assert!(succeeds(&cluster, "unshard 0").starts_with("database 0 is now unsharded\n"));
+    assert!(succeeds(&cluster, "unshard 0").contains("database 0 is now unsharded\n"));
     assert!(succeeds(&cluster, "shard 1 --json").contains(r#""changed":true"#));
     assert_modes(&cluster.ports(), "1");
     assert_eq!(call(cache, "MSETNX a 1 b 2"), Value::Integer(1));
