@@ -107,7 +107,7 @@ fn a_failover_before_the_commit_aborts_the_switch_and_keeps_all_keys() {
     client(owner).call("SET late v").ok();
     owner.kill();
     frame.cut();
-    admin.read().fails("ABORTED");
+    admin.read().fails("TRYAGAIN");
     assert_ends_with("0", KEYS + 1);
 }
 
