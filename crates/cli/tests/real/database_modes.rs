@@ -13,7 +13,8 @@ use crate::support::resp::request;
 use crate::support::{Client, Cluster, Endpoint, Value, both_modes, unsharded, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// So many keys that each node of a small cluster gets some.
+/// The number of keys that a test writes. It is large enough that every node
+/// of a small cluster gets a key.
 const KEYS: usize = 50;
 
 #[track_caller]
