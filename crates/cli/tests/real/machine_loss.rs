@@ -156,6 +156,15 @@ fn without_a_namenode_the_error_of_every_waiting_command_says_so() {
         info_text(survivor, "annulet_namenode_link") == "down"
     });
     cluster.node(lost).kill();
+    // SCAN returns the survivor's slots first. Only a call that begins at a slot of the lost node has to wait.
+    let mut client = Client::connect(survivor);
+    let mut page = client.call(&["SCAN", "0", "COUNT", "100000"]);
+    while !page.is_error() {
+        let cursor = page.items()[0].text();
+        assert_ne!(cursor, "0", "the scan has skipped the slots of the lost node");
+        page = client.call(&["SCAN", &cursor, "COUNT", "100000"]);
+    }
+    assert_no_namenode(&[page]);
     let own = &*keys[&survivor];
     let other = &*keys[&lost];
     let mut pipelines = vec![
@@ -164,7 +173,7 @@ fn without_a_namenode_the_error_of_every_waiting_command_says_so() {
         vec![vec!["DBSIZE"]],
         vec![vec!["KEYS", "*"]],
         vec![vec!["FLUSHALL"]],
-        vec![vec!["SCAN", "0", "COUNT", "100000"]],
+        vec![vec!["SET", own, "1"], vec!["SCAN", "0", "COUNT", "100000"]],
     ];
     for key in [own, other] {
         pipelines.extend([
