@@ -214,7 +214,7 @@ pub(super) fn owners() -> Vec<Option<Node>> {
 }
 
 /// Returns the owner of a slot, and then its replicas that are in sync.
-fn holders(slot: Slot) -> Vec<Node> {
+pub(super) fn holders(slot: Slot) -> Vec<Node> {
     stored(|it| it.slots[slot].holders().map(Node::of).collect())
 }
 

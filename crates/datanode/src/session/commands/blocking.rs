@@ -109,6 +109,7 @@ async fn run(
         let current = shared.node.memory.commands.databases.current(db);
         if current != db && shared.local_retry(command.reply_index).is_none() {
             (db, slot) = (current, slot_of(command, current)?);
+            shared.writes.include_all_slots();
         }
         let denial = shared.blocking.denial();
         match blocking.unblocked() {

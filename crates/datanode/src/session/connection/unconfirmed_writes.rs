@@ -62,6 +62,16 @@ impl WriteTrackers {
             note_in(&self.unsynced);
         }
     }
+
+    /// Makes the next WAIT or WAITAOF check all slots. Call it when a write may run in another slot than the one that was noted.
+    pub(crate) fn include_all_slots(&self) {
+        for tracker in [&self.unconfirmed, &self.unsynced] {
+            if let Some(mut writes) = tracker.take() {
+                writes.slots = None;
+                tracker.set(Some(writes));
+            }
+        }
+    }
 }
 
 impl UnconfirmedWrites {

@@ -1,11 +1,13 @@
 //! A switch of a database's mode happens completely or not at all, whatever fails meanwhile.
 
 use annulet_datanode::sim_hooks::NodeInspector;
+use annulet_ring::Slot;
 
 use super::*;
 use crate::check;
 use crate::object::SWITCHED_DATABASE as DB;
 use crate::raw_client::RawReply;
+use crate::scenario::node::key_in;
 use crate::scenario::runner::{self, step_until};
 
 const KEYS: usize = 600;
@@ -178,6 +180,25 @@ fn a_silent_node_makes_a_switch_time_out_and_no_client_gets_an_error() {
     blocked.read().is(["queue", "job"]);
     silent.resume();
     assert_ends_with("0", KEYS + 1);
+}
+
+#[test]
+fn wait_counts_the_replicas_of_the_slot_to_which_a_switch_has_moved_a_blocked_command() {
+    let nodes: [Node; 3] = cluster::with().replicas(1).async_replication().start();
+    let old_holders = cluster::holders(Slot::of_database(DB).unwrap());
+    let key = &key_in(|slot| !old_holders.contains(&cluster::holders(slot)[0]));
+    let new_holders = cluster::holders(Slot::of_key(key.as_bytes()));
+    let third = nodes.into_iter().find(|it| !new_holders.contains(it)).unwrap();
+    let mut blocked = client(third);
+    blocked.send(["BLPOP", key, "0"]);
+    wait_until("the client is blocked", || third.info("blocked_clients") == 1);
+    NAMENODE.call("SHARD 15").is(0);
+    new_holders[0].partition_from(new_holders[1]);
+    client(third).call(["RPUSH", key, "job"]).is(1);
+    blocked.read().is([key, "job"]);
+    blocked.call("WAIT 1 50").is(0);
+    cluster::heal();
+    blocked.call("WAIT 1 0").is(1);
 }
 
 #[test]
