@@ -13,16 +13,17 @@ use super::invoke::Invocation;
 use crate::node::Node;
 use crate::util::time_slice::TimeSlice;
 
-/// Returns the number of keys in `slots` for each of the two `modes` of a closed database. It waits until this node serves each slot,
-/// and until the slot has no running command and no read lease in any database.
+/// Prepares `slots` for a switch of the closed database `old`, and returns their numbers of keys in the old and in the new mode. It waits
+/// until this node serves each slot, and until the slot has no running command and no read lease in any database.
 ///
 /// # Errors
 /// When a replica or the log has not confirmed what was counted.
-pub(crate) async fn count_keys(
+pub(crate) async fn prepare_switch(
     node: &Node,
-    modes: [Db; 2],
+    old: Db,
     slots: impl Iterator<Item = Slot>,
 ) -> Result<[u64; 2], NotAcknowledged> {
+    let new = old.in_other_mode();
     let mut counts = [0; 2];
     let mut ticket = Ticket::default();
     let mut changes = node.slots.changes();
@@ -44,7 +45,10 @@ pub(crate) async fn count_keys(
             {
                 return false;
             }
-            for (count, db) in counts.iter_mut().zip(modes) {
+            // A watcher in the new mode dates from before the previous switch, and has missed all writes since then. Its transaction
+            // has to fail whether or not this switch is committed.
+            guard.entries().unwatch_database(new);
+            for (count, db) in counts.iter_mut().zip([old, new]) {
                 *count += guard.entries().len(db) as u64;
             }
             if guard.has_change_records() {

@@ -8,7 +8,7 @@ use annulet_cluster::view::View;
 use annulet_ring::{DATABASES, Slot};
 use annulet_store::Db;
 
-use crate::exec::mode_switch::{count_keys, discard_hidden_keys};
+use crate::exec::mode_switch::{discard_hidden_keys, prepare_switch};
 use crate::node::Node;
 use crate::util::time_slice::TimeSlice;
 
@@ -46,7 +46,7 @@ async fn report_closed_databases(node: &Node) {
 async fn report(node: &Node, view: &View, ClosedDatabase { db, version }: ClosedDatabase) {
     let Some(old) = Db::select(db, view.settings().sharded_databases()) else { return };
     // Admission got the close before the view did, so no command on the database begins any more.
-    let counts = count_keys(node, [old, old.in_other_mode()], owned_slots(node, view)).await;
+    let counts = prepare_switch(node, old, owned_slots(node, view)).await;
     if let Ok([old_keys, new_keys]) = counts {
         *node.stats.closed_database.lock() = Some(ClosedReport { version, old_keys, new_keys });
         node.network.heartbeat_requested.notify_one();

@@ -124,6 +124,13 @@ impl Entries<'_> {
         self.retain_watchers(|_, _, _, watcher| watcher.node != node);
     }
 
+    /// Removes all watchers of one database, so that their transactions fail.
+    pub fn unwatch_database(&mut self, db: Db) {
+        if self.metadata.watched_mut().is_some_and(|watched| watched.contains_key(&db)) {
+            self.retain_watchers(|_, watched_db, _, _| watched_db != db);
+        }
+    }
+
     /// Removes the watchers of the keys that a flush of one database, or of all, is about to delete.
     pub(crate) fn note_flush(&mut self, flushed: Option<Db>) {
         self.retain_watchers(|entries, db, key, _| {

@@ -283,3 +283,28 @@ fn info_keyspace_leaves_out_the_databases_of_a_silent_owner_in_time() {
     owner.resume();
     wait_until("the owner is counted", || other.call("INFO keyspace").text().contains(&line));
 }
+
+#[test]
+fn a_switch_there_and_back_ends_the_watches_of_its_database_only() {
+    let [_, _] = cluster::start();
+    let (_, other) = owner_and_other();
+    let [mut switched, mut unrelated] = [DB, DB - 1].map(|db| other.connect().select(db));
+    switched.call("WATCH k").ok();
+    unrelated.call("WATCH k").ok();
+    NAMENODE.call("SHARD 15").is(0);
+    client(other).call("SET k changed").ok();
+    NAMENODE.call("UNSHARD 15 FLUSH").is(1);
+    // A second WATCH must not hide the change.
+    switched.call("WATCH k").ok();
+    switched.multi(["INCR k"]);
+    switched.call("EXEC").is(NIL);
+    unrelated.multi(["INCR k"]);
+    unrelated.call("EXEC").is([1]);
+
+    // A refused switch is no change.
+    switched.call("SET k 1").ok();
+    switched.call("WATCH k").ok();
+    NAMENODE.call("SHARD 15").fails_with("not empty");
+    switched.multi(["INCR k"]);
+    switched.call("EXEC").is([2]);
+}
