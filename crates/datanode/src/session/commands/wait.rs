@@ -33,7 +33,9 @@ pub(super) async fn for_replicas(
     let deadline = deadline_of(args.at(2));
     let count = async |slots: &SlotSet| {
         let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
-        CopyCounts { owners: 0, replicas: count_replicas(shared, slots, budget_ms).await }
+        let replicas = count_replicas(shared, slots, budget_ms).await;
+        // A write reaches a replica only through its owner.
+        CopyCounts { owners: replicas.min(1), replicas }
     };
     let counts = wait(
         shared,
@@ -75,7 +77,7 @@ pub(super) async fn for_disks(
 /// number is the minimum over those slots.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct CopyCounts {
-    /// 1 if all nodes that own the written slots have synced the writes to disk, and 0 otherwise.
+    /// 1 if all nodes that own the written slots are known to have the writes, and 0 otherwise. WAITAOF needs them on disk.
     owners: u64,
     replicas: u64,
 }
@@ -103,19 +105,26 @@ async fn wait(
         Some(slots) if !slots.is_empty() => slots.iter().copied().collect(),
         Some(_) | None => SlotSet::all(),
     };
+    let may_be_lost = |version| node.durability.replication.may_have_lost_writes_since(version);
     let mut changes = node.slots.changes();
     loop {
         let counts = count(&slots).await;
         // This is checked after the count, because the answers may come from the successor of an owner that failed with the writes.
-        if let Some(mut lost) = writes
-            .take_if(|it| node.durability.replication.may_have_lost_writes_since(it.since_version))
-        {
+        if let Some(mut lost) = writes.take_if(|it| it.since_version.is_some_and(may_be_lost)) {
             lost.are_lost = true;
             tracker.set(Some(lost));
             return CopyCounts::default();
         }
         let is_enough = counts.owners >= wanted.owners && counts.replicas >= wanted.replicas;
         if is_enough && counts != CopyCounts::default() {
+            let all_replicas = node.topology.view().policy().replicas as u64;
+            if let Some(mut writes) = writes
+                && (counts.owners == 0 || counts.replicas < all_replicas)
+            {
+                // A later command may ask for more copies of these writes.
+                writes.since_version = None;
+                tracker.set(Some(writes));
+            }
             return counts;
         }
         if is_enough || clock::boot_millis() >= deadline || shared.client.is_closing() {

@@ -13,13 +13,14 @@ use crate::node::Node;
 /// written.
 const WRITTEN_SLOTS_MAX: usize = 8;
 
-/// A summary of the writes that a connection has sent since its last successful WAIT or WAITAOF. The next such command uses it to know
-/// which nodes to ask.
+/// A summary of a connection's writes that WAIT or WAITAOF has not found on all copies yet. The next such command uses it to know which
+/// nodes to ask.
 pub(crate) struct UnconfirmedWrites {
     /// The slots of the writes. `None` means that the writes may be in any slot.
     pub(crate) slots: Option<SmallVec<[Slot; WRITTEN_SLOTS_MAX]>>,
-    /// The version of the topology (the cluster's members and slot owners) when the first unconfirmed write was sent.
-    pub(crate) since_version: u64,
+    /// The version of the topology (the cluster's members and slot owners) at the first write since the last successful WAIT or WAITAOF.
+    /// It is `None` if no write has followed that command.
+    pub(crate) since_version: Option<u64>,
     /// True if WAIT or WAITAOF has found that a failover may have lost the writes. The command then reports 0 copies until the client
     /// writes again.
     pub(crate) are_lost: bool,
@@ -45,13 +46,13 @@ impl WriteTrackers {
         let note_in = |tracker: &WriteTracker| {
             let mut writes =
                 tracker.take().filter(|writes| !writes.are_lost).unwrap_or_else(|| {
-                    let since_version = node.topology.view().version();
                     Box::new(UnconfirmedWrites {
                         slots: Some(SmallVec::new()),
-                        since_version,
+                        since_version: None,
                         are_lost: false,
                     })
                 });
+            writes.since_version.get_or_insert_with(|| node.topology.view().version());
             writes.add(node, request, first_slot);
             tracker.set(Some(writes));
         };

@@ -87,3 +87,21 @@ fn wait_confirms_a_write_whose_slot_has_migrated_since() {
     owner.drain();
     client.call("WAIT 1 0").is(1);
 }
+
+#[test]
+fn a_write_that_wait_has_found_on_some_replicas_still_counts_for_the_next_wait() {
+    let [a, b, c] = cluster::with().replicas(2).async_replication().start();
+    let mut client = b.connect();
+    a.partition_from(c);
+    client.call(["SET", &a.key(), "v"]).ok();
+    client.call("WAIT 1 0").is(1);
+    client.call(["SET", &b.key(), "v"]).ok();
+    client.call("WAIT 2 50").is(1);
+
+    // The failover comes before the next write, so it cannot have lost that write.
+    client.call("WAIT 1 0").is(1);
+    c.kill();
+    cluster::settle();
+    client.call(["SET", &b.key(), "v"]).ok();
+    client.call("WAIT 1 0").is(1);
+}
