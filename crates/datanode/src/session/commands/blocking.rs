@@ -6,7 +6,7 @@
 use std::pin::pin;
 use std::rc::Rc;
 
-use annulet_commands::{BlockingSpec, Run, Spec, UnblockMode};
+use annulet_commands::{BlockingSpec, DatabaseAccess, Run, Spec, UnblockMode};
 use annulet_net::{clock, random};
 use annulet_resp::{Args, Error, OwnedArgs, Reply, write_request};
 use annulet_ring::Slot;
@@ -28,6 +28,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 use crate::state::slots::fence::NOT_FORWARDED;
+use crate::state::stall::Stall;
 use crate::util::notify::Cancellation;
 
 /// A blocking command such as BLPOP may name at most this many keys. Each key takes memory on the node that owns it. The client may be
@@ -146,7 +147,9 @@ async fn run(
             WaitOutcome::Again(pinned) => {
                 shared.take_in_doubt(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
-                is_timed_out = clock::boot_millis() >= deadline;
+                // If the mode has been switched, an element may have come in time, but in another slot.
+                is_timed_out =
+                    clock::boot_millis() >= deadline && keeps_mode(shared, db, slot).await?;
                 if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
                     Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
@@ -160,6 +163,21 @@ async fn run(
                 retry
                     .wait(slot, &WaitReason::Unreachable("it does not serve the slot".to_owned()))
                     .await?;
+            }
+        }
+    }
+}
+
+/// Returns whether the database still has the mode of `db`. If it is being switched, this waits for the outcome.
+async fn keeps_mode(shared: &ConnectionState, db: Db, slot: Slot) -> Result<bool, Error> {
+    let mut retry = Retry::new(&shared.node);
+    loop {
+        // No node opens the new mode before this node has closed the old one (K1).
+        match shared.node.memory.commands.databases.access(db) {
+            DatabaseAccess::Open => return Ok(true),
+            DatabaseAccess::Switched => return Ok(false),
+            DatabaseAccess::Closed => {
+                retry.wait(slot, &WaitReason::Stalled(Stall::ModeSwitch)).await?
             }
         }
     }

@@ -308,3 +308,29 @@ fn a_switch_there_and_back_ends_the_watches_of_its_database_only() {
     switched.multi(["INCR k"]);
     switched.call("EXEC").is([2]);
 }
+
+#[test]
+fn a_blocked_command_that_times_out_in_the_old_mode_gets_its_element_in_the_new_mode() {
+    let [_, _] = cluster::start();
+    let (owner, other) = owner_and_other();
+    let key = &other.key();
+    let mut blocked = [owner, other].map(client);
+    blocked.iter_mut().for_each(|it| it.send(["BLPOP", key, "0.3"]));
+    wait_until("both clients are blocked", || cluster::total("blocked_clients") == 2);
+    let (_admin, frame) = commit_without(owner);
+    wait_until("the new mode is open", || !inspector(other).has_closed_database());
+    client(other).call(["RPUSH", key, "job", "job"]).is(2);
+    runner::run_for(Duration::from_millis(400));
+    frame.release();
+    blocked.iter_mut().for_each(|it| it.read().is([key, "job"]));
+}
+
+#[test]
+fn sharding_ends_a_blocked_command_whose_keys_are_then_in_several_slots() {
+    let [a, b] = cluster::start();
+    let mut blocked = client(a);
+    blocked.send(["BLPOP", &a.key(), &b.key(), "0"]);
+    wait_until("the client is blocked", || a.info("blocked_clients") == 1);
+    NAMENODE.call("SHARD 15").is(0);
+    blocked.read().fails("CROSSSLOT");
+}
