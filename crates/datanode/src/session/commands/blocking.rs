@@ -132,7 +132,7 @@ async fn run(
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
         let turn = LongPoll { db, slot, since, has_waited: has_run, budget_ms };
-        match ask(shared, command, turn, args.clone(), &blocking.cancellation).await? {
+        match ask(shared, command, turn, args.clone(), &blocking.cancellation, &mut retry).await? {
             WaitOutcome::Reply(done) => {
                 command.report.replace(done.report);
                 *out = done.reply;
@@ -216,6 +216,7 @@ async fn ask(
     LongPoll { db, slot, since, has_waited, budget_ms }: LongPoll,
     args: OwnedArgs,
     cancellation: &Cancellation,
+    retry: &mut Retry<'_>,
 ) -> Result<WaitOutcome, Error> {
     let head = RequestHead { db, ..command.head };
     let view = shared.node.topology.view();
@@ -267,11 +268,42 @@ async fn ask(
         }
         .encode(out);
     });
-    shared
-        .blocking
-        .remote_wait
-        .set(Some(Box::new(RemoteWait { link: route.owner, id: request_id })));
-    let mut response = pin!(answer.response());
+    let wait = RemoteWait { link: route.owner, id: request_id };
+    match await_remote(shared, wait, answer.response(), cancellation).await {
+        PeerResponse::Answer(parts) => {
+            let result = parts.first().and_then(|result| decode_outcome(result));
+            Ok(result.unwrap_or(WaitOutcome::NotRun))
+        }
+        PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
+            let Some(sent) = sent else {
+                return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
+            };
+            shared.note_in_doubt(
+                command.reply_index,
+                InDoubtRequest { spec: head.spec, slot, owner, sent, reason },
+            );
+            // The failover gets the whole timeout, even if an earlier poll has failed too.
+            retry.renew();
+            Ok(WaitOutcome::NotRun)
+        }
+        PeerResponse::Unsent(_)
+        | PeerResponse::Unknown { .. }
+        | PeerResponse::NotOwner
+        | PeerResponse::Stalled(_)
+        | PeerResponse::Overloaded
+        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
+    }
+}
+
+/// Waits for another node's response to a long poll. A cancellation or a lost response ends the poll on that node too.
+async fn await_remote(
+    shared: &ConnectionState,
+    wait: RemoteWait,
+    response: impl Future<Output = PeerResponse>,
+    cancellation: &Cancellation,
+) -> PeerResponse {
+    shared.blocking.remote_wait.set(Some(Box::new(wait)));
+    let mut response = pin!(response);
     let response = tokio::select! {
         biased;
         response = &mut response => response,
@@ -287,26 +319,5 @@ async fn ask(
         // The owner is late, and must take no element when it goes on.
         wait.link.end_wait(wait.id);
     }
-    match response {
-        PeerResponse::Answer(parts) => {
-            let result = parts.first().and_then(|result| decode_outcome(result));
-            Ok(result.unwrap_or(WaitOutcome::NotRun))
-        }
-        PeerResponse::Unknown { reason, .. } if head.spec.is_write() => {
-            let Some(sent) = sent else {
-                return Err(outcome_unknown(&shared.node.network, head.spec, &reason));
-            };
-            shared.note_in_doubt(
-                command.reply_index,
-                InDoubtRequest { spec: head.spec, slot, owner, sent, reason },
-            );
-            Ok(WaitOutcome::NotRun)
-        }
-        PeerResponse::Unsent(_)
-        | PeerResponse::Unknown { .. }
-        | PeerResponse::NotOwner
-        | PeerResponse::Stalled(_)
-        | PeerResponse::Overloaded
-        | PeerResponse::Reply(_) => Ok(WaitOutcome::NotRun),
-    }
+    response
 }

@@ -334,3 +334,23 @@ fn sharding_ends_a_blocked_command_whose_keys_are_then_in_several_slots() {
     NAMENODE.call("SHARD 15").is(0);
     blocked.read().fails("CROSSSLOT");
 }
+
+#[test]
+fn a_blocked_command_that_has_waited_for_a_switch_survives_a_later_failover() {
+    let nodes: [Node; 3] = cluster::with().replicas(1).start();
+    let (owner, other) = owner_and_other();
+    let victim = nodes.into_iter().find(|it| ![owner, other].contains(it)).unwrap();
+    let key = &victim.key();
+    let mut blocked = client(other);
+    let (mut admin, frame) = begin_without(victim);
+    blocked.send(["BLPOP", key, "0"]);
+    wait_until("the client is blocked", || other.info("blocked_clients") == 1);
+    frame.release();
+    admin.read().is(0);
+    // This is longer than the timeout for retries, and shorter than one long poll.
+    runner::run_for(Duration::from_secs(10));
+    victim.kill();
+    cluster::settle();
+    client(other).call(["RPUSH", key, "job"]).is(1);
+    blocked.read().is([key, "job"]);
+}
