@@ -147,9 +147,8 @@ async fn run(
             WaitOutcome::Again(pinned) => {
                 shared.take_in_doubt(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
-                // If the mode has been switched, an element may have come in time, but in another slot.
-                is_timed_out =
-                    clock::boot_millis() >= deadline && keeps_mode(shared, db, slot).await?;
+                is_timed_out = clock::boot_millis() >= deadline
+                    && may_time_out(shared, db, slot, &blocking.cancellation).await?;
                 if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
                     Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
@@ -168,19 +167,27 @@ async fn run(
     }
 }
 
-/// Returns whether the database still has the mode of `db`. If it is being switched, this waits for the outcome.
-async fn keeps_mode(shared: &ConnectionState, db: Db, slot: Slot) -> Result<bool, Error> {
+/// Returns whether a command that has found no element until its deadline may end. It may not if `db` has been switched to the other
+/// mode, because an element may have come there in time. During a switch, this function waits for the outcome.
+async fn may_time_out(
+    shared: &ConnectionState,
+    db: Db,
+    slot: Slot,
+    cancellation: &Cancellation,
+) -> Result<bool, Error> {
     let mut retry = Retry::new(&shared.node);
-    loop {
-        // No node opens the new mode before this node has closed the old one (K1).
+    // A cancelled command makes no further attempt, because its client may be gone.
+    while !cancellation.is_cancelled() {
         match shared.node.memory.commands.databases.access(db) {
-            DatabaseAccess::Open => return Ok(true),
+            // No node opens the new mode before this node has closed the old one (K1). So the new mode has no element.
+            DatabaseAccess::Open => break,
             DatabaseAccess::Switched => return Ok(false),
             DatabaseAccess::Closed => {
                 retry.wait(slot, &WaitReason::Stalled(Stall::ModeSwitch)).await?
             }
         }
     }
+    Ok(true)
 }
 
 /// Returns the slot of a blocking command in `db`. Fails if its keys are too many, or in several slots.

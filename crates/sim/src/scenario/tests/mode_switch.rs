@@ -354,3 +354,21 @@ fn a_blocked_command_that_has_waited_for_a_switch_survives_a_later_failover() {
     client(other).call(["RPUSH", key, "job"]).is(1);
     blocked.read().is([key, "job"]);
 }
+
+#[test]
+fn a_client_that_hangs_up_while_its_timeout_waits_for_a_switch_takes_no_element() {
+    let [_, _] = cluster::start();
+    let (owner, other) = owner_and_other();
+    let key = &other.key();
+    let mut blocked = client(owner);
+    blocked.send(["BLPOP", key, "0.3"]);
+    wait_until("the client is blocked", || owner.info("blocked_clients") == 1);
+    let (_admin, frame) = commit_without(owner);
+    runner::run_for(Duration::from_millis(400));
+    drop(blocked);
+    runner::run_for(Duration::from_millis(50));
+    client(other).call(["RPUSH", key, "job"]).is(1);
+    frame.release();
+    wait_until("the command has ended", || owner.info("blocked_clients") == 0);
+    client(other).call(["LLEN", key]).is(1);
+}
