@@ -39,7 +39,8 @@ const COPIED_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Starts a task that runs MOVE or COPY between two databases, which may be on different nodes. The connection's later requests wait
 /// until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
-    // The request may have been noted as a write to one slot, just before its target database was unsharded.
+    // A transfer usually counts as a write to all slots already. But this request may have been noted as a write to one slot, just
+    // before its target database was unsharded.
     shared.writes.include_all_slots();
     barrier::spawn(shared, request, async |shared, command, out| {
         let head = command.head;

@@ -34,7 +34,7 @@ pub(super) async fn for_replicas(
     let count = async |slots: &SlotSet| {
         let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
         let replicas = count_replicas(shared, slots, budget_ms).await;
-        // A write reaches a replica only through its owner.
+        // If a replica has the writes, their owner has them too. `wait` forgets writes only when all copies have them.
         CopyCounts { owners: replicas.min(1), replicas }
     };
     let counts = wait(
@@ -121,7 +121,8 @@ async fn wait(
             if let Some(mut writes) = writes
                 && (counts.owners == 0 || counts.replicas < all_replicas)
             {
-                // A later command may ask for more copies of these writes.
+                // A later command may ask for more copies of these writes, so their slots are kept. But the client has
+                // its confirmation, and a failover before its next write must not make that write count as lost.
                 writes.since_version = None;
                 tracker.set(Some(writes));
             }

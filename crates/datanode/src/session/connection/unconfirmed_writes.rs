@@ -32,9 +32,9 @@ pub(crate) type WriteTracker = Cell<Option<Box<UnconfirmedWrites>>>;
 /// The writes of one connection that WAIT and WAITAOF still have to confirm.
 #[derive(Default)]
 pub(crate) struct WriteTrackers {
-    /// The writes that WAIT has not yet found on enough replicas.
+    /// The writes that WAIT has not yet found on all replicas.
     pub(crate) unconfirmed: WriteTracker,
-    /// The writes that WAITAOF has not yet found on enough disks.
+    /// The writes that WAITAOF has not yet found on all disks.
     pub(crate) unsynced: WriteTracker,
 }
 
