@@ -364,11 +364,13 @@ fn a_client_that_hangs_up_while_its_timeout_waits_for_a_switch_takes_no_element(
     blocked.send(["BLPOP", key, "0.3"]);
     wait_until("the client is blocked", || owner.info("blocked_clients") == 1);
     let (_admin, frame) = commit_without(owner);
+    let began = now();
     runner::run_for(Duration::from_millis(400));
+    assert_eq!(owner.info("blocked_clients"), 1);
     drop(blocked);
-    runner::run_for(Duration::from_millis(50));
+    wait_until("the command has ended", || owner.info("blocked_clients") == 0);
+    assert!(inspector(owner).has_closed_database() && now() - began < Duration::from_secs(1));
     client(other).call(["RPUSH", key, "job"]).is(1);
     frame.release();
-    wait_until("the command has ended", || owner.info("blocked_clients") == 0);
-    client(other).call(["LLEN", key]).is(1);
+    assert_ends_with("0,15", 1);
 }
