@@ -178,7 +178,7 @@ async fn move_key(
             Ok(removed) if removed == b"1" => return Ok(true),
             Err(Error::Indeterminate { .. }) => {
                 let reason = format!(
-                    "The key is in database {target}, and may still be in database {source}: its node has not answered"
+                    "The key is in database {target}, and may still be in database {source}: its deletion there was not confirmed"
                 );
                 return Err(shared.node.network.explain_wait(Error::Indeterminate { reason }));
             }

@@ -63,7 +63,12 @@ impl MergedReply {
         let (line, rest) = split_line(reply).ok_or_else(unexpected)?;
         match (self, line.split_first()) {
             (_, Some((b'-', text))) => {
-                return Err(Error::Other(String::from_utf8_lossy(text).into_owned()));
+                let text = String::from_utf8_lossy(text);
+                // Callers must be able to tell a write that may have run from one that was refused.
+                return Err(match text.strip_prefix("INDETERMINATE ") {
+                    Some(reason) => Error::Indeterminate { reason: reason.to_owned() },
+                    None => Error::Other(text.into_owned()),
+                });
             }
             (merged @ Self::Values { .. }, Some((b'*', b"-1") | (b'_', _))) => {
                 *merged = Self::Aborted
