@@ -18,6 +18,7 @@ use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
 use super::value_fetch::ValueFetch;
+use super::wait;
 use super::watch;
 use super::watch::WatchRegistration;
 use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown, slots_of};
@@ -165,11 +166,13 @@ async fn move_key(
         }
         // The key is watched before its value is read, so that every change after the read is noticed.
         ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;
+        let version = shared.node.topology.view().version();
         match copy_value(shared, transfer, source, &MOVE_TO, watcher).await? {
             Some(bytes) => copied_bytes += bytes,
             None => return Ok(false),
         }
         let removed = async {
+            wait::for_async_replicas(shared, target.slot_of(key), version).await?;
             sync_copies(shared, target, key).await?;
             ask(shared, &MOVE_FROM, source, &[key, watcher]).await
         };
@@ -190,7 +193,7 @@ async fn move_key(
             continue;
         }
         let reason = format!(
-            "The key has changed while it was moved, and may be in both databases, {source} and {target}"
+            "The key has changed or a node has failed during the move. The key may be in both databases, {source} and {target}"
         );
         return Err(Error::Indeterminate { reason });
     }

@@ -2,13 +2,15 @@
 //! exist.
 
 use annulet_net::clock;
-use annulet_resp::{Args, Reply, Version};
-use annulet_ring::{NodeRef, SlotSet};
+use annulet_resp::{Args, Error, Reply, Version};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 use bytes::BytesMut;
 
 use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::connection::state::ConnectionState;
 use crate::session::connection::unconfirmed_writes::WriteTracker;
+use crate::session::retry::{Retry, WaitReason};
+use crate::state::stall::Stall;
 use crate::util::notify;
 use crate::util::parse::number;
 
@@ -71,6 +73,35 @@ pub(super) async fn for_disks(
     reply.integer(counts.owners as i64);
     reply.integer(counts.replicas as i64);
     out
+}
+
+/// Waits until all in-sync replicas of `slot` have the writes that its owner has acknowledged since the topology version `since_version`.
+/// MOVE calls this before it deletes the original key. Sync replicas have such writes already.
+///
+/// # Errors
+/// `-TRYAGAIN` if a replica does not acknowledge the writes in time, or if a failover may have lost them.
+pub(super) async fn for_async_replicas(
+    shared: &ConnectionState,
+    slot: Slot,
+    since_version: u64,
+) -> Result<(), Error> {
+    let node = &shared.node;
+    let slots = SlotSet::from_iter([slot]);
+    let replicas = || node.topology.view().replicas(slot).len() as u64;
+    let mut retry = Retry::new(node);
+    while !node.durability.replication.allows_retries()
+        && replicas() > 0
+        && count_replicas(shared, &slots, ROUND_MS_MAX).await < replicas()
+    {
+        retry.wait(slot, &WaitReason::Stalled(Stall::ReplicaUnresponsive)).await?;
+    }
+    // This is checked after the count, because that may come from the successor of an owner that failed with the writes.
+    if node.durability.replication.may_have_lost_writes_since(since_version) {
+        return Err(Error::TryAgain {
+            reason: "A failover has interrupted the command, so it was undone".to_owned(),
+        });
+    }
+    Ok(())
 }
 
 /// The numbers that WAIT and WAITAOF report: how many nodes have all writes of a connection. If the writes went to several slots, each

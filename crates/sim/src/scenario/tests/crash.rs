@@ -169,3 +169,25 @@ fn a_move_keeps_its_copy_if_the_deletion_of_the_original_is_not_acknowledged() {
     client.call(["GET", key]).is(NIL);
     client.select(UNSHARDED).call(["GET", key]).is("v");
 }
+
+#[test]
+fn a_move_keeps_the_original_until_the_async_replicas_have_the_copy() {
+    let nodes: [Node; 3] = cluster::with().replicas(1).async_replication().start();
+    let key = &key_apart_from_the_unsharded_database();
+    let holders = [cluster::owner(key), cluster::replica(key)];
+    let third = nodes.into_iter().find(|it| !holders.contains(it)).unwrap();
+    let [mut source, mut target] = [UNSHARDED, SHARDED].map(|db| third.connect().select(db));
+    target.call(["SET", key, "v"]).ok();
+    target.call(format!("MOVE {key} {UNSHARDED}")).is(1);
+    target.call("WAIT 1 0").is(1);
+    holders[0].partition_from(holders[1]);
+    source.send(format!("MOVE {key} {SHARDED}"));
+    crate::scenario::runner::run_for(Duration::from_millis(50));
+    target.call(["GET", key]).is("v");
+    holders[0].kill();
+    let reply = source.read();
+    cluster::settle();
+    target.call(["GET", key]).is(NIL);
+    source.call(["GET", key]).is("v");
+    reply.fails("INDETERMINATE");
+}
