@@ -178,6 +178,16 @@ fn keyspace(endpoint: Endpoint) -> Vec<(u8, usize)> {
 }
 
 #[test]
+fn info_in_a_script_says_that_it_leaves_out_the_databases_of_other_nodes() {
+    let cluster = Cluster::start(2);
+    let left_out = |port: u16| -> usize {
+        let script = "EVAL return(redis.call('INFO'):match('databases_not_counted:(%d+)')) 0";
+        call(&mut Client::connect(port), script).text().parse().expect("a number")
+    };
+    assert_eq!(cluster.ports().into_iter().map(left_out).sum::<usize>(), 15);
+}
+
+#[test]
 fn info_counts_the_local_part_of_a_sharded_database_and_all_of_an_unsharded_one() {
     let cluster = Cluster::start_with(2, &[ONE_REPLICA, (SHARDED_DATABASES, "0,3")]);
     for (database, keys) in [(0, KEYS), (1, 11), (2, 22), (3, 2 * KEYS)] {

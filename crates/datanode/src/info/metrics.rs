@@ -113,6 +113,7 @@ pub(crate) fn script_info(node: &Arc<Node>) -> ScriptInfo {
         let node = node.upgrade()?;
         let port = host_and_port(&node.settings.resolved.announce.client).1;
         let mut snapshot = MetricsSnapshot::new(&node, Mode::Standalone, port).in_database(db);
+        snapshot.is_for_script = true;
         snapshot.script_slots =
             slots.iter().map(|it| (it.slot(), SlotStats::of_entries(it, true))).collect();
         Some(info(&snapshot, &|name, usual| is_info_section_wanted(name, usual, args)))

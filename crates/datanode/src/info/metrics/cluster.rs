@@ -76,7 +76,8 @@ pub(super) const ANNULET: &[MetricRow] = &[
         own.map(|(number, _)| number.to_string()).collect::<Vec<_>>().join(",")
     }),
     MetricRow::gauge("annulet_databases_not_counted", |it| {
- it.cluster_counts.as_ref().map_or(0, |counts| counts.missing_slots(&it.node.memory).count() as u64)
+        let should_list_all = it.cluster_counts.is_some() || it.is_for_script;
+        if should_list_all { it.unsharded().missing_slots(&it.node.memory).count() as u64 } else { 0 }
     }),
     MetricRow::text("annulet_state", |it| {
         let view = it.node.topology.view();

@@ -30,6 +30,8 @@ pub(crate) struct MetricsSnapshot {
     allocator: OnceCell<AllocatorStats>,
     resident_bytes: OnceCell<u64>,
     slots: OnceCell<SlotTotals>,
+    /// Whether a script asks. A script cannot wait for the counts of other nodes.
+    pub(super) is_for_script: bool,
     /// The slots of the script that asks, with its uncommitted writes.
     pub(super) script_slots: BTreeMap<Slot, SlotStats>,
     /// The unsharded databases of the whole cluster, if their owners were asked.
@@ -60,6 +62,7 @@ impl MetricsSnapshot {
             allocator: OnceCell::new(),
             resident_bytes: OnceCell::new(),
             slots: OnceCell::new(),
+            is_for_script: false,
             script_slots: BTreeMap::new(),
             cluster_counts: None,
         }
