@@ -13,7 +13,7 @@
 //! - Members never admit commands in both modes of a database at the same time (K1).
 //! - Keys are deleted only after the commit, so an aborted switch changes no key (K3).
 
-use annulet_ring::ShardedDatabases;
+use annulet_ring::{DATABASES, ShardedDatabases};
 use serde::{Deserialize, Serialize};
 
 use crate::mutant::{self, Mutant};
@@ -53,7 +53,7 @@ pub struct ClosedReport {
 /// An administrator's request to switch the mode of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct ModeSwitch {
-    /// The number of the database, below [`annulet_ring::DATABASES`].
+    /// The number of the database, below [`DATABASES`].
     pub db: u8,
     /// The new mode.
     pub is_sharded: bool,
@@ -68,7 +68,7 @@ impl Sharding {
         let closed = settings.get(CLOSED_DATABASE).and_then(|text| text.parse().ok());
         Self {
             sharded: settings.sharded_databases(),
-            closed: closed.map(|db| ClosedDatabase { db, version }),
+            closed: closed.filter(|db| *db < DATABASES).map(|db| ClosedDatabase { db, version }),
             switched: settings.get(SWITCHED_DATABASES).and_then(|it| it.parse().ok()).unwrap_or(0),
         }
     }
