@@ -174,7 +174,10 @@ fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcom
 
 /// Returns the error for an internal request that is not valid.
 pub(crate) fn damaged() -> Error {
-    Error::Other("ERR a value was damaged on its way".to_owned())
+    Error::Other(
+        "ERR a request between nodes is not valid; check that all nodes run the same release"
+            .to_owned(),
+    )
 }
 
 /// Returns three times of 8 bytes: now, the key's deadline, and the earliest deadline of a hash field. 0 stands for no deadline.
