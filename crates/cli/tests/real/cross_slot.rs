@@ -80,6 +80,10 @@ fn subscribers_trackers_and_blocked_clients_see_the_command_of_a_client_that_has
         info_text(port, "blocked_clients") == "1"
     });
     call(&mut subscriber, "CONFIG SET notify-keyspace-events EAm");
+    let mut other = Client::connect(cluster.ports()[1]);
+    wait::until("the other node has the setting", Duration::from_secs(30), || {
+        call(&mut other, "CONFIG GET notify-keyspace-events").items()[1] != Value::bulk("")
+    });
     call(&mut subscriber, "PSUBSCRIBE __keyevent*");
     leaving.send(&request(&["ZUNIONSTORE", &b, "2", &a, "none"])).expect("a connection");
     drop(leaving);
