@@ -43,7 +43,7 @@ fn sources_are_read_in_pipeline_order_and_counted_once() {
     let union = format!("SUNION {a} {b}");
     assert!(call(&mut Client::connect(port + 100), &union).is_crossing());
     let script = format!("EVAL return(redis.call('SUNION',KEYS[1],ARGV[1])) 1 {a} {b}");
-    assert!(call(&mut client, &script).is_error());
+    assert!(call(&mut client, &script).text().contains("Database 0 is sharded"));
     call(&mut client, "MULTI");
     assert!(call(&mut client, &union).is_crossing());
 }

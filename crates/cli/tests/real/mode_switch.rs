@@ -81,6 +81,8 @@ fn flushed_keys_return_neither_after_a_switch_back_nor_from_a_replica() {
     cluster.take_node(ports[0]).kill();
     cluster.settle();
     assert_eq!([0, 1].map(|db| count_keys(ports[1], db)), [20 * KEYS, 0]);
+    succeeds(&cluster, "unshard 1");
+    assert_eq!(count_keys(ports[1], 1), 0);
 }
 
 #[test]
