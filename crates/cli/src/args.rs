@@ -147,7 +147,7 @@ pub(crate) struct DatanodeArgs {
     /// File with settings; see config/datanode.toml
     #[arg(long, value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Address for clients; the other ports of the node are 100, 200, 300 and 400 higher [default: 127.0.0.1:7001]
+    /// Address for clients; the other ports of the node are 100, 200 and 300 higher [default: 127.0.0.1:7001]
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     pub(crate) listen: Option<String>,
     /// The NameNode to register with; several with commas [default: 127.0.0.1:7000]
