@@ -88,10 +88,12 @@ pub(super) async fn for_async_replicas(
     let node = &shared.node;
     let slots = SlotSet::from_iter([slot]);
     let replicas = || node.topology.view().replicas(slot).len() as u64;
+    // Each count waits for the latest write to the slot. With short rounds, a busy replica that lags would never be counted.
+    let budget_ms = node.settings.initial.forward_timeout_ms;
     let mut retry = Retry::new(node);
     while !node.durability.replication.allows_retries()
         && replicas() > 0
-        && count_replicas(shared, &slots, ROUND_MS_MAX).await < replicas()
+        && count_replicas(shared, &slots, budget_ms).await < replicas()
     {
         retry.wait(slot, &WaitReason::Stalled(Stall::ReplicaUnresponsive)).await?;
     }
