@@ -4,7 +4,7 @@
 //! Otherwise this node carries out the steps one by one.
 //!
 //! MOVE first stores the key in the new database. It then removes the key from the old database, provided that the key has not
-//! changed meanwhile. If the key has changed, the copy is removed and the move starts again. No failure can therefore lose the
+//! changed meanwhile. If the key has changed, the copy is removed and the move starts again. So the move itself cannot lose the
 //! key, but for a moment other clients see it in both databases.
 
 use std::cell::RefCell;
@@ -172,20 +172,22 @@ async fn move_key(
             None => return Ok(false),
         }
         let removed = async {
-            wait::for_async_replicas(shared, target.slot_of(key), version).await?;
+            if !wait::for_async_replicas(shared, target.slot_of(key), version).await? {
+                return Ok(false);
+            }
             sync_copies(shared, target, key).await?;
-            ask(shared, &MOVE_FROM, source, &[key, watcher]).await
+            ask(shared, &MOVE_FROM, source, &[key, watcher]).await.map(|reply| reply == b"1")
         };
         let removed = removed.await;
         match &removed {
-            Ok(removed) if removed == b"1" => return Ok(true),
+            Ok(true) => return Ok(true),
             Err(Error::Indeterminate { .. }) => {
                 let reason = format!(
                     "The key is in database {target}, and may still be in database {source}: its deletion there was not confirmed"
                 );
                 return Err(shared.node.network.explain_wait(Error::Indeterminate { reason }));
             }
-            Ok(_) | Err(_) => {}
+            Ok(false) | Err(_) => {}
         }
         let taken_back = ask(shared, &MOVE_FROM, target, &[key, watcher]).await;
         if taken_back.is_ok_and(|taken_back| taken_back == b"1") {

@@ -78,13 +78,15 @@ pub(super) async fn for_disks(
 /// Waits until all in-sync replicas of `slot` have the writes that its owner has acknowledged since the topology version `since_version`.
 /// MOVE calls this before it deletes the original key. Sync replicas have such writes already.
 ///
+/// Returns false if the failure of a node may have lost the writes.
+///
 /// # Errors
-/// `-TRYAGAIN` if a replica does not acknowledge the writes in time, or if a failover may have lost them.
+/// `-TRYAGAIN` if a replica does not acknowledge the writes in time.
 pub(super) async fn for_async_replicas(
     shared: &ConnectionState,
     slot: Slot,
     since_version: u64,
-) -> Result<(), Error> {
+) -> Result<bool, Error> {
     let node = &shared.node;
     let slots = SlotSet::from_iter([slot]);
     let replicas = || node.topology.view().replicas(slot).len() as u64;
@@ -98,12 +100,8 @@ pub(super) async fn for_async_replicas(
         retry.wait(slot, &WaitReason::Stalled(Stall::ReplicaUnresponsive)).await?;
     }
     // This is checked after the count, because that may come from the successor of an owner that failed with the writes.
-    if node.durability.replication.may_have_lost_writes_since(since_version) {
-        return Err(Error::TryAgain {
-            reason: "A failover has interrupted the command, so it was undone".to_owned(),
-        });
-    }
-    Ok(())
+    Ok(node.topology.view().owner(slot).is_some()
+        && !node.durability.replication.may_have_lost_writes_since(since_version))
 }
 
 /// The numbers that WAIT and WAITAOF report: how many nodes have all writes of a connection. If the writes went to several slots, each
