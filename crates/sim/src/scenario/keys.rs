@@ -1,10 +1,12 @@
 //! Fills a cluster with keys, and finds them again.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::cluster;
 use super::connection::{Connection, Port};
 use super::node::Node;
+use super::runner;
 
 /// The length of the values that [`fill`] writes, in bytes.
 const VALUE_BYTES: usize = 64;
@@ -82,4 +84,14 @@ pub(super) fn assert_key_count(count: usize) {
         total += listed.len();
     }
     assert_eq!(total, count, "the keys of all cluster ports");
+}
+
+/// Increments `key` every 10 ms until `duration` has passed.
+#[track_caller]
+pub(super) fn keep_writing(client: &mut Connection, key: &str, duration: Duration) {
+    let end = runner::now() + duration;
+    while runner::now() < end {
+        client.call(["INCR", key]).succeeds();
+        runner::run_for(Duration::from_millis(10));
+    }
 }

@@ -259,6 +259,11 @@ impl Node {
         runner::with(|it| it.faults.partition(&it.sim, &self.name(), &other.name()));
     }
 
+    /// Delays every packet between this host and another one by `latency`, for the rest of the scenario.
+    pub(super) fn delay_link_to(self, other: Self, latency: Duration) {
+        runner::with(|it| it.sim.set_link_latency(self.name(), other.name(), latency));
+    }
+
     /// Drops all packets between this host and all other nodes, until [`cluster::heal`]. Clients still reach it.
     pub(super) fn isolate(self) {
         self.excuse_losses();

@@ -5,6 +5,7 @@ mod blocking;
 mod client_pause;
 mod coalescing;
 mod crash;
+mod cross_db_move;
 mod drain;
 mod failover;
 mod forwarding;

@@ -6,14 +6,18 @@
 //! MOVE first stores the key in the new database. It then removes the key from the old database, provided that the key has not
 //! changed meanwhile. If the key has changed, the copy is removed and the move starts again. So the move itself cannot lose the
 //! key, but for a moment other clients see it in both databases.
+//!
+//! The two databases fail independently. So MOVE makes each of its changes to the new database durable before it takes the next step.
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
 use annulet_cluster::message::MemberInfo;
+use annulet_cluster::view::View;
 use annulet_commands::{COPY_TO, CrossDbTransfer, MOVE_FROM, MOVE_TO, Spec, WATCH_KEYS};
+use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Reply, Version};
-use annulet_ring::ShardedDatabases;
+use annulet_ring::{ShardedDatabases, Slot, SlotSet};
 use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
@@ -31,11 +35,14 @@ use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
 use crate::session::routing::split;
 use crate::session::routing::split::SplitRequest;
+use crate::util::notify;
 
 /// MOVE between databases starts again if the key changes while it is being copied. It fails after this many attempts.
 const TRIES_MAX: usize = 100;
 /// MOVE makes no further attempt once its attempts have copied this many bytes.
 const COPIED_BYTES_MAX: usize = 100 * 1024 * 1024;
+/// The delay before MOVE asks the replicas and disks again, in milliseconds. A change of the topology ends the delay earlier.
+const PAUSE_MS: u64 = 100;
 
 /// Starts a task that runs MOVE or COPY between two databases, which may be on different nodes. The connection's later requests wait
 /// until the task ends.
@@ -159,6 +166,7 @@ async fn move_key(
     watcher: &[u8],
 ) -> Result<bool, Error> {
     let CrossDbTransfer { key, target, .. } = transfer;
+    let target_slot = target.slot_of(key);
     let mut copied_bytes = 0;
     for _ in 0..TRIES_MAX {
         if copied_bytes >= COPIED_BYTES_MAX {
@@ -166,16 +174,13 @@ async fn move_key(
         }
         // The key is watched before its value is read, so that every change after the read is noticed.
         ask(shared, &WATCH_KEYS, source, &[key, watcher]).await?;
-        let version = shared.node.topology.view().version();
+        let before = shared.node.topology.view();
         match copy_value(shared, transfer, source, &MOVE_TO, watcher).await? {
             Some(bytes) => copied_bytes += bytes,
             None => return Ok(false),
         }
         let removed = async {
-            if !wait::for_async_replicas(shared, target.slot_of(key), version).await? {
-                return Ok(false);
-            }
-            sync_copies(shared, target, key).await?;
+            make_durable(shared, target_slot, &before).await?;
             ask(shared, &MOVE_FROM, source, &[key, watcher]).await.map(|reply| reply == b"1")
         };
         let removed = removed.await;
@@ -190,7 +195,9 @@ async fn move_key(
             Ok(false) | Err(_) => {}
         }
         let taken_back = ask(shared, &MOVE_FROM, target, &[key, watcher]).await;
-        if taken_back.is_ok_and(|taken_back| taken_back == b"1") {
+        if taken_back.is_ok_and(|taken_back| taken_back == b"1")
+            && make_durable(shared, target_slot, &before).await.is_ok()
+        {
             removed?;
             continue;
         }
@@ -203,26 +210,56 @@ async fn move_key(
     Err(Error::TryAgain { reason: reason.to_owned() })
 }
 
-/// Makes every node that keeps the key on disk fsync its log. MOVE calls this before it deletes the original key. Otherwise a power loss
-/// could undo the new copy and keep the deletion.
-async fn sync_copies(shared: &ConnectionState, db: Db, key: &[u8]) -> Result<(), Error> {
-    let slot = db.slot_of(key);
+/// Waits until all in-sync replicas of `slot` have the writes that its owner has acknowledged, and all its disks have synced them.
+/// `before` is the topology from before those writes.
+///
+/// # Errors
+/// `-TRYAGAIN` if that takes longer than `forward-timeout`, or if a failure may have lost the writes.
+async fn make_durable(shared: &ConnectionState, slot: Slot, before: &View) -> Result<(), Error> {
+    let node = &shared.node;
+    let not_durable = || Error::TryAgain {
+        reason:
+            "A node of the destination database has failed or is too slow; the key is where it was"
+                .to_owned(),
+    };
+    let deadline = shared.peers().usual_deadline();
+    let mut changes = node.slots.changes();
+    // A replica syncs only what it has received, so the replicas come first.
+    while !(is_replicated(shared, slot, deadline).await && sync_disks(shared, slot, deadline).await)
+    {
+        if clock::boot_millis() >= deadline {
+            return Err(not_durable());
+        }
+        notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
+    }
+    // This is checked last, because the answers may come from the successor of an owner that failed with the writes. Losses are
+    // noted for all slots together, but a slot whose epoch is unchanged has had no failure.
+    let may_be_lost = node.topology.view().epoch(slot) != before.epoch(slot)
+        && node.durability.replication.may_have_lost_writes_since(before.version());
+    if may_be_lost { Err(not_durable()) } else { Ok(()) }
+}
+
+/// Returns whether `slot` has an owner, and all its in-sync replicas acknowledge that owner's writes by `deadline`. The owner is asked
+/// in sync mode too, because the mode may have been async when it took the writes.
+async fn is_replicated(shared: &ConnectionState, slot: Slot, deadline: u64) -> bool {
+    let view = shared.node.topology.view();
+    let replicas = view.replicas(slot).len() as u64;
+    let budget_ms = deadline.saturating_sub(clock::boot_millis());
+    let slots = SlotSet::from_iter([slot]);
+    view.owner(slot).is_some()
+        && (replicas == 0 || wait::count_replicas(shared, &slots, budget_ms).await >= replicas)
+}
+
+/// Asks every node that keeps `slot` on disk to fsync its log. Returns whether all have done so by `deadline`.
+async fn sync_disks(shared: &ConnectionState, slot: Slot, deadline: u64) -> bool {
     let view = shared.node.topology.view();
     let holds = |member: &&MemberInfo| {
         view.owner(slot) == Some(&member.node) || view.replicas(slot).contains(&member.node)
     };
     let members: Vec<_> =
         view.members().iter().filter(|it| it.is_persistent).filter(holds).collect();
-    let peers = shared.peers();
-    let replies = peers.ask_members(&members, DiskRequest::Sync, peers.usual_deadline()).await;
-    match replies.iter().any(|reply| !matches!(reply, Ok(Some(_)))) {
-        true => Err(Error::TryAgain {
-            reason: format!(
-                "A node of database {db} has not synced its disk; the key is where it was"
-            ),
-        }),
-        false => Ok(()),
-    }
+    let replies = shared.peers().ask_members(&members, DiskRequest::Sync, deadline).await;
+    view.owner(slot).is_some() && replies.iter().all(|reply| matches!(reply, Ok(Some(_))))
 }
 
 /// Runs an internal command on the node that owns its key, and returns the bytes of its string reply. A null reply gives no bytes.

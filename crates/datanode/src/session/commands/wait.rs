@@ -3,14 +3,12 @@
 
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply, Version};
-use annulet_ring::{NodeRef, Slot, SlotSet};
+use annulet_ring::{NodeRef, SlotSet};
 use bytes::BytesMut;
 
 use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::connection::state::ConnectionState;
 use crate::session::connection::unconfirmed_writes::WriteTracker;
-use crate::session::retry::{Retry, WaitReason};
-use crate::state::stall::Stall;
 use crate::util::notify;
 use crate::util::parse::number;
 
@@ -73,35 +71,6 @@ pub(super) async fn for_disks(
     reply.integer(counts.owners as i64);
     reply.integer(counts.replicas as i64);
     out
-}
-
-/// Waits until all in-sync replicas of `slot` have the writes that its owner has acknowledged since the topology version `since_version`.
-/// MOVE calls this before it deletes the original key. Sync replicas have such writes already.
-///
-/// Returns false if the failure of a node may have lost the writes.
-///
-/// # Errors
-/// `-TRYAGAIN` if a replica does not acknowledge the writes in time.
-pub(super) async fn for_async_replicas(
-    shared: &ConnectionState,
-    slot: Slot,
-    since_version: u64,
-) -> Result<bool, Error> {
-    let node = &shared.node;
-    let slots = SlotSet::from_iter([slot]);
-    let replicas = || node.topology.view().replicas(slot).len() as u64;
-    // Each count waits for the latest write to the slot. With short rounds, a busy replica that lags would never be counted.
-    let budget_ms = node.settings.initial.forward_timeout_ms;
-    let mut retry = Retry::new(node);
-    while !node.durability.replication.allows_retries()
-        && replicas() > 0
-        && count_replicas(shared, &slots, budget_ms).await < replicas()
-    {
-        retry.wait(slot, &WaitReason::Stalled(Stall::ReplicaUnresponsive)).await?;
-    }
-    // This is checked after the count, because that may come from the successor of an owner that failed with the writes.
-    Ok(node.topology.view().owner(slot).is_some()
-        && !node.durability.replication.may_have_lost_writes_since(since_version))
 }
 
 /// The numbers that WAIT and WAITAOF report: how many nodes have all writes of a connection. If the writes went to several slots, each
@@ -201,7 +170,11 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
 
 /// Asks the owners of `slots` how many replicas have acknowledged all writes so far, and returns the minimum over the slots. Returns 0
 /// if an owner does not answer.
-async fn count_replicas(shared: &ConnectionState, slots: &SlotSet, budget_ms: u64) -> u64 {
+pub(super) async fn count_replicas(
+    shared: &ConnectionState,
+    slots: &SlotSet,
+    budget_ms: u64,
+) -> u64 {
     let deadline = clock::boot_millis() + budget_ms + ANSWER_MS_MAX;
     let request_for = |slots| CountReplicas { slots, budget_ms };
     let counts = shared.peers().ask_owners(slots, deadline, request_for).await;

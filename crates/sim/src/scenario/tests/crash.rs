@@ -1,7 +1,6 @@
 //! A node without replicas dies without notice.
 
 use super::*;
-use crate::scenario::node::key_in;
 
 /// Lets a node fail under load, and checks that other nodes serve its slots, empty, within two seconds.
 #[track_caller]
@@ -142,52 +141,4 @@ fn crash_the_target_of_moves(
     for (key, reply) in keys.iter().zip(replies) {
         client.call(["EXISTS", key]).is(i64::from(reply.error_code().is_some()));
     }
-}
-
-/// Returns a key whose slot has no copy on the owner of the database `UNSHARDED`.
-fn key_apart_from_the_unsharded_database() -> String {
-    key_in(|slot| !cluster::holders(slot).contains(&cluster::database_owner(UNSHARDED)))
-}
-
-#[test]
-fn a_move_keeps_its_copy_if_the_deletion_of_the_original_is_not_acknowledged() {
-    let [_, _, _] = cluster::with().replicas(1).start();
-    let key = &key_apart_from_the_unsharded_database();
-    let holders = [cluster::owner(key), cluster::replica(key)];
-    let mut client = holders[0].connect();
-    client.call(["SET", key, "v"]).ok();
-    NAMENODE.kill();
-    let trap = Trap::set(holders[0], cluster::database_owner(UNSHARDED), "*move-to");
-    client.send(format!("MOVE {key} {UNSHARDED}"));
-    let frame = trap.wait();
-    holders[0].partition_from(holders[1]);
-    frame.release();
-    client.read().fails("INDETERMINATE");
-    cluster::heal();
-    NAMENODE.start();
-    cluster::settle();
-    client.call(["GET", key]).is(NIL);
-    client.select(UNSHARDED).call(["GET", key]).is("v");
-}
-
-#[test]
-fn a_move_keeps_the_original_until_the_async_replicas_have_the_copy() {
-    let nodes: [Node; 3] = cluster::with().replicas(1).async_replication().start();
-    let key = &key_apart_from_the_unsharded_database();
-    let holders = [cluster::owner(key), cluster::replica(key)];
-    let third = nodes.into_iter().find(|it| !holders.contains(it)).unwrap();
-    let [mut source, mut target] = [UNSHARDED, SHARDED].map(|db| third.connect().select(db));
-    target.call(["SET", key, "v"]).ok();
-    target.call(format!("MOVE {key} {UNSHARDED}")).is(1);
-    target.call("WAIT 1 0").is(1);
-    holders[0].partition_from(holders[1]);
-    source.send(format!("MOVE {key} {SHARDED}"));
-    crate::scenario::runner::run_for(Duration::from_millis(50));
-    target.call(["GET", key]).is("v");
-    holders[0].kill();
-    let reply = source.read();
-    cluster::settle();
-    target.call(["GET", key]).is(NIL);
-    source.call(["GET", key]).is("v");
-    reply.fails("INDETERMINATE");
 }
