@@ -12,9 +12,9 @@ use crate::session::connection::unconfirmed_writes::WriteTracker;
 use crate::util::notify;
 use crate::util::parse::number;
 
-/// In one polling round of WAIT or WAITAOF, the node that owns a slot waits at most this many milliseconds for its replicas. It then
-/// reports how many of them have acknowledged the writes.
-const ROUND_MS_MAX: u64 = 100;
+/// In the first polling round of WAIT or WAITAOF, the node that owns a slot waits at most this many milliseconds for its replicas. It
+/// then reports how many of them have acknowledged the writes.
+const FIRST_ROUND_MS: u64 = 100;
 /// The milliseconds that WAIT and WAITAOF allow for another node's count of replicas to arrive, on top of the time that the other node
 /// may spend waiting for those replicas.
 const ANSWER_MS_MAX: u64 = 350;
@@ -31,8 +31,7 @@ pub(super) async fn for_replicas(
     let mut out = BytesMut::new();
     let wanted = number(args.at(1)).unwrap_or(0);
     let deadline = deadline_of(args.at(2));
-    let count = async |slots: &SlotSet| {
-        let budget_ms = deadline.saturating_sub(clock::boot_millis()).min(ROUND_MS_MAX);
+    let count = async |slots: &SlotSet, budget_ms| {
         let replicas = count_replicas(shared, slots, budget_ms).await;
         // If a replica has the writes, their owner has them too. `wait` forgets writes only when all copies have them.
         CopyCounts { owners: replicas.min(1), replicas }
@@ -62,10 +61,9 @@ pub(super) async fn for_disks(
         replicas: number(args.at(2)).unwrap_or(0),
     };
     let deadline = deadline_of(args.at(3));
-    let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, async |slots| {
-        count_synced(shared, slots, deadline).await
-    })
-    .await;
+    let count =
+        async |slots: &SlotSet, budget_ms| count_synced(shared, slots, budget_ms, deadline).await;
+    let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, count).await;
     let mut reply = Reply::new(&mut out, version);
     reply.array(2);
     reply.integer(counts.owners as i64);
@@ -92,12 +90,14 @@ fn deadline_of(timeout: &[u8]) -> u64 {
 
 /// Polls `count` until `wanted` nodes have the connection's writes, or the deadline passes. `tracker` lists the slots that the
 /// connection has written to. Returns the last counts, or zeros if a failover may have lost the writes.
+///
+/// `count` gets the slots, and the milliseconds for which their owners may wait for their replicas.
 async fn wait(
     shared: &ConnectionState,
     tracker: &WriteTracker,
     wanted: CopyCounts,
     deadline: u64,
-    count: impl AsyncFn(&SlotSet) -> CopyCounts,
+    count: impl AsyncFn(&SlotSet, u64) -> CopyCounts,
 ) -> CopyCounts {
     let node = &shared.node;
     let mut writes = tracker.take();
@@ -107,8 +107,10 @@ async fn wait(
     };
     let may_be_lost = |version| node.durability.replication.may_have_lost_writes_since(version);
     let mut changes = node.slots.changes();
+    let mut round_ms = FIRST_ROUND_MS;
     loop {
-        let counts = count(&slots).await;
+        let counts =
+            count(&slots, deadline.saturating_sub(clock::boot_millis()).min(round_ms)).await;
         // This is checked after the count, because the answers may come from the successor of an owner that failed with the writes.
         if let Some(mut lost) = writes.take_if(|it| it.since_version.is_some_and(may_be_lost)) {
             lost.are_lost = true;
@@ -132,19 +134,24 @@ async fn wait(
             tracker.set(writes);
             return counts;
         }
+        // Each round waits for the latest write to the slots, which may be another client's. The rounds grow, because a replica of a
+        // busy slot is counted only in a round that is longer than its lag.
+        round_ms = (2 * round_ms).min(node.settings.initial.forward_timeout_ms);
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
     }
 }
 
 /// Asks the owners and the replicas of `slots` to fsync their logs, and returns the counts for the reply to WAITAOF.
-async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) -> CopyCounts {
+async fn count_synced(
+    shared: &ConnectionState,
+    slots: &SlotSet,
+    budget_ms: u64,
+    deadline: u64,
+) -> CopyCounts {
     let node = &shared.node;
-    let now_ms = clock::boot_millis();
     // The replicas are counted before they are asked to sync, because a replica syncs only what it has received.
     let received = match node.durability.replication.is_enabled() {
-        true => {
-            count_replicas(shared, slots, deadline.saturating_sub(now_ms).min(ROUND_MS_MAX)).await
-        }
+        true => count_replicas(shared, slots, budget_ms).await,
         false => 0,
     };
     let view = node.topology.view();
@@ -152,7 +159,7 @@ async fn count_synced(shared: &ConnectionState, slots: &SlotSet, deadline: u64) 
         slots.iter().any(|it| view.owner(it) == Some(node) || view.replicas(it).contains(node))
     };
     let members: Vec<_> = view.members().iter().filter(|member| holds(&member.node)).collect();
-    let deadline = deadline.min(now_ms + node.settings.initial.forward_timeout_ms);
+    let deadline = deadline.min(shared.peers().usual_deadline());
     let replies = shared.peers().ask_members(&members, DiskRequest::Sync, deadline).await;
     let has_synced = |node: &NodeRef| {
         members

@@ -105,3 +105,18 @@ fn a_write_that_wait_has_found_on_some_replicas_still_counts_for_the_next_wait()
     client.call(["SET", &b.key(), "v"]).ok();
     client.call("WAIT 1 0").is(1);
 }
+
+#[test]
+fn wait_and_waitaof_end_although_the_replica_of_a_busy_slot_lags() {
+    let [owner, replica] = cluster::with().replicas(1).async_replication().data_dirs().start();
+    let key = &owner.key();
+    owner.delay_link_to(replica, Duration::from_millis(150));
+    let [mut client, mut writer] = [owner; 2].map(Node::connect);
+    client.send_all([&format!("SET {key} v"), "WAIT 1 0", "WAITAOF 1 1 0", &format!("DEL {key}")]);
+    client.read().ok();
+    keys::keep_writing(&mut writer, &format!("{{{key}}}:busy"), Duration::from_secs(4));
+    // The key is gone, so both commands have ended while the slot was busy.
+    writer.call(["EXISTS", key]).is(0);
+    client.read().is(1);
+    client.read().is([1, 1]);
+}
