@@ -314,6 +314,29 @@ def paused_backup(setup, name):
     return process
 
 
+def switched_database(setup):
+    """An import and a backup fail if a switch deletes keys meanwhile, even if a second switch brings back the old mode."""
+    def switch_there_and_back():
+        for command in ["shard", "unshard"]:
+            setup.cluster.admin(command, "1", "--flush")
+
+    source = setup.redis()
+    source.pipeline(databases.in_database(1, ["SET", "job", 1]))
+    process = setup.follow(source.url)
+    until("the key is imported", lambda: setup.connect(1).query("DBSIZE") == 1)
+    switch_there_and_back()
+    finish(process, "sharded or unsharded meanwhile")
+
+    setup.connect(1).query("SET", "job", 1)
+    process = paused_backup(setup, "dump.rdb")
+    process.send_signal(signal.SIGSTOP)
+    list(setup.cluster.nodes.values())[1].send_signal(signal.SIGCONT)
+    switch_there_and_back()
+    process.send_signal(signal.SIGCONT)
+    ended(process, "sharded or unsharded meanwhile")
+    expect(list(setup.folder.iterdir()), [])
+
+
 def skipped_keys(setup):
     """Later writes do not create a part of a skipped key, and other writers are still noticed."""
     source, target = setup.redis(), setup.connect(1)
@@ -455,4 +478,4 @@ def large_data(setup):
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
          databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
-       failover_during_backup, large_data, databases.two_file_backup, databases.renumbered_import]
+       failover_during_backup, switched_database, large_data, databases.two_file_backup, databases.renumbered_import]
