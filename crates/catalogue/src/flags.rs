@@ -90,7 +90,7 @@ impl Flags {
     pub const KEEPS_CACHING: Self = Self(1 << 36);
     /// Removes all keys of a database.
     pub const FLUSH: Self = Self(1 << 37);
-    /// Concerns all databases of its port, and not only the selected one.
+    /// Concerns all databases, and not only the selected one.
     pub const ALL_DATABASES: Self = Self(1 << 38);
     /// Takes time for each key of the database.
     pub const VISITS_ALL_KEYS: Self = Self(1 << 39);

@@ -89,7 +89,7 @@ pub(crate) struct Memory {
     /// The limits that commands read.
     pub(crate) commands: CommandLimits,
     /// The eviction of each kind of database, by its [`DbKind`].
-    evictions: [KeyspaceEviction; 2],
+    evictions: [EvictionState; 2],
     samples: AtomicU32,
     expired_search: Mutex<ExpiredSearch>,
     /// Whether the background thread [evicts nothing yet](expiry::ExpiryGrace), and the owners of replicas should remove only expired keys.
@@ -133,7 +133,7 @@ pub(crate) struct MemoryDependencies {
 
 /// The eviction policy of one kind of database, and the progress of its eviction.
 #[derive(Debug)]
-struct KeyspaceEviction {
+struct EvictionState {
     policy: AtomicU8,
     evictor: Mutex<Evictor>,
     /// No key to evict is looked for until this boot time in milliseconds, since there was none just before.
@@ -144,7 +144,7 @@ struct KeyspaceEviction {
     leased_until_ms: AtomicU64,
 }
 
-impl KeyspaceEviction {
+impl EvictionState {
     fn new(kind: DbKind, policy: &str) -> Self {
         Self {
             policy: AtomicU8::new(EvictionPolicy::parse(policy).unwrap_or_default() as u8),
@@ -179,8 +179,8 @@ impl Memory {
             ample_below: AtomicU64::new(ample_below(max)),
             commands: CommandLimits::new(usable(max)),
             evictions: [
-                KeyspaceEviction::new(DbKind::Sharded, &config.maxmemory_policy),
-                KeyspaceEviction::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
+                EvictionState::new(DbKind::Sharded, &config.maxmemory_policy),
+                EvictionState::new(DbKind::Unsharded, &config.unsharded_maxmemory_policy),
             ],
             shortage: Notify::new(),
             samples: AtomicU32::new(config.maxmemory_samples),

@@ -1,7 +1,7 @@
 //! MONITOR
 //!
-//! Streams the requests of the clients of the port's keyspace, until RESET: on a cluster port those of this node, on the other
-//! ports those of the whole cluster. Administrative commands and passwords are left out.
+//! Streams the requests of clients, until RESET: on a cluster port those of this node, and on a client port those of the whole
+//! cluster. Administrative commands and passwords are left out.
 
 use crate::api::prelude::*;
 

@@ -49,10 +49,10 @@ impl MemoryPressure {
 
 /// The latest memory report that this owner has received from one replica node, for each [`DbKind`].
 #[derive(Debug, Default)]
-pub(crate) struct ReplicaMemory([KeyspacePressure; 2]);
+pub(crate) struct ReplicaMemory([PressureState; 2]);
 
 #[derive(Debug, Default)]
-struct KeyspacePressure {
+struct PressureState {
     /// The encoded report, or 0 if the owner has acted on it. One number keeps the bytes and the policy together.
     pending: AtomicU64,
     is_full: AtomicBool,

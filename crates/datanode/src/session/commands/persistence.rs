@@ -1,4 +1,4 @@
-//! Runs SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE. On a cluster port they concern only this node, and on the other ports all
+//! Runs SAVE, BGSAVE, BGREWRITEAOF and LASTSAVE. On a cluster port they concern only this node, and on a client port all
 //! nodes.
 
 use std::time::Duration;

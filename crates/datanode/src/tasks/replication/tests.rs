@@ -162,7 +162,7 @@ async fn a_replica_that_differs_from_the_successor_asks_to_be_removed() {
 }
 
 #[tokio::test]
-async fn a_flush_waits_for_a_slow_record_in_either_keyspace() {
+async fn a_flush_waits_for_a_slow_record_in_either_mode() {
     let set = ReplicaSet::new();
     let is_skipped = |db| set.replica.node.slots.busy.is_irrelevant_to(slot(), db);
     let databases = [Db::default(), Db::unsharded(0).expect("a database")];

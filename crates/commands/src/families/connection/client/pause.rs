@@ -1,7 +1,7 @@
 //! CLIENT PAUSE milliseconds [WRITE | ALL]
 //!
 //! Makes the requests of clients wait: all, or those that may write or publish. On a cluster port it holds for the clients of
-//! this node, on the other ports for those of the whole cluster. A pause in effect is never shortened or weakened.
+//! this node, on a client port for those of the whole cluster. A pause in effect is never shortened or weakened.
 //!
 //! > CLIENT PAUSE 0 WRITE
 //! OK

@@ -1,6 +1,6 @@
 //! CLIENT UNPAUSE
 //!
-//! Ends a pause: on a cluster port for this node, on the other ports for the whole cluster. It is never paused itself.
+//! Ends a pause: on a cluster port for this node, on a client port for the whole cluster. It is never paused itself.
 //!
 //! > CLIENT UNPAUSE
 //! OK
