@@ -47,9 +47,9 @@ pub(crate) enum Command {
     Forget(ForgetArgs),
     /// Migrate slots until every node has the share that its weight says, and move hot slots off overloaded nodes; or show what would migrate
     Rebalance(RebalanceArgs),
-    /// Spread the keys of a database over all nodes, as a cache needs; the database must be empty
+    /// Spread the keys of a database over all nodes, as a cache needs. The database must be empty, unless you add --flush
     Shard(ShardArgs),
-    /// Keep a database on one node, where it behaves like a single Redis; the database must be empty
+    /// Keep a database on one node, where it behaves like a single Redis. The database must be empty, unless you add --flush
     Unshard(ShardArgs),
     /// Print every change of the topology as it happens
     Watch(WatchArgs),

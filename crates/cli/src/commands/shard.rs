@@ -85,7 +85,8 @@ async fn backup_recipe(namenode: &mut AdminClient, args: &ShardArgs, verb: &str)
     let ShardArgs { db, admin, .. } = args;
     let room = match verb {
         "shard" => {
-            "If a full cache evicts keys during the restore, that step needs --allow-evictions."
+            "If a full cache evicts keys during the restore, that step needs --allow-evictions,\n\
+             which works only if no value is larger than 1 MiB."
         }
         _ => "First check that the keys fit into the memory of one node.",
     };

@@ -44,7 +44,7 @@ pub(crate) struct LoadArgs {
     /// Load only these databases, as in 1 or 0,3, and leave annulet's other databases alone. 0:1 loads database 0 into database 1 [default: all]
     #[arg(long, value_name = "LIST")]
     pub(crate) db: Option<DatabaseMap>,
-    /// Delete the keys of these databases first; without this they must be empty. If all databases are loaded, also replace function libraries of the same name
+    /// Delete the keys of the target databases first; otherwise they must be empty. Without --db, this deletes the keys of all 16 databases, and replaces function libraries of the same name
     #[arg(long)]
     pub(crate) flush: bool,
     /// Load no function libraries
@@ -62,7 +62,7 @@ pub(crate) struct RestoreArgs {
     /// RDB files: one of `annulet backup`, or one of each Redis or Valkey primary
     #[arg(required = true, value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
-    /// Succeed although the nodes evict keys meanwhile, as they do beside a full cache. Restored keys may be among them
+    /// Do not fail if nodes evict keys during the restore, as they do beside a full cache. Some restored keys may then be missing
     #[arg(long)]
     pub(crate) allow_evictions: bool,
     #[command(flatten)]

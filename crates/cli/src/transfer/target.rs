@@ -155,7 +155,7 @@ impl Target {
             let Value::Error(error) = reply else { continue };
             let advice = match &*error.code {
                 "OOM" => "; add nodes or raise maxmemory",
-                "CROSSSLOT" => "; to import into another database, renumber as with --db 0:1",
+                "CROSSSLOT" => "; import into an unsharded database instead, as with --db 0:1",
                 _ => "",
             };
             let outcome = if error.code == "INDETERMINATE" {

@@ -56,7 +56,7 @@ impl Problem {
                 (Unknown, "transactions not checked, as too many were open")
             }
             Self::UnixSocket => {
-                (Unknown, "transactions on a Unix socket, whose clients look alike")
+                (Unknown, "transactions on a Unix socket, where MONITOR cannot tell clients apart")
             }
             Self::UnknownCaller => {
                 (Unknown, "commands of scripts whose declared keys are not known")
