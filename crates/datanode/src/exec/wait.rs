@@ -3,20 +3,39 @@
 use std::time::Duration;
 
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
+use annulet_net::clock;
 use annulet_ring::SlotSet;
 
 use crate::node::Node;
 
-/// Waits until the replicas of these slots have all records so far, for `budget_ms` at most. Returns the lowest number of replicas that
-/// have those of one slot; a slot that this node does not own counts 0.
-pub(crate) async fn count_acknowledgements(node: &Node, slots: &SlotSet, budget_ms: u64) -> u64 {
+/// While some replicas have not acknowledged the records, the others are counted at this interval, in milliseconds.
+const COUNT_INTERVAL_MS: u64 = 100;
+
+/// Waits until `wanted` replicas of these slots, or all of them, have all records so far, for `budget_ms` at most. Returns the lowest
+/// number of replicas that have the records of one slot. A slot that this node does not own counts 0.
+pub(crate) async fn count_acknowledgements(
+    node: &Node,
+    slots: &SlotSet,
+    wanted: u64,
+    budget_ms: u64,
+) -> u64 {
     let replication = &node.durability.replication;
+    let deadline = clock::boot_millis().saturating_add(budget_ms);
+    // The ticket is taken once. A replica that lags on a busy slot never has the latest record.
     let mut ticket = Ticket::default();
     slots.iter().for_each(|slot| ticket.merge(&replication.slot_ticket(slot)));
-    let outcome =
-        tokio::time::timeout(Duration::from_millis(budget_ms), node.durability.wait(&ticket)).await;
-    if outcome == Ok(Err(NotAcknowledged::Revoked)) {
-        return 0;
+    let mut acknowledged = std::pin::pin!(node.durability.wait(&ticket));
+    loop {
+        let interval_ms = deadline.saturating_sub(clock::boot_millis()).min(COUNT_INTERVAL_MS);
+        let outcome =
+            tokio::time::timeout(Duration::from_millis(interval_ms), &mut acknowledged).await;
+        if outcome == Ok(Err(NotAcknowledged::Revoked)) {
+            return 0;
+        }
+        let counts = slots.iter().map(|slot| replication.count_acknowledged(slot, &ticket));
+        let count = counts.min().unwrap_or(0) as u64;
+        if outcome.is_ok() || count >= wanted || clock::boot_millis() >= deadline {
+            return count;
+        }
     }
-    slots.iter().map(|slot| replication.count_acknowledged(slot, &ticket)).min().unwrap_or(0) as u64
 }

@@ -15,6 +15,8 @@ use crate::reconfiguration::assignment;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CountReplicas {
     pub(crate) slots: SlotSet,
+    /// The owner stops waiting for the other replicas if this many have the writes.
+    pub(crate) wanted: u64,
     /// The owner of the slots waits at most this many milliseconds for its replicas to catch up, and then counts them.
     pub(crate) budget_ms: u64,
 }
@@ -25,7 +27,7 @@ impl PeerRequest for CountReplicas {
     type Response = u64;
 
     async fn handle(self, node: &Node, _: impl FnMut(u64)) -> Result<u64, Error> {
-        Ok(count_acknowledgements(node, &self.slots, self.budget_ms).await)
+        Ok(count_acknowledgements(node, &self.slots, self.wanted, self.budget_ms).await)
     }
 }
 

@@ -247,7 +247,8 @@ async fn is_replicated(shared: &ConnectionState, slot: Slot, deadline: u64) -> b
     let budget_ms = deadline.saturating_sub(clock::boot_millis());
     let slots = SlotSet::from_iter([slot]);
     view.owner(slot).is_some()
-        && (replicas == 0 || wait::count_replicas(shared, &slots, budget_ms).await >= replicas)
+        && (replicas == 0
+            || wait::count_replicas(shared, &slots, replicas, budget_ms).await >= replicas)
 }
 
 /// Asks every node that keeps `slot` on disk to fsync its log. Returns whether all have done so by `deadline`.

@@ -1,6 +1,8 @@
 //! Runs WAIT and WAITAOF. Both ask the nodes of the slots that the connection has written to how many copies of those writes
 //! exist.
 
+use std::time::Duration;
+
 use annulet_net::clock;
 use annulet_resp::{Args, Error, Reply, Version};
 use annulet_ring::{NodeRef, SlotSet};
@@ -12,9 +14,8 @@ use crate::session::connection::unconfirmed_writes::WriteTracker;
 use crate::util::notify;
 use crate::util::parse::number;
 
-/// In the first polling round of WAIT or WAITAOF, the node that owns a slot waits at most this many milliseconds for its replicas. It
-/// then reports how many of them have acknowledged the writes.
-const FIRST_ROUND_MS: u64 = 100;
+/// WAIT and WAITAOF check at this interval whether their connection is being closed, in milliseconds.
+const CLOSING_CHECK_MS: u64 = 100;
 /// The milliseconds that WAIT and WAITAOF allow for another node's count of replicas to arrive, on top of the time that the other node
 /// may spend waiting for those replicas.
 const ANSWER_MS_MAX: u64 = 350;
@@ -32,7 +33,7 @@ pub(super) async fn for_replicas(
     let wanted = number(args.at(1)).unwrap_or(0);
     let deadline = deadline_of(args.at(2));
     let count = async |slots: &SlotSet, budget_ms| {
-        let replicas = count_replicas(shared, slots, budget_ms).await;
+        let replicas = count_replicas(shared, slots, wanted, budget_ms).await;
         // If a replica has the writes, their owner has them too. `wait` forgets writes only when all copies have them.
         CopyCounts { owners: replicas.min(1), replicas }
     };
@@ -61,8 +62,9 @@ pub(super) async fn for_disks(
         replicas: number(args.at(2)).unwrap_or(0),
     };
     let deadline = deadline_of(args.at(3));
-    let count =
-        async |slots: &SlotSet, budget_ms| count_synced(shared, slots, budget_ms, deadline).await;
+    let count = async |slots: &SlotSet, budget_ms| {
+        count_synced(shared, slots, wanted.replicas, budget_ms, deadline).await
+    };
     let counts = wait(shared, &shared.writes.unsynced, wanted, deadline, count).await;
     let mut reply = Reply::new(&mut out, version);
     reply.array(2);
@@ -91,7 +93,7 @@ fn deadline_of(timeout: &[u8]) -> u64 {
 /// Polls `count` until `wanted` nodes have the connection's writes, or the deadline passes. `tracker` lists the slots that the
 /// connection has written to. Returns the last counts, or zeros if a failover may have lost the writes.
 ///
-/// `count` gets the slots, and the milliseconds for which their owners may wait for their replicas.
+/// `count` takes the slots and a timeout in milliseconds. Each owner waits at most that long for its replicas.
 async fn wait(
     shared: &ConnectionState,
     tracker: &WriteTracker,
@@ -107,10 +109,13 @@ async fn wait(
     };
     let may_be_lost = |version| node.durability.replication.may_have_lost_writes_since(version);
     let mut changes = node.slots.changes();
-    let mut round_ms = FIRST_ROUND_MS;
     loop {
-        let counts =
-            count(&slots, deadline.saturating_sub(clock::boot_millis()).min(round_ms)).await;
+        let left_ms = deadline.saturating_sub(clock::boot_millis());
+        let counts = tokio::select! {
+            biased;
+            counts = count(&slots, left_ms.min(node.settings.initial.forward_timeout_ms)) => counts,
+            () = until_closing(shared) => count(&slots, 0).await,
+        };
         // This is checked after the count, because the answers may come from the successor of an owner that failed with the writes.
         if let Some(mut lost) = writes.take_if(|it| it.since_version.is_some_and(may_be_lost)) {
             lost.are_lost = true;
@@ -134,10 +139,17 @@ async fn wait(
             tracker.set(writes);
             return counts;
         }
-        // Each round waits for the latest write to the slots, which may be another client's. The rounds grow, because a replica of a
-        // busy slot is counted only in a round that is longer than its lag.
-        round_ms = (2 * round_ms).min(node.settings.initial.forward_timeout_ms);
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
+    }
+}
+
+/// Returns soon after the node has begun to close the connection.
+async fn until_closing(shared: &ConnectionState) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(CLOSING_CHECK_MS)).await;
+        if shared.client.is_closing() {
+            return;
+        }
     }
 }
 
@@ -145,13 +157,14 @@ async fn wait(
 async fn count_synced(
     shared: &ConnectionState,
     slots: &SlotSet,
+    wanted: u64,
     budget_ms: u64,
     deadline: u64,
 ) -> CopyCounts {
     let node = &shared.node;
     // The replicas are counted before they are asked to sync, because a replica syncs only what it has received.
     let received = match node.durability.replication.is_enabled() {
-        true => count_replicas(shared, slots, budget_ms).await,
+        true => count_replicas(shared, slots, wanted, budget_ms).await,
         false => 0,
     };
     let view = node.topology.view();
@@ -159,7 +172,9 @@ async fn count_synced(
         slots.iter().any(|it| view.owner(it) == Some(node) || view.replicas(it).contains(node))
     };
     let members: Vec<_> = view.members().iter().filter(|member| holds(&member.node)).collect();
-    let deadline = deadline.min(shared.peers().usual_deadline());
+    // The disks get some time even if the replicas have used up the timeout, because the reply also counts the owners.
+    let deadline =
+        deadline.max(clock::boot_millis() + ANSWER_MS_MAX).min(shared.peers().usual_deadline());
     let replies = shared.peers().ask_members(&members, DiskRequest::Sync, deadline).await;
     let has_synced = |node: &NodeRef| {
         members
@@ -176,14 +191,15 @@ async fn count_synced(
 }
 
 /// Asks the owners of `slots` how many replicas have acknowledged all writes so far, and returns the minimum over the slots. Returns 0
-/// if an owner does not answer.
+/// if an owner does not answer. Each owner waits at most `budget_ms` for `wanted` replicas.
 pub(super) async fn count_replicas(
     shared: &ConnectionState,
     slots: &SlotSet,
+    wanted: u64,
     budget_ms: u64,
 ) -> u64 {
     let deadline = clock::boot_millis() + budget_ms + ANSWER_MS_MAX;
-    let request_for = |slots| CountReplicas { slots, budget_ms };
+    let request_for = |slots| CountReplicas { slots, wanted, budget_ms };
     let counts = shared.peers().ask_owners(slots, deadline, request_for).await;
     counts.into_iter().map(|count| count.unwrap_or(0)).min().unwrap_or(0)
 }

@@ -112,11 +112,65 @@ fn wait_and_waitaof_end_although_the_replica_of_a_busy_slot_lags() {
     let key = &owner.key();
     owner.delay_link_to(replica, Duration::from_millis(150));
     let [mut client, mut writer] = [owner; 2].map(Node::connect);
-    client.send_all([&format!("SET {key} v"), "WAIT 1 0", "WAITAOF 1 1 0", &format!("DEL {key}")]);
+    // A round trip to the replica takes 300 ms.
+    client.send_all([
+        &format!("SET {key} v"),
+        "WAIT 1 400",
+        "WAITAOF 1 1 0",
+        &format!("DEL {key}"),
+    ]);
     client.read().ok();
     keys::keep_writing(&mut writer, &format!("{{{key}}}:busy"), Duration::from_secs(4));
     // The key is gone, so both commands have ended while the slot was busy.
     writer.call(["EXISTS", key]).is(0);
     client.read().is(1);
     client.read().is([1, 1]);
+}
+
+#[test]
+fn wait_ends_when_enough_replicas_have_the_writes_although_another_one_is_silent() {
+    let [owner, slow, silent] = cluster::with().replicas(2).async_replication().start();
+    let mut client = owner.connect();
+    owner.delay_link_to(slow, Duration::from_millis(400));
+    owner.partition_from(silent);
+    client.call(["SET", &owner.key(), "v"]).ok();
+    let began = now();
+    client.call("WAIT 1 0").is(1);
+    assert!(now() - began < Duration::from_millis(1000), "{:?}", now() - began);
+}
+
+#[test]
+fn a_client_that_is_killed_while_it_waits_for_a_silent_replica_gets_its_reply_at_once() {
+    let [owner, replica] = cluster::with().replicas(1).async_replication().start();
+    let mut client = owner.connect();
+    let id = client.call("CLIENT ID").integer();
+    owner.partition_from(replica);
+    client.call(["SET", &owner.key(), "v"]).ok();
+    client.send("WAIT 1 0");
+    run_for(Duration::from_millis(800));
+    let killed = now();
+    owner.call(format!("CLIENT KILL ID {id}")).is(1);
+    client.read().is(0);
+    assert!(now() - killed < Duration::from_millis(200), "{:?}", now() - killed);
+}
+
+#[test]
+fn wait_asks_the_successor_of_an_owner_that_hangs() {
+    let [owner, b, _] = cluster::with().replicas(2).start();
+    let mut client = b.connect();
+    client.call(["SET", &owner.key(), "v"]).ok();
+    owner.pause();
+    client.call("WAIT 1 3500").is(1);
+}
+
+#[test]
+fn waitaof_reports_the_disk_of_the_owner_when_it_times_out_for_a_replica() {
+    let [owner, _, _] = cluster::with().replicas(1).async_replication().data_dirs().start();
+    let key = &owner.key();
+    let replica = cluster::replica(key);
+    let entry = cluster::nodes().into_iter().find(|it| ![owner, replica].contains(it));
+    let mut client = entry.expect("a third node").connect();
+    owner.partition_from(replica);
+    client.call(["SET", key, "v"]).ok();
+    client.call("WAITAOF 1 1 500").is([1, 0]);
 }
