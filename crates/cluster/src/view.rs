@@ -272,6 +272,11 @@ impl View {
         self.slots[slot].began
     }
 
+    /// Returns whether a slot has had a failover, or has become empty, in an epoch after `epoch`.
+    pub fn has_failed_since(&self, slot: Slot, epoch: Epoch) -> bool {
+        self.slots[slot].failover.max(self.slots[slot].began) > epoch
+    }
+
     /// Returns the in-sync replicas of a slot.
     pub fn replicas(&self, slot: Slot) -> &[NodeRef] {
         self.slots[slot].replicas.as_deref().unwrap_or_default()

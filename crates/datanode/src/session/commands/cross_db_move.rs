@@ -210,8 +210,8 @@ async fn move_key(
     Err(Error::TryAgain { reason: reason.to_owned() })
 }
 
-/// Waits until all in-sync replicas of `slot` have the writes that its owner has acknowledged, and all its disks have synced them.
-/// `before` is the topology from before those writes.
+/// Waits until the acknowledged writes to `slot` are on all its in-sync replicas, and are synced by every node that keeps the slot on
+/// disk. `before` is the topology from before those writes.
 ///
 /// # Errors
 /// `-TRYAGAIN` if that takes longer than `forward-timeout`, or if a failure may have lost the writes.
@@ -232,15 +232,15 @@ async fn make_durable(shared: &ConnectionState, slot: Slot, before: &View) -> Re
         }
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
     }
-    // This is checked last, because the answers may come from the successor of an owner that failed with the writes. Losses are
-    // noted for all slots together, but a slot whose epoch is unchanged has had no failure.
-    let may_be_lost = node.topology.view().epoch(slot) != before.epoch(slot)
+    // This is checked last, because the answers may come from the successor of an owner that failed with the writes. The node
+    // records only that some slot may have lost writes, so the topology has to show that this slot has failed.
+    let may_be_lost = node.topology.view().has_failed_since(slot, before.epoch(slot))
         && node.durability.replication.may_have_lost_writes_since(before.version());
     if may_be_lost { Err(not_durable()) } else { Ok(()) }
 }
 
 /// Returns whether `slot` has an owner, and all its in-sync replicas acknowledge that owner's writes by `deadline`. The owner is asked
-/// in sync mode too, because the mode may have been async when it took the writes.
+/// in sync mode too, because the mode may have been async when the owner accepted the writes.
 async fn is_replicated(shared: &ConnectionState, slot: Slot, deadline: u64) -> bool {
     let view = shared.node.topology.view();
     let replicas = view.replicas(slot).len() as u64;

@@ -165,3 +165,12 @@ fn a_move_keeps_the_original_and_gives_up_in_time_if_all_copies_of_the_target_fa
     assert!(now() - failed < Duration::from_secs(11), "{:?}", now() - failed);
     source.call(["GET", key]).is("v");
 }
+
+#[test]
+fn a_move_succeeds_although_the_replica_of_its_destination_fails() {
+    let (mut mover, key, [owner, replica]) = key_to_move_with_async_replicas();
+    replica.kill();
+    mover.call(format!("MOVE {key} {SHARDED}")).is(1);
+    mover.call(["GET", &key]).is(NIL);
+    owner.call(["GET", &key]).is("v");
+}
