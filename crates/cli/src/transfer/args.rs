@@ -62,7 +62,7 @@ pub(crate) struct RestoreArgs {
     /// RDB files: one of `annulet backup`, or one of each Redis or Valkey primary
     #[arg(required = true, value_name = "FILE")]
     pub(crate) files: Vec<PathBuf>,
-    /// Do not fail if nodes evict keys during the restore, as they do beside a full cache. Some restored keys may then be missing
+    /// Do not fail if nodes evict keys during the restore, which happens if a cache has filled their memory. Some restored keys may then be missing
     #[arg(long)]
     pub(crate) allow_evictions: bool,
     #[command(flatten)]
