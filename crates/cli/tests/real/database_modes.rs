@@ -239,8 +239,15 @@ fn a_drained_node_redirects_the_cluster_clients_of_an_unsharded_database() {
     let ports = cluster.ports();
     let client = &mut Client::connect(ports[0] + CLUSTER);
     assert!(cluster.annulet(&["drain", "--stay", &address(ports[0])]).status.success());
-    let moved = format!("MOVED 512 {}", address(ports[1] + CLUSTER));
-    wait::until("the node redirects", TIMEOUT, || call(client, "GET a") == Value::error(&moved));
+    wait::until("the node redirects", TIMEOUT, || call(client, "GET a").is_error());
+    // The client has chosen this node by the hash slot of the key, so the error names that slot.
+    let moved = Value::error(&format!("MOVED 15495 {}", address(ports[1] + CLUSTER)));
+    for line in ["GET a", "MGET a b", "EVAL return(1) 1 a", "WATCH a"] {
+        assert_eq!(call(client, line), moved, "{line}");
+    }
+    call(client, "MULTI");
+    call(client, "SET a 1");
+    assert_eq!(call(client, "EXEC"), moved);
 }
 
 /// Returns the keys of a whole SCAN, with any duplicates.

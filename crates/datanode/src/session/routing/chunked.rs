@@ -9,6 +9,7 @@ use std::rc::Rc;
 use annulet_commands::{MergePolicy, Run, load_too_large};
 use annulet_net::LogRateLimiter;
 use annulet_resp::{Error, Reply, reply_too_large};
+use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::merge::MergedReply;
@@ -179,7 +180,8 @@ pub(crate) async fn check_slot(
         pause.step().await;
     }
     match forward::address(shared, slot) {
-        Some(address) => Err(Error::Moved { slot: slot.get(), address }),
+        // The client routes by the hash slot of the key, also in an unsharded database.
+        Some(address) => Err(Error::Moved { slot: Slot::of_key(split.key(0)).get(), address }),
         None => Ok(()),
     }
 }

@@ -204,6 +204,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             }
             Err(NotRun::NotOwner) if redirects => match address(shared, slot) {
                 Some(address) => {
+                    let slot = cluster_slot(command).unwrap_or(slot);
                     let error = Error::Moved { slot: slot.get(), address };
                     shared.fail(command.reply_index, command.head.spec, &error);
                     return AttemptOutcome::Settled;
@@ -245,6 +246,15 @@ pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     let owner = view.owner_member(slot).filter(|member| member.node != me)?;
     let (host, port) = cluster_host_and_port(&owner.addresses);
     Some(format!("{host}:{port}"))
+}
+
+/// Returns the slot by which a cluster client routes a command: the hash slot of its first key, also in an unsharded database. `-MOVED`
+/// has to name this slot, because some clients correct only the named slot in their map before they send the command again.
+fn cluster_slot(command: &PendingCommand) -> Option<Slot> {
+    let mut parser = RequestParser::new(LIMITS);
+    parser.parse(&command.request).ok()?;
+    let args = parser.args(&command.request);
+    command.head.spec.keys.positions(args).next().map(|at| Slot::of_key(args.at(at)))
 }
 
 /// Returns the reason to report when a command has timed out before it could be forwarded, because the slot's owner had not answered

@@ -476,10 +476,15 @@ impl SplitRequest<'_> {
         self.head.spec.keys.positions(self.args).len()
     }
 
+    /// Returns the key with this index.
+    pub(crate) fn key(&self, index: usize) -> &[u8] {
+        let (first, step) = key_layout(self.head.spec.keys);
+        self.args.at(first + index * step)
+    }
+
     /// Returns the slot of the key with this index.
     pub(crate) fn slot(&self, key: usize) -> Slot {
-        let (first, step) = key_layout(self.head.spec.keys);
-        self.head.db.slot_of(self.args.at(first + key * step))
+        self.head.db.slot_of(self.key(key))
     }
 
     /// Returns the length of the key with this index, plus the length of its value if the request has one.
