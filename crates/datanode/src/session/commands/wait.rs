@@ -91,7 +91,7 @@ fn deadline_of(timeout: &[u8]) -> u64 {
 }
 
 /// Polls `count` until `wanted` nodes have the connection's writes, or the deadline passes. `tracker` lists the slots that the
-/// connection has written to. Returns the last counts, or zeros if a failover may have lost the writes.
+/// connection has written to. Returns the latest counts, or zeros if a failover may have lost the writes.
 ///
 /// `count` takes the slots and a timeout in milliseconds. Each owner waits at most that long for its replicas.
 async fn wait(
@@ -109,6 +109,7 @@ async fn wait(
     };
     let may_be_lost = |version| node.durability.replication.may_have_lost_writes_since(version);
     let mut changes = node.slots.changes();
+    let mut previous = CopyCounts::default();
     loop {
         let left_ms = deadline.saturating_sub(clock::boot_millis());
         let counts = tokio::select! {
@@ -137,8 +138,11 @@ async fn wait(
         }
         if is_enough || clock::boot_millis() >= deadline || shared.client.is_closing() {
             tracker.set(writes);
-            return counts;
+            // The last round may have been too short for any replica to answer.
+            let owners = counts.owners.max(previous.owners);
+            return CopyCounts { owners, replicas: counts.replicas.max(previous.replicas) };
         }
+        previous = counts;
         notify::for_change(&mut changes, deadline.min(clock::boot_millis() + PAUSE_MS)).await;
     }
 }

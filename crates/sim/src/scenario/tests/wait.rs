@@ -174,3 +174,22 @@ fn waitaof_reports_the_disk_of_the_owner_when_it_times_out_for_a_replica() {
     client.call(["SET", key, "v"]).ok();
     client.call("WAITAOF 1 1 500").is([1, 0]);
 }
+
+#[test]
+fn a_wait_that_times_out_reports_the_replicas_that_it_has_found() {
+    let [owner, replica] = cluster::with().replicas(1).async_replication().data_dirs().start();
+    let key = &owner.key();
+    owner.delay_link_to(replica, Duration::from_millis(20));
+    let [mut client, mut writer] = [owner; 2].map(Node::connect);
+    let timeouts = (200..250).step_by(10);
+    client.send(["SET", key, "v"]);
+    for ms in timeouts.clone() {
+        client.send_all([format!("WAIT 2 {ms}"), format!("WAITAOF 1 2 {ms}")]);
+    }
+    keys::keep_writing(&mut writer, &format!("{{{key}}}:busy"), Duration::from_secs(4));
+    client.read().ok();
+    for _ in timeouts {
+        client.read().is(1);
+        client.read().is([1, 1]);
+    }
+}
