@@ -5,13 +5,11 @@ use annulet_ring::SlotSet;
 use serde::{Deserialize, Serialize};
 
 use super::request::PeerRequest;
-use crate::exec::wait::count_acknowledgements;
+use crate::exec::wait::{ReplicaCount, count_acknowledgements};
 use crate::node::Node;
 use crate::reconfiguration::assignment;
 
-/// Asks the owner of some slots how many replicas have all writes to those slots. WAIT and WAITAOF send this request.
-///
-/// The replicas are counted for each slot, and the response is the lowest count.
+/// Asks the owner of some slots how many replicas have all writes to those slots. WAIT, WAITAOF and MOVE send this request.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct CountReplicas {
     pub(crate) slots: SlotSet,
@@ -24,9 +22,9 @@ pub(crate) struct CountReplicas {
 impl PeerRequest for CountReplicas {
     const NAME: &'static str = "CountReplicas";
     const MAY_WAIT: bool = true;
-    type Response = u64;
+    type Response = ReplicaCount;
 
-    async fn handle(self, node: &Node, _: impl FnMut(u64)) -> Result<u64, Error> {
+    async fn handle(self, node: &Node, _: impl FnMut(ReplicaCount)) -> Result<ReplicaCount, Error> {
         Ok(count_acknowledgements(node, &self.slots, self.wanted, self.budget_ms).await)
     }
 }

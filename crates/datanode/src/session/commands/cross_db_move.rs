@@ -22,12 +22,11 @@ use annulet_store::{Db, WatchToken};
 use bytes::BytesMut;
 
 use super::value_fetch::ValueFetch;
-use super::wait;
 use super::watch;
 use super::watch::WatchRegistration;
 use crate::exec::call::{OwnedCall, RequestHead, outcome_unknown, slots_of};
 use crate::peer::PeerResponse;
-use crate::peer::requests::DiskRequest;
+use crate::peer::requests::{CountReplicas, DiskRequest};
 use crate::session::barrier;
 use crate::session::barrier::BarrierCommand;
 use crate::session::connection::request::Request;
@@ -239,16 +238,14 @@ async fn make_durable(shared: &ConnectionState, slot: Slot, before: &View) -> Re
     if may_be_lost { Err(not_durable()) } else { Ok(()) }
 }
 
-/// Returns whether `slot` has an owner, and all its in-sync replicas acknowledge that owner's writes by `deadline`. The owner is asked
-/// in sync mode too, because the mode may have been async when the owner accepted the writes.
+/// Returns whether the owner of `slot` confirms by `deadline` that all its replicas have its writes. The owner is always asked, because
+/// this node may not know the latest replicas, or the replication mode in which the owner accepted the writes.
 async fn is_replicated(shared: &ConnectionState, slot: Slot, deadline: u64) -> bool {
-    let view = shared.node.topology.view();
-    let replicas = view.replicas(slot).len() as u64;
     let budget_ms = deadline.saturating_sub(clock::boot_millis());
-    let slots = SlotSet::from_iter([slot]);
-    view.owner(slot).is_some()
-        && (replicas == 0
-            || wait::count_replicas(shared, &slots, replicas, budget_ms).await >= replicas)
+    let request_for = |slots| CountReplicas { slots, wanted: u64::MAX, budget_ms };
+    let counts =
+        shared.peers().ask_owners(&SlotSet::from_iter([slot]), deadline, request_for).await;
+    matches!(counts[..], [Ok(count)] if count.is_complete)
 }
 
 /// Asks every node that keeps `slot` on disk to fsync its log. Returns whether all have done so by `deadline`.

@@ -196,7 +196,7 @@ async fn count_synced(
 
 /// Asks the owners of `slots` how many replicas have acknowledged all writes so far, and returns the minimum over the slots. Returns 0
 /// if an owner does not answer. Each owner waits at most `budget_ms` for `wanted` replicas.
-pub(super) async fn count_replicas(
+async fn count_replicas(
     shared: &ConnectionState,
     slots: &SlotSet,
     wanted: u64,
@@ -205,5 +205,5 @@ pub(super) async fn count_replicas(
     let deadline = clock::boot_millis() + budget_ms + ANSWER_MS_MAX;
     let request_for = |slots| CountReplicas { slots, wanted, budget_ms };
     let counts = shared.peers().ask_owners(slots, deadline, request_for).await;
-    counts.into_iter().map(|count| count.unwrap_or(0)).min().unwrap_or(0)
+    counts.into_iter().map(|count| count.unwrap_or_default().acknowledged).min().unwrap_or(0)
 }

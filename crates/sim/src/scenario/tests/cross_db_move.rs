@@ -174,3 +174,28 @@ fn a_move_succeeds_although_the_replica_of_its_destination_fails() {
     mover.call(["GET", &key]).is(NIL);
     owner.call(["GET", &key]).is("v");
 }
+
+#[test]
+fn a_move_waits_for_a_replica_that_the_node_of_its_client_does_not_know_yet() {
+    let builder = cluster::with().async_replication();
+    let [entry, owner, replica] = builder.namenode_setting("cluster-node-timeout", "10000").start();
+    let source = (1..16).find(|it| cluster::database_owner(*it) == entry).unwrap();
+    let mut mover = entry.connect().select(source);
+    let mut admin = owner.connect();
+    let trap = Trap::set(NAMENODE, entry, "CONFIG");
+    admin.send("CONFIG SET replicas 1");
+    let topology = trap.wait();
+    let is_replicated = |slot| cluster::holders(slot) == [owner, replica];
+    wait_until("a slot has a replica", || Slot::all().any(is_replicated));
+    let key = &key_in(is_replicated);
+    mover.call(["SET", key, "v"]).ok();
+    run_for(Duration::from_millis(100));
+    owner.partition_from(replica);
+    mover.send(format!("MOVE {key} {SHARDED}"));
+    run_for(Duration::from_millis(100));
+    owner.kill();
+    topology.release();
+    let reply = mover.read();
+    mover.call(["GET", key]).is("v");
+    reply.fails("INDETERMINATE");
+}
