@@ -129,10 +129,9 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
         }
         let creates = self.location.bucket.is_none() && !self.value.is_gone();
         if T::is_ignored_by_watch(edit, &change) && !creates {
-            let mut watchers = self.entries.take_watchers(self.db, self.key);
-            self.entries.record_edit::<T>(self.db, self.key, edit);
-            watchers.retain(|watcher| !watcher.is_strict);
-            self.entries.add_watchers(self.db, self.key, watchers);
+            let (db, key) = (self.db, self.key);
+            let record = |entries: &mut Entries<'_>| entries.record_edit::<T>(db, key, edit);
+            self.entries.record_for_watchers(db, key, |watcher| watcher.is_strict, record);
         } else {
             self.entries.record_edit::<T>(self.db, self.key, edit);
         }
@@ -204,7 +203,8 @@ impl Entries<'_> {
         let due: Vec<Vec<u8>> = due.into_iter().map(|field| field.name.to_vec()).collect();
         for field in &due {
             let edit = HashEdit::Remove { field };
-            self.record_edit::<Hash>(db, &key, edit);
+            let record = |entries: &mut Self| entries.record_edit::<Hash>(db, &key, edit);
+            self.record_for_watchers(db, &key, |watcher| !watcher.is_strict, record);
             self.set_latest_change_kind(ChangeKind::FieldExpired);
             self.save_edit(db, &key, &hash, edit);
             hash.apply(edit);

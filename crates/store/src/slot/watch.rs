@@ -44,7 +44,8 @@ pub struct WatchToken {
     pub node: u64,
     /// A number that is unique on that node.
     pub number: u64,
-    /// Whether changes count that WATCH ignores, such as those of consumer groups.
+    /// Whether the watcher checks that a copy of the key is up to date, as MOVE does. Such a watcher also notices changes that WATCH
+    /// ignores, such as those of consumer groups. It ignores the expiry of the key and of its fields, because the copy expires too.
     pub is_strict: bool,
 }
 
@@ -106,7 +107,7 @@ impl Entries<'_> {
         key: &[u8],
         watcher: WatchToken,
     ) -> bool {
-        // A key that has expired meanwhile has changed.
+        // For WATCH, a key that has expired meanwhile has changed.
         self.live(now, db, key);
         let watchers = self.metadata.watched_mut().and_then(|watched| watched.get(&db)?.get(key));
         watchers.is_some_and(|watchers| watchers.contains(&watcher))
@@ -165,6 +166,20 @@ impl Entries<'_> {
         if let Some(watched) = self.metadata.watched_mut() {
             watched.entry(db).or_default().entry(key.into()).or_default().extend(watchers);
         }
+    }
+
+    /// Calls `record` to log a change of a key. Only the key's watchers for which `notices` is true notice that change.
+    pub(crate) fn record_for_watchers(
+        &mut self,
+        db: Db,
+        key: &[u8],
+        notices: impl Fn(&WatchToken) -> bool,
+        record: impl FnOnce(&mut Self),
+    ) {
+        let mut watchers = self.take_watchers(db, key);
+        record(self);
+        watchers.retain(|watcher| !notices(watcher));
+        self.add_watchers(db, key, watchers);
     }
 
     /// Removes and returns the watchers of a key. Writes to a slot without watchers cost nothing more.

@@ -199,3 +199,28 @@ fn a_move_waits_for_a_replica_that_the_node_of_its_client_does_not_know_yet() {
     mover.call(["GET", key]).is("v");
     reply.fails("INDETERMINATE");
 }
+
+#[test]
+fn a_key_or_a_field_that_expires_during_a_move_causes_no_error() {
+    let [_, _, _] = cluster::start();
+    let [source, target] = [UNSHARDED, 2].map(cluster::database_owner);
+    let mut mover = source.connect().select(UNSHARDED);
+    for (key, write, remains) in [
+        ("string", "SET string v PX 50", 0),
+        ("emptied", "HSETEX emptied PX 50 FIELDS 1 f v", 0),
+        ("hash", "HSETEX hash PX 50 FIELDS 1 f v", 1),
+    ] {
+        if remains == 1 {
+            mover.call(["HSET", key, "stays", "v"]).is(1);
+        }
+        mover.call(write).succeeds();
+        let trap = Trap::set(source, target, "*move-to");
+        mover.send(["MOVE", key, "2"]);
+        let copy = trap.wait().deliver();
+        run_for(Duration::from_millis(200));
+        copy.release();
+        mover.read().is(1);
+        mover.call(["EXISTS", key]).is(0);
+        target.connect().select(2).call(["EXISTS", key]).is(remains);
+    }
+}
