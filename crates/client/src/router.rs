@@ -124,16 +124,14 @@ impl Router {
                 return self.finish(request, Err(Error::Indeterminate { node, reason }));
             }
             None => return self.finish(request, Err(Error::Server(error))),
-            Some(RetryableError::Moved(slot, address)) => {
+            Some(RetryableError::Moved(address)) => {
                 self.counts.moved += 1;
                 self.counts.moved_again += u64::from(request.was_moved());
-                if let Some(owner) = self.nodes.find_moved(node, &address) {
+                // The error names the hash slot of the key, but a request for an unsharded database is routed by the database's slot.
+                if let Some((slot, owner)) =
+                    request.slot().zip(self.nodes.find_moved(node, &address))
+                {
                     self.routes.hint(slot, owner);
-                }
-                // The request was routed for an unsharded database. In the queue of its key's slot it would be out of order.
-                if request.slot() != Some(slot) {
-                    let error = ServerError::new("TRYAGAIN the database has become sharded");
-                    return self.finish(request, Err(Error::Server(error)));
                 }
             }
             Some(RetryableError::Wait) => self.counts.told_to_wait += 1,

@@ -46,9 +46,14 @@ struct ResizeCost {
 
 impl Load {
     fn start(cluster: &Cluster) -> Self {
+        Self::start_in(cluster, 0)
+    }
+
+    fn start_in(cluster: &Cluster, database: u8) -> Self {
         let runtime = Runtime::new().expect("a runtime");
+        let options = annulet_client::Options::new().database(database);
         let client =
-            runtime.block_on(Library::connect([cluster.namenode_address()])).expect("the cluster");
+            runtime.block_on(options.connect([cluster.namenode_address()])).expect("the cluster");
         let stop = Arc::<AtomicBool>::default();
         let rounds = Arc::<AtomicU64>::default();
         let tasks = (0..TASKS)
@@ -195,6 +200,20 @@ fn the_client_library_goes_through_a_join_and_a_drain_without_an_error_and_is_no
     assert_eq!(forwarded(&cluster.ports()), 0, "a cluster port forwards nothing");
     println!("{} rounds of {TASKS} tasks", load.finish());
     cluster.assert_fair();
+}
+
+#[test]
+fn the_client_library_follows_an_unsharded_database_through_drains_without_an_error() {
+    let cluster = Cluster::start(3);
+    let load = Load::start_in(&cluster, 1);
+    for _ in 0..2 {
+        let owner = crate::databases::database_owner(&cluster, 1);
+        load.during(|| {
+            let output = cluster.annulet(&["drain", "--stay", &address(owner)]);
+            assert!(output.status.success(), "{}", text(&output));
+        });
+    }
+    load.finish();
 }
 
 #[test]

@@ -98,8 +98,8 @@ impl Request {
 /// An error reply which means that the command did not run and can run later or elsewhere.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RetryableError {
-    /// The node at this address owns the slot. Without a host, the host is that of the node that has replied.
-    Moved(Slot, String),
+    /// The node at this address owns the command's slot. Without a host, the host is that of the node that has replied.
+    Moved(String),
     /// No node can run the command at the moment.
     Wait,
 }
@@ -109,10 +109,10 @@ pub(crate) fn refusal(error: &ServerError) -> Option<RetryableError> {
     match error.code.as_str() {
         "MOVED" => {
             let (slot, address) = error.message.split_once(' ')?;
-            let slot = slot.parse().ok().and_then(Slot::new)?;
+            slot.parse().ok().and_then(Slot::new)?;
             let (_, port) = address.rsplit_once(':')?;
             port.parse::<u16>().ok()?;
-            Some(RetryableError::Moved(slot, address.to_owned()))
+            Some(RetryableError::Moved(address.to_owned()))
         }
         "TRYAGAIN" | "CLUSTERDOWN" | "LOADING" => Some(RetryableError::Wait),
         _ => None,

@@ -55,17 +55,28 @@ async fn a_write_does_not_overtake_a_write_from_before_the_switch() {
 }
 
 #[tokio::test]
-async fn a_client_that_has_missed_the_switch_to_sharded_is_refused_at_once() {
+async fn a_client_of_an_unsharded_database_follows_a_redirection_that_names_the_slot_of_the_key() {
+    let owner = FakeNode::start(storing()).await;
+    let moved = format!("-MOVED {} {}\r\n", Slot::of_key(b"a"), owner.address);
+    let drained = FakeNode::start(move |_| send(moved.clone())).await;
+    let (namenode, client) = cluster_of(&[&drained], options()).await;
+    set_mode(&namenode, &client, false).await;
+    for key in ["a", "b"] {
+        client.set(key, "1").await.expect("the new owner");
+    }
+    assert_eq!(drained.heard(), ["SET a 1"]);
+    assert_eq!(owner.heard(), ["SET a 1", "SET b 1"]);
+}
+
+#[tokio::test]
+async fn a_client_that_has_missed_the_switch_to_sharded_splits_no_transaction() {
     let node = FakeNode::start(|asked| match asked.text().as_str() {
-        "GET a" => send(format!("-MOVED {} 127.0.0.1:2\r\n", Slot::of_key(b"a"))),
         "EXEC" => send("-CROSSSLOT\r\n"),
         _ => send("+OK\r\n"),
     });
     let node = node.await;
     let (namenode, client) = cluster_of(&[&node], options()).await;
     set_mode(&namenode, &client, false).await;
-    let read = client.get("a").await;
-    assert!(matches!(&read, Err(Error::Server(it)) if it.code == "TRYAGAIN"), "{read:?}");
     let results = client.pipeline().incr("a").incr("b").exec().await;
     assert!(matches!(&results, Err(Error::Server(it)) if it.code == "CROSSSLOT"), "{results:?}");
 }
