@@ -89,7 +89,8 @@ impl LocalTopology {
         self.has_slots.load(Relaxed)
     }
 
-    /// Returns whether another node probably owns the slot. Takes no lock; a wrong answer costs only time.
+    /// Returns whether another node owns the slot in the latest topology that this node has applied to that slot. Takes no lock, so
+    /// the answer may be outdated at once.
     #[inline]
     pub(crate) fn is_remote(&self, slot: Slot) -> bool {
         self.remote_slots[slot.index() / 64].load(Relaxed) >> (slot.index() % 64) & 1 == 1

@@ -129,7 +129,8 @@ impl<T: Collection> CollectionEditor<'_, '_, T> {
         }
         let creates = self.location.bucket.is_none() && !self.value.is_gone();
         if T::is_ignored_by_watch(edit, &change) && !creates {
-            let (db, key) = (self.db, self.key);
+            let db = self.db;
+            let key = self.key;
             let record = |entries: &mut Entries<'_>| entries.record_edit::<T>(db, key, edit);
             self.entries.record_for_watchers(db, key, |watcher| watcher.is_strict, record);
         } else {

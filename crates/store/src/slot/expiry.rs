@@ -217,7 +217,8 @@ impl Entries<'_> {
     pub(crate) fn expire(&mut self, index: usize) {
         let Some(entry) = self.take(index) else { return };
         self.metadata.expired_total += 1;
-        let (db, key) = (entry.db(), entry.key());
+        let db = entry.db();
+        let key = entry.key();
         let record = |entries: &mut Self| entries.record(Effect::Delete { db, key });
         self.record_for_watchers(db, key, |watcher| !watcher.is_strict, record);
         self.set_latest_change_kind(ChangeKind::Expired);

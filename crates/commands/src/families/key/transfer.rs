@@ -7,7 +7,8 @@
 //! *value (key bytes)...         each encoded value and deadline; its size if that is above `bytes`; null if there is no such key
 //! *copy-to key replace value    stores the value unless the key exists and `replace` is empty. Returns 1, or null if not stored
 //! *move-to key watcher value    stores the value unless the key exists, and watches the key. Returns 1, or null if not stored
-//! *move-from key watcher        removes the key unless it has changed since it was watched. Returns 1 if it was removed or has expired, or 0
+//! *move-from key watcher        removes the key unless it has changed since it was watched. Returns 1 if it was removed, null if it
+//!                               has expired, and 0 if it has changed
 //! ```
 
 use std::sync::Arc;
@@ -167,11 +168,13 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, moves: boo
 fn remove(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.at(1);
     let is_unchanged = cx.is_unchanged(key, parse_watcher(args.at(2))?);
-    if is_unchanged {
-        cx.remove(key);
-    }
+    let is_removed = is_unchanged && cx.remove(key);
     reply.array(1);
-    reply.bulk(if is_unchanged { b"1" } else { b"0" });
+    match (is_unchanged, is_removed) {
+        (true, true) => reply.bulk(b"1"),
+        (true, false) => reply.null(),
+        (false, _) => reply.bulk(b"0"),
+    }
     Ok(())
 }
 

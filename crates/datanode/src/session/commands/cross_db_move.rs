@@ -193,8 +193,9 @@ async fn move_key(
             }
             Ok(false) | Err(_) => {}
         }
+        // A copy that has expired is as good as a removed copy. A copy that a client has changed must stay.
         let taken_back = ask(shared, &MOVE_FROM, target, &[key, watcher]).await;
-        if taken_back.is_ok_and(|taken_back| taken_back == b"1")
+        if taken_back.is_ok_and(|reply| reply != b"0")
             && make_durable(shared, target_slot, &before).await.is_ok()
         {
             removed?;

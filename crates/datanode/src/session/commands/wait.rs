@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use annulet_net::clock;
-use annulet_resp::{Args, Error, Reply, Version};
+use annulet_resp::{Args, Reply, Version};
 use annulet_ring::{NodeRef, SlotSet};
 use bytes::BytesMut;
 

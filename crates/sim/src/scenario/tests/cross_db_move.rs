@@ -219,7 +219,7 @@ fn a_key_or_a_field_that_expires_during_a_move_causes_no_error() {
         let copy = trap.wait().deliver();
         run_for(Duration::from_millis(200));
         copy.release();
-        mover.read().is(1);
+        mover.read().is(remains);
         mover.call(["EXISTS", key]).is(0);
         target.connect().select(2).call(["EXISTS", key]).is(remains);
     }
