@@ -169,11 +169,23 @@ fn a_list_that_is_moved_between_the_modes_while_clients_append_to_it_loses_nothi
 }
 
 fn move_a_list_under_appends(databases: [u8; 2]) {
-    /// Longer than a move takes: two changes during one of them leave the list in both databases.
-    const BETWEEN_WRITES: Duration = Duration::from_millis(5);
     let cluster = Cluster::start(2);
+    // On a busy machine, even the first move of a round can overlap two writes, which ends the round.
+    let mut moves = 0;
+    wait::until("the list has moved 20 times", Duration::from_secs(60), || {
+        moves += move_a_list_until_refused(&cluster, databases);
+        moves >= 20
+    });
+}
+
+/// Moves a new list back and forth for 3 s, or until MOVE leaves it in both databases. Checks that no element is lost, and returns the
+/// number of moves.
+fn move_a_list_until_refused(cluster: &Cluster, databases: [u8; 2]) -> usize {
+    /// Longer than a move usually takes: two changes during one of them leave the list in both databases.
+    const BETWEEN_WRITES: Duration = Duration::from_millis(5);
     let ports = cluster.ports();
     let mut mover = Client::connect(Endpoint { port: ports[0], database: databases[0] });
+    assert_eq!(mover.call(&["FLUSHALL"]), Value::ok());
     assert_eq!(mover.call(&["RPUSH", "list", "first"]), Value::Integer(1));
     let stop = AtomicBool::new(false);
     let (moves, refused, mut pushed) = thread::scope(|scope| {
@@ -224,5 +236,6 @@ fn move_a_list_under_appends(databases: [u8; 2]) {
         assert!(reason.contains("may be in both databases"), "{reason}");
         found.dedup();
     }
-    assert!(moves > 0 && found == pushed, "{} of {}", found.len(), pushed.len());
+    assert!(found == pushed, "{} of {}", found.len(), pushed.len());
+    moves
 }
