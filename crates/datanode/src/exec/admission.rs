@@ -236,6 +236,14 @@ fn lock_all<'n>(
             Err(refusal) => return Err(refusal),
         }
     }
+    // Each slot has its own change record, so a failover could keep the deletion of a MOVE and lose its copy. The client's node sends
+    // such a MOVE only if its topology is outdated. When that node has learned of the replicas, it moves the key in separate steps.
+    if call.spec.flags.contains(Flags::MOVES_TO_DATABASE)
+        && slots.len() > 1
+        && guards.iter().any(SlotLock::has_change_records)
+    {
+        return Err(Refusal::NotRun(NotRun::NotOwner));
+    }
     first_stall.map_or(Ok(guards), Err)
 }
 

@@ -65,7 +65,9 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
             let owner = view.owner(slots[0]);
             // Two slots have a change record each: a failover or a crash must not keep the deletion and lose the copy.
             let has_disks = view.members().iter().any(|member| member.is_persistent);
-            let has_change_records = slots.len() > 1 && (view.policy().replicas > 0 || has_disks);
+            let has_replicas = view.policy().replicas > 0
+                || slots.iter().any(|slot| !view.replicas(*slot).is_empty());
+            let has_change_records = slots.len() > 1 && (has_replicas || has_disks);
             if has_change_records || slots.iter().any(|slot| view.owner(*slot) != owner) {
                 return run_across_nodes(shared, command, sharded, out).await;
             }

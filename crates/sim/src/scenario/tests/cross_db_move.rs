@@ -224,3 +224,47 @@ fn a_key_or_a_field_that_expires_during_a_move_causes_no_error() {
         target.connect().select(2).call(["EXISTS", key]).is(remains);
     }
 }
+
+#[test]
+fn a_move_within_one_node_keeps_its_key_although_the_node_of_its_client_knows_no_replicas() {
+    let builder = cluster::with().async_replication();
+    let nodes: [Node; 4] = builder.namenode_setting("cluster-node-timeout", "10000").start();
+    let [entry, other, ..] = nodes;
+    let trap = Trap::set(NAMENODE, entry, "CONFIG");
+    let mut admin = other.connect();
+    admin.send("CONFIG SET replicas 1");
+    let topology = trap.wait();
+    // Two databases have the same owner and different replicas, and `entry` has no copy of either.
+    let holders = |db| cluster::holders(Slot::of_database(db).unwrap());
+    let is_apart = |db: &u8| holders(*db).len() == 2 && !holders(*db).contains(&entry);
+    let find_pair = || {
+        let databases: Vec<u8> = (1..16).filter(is_apart).collect();
+        let mut pairs = databases.iter().flat_map(|a| databases.iter().map(move |b| [*a, *b]));
+        pairs.find(|[a, b]| holders(*a)[0] == holders(*b)[0] && holders(*a) != holders(*b))
+    };
+    wait_until("two such databases exist", || find_pair().is_some());
+    let [source, target] = find_pair().unwrap();
+    let [owner, target_replica] = holders(target)[..] else { panic!("two copies") };
+    let mut mover = entry.connect().select(source);
+    mover.call("SET k v").ok();
+    run_for(Duration::from_millis(100));
+    owner.partition_from(target_replica);
+    mover.send(format!("MOVE k {target}"));
+    run_for(Duration::from_millis(100));
+    owner.kill();
+    topology.release();
+    mover.read();
+    cluster::settle();
+    let copies = [source, target].map(|db| entry.connect().select(db).call("EXISTS k").integer());
+    assert_ne!(copies, [0, 0], "the key is lost");
+}
+
+#[test]
+fn a_move_within_one_node_works_after_the_replicas_are_turned_off() {
+    let [a, _] = cluster::with().replicas(1).start();
+    let target = (2..16).find(|it| cluster::database_owner(*it) == cluster::database_owner(1));
+    let mut mover = a.connect().select(1);
+    mover.call("SET k v").ok();
+    cluster::config_set("replicas", "0");
+    mover.call(format!("MOVE k {}", target.unwrap())).is(1);
+}
