@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_catalogue::MergePolicy;
-use annulet_ring::DATABASES;
+use annulet_ring::{DATABASES, Slot};
 use tokio::sync::watch;
 
 use crate::command::{CommandRequests, EncodedCommand, SlotRequest};
@@ -17,7 +17,7 @@ use crate::options::Options;
 use crate::reply_channel::{self, CancelOutcome, ReplyFuture};
 use crate::router::{Request, Target};
 use crate::state::ClientState;
-use crate::{Command, Error, Pipeline, Stats, Topology, Value, Watch, discovery};
+use crate::{Command, Error, Pipeline, ServerError, Stats, Topology, Value, Watch, discovery};
 
 pub use keys::Ttl;
 pub use strings::SetOptions;
@@ -114,18 +114,26 @@ impl Client {
     #[doc = include_str!("../examples/blocking.rs")]
     /// ```
     pub async fn run(&self, command: Command) -> Result<Value, Error> {
-        match self.requests(command)? {
-            CommandRequests::One(target, encoded) => self.request(target, encoded).await,
-            CommandRequests::Split { parts, keys, merge } => self.split(parts, keys, merge).await,
+        let database = self.shared.database_slot();
+        match self.requests(command, database)? {
+            CommandRequests::One(target, encoded) => self.request(target, encoded, database).await,
+            CommandRequests::Split { parts, keys, merge } => {
+                self.split(parts, keys, merge, database).await
+            }
             // Boxed, to keep the futures of all other commands small.
             CommandRequests::Blocking(request) => Box::pin(self.run_blocking(request)).await,
         }
     }
 
-    /// Converts a command to requests for the database and the ports that this client has.
-    pub(crate) fn requests(&self, command: Command) -> Result<CommandRequests, Error> {
+    /// Converts a command to requests for the database and the ports that this client has. `database` is the slot of the client's
+    /// database, if that database is unsharded.
+    pub(crate) fn requests(
+        &self,
+        command: Command,
+        database: Option<Slot>,
+    ) -> Result<CommandRequests, Error> {
         let has_client_port = || self.shared.route(|router| !router.client_ports().is_empty());
-        command.into_requests(self.shared.database_slot(), has_client_port)
+        command.into_requests(database, has_client_port)
     }
 
     /// Starts a pipeline: commands that are sent together, or run as a transaction.
@@ -161,10 +169,15 @@ impl Client {
     }
 
     /// Sends one request and waits for its reply.
-    async fn request(&self, target: Target, encoded: EncodedCommand) -> Result<Value, Error> {
+    async fn request(
+        &self,
+        target: Target,
+        encoded: EncodedCommand,
+        database: Option<Slot>,
+    ) -> Result<Value, Error> {
         let mut ticket = None;
         let reply = tokio::time::timeout(self.timeout, async {
-            ticket.insert(self.submit(target, encoded).await?).await
+            ticket.insert(self.submit(target, encoded, database).await?).await
         });
         match reply.await {
             Ok(outcome) => outcome,
@@ -172,17 +185,26 @@ impl Client {
         }
     }
 
-    /// Adds a request to the queue when there is room for it.
+    /// Adds a request to the queue when there is room for it. `database` is the value with which [`Self::requests`] made it.
+    ///
+    /// # Errors
+    /// `TRYAGAIN` if the mode of the database has changed since the request was made.
     pub(crate) async fn submit(
         &self,
         target: Target,
         encoded: EncodedCommand,
+        database: Option<Slot>,
     ) -> Result<ReplyFuture, Error> {
         let EncodedCommand { wire, access } = encoded;
         let cost = (wire.len() + REQUEST_OVERHEAD_BYTES).min(self.shared.options.queue_bytes);
         let cost = u32::try_from(cost).unwrap_or(u32::MAX);
         let room = self.shared.room.clone().acquire_many_owned(cost).await;
         let room = room.map_err(|_| Error::Closed)?;
+        // The barrier of a later switch waits for this room. After an earlier switch, the request would be in the wrong slot queue.
+        if target.slot().is_some() && database != self.shared.database_slot() {
+            let reason = "TRYAGAIN the mode of the database was switched; the command did not run";
+            return Err(Error::Server(ServerError::new(reason)));
+        }
         let (ticket, reply_sender) = reply_channel::pair();
         let request = Request::new(target, access, wire, reply_sender, Some(room));
         self.shared.route(|router| router.submit(request));
@@ -216,6 +238,7 @@ impl Client {
         parts: Vec<SlotRequest>,
         keys: usize,
         merge: MergePolicy,
+        database: Option<Slot>,
     ) -> Result<Value, Error> {
         let reads = parts.iter().all(|part| part.encoded.access == crate::command::Access::Read);
         let mut positions = Vec::with_capacity(parts.len());
@@ -223,7 +246,7 @@ impl Client {
             positions.push(part.positions);
             (Target::Slot(part.slot), part.encoded)
         });
-        let outcomes = self.run_all(requests.collect()).await;
+        let outcomes = self.run_all(requests.collect(), database).await;
         let all = outcomes.len();
         let ran = outcomes.iter().filter(|outcome| outcome.is_ok()).count();
         let mut merged = MergedReply::new(merge, keys);
@@ -251,6 +274,7 @@ impl Client {
     pub(crate) async fn run_all(
         &self,
         requests: Vec<(Target, EncodedCommand)>,
+        database: Option<Slot>,
     ) -> Vec<Result<Value, Error>> {
         let targets: Vec<Target> = requests.iter().map(|(target, _)| *target).collect();
         let mut tickets = Vec::with_capacity(targets.len());
@@ -259,7 +283,7 @@ impl Client {
             let mut requests = requests.into_iter();
             for stage in targets.chunk_by(|a, b| a == b || a.slot().and(b.slot()).is_some()) {
                 for (target, encoded) in requests.by_ref().take(stage.len()) {
-                    tickets.push(Some(self.submit(target, encoded).await));
+                    tickets.push(Some(self.submit(target, encoded, database).await));
                 }
                 for ticket in &mut tickets[outcomes.len()..] {
                     let outcome = match ticket.as_mut() {

@@ -2,7 +2,7 @@
 
 use crate::command::{CommandRequests, EncodedCommand};
 use crate::router::Target;
-use crate::{Client, Command, Error, SetOptions, Value};
+use crate::{Client, Command, Error, SetOptions, Slot, Value};
 
 /// A list of commands that are sent without waiting for each other's replies; made by [`Client::pipeline`].
 ///
@@ -90,10 +90,11 @@ impl Pipeline {
         if let Some(error) = commands.iter().find_map(|command| command.shareable_route().err()) {
             return vec![Err(error); commands.len()];
         }
+        let database = client.shared.database_slot();
         let mut refused = Vec::new();
         let mut requests = Vec::with_capacity(commands.len());
         for command in commands {
-            match request(&client, command) {
+            match request(&client, command, database) {
                 Ok(request) => {
                     refused.push(None);
                     requests.push(request);
@@ -101,7 +102,7 @@ impl Pipeline {
                 Err(error) => refused.push(Some(error)),
             }
         }
-        let mut outcomes = client.run_all(requests).await.into_iter();
+        let mut outcomes = client.run_all(requests, database).await.into_iter();
         let outcome = |refused: Option<Error>| match refused {
             Some(error) => Err(error),
             None => outcomes.next().unwrap_or(Err(Error::Closed)),
@@ -120,9 +121,13 @@ impl Pipeline {
     }
 }
 
-fn request(client: &Client, command: Command) -> Result<(Target, EncodedCommand), Error> {
+fn request(
+    client: &Client,
+    command: Command,
+    database: Option<Slot>,
+) -> Result<(Target, EncodedCommand), Error> {
     let name = command.name();
-    match client.requests(command)? {
+    match client.requests(command, database)? {
         CommandRequests::One(target, encoded) => Ok((target, encoded)),
         CommandRequests::Blocking(request) => {
             Err(request.command.refused("it blocks; run it outside the pipeline"))

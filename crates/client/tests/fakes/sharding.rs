@@ -98,3 +98,21 @@ async fn datanodes_report_the_mode_until_the_namenode_is_back() {
     let _back = FakeNameNode::start_at(&address, &whole(1, &[&node.address])).await;
     until(|| client.topology().is_sharded(0)).await;
 }
+
+#[tokio::test]
+async fn a_request_that_was_routed_for_the_old_mode_is_not_sent_after_the_switch() {
+    let node = FakeNode::start(|_| FakeResponse::Stall).await;
+    // The queue has room for one request, so the second write of the pipeline is added after the switch.
+    let (namenode, client) = cluster_of(&[&node], options().queue_bytes(1)).await;
+    let mut writes = Box::pin(client.pipeline().set("a", "1").set("a", "2").run());
+    assert!(writes.as_mut().now_or_never().is_none());
+    until(|| node.heard().len() == 1).await;
+    set_mode(&namenode, &client, false).await;
+    node.go_on();
+    let results = writes.await;
+    assert!(
+        matches!(&results[..], [Ok(_), Err(Error::Server(it))] if it.code == "TRYAGAIN"),
+        "{results:?}"
+    );
+    assert_eq!(node.heard(), ["SET a 1"]);
+}
