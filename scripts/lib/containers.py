@@ -1,10 +1,12 @@
 """A Debian root and container images, made without a registry or a daemon. Needs root."""
 import os
+import pathlib
 import re
 import shutil
 import tempfile
 
 from . import ROOT, Unavailable, programs
+from .package import contents
 from .processes import run
 
 IMAGES = programs.DOWNLOADS / "images"
@@ -41,16 +43,25 @@ def base_image():
     return archive
 
 
-def build_image(binary, tag):
-    """Builds the last stage of config/Containerfile around a binary, as `REPOSITORY:tag`; returns its OCI archive."""
-    base_image()
-    last_stage = re.split(r"^FROM .*\n", (ROOT / "config" / "Containerfile").read_text(), flags=re.MULTILINE)[-1]
-    name, archive = f"{REPOSITORY}:{tag}", IMAGES / f"annulet-{tag}.tar"
-    with tempfile.TemporaryDirectory() as context:
-        run(["strip", "-o", f"{context}/annulet", binary])
-        with open(f"{context}/Containerfile", "w") as file:
-            file.write(f"FROM {BASE_IMAGE}\n" + last_stage.replace("--from=build /usr/local/bin/annulet", "annulet"))
-        _buildah("build", "--isolation", "chroot", "--pull-never", "--tag", name, context)
+def last_stage():
+    """Returns the base image and the instructions of the last stage of config/Containerfile."""
+    return re.split(r"^FROM (.*)\n", (ROOT / "config" / "Containerfile").read_text(), flags=re.MULTILINE)[-2:]
+
+
+def build_image(binary, tag, repository=REPOSITORY, base=None):
+    """Builds the last stage of config/Containerfile around a binary, as `repository:tag`; returns its OCI archive.
+
+    The image is based on `BASE_IMAGE`, unless `base` names an image to pull from a registry.
+    """
+    if not base:
+        base_image()
+    name, archive = f"{repository}:{tag}", IMAGES / f"annulet-{tag}.tar"
+    with tempfile.TemporaryDirectory() as temporary:
+        context = pathlib.Path(temporary)
+        contents.write(binary, context, context)
+        (context / "Containerfile").write_text(f"FROM {base or BASE_IMAGE}\n" + last_stage()[1].replace("--from=build /dist/", ""))
+        _buildah("build", "--isolation", "chroot", "--pull-always" if base else "--pull-never", "--tag", name,
+                 "--label", "org.opencontainers.image.authors={} <{}>".format(*contents.maintainer()), context)
     _export(name, archive)
     _buildah("rmi", name)
     return archive

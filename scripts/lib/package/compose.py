@@ -5,6 +5,7 @@ import shutil
 import tarfile
 
 from .. import ROOT, containers, programs
+from . import licences
 from .machine import boot, documented_commands
 
 COMPOSE = "docker compose -f config/compose.yaml"
@@ -28,6 +29,7 @@ def check(annulet):
             machine.shell("docker load --input image.tar || { journalctl --unit docker; false; }")
         machine.shell(start)
         machine.expect(f"{COMPOSE} exec datanode-1 id", "uid=10001(annulet) gid=10001(annulet) groups=10001(annulet)")
+        licences.check(machine.shell(f"{COMPOSE} exec datanode-1 cat /usr/share/doc/annulet/licenses/THIRD-PARTY.txt"))
         passwords = dict(line.split("=") for line in (home / "config/.env").read_text().split())
         client = f"REDISCLI_AUTH={passwords['ANNULET_PASSWORD']} redis-cli -p"
         machine.shell("redis-cli -p 7001 get key | grep NOAUTH")

@@ -186,7 +186,7 @@ def check(annulet):
     template = root_with(("iproute2", "curl"), cached=("etcd-server", "etcd-client"))
     nspawn()
     with Processes() as processes:
-        package = debian.build(annulet, processes.folder(), "--fast")
+        package = debian.build(annulet, processes.folder())
         with lan.enter(), contextlib.ExitStack() as stack:
             cluster = Cluster(stack, processes, template, package)
             try:
