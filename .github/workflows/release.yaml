@@ -1,0 +1,65 @@
+# Tests, builds and publishes a release when a tag such as v0.1.0 is pushed (docs/CONTRIBUTING.md).
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+env:
+  IMAGE: ghcr.io/${{ github.repository }}
+
+jobs:
+  test:
+    uses: ./.github/workflows/ci.yaml
+
+  build:
+    runs-on: ubuntu-24.04
+    # A binary that is built on the runner itself would need a newer glibc than Debian 12 has.
+    container:
+      image: rust:1.95-bookworm
+      # buildah mounts the layers of the image.
+      options: --privileged
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: apt-get update && apt-get install --yes --no-install-recommends buildah dpkg-dev python3
+      # Helm comes from conda-forge.
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: scripts/release build "$GITHUB_REF_NAME" --image "$IMAGE"
+        env:
+          DEBFULLNAME: ${{ vars.DEBFULLNAME }}
+          DEBEMAIL: ${{ vars.DEBEMAIL }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: target/dist
+          if-no-files-found: error
+
+  # Only this job may write, and it runs no code of a dependency. The runner has gh and skopeo.
+  publish:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    permissions:
+      contents: write
+      packages: write
+    env:
+      GH_TOKEN: ${{ github.token }}
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: target/dist
+      # skopeo reads Docker's credentials.
+      - run: docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
+      - run: scripts/release publish "$GITHUB_REF_NAME" --image "$IMAGE"
