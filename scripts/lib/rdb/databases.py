@@ -110,23 +110,6 @@ def chosen_databases(setup):
     expect((keys_of(setup.port), target.query("FCALL", "f", 0)), ("0:a 1:b 2:d 3:c 5:c", 2))
 
 
-def two_file_backup(setup):
-    """The two files that earlier builds wrote are restored one by one. The second does not flush the databases of the first."""
-    def string(text):
-        return bytes([len(text)]) + text.encode()
-
-    for name, keyspace, db in [("dump.rdb", "sharded", 0), ("dump.unsharded.rdb", "unsharded", 0), ("3.unsharded.rdb", "unsharded", 3)]:
-        header = b"REDIS0009\xfa" + string("annulet-keyspace") + string(keyspace)
-        # A checksum of 0 is not checked.
-        (setup.folder / name).write_bytes(header + bytes([0xfe, db, 0]) + string(keyspace) + string("value") + b"\xff" + bytes(8))
-    setup.run("restore", "dump.rdb", "dump.unsharded.rdb", fails_with=["each file by itself"])
-    expect("dump.unsharded.rdb" in setup.run("restore", "dump.rdb"), True)
-    setup.run("restore", "dump.unsharded.rdb", fails_with=["database 0 has 1 key", "--db 0:1"])
-    setup.run("restore", "dump.unsharded.rdb", "--db", "0:1")
-    setup.run("restore", "3.unsharded.rdb", "--flush")
-    expect(keys_of(setup.port), "0:sharded 1:unsharded 3:unsharded")
-
-
 def chosen_import(setup):
     """An import with --db renumbers the writes of its source, and changes no other database."""
     source, other = setup.redis("--databases", 20), setup.connect(2)

@@ -15,15 +15,11 @@ use crate::transfer::loss::{LossCounters, eviction_error};
 use crate::transfer::target::Target;
 use crate::transfer::{DATABASES_AUX_FIELD, StopRequest, deadlines};
 
-/// The aux field that marks a file of a build that wrote two files for each backup.
-const TWO_FILES_AUX_FIELD: &str = "annulet-keyspace";
-const TWO_FILES_ADVICE: &str = "is from a build that wrote two files, such as dump.rdb and dump.unsharded.rdb. Restore each file by itself. If the second has keys in database 0, renumber that, as with --db 0:1";
-
 pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     let stop = StopRequest::listen(deadlines::RESUME_ADVICE)?;
     let files = args.files.iter().map(|path| open(path)).collect::<CliResult<Vec<_>>>()?;
     let RestoreArgs { load: args, allow_evictions, .. } = args;
-    let databases = choose_databases(&files, args.db.as_ref(), &stop)?;
+    let databases = choose_databases(&files, args.db.as_ref())?;
     let mut target = Target::connect(&args.node, databases).await?;
     if !args.flush {
         target.check_empty().await?;
@@ -84,11 +80,7 @@ async fn fill(
 }
 
 /// Returns the databases to restore. A backup of some databases says nothing about the others, so `--flush` must not delete those.
-fn choose_databases(
-    files: &[RdbFile],
-    chosen: Option<&DatabaseMap>,
-    stop: &StopRequest,
-) -> CliResult<DatabaseMap> {
+fn choose_databases(files: &[RdbFile], chosen: Option<&DatabaseMap>) -> CliResult<DatabaseMap> {
     let mut covered = BTreeSet::new();
     let mut covers_all = false;
     for file in files {
@@ -96,13 +88,6 @@ fn choose_databases(
         if let Some(list) = fields.get(DATABASES_AUX_FIELD) {
             let listed = DatabaseMap::parse_numbers(list).map_err(|reason| file.failed(reason))?;
             covered.extend(listed.targets().into_iter().map(u64::from));
-        } else if fields.contains_key(TWO_FILES_AUX_FIELD) {
-            let advice = format!("{} {TWO_FILES_ADVICE}", file.name);
-            if files.len() > 1 {
-                return Err(CliError::Failed(advice));
-            }
-            output::announce(&advice);
-            covered.extend(file.databases_with_keys(stop)?);
         } else {
             covers_all = true;
         }

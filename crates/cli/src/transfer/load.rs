@@ -151,18 +151,6 @@ impl RdbFile {
         Ok(aux_fields)
     }
 
-    /// Reads the whole file, and returns the numbers of the databases that have keys.
-    pub(crate) fn databases_with_keys(&self, stop: &StopRequest) -> CliResult<BTreeSet<u64>> {
-        let mut pass = self.pass("reading")?;
-        let mut numbers = BTreeSet::new();
-        while let Some(record) = pass.next(stop)? {
-            if let RdbRecord::Key(key) = record {
-                numbers.insert(key.db);
-            }
-        }
-        Ok(numbers)
-    }
-
     /// Reads the whole file, and lists on stderr what annulet cannot hold. Returns a digest of the names of its keys, 0 for none.
     fn check(
         &self,
