@@ -46,5 +46,6 @@ mod tests;
 mod util;
 
 pub use config::{Config, ConfigError, ListenAddresses, Password, ResolvedAddresses};
+pub use reconfiguration::settings::is_mutable as is_mutable_setting;
 pub use server::start::{CloseError, DataNode, DrainError, StartError};
 pub use state::workers::Workers;

@@ -119,8 +119,8 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
     })
 }
 
-/// Whether CONFIG SET can change the setting with this name or alias.
-pub(crate) fn is_mutable(name: &str) -> bool {
+/// Returns whether CONFIG SET can change the setting with this name or alias.
+pub fn is_mutable(name: &str) -> bool {
     ClusterPolicy::SETTINGS.contains(&name)
         || name == "requirepass"
         || Config::setting(name).and_then(apply_hook).is_some()
@@ -279,17 +279,6 @@ impl ConfigChange {
         let values: Vec<_> = self.values.iter().map(|(name, text)| (&**name, &**text)).collect();
         apply(node, &values);
     }
-
-    /// Returns the changes as they are sent to the NameNode. A value that an earlier release has stored there under an
-    /// alias changes too: otherwise it would override the new one on nodes that start later.
-    fn into_texts(mut self, node: &Node) -> BTreeMap<String, String> {
-        for stored in node.topology.view().settings().names() {
-            if let Some(text) = Config::setting(stored).and_then(|it| self.values.get(it.name())) {
-                self.values.insert(stored.to_owned(), text.clone());
-            }
-        }
-        self.values
-    }
 }
 
 /// Applies new values to this node. One that it cannot take, which only another node can have accepted, is logged.
@@ -417,8 +406,7 @@ pub(crate) async fn change_cluster(
     change: ConfigChange,
 ) -> Result<ChangeOutcome, Error> {
     let refused = |reason| Error::Other(format!("ERR nothing was changed: {reason}"));
-    let base_version = change.base_version;
-    let settings = change.into_texts(node);
+    let ConfigChange { values: settings, base_version } = change;
     // Limits are checked here first: larger values might exceed those of the link.
     Settings::default().set(settings.clone(), 0).map_err(|it| refused(it.to_string()))?;
     let (guard, mut answered) = node.network.config_changes.begin();
