@@ -22,83 +22,82 @@ use crate::kubernetes::ServiceAccountError;
 annulet_net::settings! {
     /// The settings of a NameNode. Values are checked when they are parsed.
     pub struct Config {
-        /// `host:port` for nodes, watchers and administrators; port 0 takes any free one.
+        /// The address for DataNodes and for commands such as `annulet status`, as `host:port`.
         listen: String = "127.0.0.1:7000".into(), string;
-        /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
+        /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). The port is closed by default.
         metrics_listen: Option<String> = None, string;
-        /// `host:port` for the read-only web dashboard, or "off", which is the default.
+        /// The address of the read-only web dashboard, or "off". Only `annulet dev` opens the dashboard by default.
         dashboard_listen: Option<String> = None, string;
-        /// The password of the dashboard, with any user name. Needed when `dashboard_listen` is not on loopback.
+        /// The password of the dashboard. It is required if other machines can reach the dashboard.
         dashboard_password: Option<String> = None, password;
-        /// The directory of the store.
+        /// The directory in which the NameNode records which node owns which slots.
         data_dir: PathBuf = "./annulet-data".into(), path;
-        /// `host:port` of etcd's members, with commas. With it the store is in etcd, and further NameNodes are stand-bys.
+        /// The addresses of an etcd cluster, with commas. The NameNode then keeps its records in etcd, which allows stand-by NameNodes.
         etcd: Option<String> = None, etcd_addresses;
-        /// The common beginning of this cluster's keys in etcd.
+        /// The prefix of this cluster's keys in etcd. Clusters that share an etcd need different prefixes.
         etcd_prefix: String = "/annulet".into(), string;
-        /// The leader's lease in etcd, in seconds.
+        /// With etcd, a stand-by takes over about this number of seconds after the leading NameNode has failed.
         etcd_lease_s: u64 = 2, integer::<u64>(2..=600);
-        /// Whether the leader compacts the history of all keys in etcd.
+        /// Whether the leading NameNode compacts etcd's history. Compaction also affects other applications that use the same etcd.
         etcd_compact: bool = true, boolean;
         /// The user name for etcd.
         etcd_user: Option<String> = None, string;
-        /// File with the password of `etcd_user`.
+        /// The file with the password for etcd.
         etcd_password_file: Option<PathBuf> = None, path;
-        /// PEM file with the authorities of etcd's certificates. With it, etcd is reached over TLS.
+        /// The PEM file with the CAs of etcd's certificates. Setting it turns TLS on for the connections to etcd.
         etcd_ca_cert_file: Option<PathBuf> = None, path;
-        /// PEM file with the client certificate for etcd.
+        /// The PEM file with the client certificate for etcd.
         etcd_cert_file: Option<PathBuf> = None, path;
-        /// PEM file with the key of `etcd_cert_file`.
+        /// The PEM file with the private key of the client certificate for etcd.
         etcd_key_file: Option<PathBuf> = None, path;
-        /// The name of a Lease and of Secrets in the pod's namespace. With it the store is in the Kubernetes API, and further NameNodes
-        /// are stand-bys.
+        /// Makes the NameNode keep its records in the Kubernetes API, in a Lease and in Secrets with this name. The Helm chart sets it.
         kubernetes_store: Option<String> = None, object_name;
-        /// The leader's lease in the Kubernetes API, in seconds.
+        /// In Kubernetes, a stand-by takes over about this number of seconds after the leading NameNode has failed.
         kubernetes_lease_s: u64 = 4, integer::<u64>(2..=600);
-        /// `host:port` at which stand-bys tell others to reach this NameNode; by default `listen`, or the host name.
+        /// The address at which other processes reach this NameNode. The default is `listen`, with the host name in place of 0.0.0.0.
         announce: Option<String> = None, single_address;
-        /// The availability zone or rack, under the name that its DataNodes use.
+        /// The availability zone or rack of the NameNode. Use the same names as for the DataNodes.
         zone: Option<String> = None, string;
-        /// The name of the machine, as its DataNodes give it; by default the announced host.
+        /// The name of the machine, which is the announced host by default. Use the same name as for the DataNodes on that machine.
         host: Option<String> = None, string;
-        /// How long a new cluster waits after the first registration, in milliseconds, so that nodes that are started
-        /// together share the slots from the beginning.
+        /// How long a new cluster waits for more DataNodes after the first has registered, in milliseconds.
         bootstrap_ms: u64 = Options::default().bootstrap_ms, duration(0);
-        /// A new cluster waits no longer when this many nodes have registered; 0: it waits the whole time.
+        /// A new cluster stops waiting as soon as it has this number of DataNodes. With 0, it waits for all of `bootstrap-ms`.
         bootstrap_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
-        /// How often members send heartbeats, in milliseconds.
+        /// The interval between the heartbeats of a DataNode, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
-        /// How long a DataNode may be silent before it is declared dead, in milliseconds. CONFIG SET on a DataNode overrides it.
+        /// How long a DataNode may be silent before it is declared dead, in milliseconds.
         cluster_node_timeout: u64 = ClusterPolicy::default().node_timeout_ms, node_timeout;
-        /// How long the cluster waits for an absent DataNode before it evicts keys to replace that node's copies, in milliseconds.
-        /// CONFIG SET on a DataNode overrides it.
+        /// How long the cluster waits for an absent DataNode to return, in milliseconds. After that, other nodes may evict keys to make
+        /// room for new replicas.
         replica_rebuild_delay: u64 = ClusterPolicy::default().rebuild_delay_ms, rebuild_delay;
-        /// How often the load of the DataNodes is compared, in milliseconds; 0 turns placement by load off. CONFIG SET on a DataNode
-        /// overrides it.
+        /// The interval at which the NameNode looks for overloaded DataNodes, in milliseconds. With 0, slots never move by themselves
+        /// because of load.
         load_rebalance_interval: u64 = ClusterPolicy::default().load_rebalance_interval_ms, rebalance_interval;
-        /// The number of replicas of each slot, besides its owner. CONFIG SET on a DataNode overrides it.
+        /// The number of extra copies of each key, which are kept on other DataNodes.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
-        /// "sync": a reply waits for the replicas; "async": it does not. CONFIG SET on a DataNode overrides it.
+        /// With "sync", a reply waits until the replicas have the write. With "async" it does not wait, so a failover may lose the
+        /// latest writes.
         replication: String = ReplicationMode::default().to_string(), replication_mode;
-        /// The databases of a new cluster whose keys are spread over all nodes: numbers with commas, "none" or "all".
+        /// The databases whose keys are spread over all nodes, such as "0,2", "none" or "all". Only a new cluster reads this setting.
         sharded_databases: String = ShardedDatabases::default().to_string(), databases;
-        /// File with the cluster secret.
+        /// The file with the cluster secret, with which the processes of a cluster authenticate each other.
         secret_file: Option<PathBuf> = None, path;
-        /// PEM file with the certificate of this process, followed by intermediate ones. With it, connections use TLS.
+        /// The PEM file with the certificate of this process, followed by any intermediate certificates. Setting it turns TLS on.
         tls_cert_file: Option<PathBuf> = None, path;
-        /// PEM file with the key of `tls_cert_file`.
+        /// The PEM file with the private key of the certificate.
         tls_key_file: Option<PathBuf> = None, path;
-        /// PEM file with the CAs that issue the certificates of nodes and clients.
+        /// The PEM file with the CAs that issue the certificates of nodes and clients.
         tls_ca_cert_file: Option<PathBuf> = None, path;
-        /// The name for which the certificates of all nodes must be valid; by default the host in the address of each.
+        /// A name for which the certificates of all nodes are valid. By default, each certificate must match the address of its node.
         tls_server_name: Option<String> = None, string;
         /// Whether clients and other nodes need a certificate: "no", "optional" or "yes".
         tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
-        /// Accepts plaintext too, and uses it with nodes that have no TLS: for switching a running cluster over.
+        /// Accepts connections without TLS too. Use it only while you switch a running cluster to TLS.
         tls_allow_plaintext: bool = false, boolean;
         /// How long a connection may stay open without proving the cluster secret, in milliseconds.
         auth_timeout_ms: u64 = 5000, duration(100);
-        /// The largest number of connections: nodes, watchers and administrators together.
+        /// The largest number of connections to the NameNode.
         maxclients: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
     }
     internal {

@@ -1,7 +1,7 @@
 //! The table of a DataNode's settings, for the file, the environment, flags, CONFIG GET and CONFIG SET.
 //!
 //! To add a setting, add a row here and describe it in `config/datanode.toml`. If it can change at run time, also tell
-//! `reconfiguration/settings.rs` how to apply it.
+//! `reconfiguration/settings.rs` how to apply it. The comment of a row becomes its text in `--help` and in `docs/settings.md`.
 
 use std::path::PathBuf;
 
@@ -21,160 +21,163 @@ use super::{AUTO, Password};
 annulet_net::settings! {
     /// The settings of a DataNode. Values are checked when they are parsed, addresses by [`Config::resolve`].
     pub struct Config {
-        /// Name of the node in the cluster; by default the one in `data_dir`, or else the announced address of its client port.
+        /// The name of the node in the cluster. By default, a new node is named after its announced address. A data directory remembers
+        /// the name.
         id: Option<String> = None, string;
-        /// `host:port` of the client port.
+        /// The address of the client port, as `host:port`.
         listen: String = "127.0.0.1:7001".into(), string;
-        /// `host:port` for cluster clients, or "off"; by default the client port + 100.
+        /// The address for Redis Cluster clients, or "off". The default is the client port plus 100.
         cluster_listen: Option<String> = None, string;
-        /// `host:port` for peers; by default the client port + 200.
+        /// The address at which other DataNodes connect. The default is the client port plus 200.
         peer_listen: Option<String> = None, string;
-        /// `host:port` of the telnet drain port, or "off"; by default the client port + 300, on loopback.
+        /// The address at which telnet can drain the node, or "off". The default is the client port plus 300, on loopback.
         drain_listen: Option<String> = None, string;
-        /// Lets the drain port listen on addresses that other machines reach.
+        /// Allows a drain port that other machines can reach. That port asks for no password.
         drain_allow_remote: bool = false, boolean;
-        /// `host:port` for `GET /metrics`, `/healthz` and `/readyz`; none by default.
+        /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). The port is closed by default.
         metrics_listen: Option<String> = None, string;
         /// Lets `/metrics` name the hottest keys.
         metrics_key_names: bool = false, boolean;
-        /// `host:port` for clients that are configured for Redis Sentinel; none by default.
+        /// The address for clients that are configured for Redis Sentinel. The port is closed by default.
         sentinel_listen: Option<String> = None, string;
-        /// The name under which Sentinel clients find a node. With `-db0` to `-db15` after it, they find the owner of an unsharded database.
+        /// The master name that Sentinel clients ask for. A suffix such as `-db1` leads them to the node that has that unsharded
+        /// database.
         sentinel_master_name: String = "mymaster".into(), master_name;
-        /// Password of the Sentinel port; without one, its clients need none.
+        /// The password of the Sentinel port. By default, that port needs no password.
         sentinel_password: Option<Password> = None, Password::parse;
-        /// `host` or `host:port` where others reach the client port; by default `listen`.
+        /// The address at which clients and other nodes reach this node. Set it if you listen on 0.0.0.0 or run behind NAT.
         announce: Option<String> = None, string;
-        /// `host` or `host:port` where others reach the cluster port; by default the host of `announce`, and a port as
-        /// far from its port as `cluster_listen` is from `listen`.
+        /// The address at which clients reach the cluster port. By default, it is derived from `announce`.
         cluster_announce: Option<String> = None, string;
-        /// `host` or `host:port` where others reach the peer port; by default derived like `cluster_announce`.
+        /// The address at which other nodes reach the peer port. By default, it is derived from `announce`.
         peer_announce: Option<String> = None, string;
-        /// `host` or `host:port` where others reach the Sentinel port; by default derived like `cluster_announce`.
+        /// The address at which clients reach the Sentinel port. By default, it is derived from `announce`.
         sentinel_announce: Option<String> = None, string;
-        /// `host:port` of the NameNode, or of several with commas.
+        /// The address of the NameNode. If there are stand-by NameNodes, list all addresses with commas.
         namenode: String = "127.0.0.1:7000".into(), annulet_net::leader::parse_addresses;
-        /// Worker threads that serve clients; 0 = one per core.
+        /// The number of worker threads that serve clients. With 0, there is one thread for each core.
         threads | io_threads: usize = 0, integer::<usize>(0..=u16::MAX.into());
-        /// Share of the slots relative to other nodes.
+        /// The node's share of the slots. A node with the weight 200 gets twice as many slots as a node with 100.
         weight: u32 = 100, integer::<u32>(1..=u32::MAX.into());
-        /// The availability zone or rack. Replicas are placed in another zone than their owner, if there is one.
+        /// The availability zone or rack of the node. If possible, the copies of a slot are placed in different zones.
         zone: Option<String> = None, string;
-        /// The name of the machine; by default the announced host. Replicas are placed on another host, if there is one.
+        /// The name of the machine, which is the announced host by default. If possible, the copies of a slot are placed on different
+        /// machines.
         host: Option<String> = None, string;
 
-        /// Directory for this node's log and snapshots; without one, keys are kept in memory only.
+        /// The directory in which keys are kept on disk. Without it, keys are kept in memory only.
         data_dir: Option<PathBuf> = None, path;
         /// When the log is synced to disk: "always" (before each reply), "everysec" or "no".
         fsync | appendfsync: String = FsyncPolicy::default().name().into(), fsync;
-        /// Bytes of log below which no compaction starts by itself.
+        /// The node does not compact its log until the log has reached this size.
         compaction_min_size | auto_aof_rewrite_min_size: u64 = 64 * 1024 * 1024, size::limit;
-        /// The incarnation whose data directory an empty or outdated `data_dir` may replace, although it has the last copy of some slots.
+        /// Lets a node start although its data directory has lost data that no other node has. The error of the refused start tells you
+        /// the value.
         accept_data_loss: Option<String> = None, incarnation;
 
-        /// Directory to which cold values go at `maxmemory`, instead of being evicted.
+        /// The directory to which a full node moves rarely used values, instead of evicting them.
         spill_dir: Option<PathBuf> = None, path;
-        /// Bytes of disk space that the spilled values may take.
+        /// The disk space that spilled values may take, such as "20gb".
         spill_max: u64 = 0, size::limit;
-        /// Values that take fewer bytes stay in memory.
+        /// Values smaller than this number of bytes are never spilled to disk.
         spill_min_value_size: u64 = 512, integer::<u64>(0..=SPILLED_VALUE_BYTES_MAX as i64);
-        /// For tests: spills every value after every command, whatever memory is free.
+        /// Spills every value after every command. This is very slow, and is meant only for tests.
         spill_eagerly: bool = false, boolean;
 
-        /// Password of the user `default`; without one, clients need none.
+        /// The password of the user `default`. Without it, clients need no password.
         requirepass: Option<Password> = None, Password::parse;
-        /// File with users in Redis's format, for ACL LOAD and ACL SAVE. A start loads it if it was edited.
+        /// A file with users, in the format of Redis. If you edit the file, the next start loads it for the whole cluster.
         aclfile: Option<PathBuf> = None, path;
-        /// The largest number of entries of the ACL log, which take up to 2 KiB each.
+        /// The number of entries that ACL LOG keeps. An entry takes up to 2 KiB.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);
-        /// The largest number of keys that a node tracks for client-side caches; 0: only their memory is limited.
+        /// The largest number of keys that a node tracks for client-side caches. With 0, only the memory for tracking is limited.
         tracking_table_max_keys: u32 = 1_000_000, integer::<u32>(0..=u32::MAX.into());
         /// Refuses clients of other machines while no password is set.
         protected_mode: bool = true, boolean;
-        /// File with the cluster secret.
+        /// The file with the cluster secret, with which the processes of a cluster authenticate each other.
         secret_file: Option<PathBuf> = None, path;
         /// How long a client may stay connected without the password, in milliseconds.
         auth_timeout_ms: u64 = 10_000, duration(100);
-        /// Delay before the next request of a client that has sent several wrong passwords, in milliseconds.
+        /// How long each request is delayed after a client has sent several wrong passwords, in milliseconds.
         auth_failure_delay_ms: u64 = 1000, duration(0);
 
-        /// PEM file with the certificate of this process, followed by intermediate ones. With it, connections use TLS.
+        /// The PEM file with the certificate of this process, followed by any intermediate certificates. Setting it turns TLS on.
         tls_cert_file: Option<PathBuf> = None, path;
-        /// PEM file with the key of `tls_cert_file`.
+        /// The PEM file with the private key of the certificate.
         tls_key_file: Option<PathBuf> = None, path;
-        /// PEM file with the CAs that issue the certificates of nodes and clients.
+        /// The PEM file with the CAs that issue the certificates of nodes and clients.
         tls_ca_cert_file: Option<PathBuf> = None, path;
-        /// The name for which the certificates of all nodes must be valid; by default the host in the address of each.
+        /// A name for which the certificates of all nodes are valid. By default, each certificate must match the address of its node.
         tls_server_name: Option<String> = None, string;
         /// Whether clients and other nodes need a certificate: "no", "optional" or "yes".
         tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
-        /// Accepts plaintext too, and uses it with nodes that have no TLS: for switching a running cluster over.
+        /// Accepts connections without TLS too. Use it only while you switch a running cluster to TLS.
         tls_allow_plaintext: bool = false, boolean;
 
         /// The largest number of client connections.
         maxclients: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
-        /// Seconds after which an idle client is closed; 0 = never.
+        /// The connection of an idle client is closed after this number of seconds. With 0, it stays open.
         timeout: u32 = 0, integer::<u32>(0..=i32::MAX.into());
-        /// Milliseconds after which commands on the slots of a running script get `-BUSY`; 0 = never.
+        /// When a script has run for this number of milliseconds, other commands on its slots get `-BUSY`. With 0, they keep waiting.
         busy_reply_threshold | lua_time_limit: u64 = 5000, integer::<u64>(0..=i64::MAX);
         /// How long a command may wait for a migrating slot or an unreachable owner, in milliseconds.
         forward_timeout_ms: u64 = 5000, duration(0);
-        /// How long a peer that owes a response may be silent before the link to it is closed, in milliseconds.
+        /// How long a node waits for an answer from another DataNode before it reconnects, in milliseconds.
         peer_timeout_ms: u64 = 3000, duration(1000);
-        /// How long a replica may be silent before its owner asks to replace it, in milliseconds.
+        /// How long a replica may be silent before it is replaced, in milliseconds.
         replica_timeout_ms: u64 = 2000, duration(1000);
-        /// How long the NameNode may be silent before the link to it is closed, in milliseconds.
+        /// How long the NameNode may be silent before the node reconnects, in milliseconds.
         namenode_timeout_ms: u64 = 3000, duration(1000);
         /// How long a drain after SIGTERM may take, in seconds.
         drain_timeout_s: u64 = 30, duration(0);
 
-        /// Memory that entries and their tables may take: "2gb", "70%" of the memory that the process may use, "0" for
-        /// no limit, or "auto" for 70 % of it, shared by the DataNodes of the machine.
+        /// The memory for keys and values, such as "2gb" or "70%". "0" means no limit. With "auto", the DataNodes of a machine share 70
+        /// % of its memory.
         maxmemory: String = AUTO.into(), maxmemory;
-        /// The eviction policy of sharded databases, by its name in Redis.
+        /// What a full node evicts from sharded databases. The policies have the same names as in Redis.
         maxmemory_policy: String = "allkeys-lru".into(), policy;
-        /// The eviction policy of unsharded databases, by its name in Redis.
+        /// What a full node evicts from unsharded databases. Job queues need "noeviction".
         unsharded_maxmemory_policy: String = "noeviction".into(), policy;
-        /// With how many random entries an evicted one is compared, in effect.
+        /// How many keys a node compares to choose a key to evict. A higher number is more exact, but slower.
         maxmemory_samples: u32 = 16, integer::<u32>(1..=64);
-        /// Bytes that unread replies and unfinished requests of all clients may take together; 0 = a sixteenth of what
-        /// the process may take, between 32 MiB and 1 GiB.
+        /// The memory for the buffers of all clients together. With 0, the node derives the limit from the memory that `maxmemory`
+        /// leaves free.
         maxmemory_clients: u64 = 0, client_buffers;
-        /// Bytes for the cached replies to hot reads on the keys of other nodes; 0 = no near cache.
+        /// The memory for the near cache, which answers frequent reads of keys that other nodes own. With 0, the near cache is off.
         near_cache_size: u64 = 0, size::limit;
-        /// Writes to a slot with fewer in-sync replicas get `-NOREPLICAS`; 0 = never.
+        /// A write gets `-NOREPLICAS` if its slot has fewer up-to-date replicas than this number.
         min_replicas_to_write | min_slaves_to_write: usize = 0, integer::<usize>(0..=i32::MAX.into());
-        /// Limit for the outgoing migration streams of this node, in bytes a second; 0 = none.
+        /// The bytes per second that this node may send when it moves slots to other nodes. 0 means no limit.
         migration_rate_limit: u64 = 0, size::limit;
 
-        /// The classes of keyspace events that are published, by Redis's letters.
+        /// The keyspace events that are published. The letters are the same as in Redis.
         notify_keyspace_events: String = String::new(), event_classes;
-        /// Microseconds from which a command enters the slow log; -1 = never.
+        /// A command enters the slow log if it takes at least this number of microseconds. With -1, the slow log is off.
         slowlog_log_slower_than: i64 = 10_000, integer::<i64>(-1..=i64::MAX);
-        /// The largest number of entries of the slow log, which take up to 4 KiB each.
+        /// The number of entries that the slow log keeps. An entry takes up to 4 KiB.
         slowlog_max_len: usize = 128, integer::<usize>(0..=100_000);
-        /// Milliseconds from which LATENCY records an event; 0 = never.
+        /// LATENCY records events that take at least this number of milliseconds. With 0, it records nothing.
         latency_monitor_threshold: u64 = 0, integer::<u64>(0..=i64::MAX);
 
-        /// XADD and XTRIM with `~` remove entries in multiples of this number; 0 and more than 100 act as 100.
+        /// XADD and XTRIM with `~` remove entries in multiples of this number. The value 0 and values above 100 act as 100.
         stream_node_max_entries: u64 = 100, integer::<u64>(0..=i64::MAX);
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         hash_max_listpack_entries | hash_max_ziplist_entries: i64 = 512, integer::<i64>(0..=i64::MAX);
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         hash_max_listpack_value | hash_max_ziplist_value: u64 = 64, size::bytes;
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         list_max_listpack_size | list_max_ziplist_size: i64 = -2, integer::<i64>(i32::MIN.into()..=i32::MAX.into());
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         list_compress_depth: i64 = 0, integer::<i64>(0..=i32::MAX.into());
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         set_max_intset_entries: i64 = 512, integer::<i64>(0..=i64::MAX);
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         set_max_listpack_entries: i64 = 128, integer::<i64>(0..=i64::MAX);
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         set_max_listpack_value: i64 = 64, integer::<i64>(0..=i64::MAX);
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         zset_max_listpack_entries | zset_max_ziplist_entries: i64 = 128, integer::<i64>(0..=i64::MAX);
-        /// An encoding threshold of Redis; has no effect.
+        /// This encoding threshold of Redis has no effect.
         zset_max_listpack_value | zset_max_ziplist_value: u64 = 64, size::bytes;
     }
     internal {
