@@ -1,14 +1,15 @@
 //! The command line: every command with its options and their help.
 
-use std::marker::PhantomData;
+mod setting_flags;
+
 use std::path::PathBuf;
 
-use annulet_cluster::policy::{REPLICAS_MAX, ReplicationMode};
 use annulet_net::leader::parse_addresses;
-use annulet_net::settings::SettingsTable;
-use annulet_ring::{DATABASES, ShardedDatabases};
-use clap::{Arg, ArgMatches, Args, FromArgMatches, Parser, Subcommand, ValueEnum};
+use annulet_net::settings::boolean;
+use annulet_ring::DATABASES;
+use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 
+use self::setting_flags::{ServerArgs, SettingFlags, flags_of};
 use crate::kubernetes::StatefulSetPod;
 use crate::tls::TlsArgs;
 use crate::transfer::args::{BackupArgs, ImportArgs, RestoreArgs};
@@ -24,12 +25,16 @@ pub(crate) struct Cli {
 
     /// What to log to stderr: error, warn, info, debug, trace, or a filter as in RUST_LOG
     #[arg(long, global = true, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
+    #[arg(display_order = 900)]
     pub(crate) log_level: String,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Run a whole cluster in this terminal, to try it
+    ///
+    /// The settings apply to every DataNode. The first DataNode gets --port, the others get the ports after it, and the NameNode gets
+    /// the port before it.
     Dev(DevArgs),
     /// Run the NameNode: it decides which node has which keys
     Namenode(NamenodeArgs),
@@ -78,161 +83,148 @@ pub(crate) struct DevArgs {
     /// Number of DataNodes
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub(crate) nodes: u16,
-    /// Port of the first DataNode; the other nodes get the ports after it, the NameNode the port before it
-    #[arg(long, value_name = "PORT", default_value_t = 7001, value_parser = clap::value_parser!(u16).range(2..))]
-    pub(crate) port: u16,
-    /// Worker threads that all DataNodes share; 0 = one per core
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(crate) threads: usize,
-    /// Replicas of each slot, on other DataNodes [default: 0]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(..=REPLICAS_MAX as i64))]
-    pub(crate) replicas: Option<u8>,
-    /// sync: replies wait for the replicas; async: they do not [default: sync]
-    #[arg(long, value_name = "MODE")]
-    pub(crate) replication: Option<ReplicationMode>,
-    /// Databases of a new cluster whose keys are spread over all nodes: numbers with commas, none or all [default: 0]
-    #[arg(long, value_name = "LIST")]
-    pub(crate) sharded_databases: Option<ShardedDatabases>,
-    /// Directory in which the cluster keeps its data; without one nothing is kept
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<PathBuf>,
-    /// When the log is synced to disk [default: everysec]
-    #[arg(long, value_name = "WHEN", requires = "data_dir", value_parser = FSYNC_POLICIES)]
-    pub(crate) fsync: Option<String>,
-    /// Directory to which cold values go at maxmemory, instead of being evicted
-    #[arg(long, value_name = "DIR", requires = "spill_max")]
-    pub(crate) spill_dir: Option<String>,
-    /// Disk space that each DataNode may take there, as in 20gb
-    #[arg(long, value_name = "SIZE", requires = "spill_dir")]
-    pub(crate) spill_max: Option<String>,
     /// Port of the first DataNode for Sentinel clients, as in 26379; the other nodes get the ports after it
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "PORT", conflicts_with = "sentinel-listen", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) sentinel_port: Option<u16>,
     #[command(flatten)]
-    pub(crate) tls: TlsArgs,
-    /// Whether clients need a certificate [default: no]
-    #[arg(long, value_name = "MODE", value_parser = ["no", "optional", "yes"], help_heading = "TLS")]
-    pub(crate) tls_auth_clients: Option<String>,
+    pub(crate) node: NodeSettingsArgs,
+    #[command(flatten)]
+    pub(crate) other: SettingFlags<Self>,
+}
+
+impl ServerArgs for DevArgs {
+    const COMMON: &[(&str, &str)] = &[
+        ("nodes", "N"),
+        ("config", "FILE"),
+        ("port", "PORT"),
+        ("bind", "HOST"),
+        ("replicas", "N"),
+        ("sharded-databases", "LIST"),
+        ("data-dir", "DIR"),
+        ("fsync", "WHEN"),
+        ("maxmemory", "SIZE"),
+        ("maxmemory-policy", "POLICY"),
+        ("requirepass", "PASSWORD"),
+        ("sentinel-port", "PORT"),
+    ];
+
+    fn flags() -> Vec<Arg> {
+        flags_of::<annulet_datanode::Config>()
+            .chain(flags_of::<annulet_namenode::Config>())
+            .collect()
+    }
 }
 
 /// The most DataNodes of `annulet dev`.
 pub(crate) const NODES_MAX: u16 = 99;
-const FSYNC_POLICIES: [&str; 3] = ["always", "everysec", "no"];
 
 #[derive(Debug, Args)]
 pub(crate) struct NamenodeArgs {
-    /// File with settings; see config/namenode.toml
-    #[arg(long, value_name = "FILE")]
+    /// TOML file with settings
+    #[arg(long)]
     pub(crate) config: Option<PathBuf>,
     /// Address for DataNodes and for commands such as `annulet status` [default: 127.0.0.1:7000]
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    #[arg(long, value_parser = host_port)]
     pub(crate) listen: Option<String>,
     /// File with the cluster secret, needed to serve other machines; ANNULET_SECRET may have the secret itself
-    #[arg(long, value_name = "FILE", env = "ANNULET_SECRET_FILE")]
+    #[arg(long, env = "ANNULET_SECRET_FILE")]
     pub(crate) secret_file: Option<PathBuf>,
-    /// Directory for the file that says which node owns which slots [default: ./annulet-data]
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<String>,
-    /// Members of an etcd, with commas, to use instead of that file; further NameNodes on it are stand-bys
-    #[arg(long, value_name = "HOST:PORT")]
-    pub(crate) etcd: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     #[command(flatten)]
-    pub(crate) other: SettingFlags<annulet_namenode::Config>,
+    pub(crate) other: SettingFlags<Self>,
+}
+
+impl ServerArgs for NamenodeArgs {
+    const COMMON: &[(&str, &str)] = &[
+        ("config", "FILE"),
+        ("listen", "HOST:PORT"),
+        ("secret-file", "FILE"),
+        ("data-dir", "DIR"),
+        ("replicas", "N"),
+        ("replication", "MODE"),
+        ("sharded-databases", "LIST"),
+        ("etcd", "HOST:PORT"),
+        ("dashboard-listen", "HOST:PORT"),
+        ("dashboard-password", "PASSWORD"),
+        ("metrics-listen", "HOST:PORT"),
+    ];
+
+    fn flags() -> Vec<Arg> {
+        let of_datanode = flags_of::<annulet_datanode::Config>().map(|flag| flag.hide(true));
+        flags_of::<annulet_namenode::Config>().chain(of_datanode).collect()
+    }
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct DatanodeArgs {
-    /// File with settings; see config/datanode.toml
-    #[arg(long, value_name = "FILE")]
-    pub(crate) config: Option<PathBuf>,
-    /// Address for clients; the other ports of the node are 100, 200 and 300 higher [default: 127.0.0.1:7001]
-    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
-    pub(crate) listen: Option<String>,
     /// The NameNode to register with; several with commas [default: 127.0.0.1:7000]
-    #[arg(long, value_name = "HOST:PORT", env = "ANNULET_NAMENODE", value_parser = parse_addresses)]
+    #[arg(long, env = "ANNULET_NAMENODE", value_parser = parse_addresses)]
     pub(crate) namenode: Option<String>,
-    /// Worker threads; 0 = one per core [default: 0]
-    #[arg(long, value_name = "N", alias = "io-threads")]
-    pub(crate) threads: Option<usize>,
-    /// Name of this node in the cluster [default: its announced address]
-    #[arg(long, value_name = "ID")]
-    pub(crate) id: Option<String>,
-    /// Address at which clients and other nodes reach this node, if it is not that of --listen
-    #[arg(long, value_name = "HOST[:PORT]")]
-    pub(crate) announce: Option<String>,
-    /// File with the cluster secret, needed to serve other machines; ANNULET_SECRET may have the secret itself
-    #[arg(long, value_name = "FILE", env = "ANNULET_SECRET_FILE")]
-    pub(crate) secret_file: Option<PathBuf>,
-    /// Share of the slots compared with other nodes: 200 gets twice as many as 100 [default: 100]
-    #[arg(long, value_name = "N")]
-    pub(crate) weight: Option<u32>,
-    /// Directory for this node's log and snapshots; without one, keys are kept in memory only
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data_dir: Option<String>,
-    /// When the log is synced to disk [default: everysec]
-    #[arg(long, alias = "appendfsync", value_name = "WHEN", value_parser = FSYNC_POLICIES)]
-    pub(crate) fsync: Option<String>,
-    /// Directory to which cold values go at maxmemory, instead of being evicted
-    #[arg(long, value_name = "DIR")]
-    pub(crate) spill_dir: Option<String>,
-    /// Disk space that this node may take there, as in 20gb
-    #[arg(long, value_name = "SIZE")]
-    pub(crate) spill_max: Option<String>,
+    #[command(flatten)]
+    pub(crate) node: NodeSettingsArgs,
     /// This node's pod in Kubernetes: SIGTERM then drains a node with a data directory if its StatefulSet was scaled down
     #[arg(long, value_name = "NAME", env = "ANNULET_STATEFULSET_POD", value_parser = StatefulSetPod::parse)]
     pub(crate) statefulset_pod: Option<StatefulSetPod>,
     #[command(flatten)]
-    pub(crate) tls: TlsArgs,
+    pub(crate) other: SettingFlags<Self>,
+}
+
+impl ServerArgs for DatanodeArgs {
+    const COMMON: &[(&str, &str)] = &[
+        ("config", "FILE"),
+        ("namenode", "HOST:PORT"),
+        ("listen", "HOST:PORT"),
+        ("port", "PORT"),
+        ("bind", "HOST"),
+        ("announce", "HOST[:PORT]"),
+        ("secret-file", "FILE"),
+        ("requirepass", "PASSWORD"),
+        ("data-dir", "DIR"),
+        ("fsync", "WHEN"),
+        ("maxmemory", "SIZE"),
+        ("maxmemory-policy", "POLICY"),
+    ];
+
+    fn flags() -> Vec<Arg> {
+        // The flags of the other server are parsed only so that the error can say where they belong.
+        let of_namenode = flags_of::<annulet_namenode::Config>().map(|flag| flag.hide(true));
+        flags_of::<annulet_datanode::Config>().chain(of_namenode).collect()
+    }
+}
+
+// The flags of `datanode` and `dev` that are more than a row in the table of settings. A doc comment would replace the commands' help.
+#[derive(Debug, Args)]
+pub(crate) struct NodeSettingsArgs {
+    /// File with settings: a redis.conf of Redis or Valkey, or TOML
+    #[arg(long)]
+    pub(crate) config: Option<PathBuf>,
+    /// Address for clients; the other ports of the node are 100, 200 and 300 higher [default: 127.0.0.1:7001]
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port, conflicts_with_all = ["port", "bind"])]
+    pub(crate) listen: Option<String>,
+    /// Port for clients [default: 7001, or 6379 with a redis.conf]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(2..))]
+    pub(crate) port: Option<u16>,
+    /// IP address on which clients connect [default: 127.0.0.1]
+    #[arg(long, num_args = 1..)]
+    pub(crate) bind: Option<Vec<String>>,
+    /// The data directory; keys are kept there unless both --save and --appendonly are off
+    #[arg(long, value_name = "DIR", conflicts_with = "data-dir", help_heading = REDIS_PERSISTENCE)]
+    pub(crate) dir: Option<PathBuf>,
+    /// With yes, keys are kept on disk: in --dir, or else in the working directory
+    #[arg(long, value_name = "yes|no", value_parser = boolean, help_heading = REDIS_PERSISTENCE)]
+    pub(crate) appendonly: Option<bool>,
+    /// Any save points act like --appendonly yes; "" turns them off
+    #[arg(long, value_name = "POINTS", num_args = 1.., help_heading = REDIS_PERSISTENCE)]
+    pub(crate) save: Option<Vec<String>>,
     #[command(flatten)]
-    pub(crate) other: SettingFlags<annulet_datanode::Config>,
+    pub(crate) tls: TlsArgs,
+    /// File with the cluster secret, needed to serve other machines; ANNULET_SECRET may have the secret itself
+    #[arg(long, value_name = "FILE", env = "ANNULET_SECRET_FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
 }
 
-/// A flag for each setting of `C` that has none yet, as in `--maxmemory 2gb`. It must be the last field of its struct.
-#[derive(Debug, Default)]
-pub(crate) struct SettingFlags<C> {
-    /// The name of each setting, with its text if the flag is given.
-    pub(crate) values: Vec<(&'static str, Option<String>)>,
-    table: PhantomData<C>,
-}
-
-impl<C: SettingsTable> Args for SettingFlags<C> {
-    fn augment_args(mut command: clap::Command) -> clap::Command {
-        for setting in C::settings() {
-            if command.get_arguments().any(|flag| flag.get_long() == Some(setting.name())) {
-                continue;
-            }
-            let flag = Arg::new(setting.name())
-                .long(setting.name())
-                .aliases(setting.names[1..].iter().map(String::as_str))
-                .value_name("VALUE")
-                .allow_negative_numbers(true)
-                .help(setting.description)
-                .help_heading("Settings")
-                .hide_short_help(true);
-            command = command.arg(flag);
-        }
-        command
-    }
-
-    fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        Self::augment_args(command)
-    }
-}
-
-impl<C: SettingsTable> FromArgMatches for SettingFlags<C> {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        // The fields before this one have taken their flags out of `matches`.
-        let text = |name| matches.try_get_one::<String>(name).ok().flatten().cloned();
-        let values = C::settings().iter().map(|it| (it.name(), text(it.name()))).collect();
-        Ok(Self { values, table: PhantomData })
-    }
-
-    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Self::from_arg_matches(matches).map(|flags| *self = flags)
-    }
-}
+const REDIS_PERSISTENCE: &str = "Persistence, with the flags of Redis";
 
 /// Options of all commands that ask the NameNode.
 #[derive(Debug, Args)]
@@ -372,6 +364,7 @@ pub(crate) fn host_port(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use annulet_net::settings::SettingsTable;
     use clap::CommandFactory;
 
     use super::*;
@@ -400,6 +393,28 @@ mod tests {
         }
         check::<annulet_datanode::Config>("datanode");
         check::<annulet_namenode::Config>("namenode");
+        check::<annulet_datanode::Config>("dev");
+        check::<annulet_namenode::Config>("dev");
+    }
+
+    #[test]
+    fn the_help_shows_the_common_flags_first() {
+        fn check<S: ServerArgs>(server: &str) {
+            for option in ["-h", "--help"] {
+                let help =
+                    Cli::try_parse_from(["annulet", server, option]).expect_err("help").to_string();
+                let flags = help
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
+                let flags: Vec<_> = flags.collect();
+                let common: Vec<_> = S::COMMON.iter().map(|(name, _)| *name).collect();
+                assert_eq!(flags[..common.len()], common, "{help}");
+                assert_eq!(flags.contains(&"maxclients"), option == "--help", "{help}");
+            }
+        }
+        check::<DevArgs>("dev");
+        check::<DatanodeArgs>("datanode");
+        check::<NamenodeArgs>("namenode");
     }
 
     #[test]

@@ -1,8 +1,14 @@
-//! Loads the settings of a server: built-in defaults < TOML file < environment < flags.
+//! Loads the settings of a server: built-in defaults < file < environment < flags.
 //!
 //! Every source is a list of names and texts, which the server's [`SettingsTable`] parses one by one, so that an error
 //! can name its source. The environment variable of the key `listen` of a DataNode is `ANNULET_DATANODE__LISTEN`.
+//! The file is TOML. That of a DataNode may also be a `redis.conf`.
 
+mod datanode;
+mod persistence;
+mod redis_conf;
+#[cfg(test)]
+mod reference;
 #[cfg(test)]
 mod tests;
 
@@ -11,6 +17,8 @@ use std::path::Path;
 
 use annulet_net::settings::SettingsTable;
 
+pub(crate) use self::datanode::load_datanode;
+pub(crate) use self::redis_conf::has_no_effect;
 use crate::error::{CliError, CliResult};
 
 /// The largest edit distance between an unknown key and the one that is suggested.
@@ -19,41 +27,58 @@ const SUGGESTION_DISTANCE_MAX: usize = 3;
 /// Where a value comes from.
 #[derive(Debug, Clone, Copy)]
 enum ConfigSource<'a> {
-    File(&'a Path),
+    /// The file, or the line of a file, with this name.
+    File(&'a str),
     /// The environment variables of the server with this name, in upper case.
     Environment(&'a str),
     Flags,
 }
 
-/// Returns the settings of the `server` with this name in upper case. `flags` has `None` for those that were not given.
+/// Returns the settings of a NameNode. `flags` has `None` for those that were not given.
 ///
 /// # Errors
 /// For an unreadable file, the first unknown key or invalid value. The text names the source, and never a value.
-pub(crate) fn load<C: SettingsTable>(
-    server: &str,
+pub(crate) fn load_namenode(
     file: Option<&Path>,
     flags: &[(&str, Option<String>)],
-) -> CliResult<C> {
-    load_from(server, file, std::env::vars(), flags).map_err(CliError::Usage)
+) -> CliResult<annulet_namenode::Config> {
+    load_namenode_from(file, &Vec::from_iter(std::env::vars()), flags).map_err(CliError::Usage)
 }
 
-fn load_from<C: SettingsTable>(
-    server: &str,
+fn load_namenode_from(
     file: Option<&Path>,
-    variables: impl Iterator<Item = (String, String)>,
+    variables: &[(String, String)],
     flags: &[(&str, Option<String>)],
-) -> Result<C, String> {
-    let mut config = C::default();
+) -> Result<annulet_namenode::Config, String> {
+    let mut config = annulet_namenode::Config::default();
     if let Some(path) = file {
-        ConfigSource::File(path).apply(&mut config, read_file(path)?)?;
+        let name = path.display().to_string();
+        let content = read_file(path)?;
+        if redis_conf::is_redis_format(path, &content) {
+            return Err(format!(
+                "{name} is not TOML; give a redis.conf to \"annulet datanode\" or \"annulet dev\", and not to the NameNode"
+            ));
+        }
+        ConfigSource::File(&name).apply(&mut config, parse_toml(&name, &content)?)?;
     }
+    apply_environment(&mut config, "NAMENODE", variables)?;
+    ConfigSource::Flags.apply(&mut config, given_flags(flags))?;
+    Ok(config)
+}
+
+/// Applies the variables of the `server` with this name in upper case.
+fn apply_environment<C: SettingsTable>(
+    config: &mut C,
+    server: &str,
+    variables: &[(String, String)],
+) -> Result<(), String> {
     let environment = ConfigSource::Environment(server);
     let prefix = format!("ANNULET_{server}_");
     let mut values = Vec::new();
     for (name, value) in variables {
         let Some(rest) = name.strip_prefix(&prefix) else { continue };
         if let Some(key) = rest.strip_prefix('_') {
-            values.push((key.to_ascii_lowercase(), value));
+            values.push((key.to_ascii_lowercase(), value.clone()));
         } else if C::setting(rest).is_some() {
             // Other variables with one underscore are ignored: Kubernetes sets some for a service of the server's name.
             return Err(format!(
@@ -62,23 +87,28 @@ fn load_from<C: SettingsTable>(
             ));
         }
     }
-    environment.apply(&mut config, values)?;
-    let flags = flags.iter().filter_map(|(key, value)| Some(((*key).to_owned(), value.clone()?)));
-    ConfigSource::Flags.apply(&mut config, flags.collect())?;
-    Ok(config)
+    environment.apply(config, values)
 }
 
-/// Returns the keys of a TOML file, and their values as text.
-fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
-    let text = std::fs::read_to_string(path)
-        .map_err(|error| format!("cannot read the settings in {}: {error}", path.display()))?;
+fn given_flags(flags: &[(&str, Option<String>)]) -> Vec<(String, String)> {
+    flags.iter().filter_map(|(key, value)| Some(((*key).to_owned(), value.clone()?))).collect()
+}
+
+fn read_file(path: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(path)
+        .map_err(|error| format!("cannot read the settings in {}: {error}", path.display()))
+}
+
+/// Returns the keys of the TOML file with this name, and their values as text.
+fn parse_toml(name: &str, content: &[u8]) -> Result<Vec<(String, String)>, String> {
+    let text = str::from_utf8(content).map_err(|error| format!("{name} is not TOML: {error}"))?;
     let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
         // The error's own text would quote the line, which may contain a password.
         let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         let column = before.chars().rev().take_while(|&character| character != '\n').count() + 1;
         let reason = error.message().trim_end();
-        format!("{} is not TOML: line {line}, column {column}: {reason}", path.display())
+        format!("{name} is not TOML: line {line}, column {column}: {reason}")
     })?;
     let as_text = |(key, value): (String, toml::Value)| {
         let reason = match value {
@@ -97,7 +127,7 @@ fn read_file(path: &Path) -> Result<Vec<(String, String)>, String> {
             toml::Value::Table(_) => "there are no sections; write the settings without that line",
             _ => "expected a string, an integer or a boolean",
         };
-        Err(ConfigSource::File(path).error(&key, reason))
+        Err(ConfigSource::File(name).error(&key, reason))
     };
     table.into_iter().map(as_text).collect()
 }
@@ -122,15 +152,26 @@ impl ConfigSource<'_> {
 
     /// Returns the error for an unknown key, with a suggestion.
     fn unknown_key<C: SettingsTable>(self, key: &str) -> String {
+        if annulet_namenode::Config::setting(key).is_some() {
+            return self
+                .error(key, "this is a setting of the NameNode; give it to \"annulet namenode\"");
+        }
+        if annulet_datanode::Config::setting(key).is_some() {
+            return self
+                .error(key, "this is a setting of the DataNodes; give it to \"annulet datanode\"");
+        }
         let known: Vec<_> = C::settings().iter().map(|it| it.name().replace('-', "_")).collect();
         let typed = key.replace('-', "_");
         let advice = match known.iter().map(|name| (strsim::levenshtein(&typed, name), name)).min()
         {
             _ if matches!(key, "port" | "bind") => "use listen = \"HOST:PORT\"".to_owned(),
+            _ if matches!(key, "dir" | "appendonly" | "save") => {
+                format!("use {}", self.spell("data_dir"))
+            }
             Some((distance, name)) if distance <= SUGGESTION_DISTANCE_MAX.min(name.len() - 1) => {
                 format!("did you mean {}?", self.spell(name))
             }
-            _ => format!("there are {}", known.join(", ")),
+            _ => "--help and docs/settings.md list the settings".to_owned(),
         };
         self.error(key, &format!("there is no such setting; {advice}"))
     }
@@ -146,7 +187,7 @@ impl ConfigSource<'_> {
 
     fn error(self, key: &str, reason: &str) -> String {
         match self {
-            Self::File(path) => format!("{}: {key}: {reason}", path.display()),
+            Self::File(name) => format!("{name}: {key}: {reason}"),
             Self::Environment(_) | Self::Flags => format!("{}: {reason}", self.spell(key)),
         }
     }

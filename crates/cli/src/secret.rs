@@ -15,14 +15,10 @@ const PASSWORD_VARIABLE: &str = "ANNULET_DATANODE__REQUIREPASS";
 /// The advice when a NameNode requires the secret.
 pub(crate) const ADVICE: &str = "this cluster has a secret; give it by --secret-file or ANNULET_SECRET (if it has only a password of clients, by ANNULET_DATANODE__REQUIREPASS)";
 
-/// Returns the password of clients, if the environment has one.
-pub(crate) fn password() -> Option<String> {
-    std::env::var(PASSWORD_VARIABLE).ok().filter(|password| !password.is_empty())
-}
-
 /// Returns the secret derived from the password of clients, if the environment has one.
 pub(crate) fn from_password() -> Option<Secret> {
-    password().map(|password| Secret::from_password(&password))
+    let password = std::env::var(PASSWORD_VARIABLE).ok().filter(|password| !password.is_empty());
+    password.map(|password| Secret::from_password(&password))
 }
 
 /// Returns the secret of the flag, the variable, or the password of clients: for commands, which have no settings.

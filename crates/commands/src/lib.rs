@@ -18,7 +18,7 @@ mod families;
 mod util;
 
 pub use annulet_catalogue::{Flags, KeyPositions, Keys, MergePolicy};
-pub use annulet_resp::OwnedArgs;
+pub use annulet_resp::{OwnedArgs, split_line};
 pub use annulet_scripting::{LogLevel, Sha1};
 
 pub use api::acl::script_user::{command_name, resolve_checked, with_permissions};

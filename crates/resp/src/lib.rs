@@ -34,6 +34,6 @@ pub use limits::Limits;
 pub use number::parse_integer;
 pub use protocol_error::ProtocolError;
 pub use reply::{REPLY_BYTES_MAX, Reply, reply_too_large};
-pub use request::{Batch, Progress, RequestFormat, RequestParser};
+pub use request::{Batch, Progress, RequestFormat, RequestParser, split_line};
 pub use version::Version;
 pub use write::write_request;

@@ -13,7 +13,6 @@ use crate::config;
 use crate::error::{CliError, CliResult};
 use crate::kubernetes::StatefulSetPod;
 use crate::output::announce;
-use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
 
 /// How long a drained node waits for the links of other nodes to close.
@@ -120,21 +119,9 @@ pub(super) fn unsynced_error(error: annulet_datanode::CloseError) -> CliError {
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &DatanodeArgs) -> CliResult<Config> {
-    let flags = [
-        ("listen", args.listen.clone()),
-        ("namenode", args.namenode.clone()),
-        ("threads", args.threads.map(|threads| threads.to_string())),
-        ("id", args.id.clone()),
-        ("announce", args.announce.clone()),
-        ("data_dir", args.data_dir.clone()),
-        ("fsync", args.fsync.clone()),
-        ("spill_dir", args.spill_dir.clone()),
-        ("spill_max", args.spill_max.clone()),
-        ("weight", args.weight.map(|weight| weight.to_string())),
-    ];
-    let flags = [&flags[..], &args.tls.settings(), &args.other.values[..]].concat();
-    let config = config::load("DATANODE", args.config.as_deref(), &flags)?;
-    Ok(Config { secret: secret::load(args.secret_file.as_deref())?, ..config })
+    let mut flags = args.other.settings();
+    flags.push(("namenode", args.namenode.clone()));
+    Ok(config::load_datanode(&args.node, &flags, false)?.config)
 }
 
 fn start_error(error: StartError) -> CliError {

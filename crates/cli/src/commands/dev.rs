@@ -1,5 +1,6 @@
-//! `annulet dev`: a whole cluster in this process, for development. It uses the disk only with `--data-dir`.
+//! `annulet dev`: a whole cluster in this process, for development. It uses the disk only if it has a data directory.
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::Poll;
@@ -7,7 +8,9 @@ use std::task::Poll;
 use annulet_cluster::message::Addresses;
 use annulet_dashboard::Dashboard;
 use annulet_datanode::{Config, DataNode, Workers};
-use annulet_namenode::{MemoryStore, MetaStore, NameNode, RedbStore};
+use annulet_namenode::{Config as NameNodeConfig, MemoryStore, MetaStore, NameNode, RedbStore};
+use annulet_net::secret::Secret;
+use annulet_net::settings::SettingsTable;
 use annulet_net::tcp;
 use annulet_ring::ShardedDatabases;
 
@@ -18,56 +21,140 @@ use crate::args::{DevArgs, NODES_MAX};
 use crate::config;
 use crate::error::{CliError, CliResult};
 use crate::output::announce;
-use crate::secret;
 use crate::signals::{HangupAction, StopSignals};
 
+/// Distance of the peer port of a DataNode from its client port.
+const PEER_PORT_OFFSET: u16 = 200;
 /// Distance of the highest port of a DataNode (the drain port) from its client port.
 const PORT_OFFSET_MAX: u16 = 300;
 /// Distance of the dashboard's port from that of the NameNode.
 const DASHBOARD_PORT_OFFSET: u16 = 100;
 
-/// Variables for settings that follow from the flags of `annulet dev`, or mean nothing to it.
-const IGNORED_VARIABLES: &[&str] = &[
-    "ANNULET_DATANODE__ID",
-    "ANNULET_DATANODE__DATA_DIR",
-    "ANNULET_DATANODE__LISTEN",
-    "ANNULET_DATANODE__NAMENODE",
-    "ANNULET_DATANODE__THREADS",
-    "ANNULET_DATANODE__ANNOUNCE",
-    "ANNULET_DATANODE__CLUSTER_ANNOUNCE",
-    "ANNULET_DATANODE__PEER_ANNOUNCE",
-    "ANNULET_DATANODE__SENTINEL_ANNOUNCE",
-    "ANNULET_NAMENODE__LISTEN",
-    "ANNULET_NAMENODE__BOOTSTRAP_NODES",
-    "ANNULET_NAMENODE__DATA_DIR",
-    "ANNULET_NAMENODE__TLS_CERT_FILE",
-    "ANNULET_NAMENODE__TLS_AUTH_CLIENTS",
+/// Settings of a DataNode that `annulet dev` chooses itself.
+const FIXED_DATANODE_SETTINGS: &[&str] = &["id", "namenode"];
+/// Settings of the NameNode that `annulet dev` chooses itself, or takes from those of the DataNodes.
+const FIXED_NAMENODE_SETTINGS: &[&str] = &[
+    "listen",
+    "bootstrap-nodes",
+    "data-dir",
+    "etcd",
+    "kubernetes-store",
+    "tls-cert-file",
+    "tls-auth-clients",
 ];
 
-pub(crate) async fn run(args: &DevArgs) -> CliResult {
-    if args.port.checked_add(args.nodes - 1 + PORT_OFFSET_MAX).is_none() {
-        let highest = u16::MAX - PORT_OFFSET_MAX - (args.nodes - 1);
-        return Err(CliError::Usage(format!(
-            "--port {}: the other ports lie above it (+100 to +300); {highest} is the highest for {} nodes",
-            args.port, args.nodes
-        )));
+/// The DataNodes of `annulet dev`.
+struct DevCluster {
+    nodes: u16,
+    /// The client port of the first node.
+    port: u16,
+    /// The settings as they were given. Their addresses are those of the first node, and each node has a folder in their directories.
+    common: Config,
+}
+
+impl DevCluster {
+    fn new(nodes: u16, common: Config) -> CliResult<Self> {
+        let highest = u16::MAX - PORT_OFFSET_MAX - (nodes - 1);
+        let port = common.listen.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
+        let Some(port) = port.filter(|port| (2..=highest).contains(port)) else {
+            return Err(CliError::Usage(format!(
+                "cannot listen on {}: the other ports lie around this one (-1 to +300); choose a --port from 2 to {highest}",
+                common.listen
+            )));
+        };
+        let cluster = Self { nodes, port, common };
+        // Checked first, so that a wrong setting leaves nothing on disk.
+        cluster.node_settings(0).resolve().map_err(|error| CliError::Usage(error.to_string()))?;
+        Ok(cluster)
     }
+
+    fn namenode_address(&self) -> String {
+        format!("127.0.0.1:{}", self.port - 1)
+    }
+
+    /// Returns the settings of the DataNode with this index, from 0 on.
+    fn node_settings(&self, index: u16) -> Config {
+        let common = &self.common;
+        let number = index + 1;
+        let for_node = |first: &Option<String>| first.as_deref().map(|it| shifted(it, index));
+        let is_every_address =
+            common.listen.parse().is_ok_and(|it: SocketAddr| it.ip().is_unspecified());
+        // Nodes talk to each other on loopback, so clients on other machines need no cluster secret.
+        let local_peer = common
+            .peer_listen
+            .is_none()
+            .then(|| format!("127.0.0.1:{}", self.port + index + PEER_PORT_OFFSET));
+        Config {
+            listen: shifted(&common.listen, index),
+            namenode: self.namenode_address(),
+            shares_process: true,
+            // An address may belong to another node after a restart.
+            id: common.data_dir.as_ref().map(|_| format!("node-{number}")),
+            data_dir: common.data_dir.as_ref().map(|it| node_directory(it, number)),
+            spill_dir: common.spill_dir.as_ref().map(|it| node_directory(it, number)),
+            cluster_listen: for_node(&common.cluster_listen),
+            peer_listen: for_node(&common.peer_listen).or(local_peer.clone()),
+            drain_listen: for_node(&common.drain_listen),
+            metrics_listen: for_node(&common.metrics_listen),
+            sentinel_listen: for_node(&common.sentinel_listen),
+            announce: for_node(&common.announce)
+                .or(is_every_address.then(|| "127.0.0.1".to_owned())),
+            sentinel_announce: for_node(&common.sentinel_announce),
+            cluster_announce: for_node(&common.cluster_announce),
+            peer_announce: for_node(&common.peer_announce).or(local_peer),
+            ..common.clone()
+        }
+    }
+
+    /// Returns the `given` settings of the NameNode, completed by those that follow from the DataNodes.
+    fn namenode_settings(&self, given: NameNodeConfig) -> NameNodeConfig {
+        let common = &self.common;
+        let password = common.requirepass.as_ref().map(|it| it.reveal().to_owned());
+        // The dashboard shows key names, so it gets the password of clients. An ACL file has no password that it could get.
+        let dashboard_password = given.dashboard_password.clone().or(password.clone());
+        let opens_dashboard = dashboard_password.is_some() || common.aclfile.is_none();
+        NameNodeConfig {
+            listen: self.namenode_address(),
+            dashboard_listen: given
+                .dashboard_listen
+                .clone()
+                .or_else(|| dashboard_address(self.port - 1).filter(|_| opens_dashboard)),
+            dashboard_password,
+            bootstrap_nodes: usize::from(self.nodes),
+            etcd: None,
+            kubernetes_store: None,
+            secret: common.secret.clone(),
+            secret_file: common.secret_file.clone().or(given.secret_file.clone()),
+            password_secret: password.as_deref().map(Secret::from_password),
+            tls_cert_file: common.tls_cert_file.clone(),
+            tls_key_file: common.tls_key_file.clone(),
+            tls_ca_cert_file: common.tls_ca_cert_file.clone(),
+            tls_server_name: common.tls_server_name.clone(),
+            tls_auth_clients: common.tls_auth_clients,
+            tls_allow_plaintext: common.tls_allow_plaintext,
+            ..given
+        }
+    }
+}
+
+pub(crate) async fn run(args: &DevArgs) -> CliResult {
     let mut signals =
         StopSignals::listen(HangupAction::Terminate).map_err(|error| cannot_start(&error))?;
-    let flags = [
-        ("spill_dir", args.spill_dir.clone()),
-        ("spill_max", args.spill_max.clone()),
-        ("sentinel_listen", args.sentinel_port.map(|port| format!("127.0.0.1:{port}"))),
-        ("tls_auth_clients", args.tls_auth_clients.clone()),
-    ];
-    let common: Config =
-        config::load("DATANODE", None, &[&flags[..], &args.tls.settings()].concat())?;
-    let (mut namenode, nodes, dashboard_url) = start(args, &common).await?;
+    let settings = config::load_datanode(&args.node, &args.other.settings(), true)?;
+    let mut common = settings.config;
+    let namenode = settings.namenode.unwrap_or_default();
+    warn_if_set(&common, "DataNode", FIXED_DATANODE_SETTINGS);
+    warn_if_set(&namenode, "NameNode", FIXED_NAMENODE_SETTINGS);
+    if let (Some(port), Some((host, _))) = (args.sentinel_port, common.listen.rsplit_once(':')) {
+        common.sentinel_listen = Some(format!("{host}:{port}"));
+    }
+    let cluster = DevCluster::new(args.nodes, common)?;
+    let (mut namenode, nodes, dashboard_url) = start(&cluster, namenode).await?;
     let reason = tokio::select! {
         signal = signals.next() => signal.to_string(),
         () = shutdown_requested(&nodes) => "SHUTDOWN".to_owned(),
         ended = namenode.ended() => return ended.map_err(|error| CliError::Failed(format!("the NameNode stopped: {error}"))),
-        error = announce_when_open(args, &common, &nodes, dashboard_url) => return Err(error),
+        error = announce_when_open(&cluster, &nodes, dashboard_url) => return Err(error),
     };
     let persistent = nodes.iter().filter(|node| node.is_persistent());
     // All clients first: one node may still need another for its last replies.
@@ -80,6 +167,18 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     }
     tracing::info!("{reason}: stopped");
     outcome
+}
+
+/// Logs a warning for each of the settings with these names that does not have its default.
+fn warn_if_set<C: SettingsTable>(config: &C, server: &str, names: &[&str]) {
+    for setting in names.iter().filter_map(|name| C::setting(name)) {
+        if (setting.get)(config) != (setting.get)(&C::default()) {
+            let name = setting.name();
+            tracing::warn!(
+                "the {server}'s setting {name} is ignored: \"annulet dev\" chooses it itself"
+            );
+        }
+    }
 }
 
 /// Waits until a client of any node sends SHUTDOWN.
@@ -97,8 +196,7 @@ async fn shutdown_requested(nodes: &[DataNode]) {
 
 /// Prints the addresses when all nodes are open. Returns only if one cannot start.
 async fn announce_when_open(
-    args: &DevArgs,
-    common: &Config,
+    cluster: &DevCluster,
     nodes: &[DataNode],
     dashboard_url: Option<String>,
 ) -> CliError {
@@ -118,36 +216,27 @@ async fn announce_when_open(
         return cannot_start(&error);
     }
     if let Some(first) = nodes.first() {
-        let mut text = banner(
-            args,
-            common,
-            first.addresses(),
-            first.sharded_databases(),
-            &namenode_address(args),
-            &program(),
-        );
+        let mut text = banner(cluster, first.addresses(), first.sharded_databases(), &program());
         text.extend(dashboard_url.map(|url| format!("  dashboard   {url}\n")));
         announce(&text);
     }
     std::future::pending().await
 }
 
-fn namenode_address(args: &DevArgs) -> String {
-    format!("127.0.0.1:{}", args.port - 1)
-}
-
 /// Returns the default address of the dashboard, with any free port if the usual one is taken.
-fn dashboard_address(args: &DevArgs) -> Option<String> {
-    let ports = [args.port - 1 + DASHBOARD_PORT_OFFSET, 0];
+fn dashboard_address(namenode_port: u16) -> Option<String> {
+    let ports = [namenode_port + DASHBOARD_PORT_OFFSET, 0];
     let listener = ports.iter().find_map(|port| tcp::listen(&format!("127.0.0.1:{port}")).ok())?;
     Some(listener.local_addr().ok()?.to_string())
 }
 
 /// Opens the NameNode's store: in memory, or in the folder `namenode` of the data directory.
-fn open_store(args: &DevArgs) -> CliResult<Box<dyn MetaStore>> {
-    let Some(directory) = &args.data_dir else { return Ok(Box::<MemoryStore>::default()) };
+fn open_store(cluster: &DevCluster) -> CliResult<Box<dyn MetaStore>> {
+    let Some(directory) = &cluster.common.data_dir else {
+        return Ok(Box::<MemoryStore>::default());
+    };
     let further =
-        (args.nodes + 1..=NODES_MAX).rfind(|&number| node_directory(directory, number).exists());
+        (cluster.nodes + 1..=NODES_MAX).rfind(|&number| node_directory(directory, number).exists());
     if let Some(nodes) = further {
         return Err(CliError::Usage(format!(
             "{} has the data of {nodes} nodes; use --nodes {nodes}",
@@ -164,76 +253,22 @@ fn node_directory(directory: &Path, number: u16) -> PathBuf {
     directory.join(format!("node-{number}"))
 }
 
-/// Starts the NameNode and the DataNodes, which have the settings `common`. Also returns the URL of the dashboard, unless it is off.
+/// Starts the NameNode and the DataNodes. Also returns the URL of the dashboard, unless it is off.
 async fn start(
-    args: &DevArgs,
-    common: &Config,
+    cluster: &DevCluster,
+    namenode: NameNodeConfig,
 ) -> CliResult<(NameNode, Vec<DataNode>, Option<String>)> {
-    let namenode = namenode_address(args);
-    let secret = secret::load(None)?;
-    let defaults: annulet_namenode::Config = config::load("NAMENODE", None, &[])?;
-    let settings = annulet_namenode::Config {
-        replicas: args.replicas.map_or(defaults.replicas, usize::from),
-        replication: args.replication.map_or(defaults.replication.clone(), |mode| mode.to_string()),
-        sharded_databases: args
-            .sharded_databases
-            .map_or(defaults.sharded_databases.clone(), String::from),
-        listen: namenode.clone(),
-        dashboard_listen: defaults.dashboard_listen.clone().or_else(|| dashboard_address(args)),
-        // The dashboard shows key names, which the password of clients protects.
-        dashboard_password: defaults.dashboard_password.clone().or_else(secret::password),
-        bootstrap_nodes: usize::from(args.nodes),
-        secret: secret.clone(),
-        password_secret: secret::from_password(),
-        tls_cert_file: common.tls_cert_file.clone(),
-        tls_key_file: common.tls_key_file.clone(),
-        tls_ca_cert_file: common.tls_ca_cert_file.clone(),
-        tls_server_name: common.tls_server_name.clone(),
-        tls_auth_clients: common.tls_auth_clients,
-        tls_allow_plaintext: common.tls_allow_plaintext,
-        ..defaults
-    };
-    for name in IGNORED_VARIABLES.iter().filter(|name| std::env::var_os(name).is_some()) {
-        tracing::warn!("{name} is ignored: \"annulet dev\" chooses this setting itself");
-    }
+    let settings = cluster.namenode_settings(namenode);
     let dashboard = Dashboard::reserve(&settings).map_err(start_error)?;
-    let running =
-        NameNode::start(settings, open_store(args)?).await.map_err(|error| cannot_start(&error))?;
+    let running = NameNode::start(settings, open_store(cluster)?)
+        .await
+        .map_err(|error| cannot_start(&error))?;
     let dashboard_url = dashboard.map(|it| it.serve(&running)).transpose().map_err(start_error)?;
-    let workers = Workers::start(args.threads).map_err(|error| cannot_start(&error))?;
-    let mut nodes = Vec::new();
-    for port in args.port..args.port + args.nodes {
-        let number = port - args.port + 1;
-        let for_node =
-            |first: &Option<String>| first.as_deref().map(|it| shifted(it, port - args.port));
-        let settings = Config {
-            listen: format!("127.0.0.1:{port}"),
-            namenode: namenode.clone(),
-            threads: args.threads,
-            secret: secret.clone(),
-            shares_process: true,
-            // Settings that differ for each node.
-            // An address may belong to another node after a restart.
-            id: args.data_dir.as_ref().map(|_| format!("node-{number}")),
-            data_dir: args.data_dir.as_ref().map(|it| node_directory(it, number)),
-            fsync: args.fsync.clone().unwrap_or_else(|| common.fsync.clone()),
-            spill_dir: common.spill_dir.as_ref().map(|it| node_directory(it, number)),
-            cluster_listen: for_node(&common.cluster_listen),
-            peer_listen: for_node(&common.peer_listen),
-            drain_listen: for_node(&common.drain_listen),
-            metrics_listen: for_node(&common.metrics_listen),
-            sentinel_listen: for_node(&common.sentinel_listen),
-            announce: None,
-            sentinel_announce: None,
-            cluster_announce: None,
-            peer_announce: None,
-            ..common.clone()
-        };
-        nodes.push(
-            DataNode::start(settings, Arc::clone(&workers))
-                .map_err(|error| cannot_start(&error))?,
-        );
-    }
+    let workers = Workers::start(cluster.common.threads).map_err(|error| cannot_start(&error))?;
+    let nodes = (0..cluster.nodes)
+        .map(|index| DataNode::start(cluster.node_settings(index), Arc::clone(&workers)))
+        .collect::<Result<_, _>>()
+        .map_err(|error| cannot_start(&error))?;
     Ok((running, nodes, dashboard_url))
 }
 
@@ -251,23 +286,27 @@ fn shifted(address: &str, distance: u16) -> String {
 
 /// Returns the start message. `addresses` are those of the first node.
 fn banner(
-    args: &DevArgs,
-    common: &Config,
+    cluster: &DevCluster,
     addresses: &Addresses,
     sharded: ShardedDatabases,
-    namenode: &str,
     annulet: &str,
 ) -> String {
-    let first = args.port;
-    let last = args.port + args.nodes - 1;
+    let common = &cluster.common;
+    let namenode = cluster.namenode_address();
+    let first = cluster.port;
+    let last = first + cluster.nodes - 1;
     let ports = if first == last { first.to_string() } else { format!("{first} to {last}") };
     let another = last + 1;
-    let tls = args.tls.command_line();
-    let auth = args
-        .tls_auth_clients
-        .as_ref()
-        .map_or_else(String::new, |it| format!(" --tls-auth-clients {it}"));
-    let kept = args
+    let flags = |names: &[&str]| -> String {
+        let settings = names.iter().filter_map(|name| Config::setting(name));
+        let changed = settings.filter(|it| (it.get)(common) != (it.get)(&Config::default()));
+        changed.map(|it| format!(" --{} {}", it.name(), (it.get)(common))).collect()
+    };
+    let tls = flags(&["tls-ca-cert-file", "tls-cert-file", "tls-key-file", "tls-server-name"]);
+    // A further node must not admit other clients, or evict other keys, than these nodes.
+    let rules =
+        flags(&["tls-auth-clients", "aclfile", "maxmemory-policy", "unsharded-maxmemory-policy"]);
+    let kept = common
         .data_dir
         .as_ref()
         .map_or("nothing is kept".to_owned(), |it| format!("the data stays in {}", it.display()));
@@ -278,7 +317,7 @@ fn banner(
     format!(
         "annulet dev: NameNode on {namenode}, DataNodes on ports {ports}; Ctrl-C stops all, {kept}\n\n\
          {}\n\
-         \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}{tls}{auth}\n\
+         \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}{tls}{rules}\n\
          \x20 drain one   {drain}\n\
          \x20 look at it  {annulet} status --namenode {namenode}{tls}    (also nodes, ring, watch)\n",
         client_ports(addresses, sharded, common),
@@ -293,29 +332,8 @@ mod tests {
     fn the_banner_names_the_ports_that_were_chosen_and_what_they_suit() {
         let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
         let addresses = config.resolve().expect("usable").announce;
-        let args = DevArgs {
-            nodes: 3,
-            port: 8001,
-            threads: 0,
-            replicas: None,
-            replication: None,
-            sharded_databases: None,
-            data_dir: None,
-            fsync: None,
-            spill_dir: None,
-            spill_max: None,
-            sentinel_port: None,
-            tls: Default::default(),
-            tls_auth_clients: None,
-        };
-        let text = banner(
-            &args,
-            &config,
-            &addresses,
-            ShardedDatabases::default(),
-            "127.0.0.1:8000",
-            "annulet",
-        );
+        let cluster = DevCluster::new(3, config).expect("usable");
+        let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",
             "database 0      redis-cli -p 8001        sharded: for caches",

@@ -92,13 +92,9 @@ pub(super) fn start_error(error: StartError) -> CliError {
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
 fn settings(args: &NamenodeArgs) -> CliResult<Config> {
-    let flags = [
-        ("listen", args.listen.clone()),
-        ("data_dir", args.data_dir.clone()),
-        ("etcd", args.etcd.clone()),
-    ];
-    let flags = [&flags[..], &args.tls.settings(), &args.other.values[..]].concat();
-    let config = config::load("NAMENODE", args.config.as_deref(), &flags)?;
+    let flags =
+        [&[("listen", args.listen.clone())][..], &args.tls.settings(), &args.other.settings()];
+    let config = config::load_namenode(args.config.as_deref(), &flags.concat())?;
     let secret = secret::load(args.secret_file.as_deref())?;
     Ok(Config { secret, password_secret: secret::from_password(), ..config })
 }
@@ -133,7 +129,10 @@ fn banner(config: &Config, annulet: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::args::{Cli, Command};
 
     #[test]
     fn the_hint_names_an_address_that_the_namenode_and_other_nodes_can_reach() {
@@ -149,15 +148,8 @@ mod tests {
 
     #[test]
     fn flags_reach_the_settings() {
-        let args = NamenodeArgs {
-            other: Default::default(),
-            tls: Default::default(),
-            config: None,
-            listen: Some("127.0.0.1:9".to_owned()),
-            data_dir: Some("d".to_owned()),
-            etcd: None,
-            secret_file: None,
-        };
+        let cli = Cli::parse_from("annulet namenode --listen 127.0.0.1:9 --data-dir d".split(' '));
+        let Command::Namenode(args) = cli.command else { panic!("another command") };
         let config = settings(&args).expect("good");
         assert_eq!(
             (config.listen.as_str(), config.data_dir.as_os_str()),

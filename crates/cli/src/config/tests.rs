@@ -5,31 +5,63 @@ use std::collections::HashSet;
 use annulet_datanode::Config;
 use annulet_namenode::Config as NameNodeConfig;
 
-use super::*;
+use clap::Parser;
 
-/// Loads a file with this text, variables `ANNULET_NODE<suffix>` and flags. Errors call the file `FILE`.
-fn load<C: SettingsTable>(
-    text: &str,
-    variables: &[(&str, &str)],
-    flags: &[(&str, Option<String>)],
-) -> Result<C, String> {
+use super::datanode::DataNodeSettings;
+use super::*;
+use crate::args::{Cli, Command};
+
+/// Calls `load` with a file that has this text. Errors call the file `FILE`.
+fn with_file<T>(text: &str, load: impl Fn(&Path) -> Result<T, String>) -> Result<T, String> {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), text).expect("written");
-    let variables = variables
-        .iter()
-        .map(|(suffix, text)| (format!("ANNULET_NODE{suffix}"), (*text).to_owned()));
-    load_from("NODE", Some(file.path()), variables, flags)
-        .map_err(|error| error.replace(&*file.path().to_string_lossy(), "FILE"))
+    load(file.path()).map_err(|error| error.replace(&*file.path().to_string_lossy(), "FILE"))
+}
+
+/// Loads the settings of a command line such as `datanode --port 1`, with a file and with variables `ANNULET_DATANODE<suffix>`.
+pub(super) fn load_command(
+    line: &str,
+    text: &str,
+    variables: &[(&str, &str)],
+) -> Result<DataNodeSettings, String> {
+    let variable =
+        |(suffix, text): &(&str, &str)| (format!("ANNULET_DATANODE{suffix}"), (*text).to_owned());
+    let variables: Vec<_> = variables.iter().map(variable).collect();
+    with_file(text, |path| {
+        let path = path.to_str().expect("UTF-8");
+        let words =
+            ["annulet"].into_iter().chain(line.split_whitespace()).chain(["--config", path]);
+        match Cli::try_parse_from(words).expect(line).command {
+            Command::Datanode(it) => {
+                datanode::load_from(&it.node, &variables, &it.other.settings(), false)
+            }
+            Command::Dev(it) => {
+                datanode::load_from(&it.node, &variables, &it.other.settings(), true)
+            }
+            other => panic!("{other:?}"),
+        }
+    })
+}
+
+fn load(text: &str, variables: &[(&str, &str)], flags: &str) -> Result<Config, String> {
+    load_command(&format!("datanode {flags}"), text, variables).map(|settings| settings.config)
+}
+
+fn namenode(text: &str) -> Result<NameNodeConfig, String> {
+    with_file(text, |path| load_namenode_from(Some(path), &[], &[]))
 }
 
 fn error_of(text: &str) -> String {
-    load::<Config>(text, &[], &[]).expect_err(text)
+    load(text, &[], "").expect_err(text)
 }
 
 #[test]
 fn the_files_in_config_state_every_setting_with_its_default() {
-    fn check<C: SettingsTable + PartialEq + std::fmt::Debug>(text: &str) {
-        assert_eq!(load(text, &[], &[]), Ok(C::default()));
+    fn check<C: SettingsTable + PartialEq + std::fmt::Debug>(
+        text: &str,
+        load: fn(&str) -> Result<C, String>,
+    ) {
+        assert_eq!(load(text), Ok(C::default()));
         let mut names = HashSet::new();
         for setting in C::settings() {
             let start = format!("{} = ", setting.name().replace('-', "_"));
@@ -40,24 +72,26 @@ fn the_files_in_config_state_every_setting_with_its_default() {
             assert!(setting.names.iter().all(|name| names.insert(name)), "{start}");
         }
     }
-    check::<Config>(include_str!("../../../../config/datanode.toml"));
-    check::<NameNodeConfig>(include_str!("../../../../config/namenode.toml"));
+    check::<Config>(include_str!("../../../../config/datanode.toml"), |text| load(text, &[], ""));
+    check::<NameNodeConfig>(include_str!("../../../../config/namenode.toml"), namenode);
 }
 
 #[test]
 fn flags_override_the_environment_which_overrides_the_file() {
     let variables = [("__THREADS", "6"), ("__ID", "7"), ("S__ID", "no"), ("_PORT", "tcp://a:1")];
-    let flags = [("threads", Some("8".to_owned())), ("listen", None)];
     let expected =
         Config { id: Some("7".into()), listen: "file".into(), threads: 8, ..Config::default() };
-    assert_eq!(load("listen = 'file'\nthreads = 5\nid = 'file'", &variables, &flags), Ok(expected));
+    assert_eq!(
+        load("listen = 'file'\nthreads = 5\nid = 'file'", &variables, "--threads 8"),
+        Ok(expected)
+    );
 }
 
 #[test]
 fn aliases_and_hyphens_name_the_same_settings() {
     let check = |alias: &str, name: &str, value: &str, shown: &str| {
         for key in [alias, name, &name.replace('-', "_")] {
-            let config: Config = load(&format!("{key} = {value}"), &[], &[]).expect(key);
+            let config: Config = load(&format!("{key} = {value}"), &[], "").expect(key);
             assert_eq!((Config::setting(name).expect(name).get)(&config), shown, "{key}");
         }
     };
@@ -69,7 +103,8 @@ fn aliases_and_hyphens_name_the_same_settings() {
 fn errors_name_the_file_the_key_and_what_to_do() {
     for (text, error) in [
         ("listn = 1", "listn: there is no such setting; did you mean listen?"),
-        ("colour = 1", "colour: there is no such setting; there are id, listen, "),
+        ("colour = 1", "colour: there is no such setting; --help and docs/settings.md"),
+        ("replicas = 1", "replicas: this is a setting of the NameNode"),
         ("port = 7001", "port: there is no such setting; use listen"),
         ("[datanode]\nthreads = 1", "datanode: there are no sections"),
         ("threads = 'four'", "threads: argument couldn't be parsed into an integer"),
@@ -88,18 +123,18 @@ fn errors_name_the_file_the_key_and_what_to_do() {
     ] {
         assert!(error_of(text).starts_with(&format!("FILE: {error}")), "{}", error_of(text));
     }
-    let error = load::<NameNodeConfig>("heartbeat_ms = 501", &[], &[]).expect_err("too slow");
+    let error = namenode("heartbeat_ms = 501").expect_err("too slow");
     assert_eq!(error, "FILE: heartbeat_ms: argument must be between 1 and 500 inclusive");
 }
 
 #[test]
 fn a_mistyped_variable_is_refused() {
     for (suffix, advice) in [
-        ("__THREAD", "there is no such setting; did you mean ANNULET_NODE__THREADS?"),
-        ("_THREADS", "write it with two underscores: ANNULET_NODE__THREADS"),
+        ("__THREAD", "there is no such setting; did you mean ANNULET_DATANODE__THREADS?"),
+        ("_THREADS", "write it with two underscores: ANNULET_DATANODE__THREADS"),
     ] {
-        let error = format!("ANNULET_NODE{suffix}: {advice}");
-        assert_eq!(load::<Config>("", &[(suffix, "1")], &[]), Err(error));
+        let error = format!("ANNULET_DATANODE{suffix}: {advice}");
+        assert_eq!(load("", &[(suffix, "1")], ""), Err(error));
     }
 }
 
@@ -117,4 +152,22 @@ fn no_error_shows_a_password() {
         assert!(!error_of(&format!("requirepass = {wrong}")).contains("8675"), "{wrong}");
     }
     assert!(!error_of("requirepas = '8675'").contains("8675"));
+}
+
+#[test]
+fn a_setting_of_the_other_server_is_named_as_such() {
+    let error = load("", &[], "--replicas 1").expect_err("refused");
+    assert!(error.starts_with("--replicas: this is a setting of the NameNode"), "{error}");
+    assert!(namenode("maxmemory = 0").expect_err("refused").contains("a setting of the DataNodes"));
+    assert!(namenode("port 6379").expect_err("refused").contains("give a redis.conf to"));
+}
+
+#[test]
+fn dev_takes_the_settings_of_both_servers() {
+    for text in ["replicas = 2\nreplication = 'async'", "replicas 2\nreplication async"] {
+        let settings = load_command("dev --replicas 1 --maxclients 7", text, &[]).expect(text);
+        let expected =
+            NameNodeConfig { replicas: 1, replication: "async".into(), ..Default::default() };
+        assert_eq!((settings.config.maxclients, settings.namenode), (7, Some(expected)));
+    }
 }

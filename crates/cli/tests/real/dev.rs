@@ -126,6 +126,23 @@ fn a_password_holds_for_the_ports_of_nodes_and_administrators_too() {
 }
 
 #[test]
+fn dev_takes_the_settings_of_both_servers_as_flags() {
+    let flags = "--requirepass sesame --maxmemory 1gb --replica-rebuild-delay 1234 --bind 0.0.0.0";
+    let dev = start_with(2, &Vec::from_iter(flags.split(' ')), &[]);
+    let no_auth = Value::error("NOAUTH Authentication required.");
+    assert_eq!(Client::connect(dev.first - 1).call(&["TOPOLOGY"]), no_auth);
+    assert_eq!(dashboard_status(&dev), "401");
+    let mut client = Client::connect(dev.first + 1);
+    assert_eq!(client.call(&["GET", "k"]), no_auth);
+    assert_eq!(client.call(&["AUTH", "sesame"]), Value::ok());
+    for (name, value) in [("maxmemory", "1073741824"), ("replica-rebuild-delay", "1234")] {
+        assert_eq!(client.call(&["CONFIG", "GET", name]).items()[1], Value::bulk(value));
+    }
+    assert!(TcpStream::connect(("127.0.0.2", dev.first)).is_ok());
+    assert!(TcpStream::connect(("127.0.0.2", dev.first + PEER)).is_err());
+}
+
+#[test]
 fn a_drain_in_dev_stops_that_node_and_not_the_process() {
     let mut dev = start(3);
     let first = dev.first;

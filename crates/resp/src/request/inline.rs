@@ -35,6 +35,18 @@ pub(super) fn find_line(
     }
 }
 
+/// Returns the words of an inline request or of a line of `redis.conf`, without their quotes; `None` if the quotes are unbalanced.
+pub fn split_line(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let mut words = Vec::new();
+    let mut rest = skip_space(line);
+    while !rest.is_empty() {
+        let mut word = Vec::new();
+        rest = skip_space(read_word(rest, &mut word).ok()?);
+        words.push(word);
+    }
+    Some(words)
+}
+
 /// Appends the words of `line` to `words`, quotes resolved, and where each of them lies to `spans`.
 pub(super) fn split_words(
     line: &[u8],

@@ -5,6 +5,7 @@ mod inline;
 mod multibulk;
 
 pub use self::batch::Batch;
+pub use self::inline::split_line;
 use self::multibulk::{Multibulk, MultibulkProgress};
 use bytes::BytesMut;
 

@@ -1,0 +1,125 @@
+//! Splits a `redis.conf`, and the files that it includes, into directives.
+
+use std::path::{Path, PathBuf};
+
+use annulet_commands::split_line;
+
+/// How deep includes may be nested. This ends a file that includes itself.
+const INCLUDE_DEPTH_MAX: usize = 16;
+
+/// One line of a `redis.conf`.
+pub(super) struct Directive {
+    /// The file and the number of the line, as in `redis.conf:12`.
+    pub(super) location: String,
+    /// The first word, in lower case and with `-` for `_`.
+    pub(super) name: String,
+    /// The other words, without their quotes. There is at least one.
+    pub(super) arguments: Vec<String>,
+}
+
+impl Directive {
+    /// Returns the only argument.
+    pub(super) fn value(&self) -> Result<&str, String> {
+        match &self.arguments[..] {
+            [value] => Ok(value),
+            _ => Err(self.error(
+                "expected one value; put a value with spaces in quotes, and a comment on a line of its own",
+            )),
+        }
+    }
+
+    /// Parses the only argument.
+    pub(super) fn parse<T, E: ToString>(
+        &self,
+        parser: impl Fn(&str) -> Result<T, E>,
+    ) -> Result<T, String> {
+        parser(self.value()?).map_err(|error| self.error(&error.to_string()))
+    }
+
+    /// Returns an error that names this line. It shows no argument, which might be a password.
+    pub(super) fn error(&self, reason: &str) -> String {
+        format!("{}: {}: {reason}", self.location, self.name)
+    }
+}
+
+/// The content of a file, with that of each included file in the place of its `include`.
+#[derive(Default)]
+pub(super) struct ParsedFile {
+    /// All directives other than `include` and `dir`.
+    pub(super) directives: Vec<Directive>,
+    /// The value of `dir`. Redis makes it the working directory at once, so later relative paths start there.
+    pub(super) dir: Option<PathBuf>,
+}
+
+impl ParsedFile {
+    /// Parses the `content` of the file at `path`.
+    pub(super) fn parse(path: &Path, content: &[u8]) -> Result<Self, String> {
+        let mut file = Self::default();
+        file.append(path, content, 0)?;
+        Ok(file)
+    }
+
+    /// Returns the path that Redis would open for `path`.
+    pub(super) fn resolve(&self, path: &str) -> PathBuf {
+        self.dir.clone().unwrap_or_default().join(path)
+    }
+
+    /// Removes all directives with this name, and returns the last one, which is the one that counts.
+    pub(super) fn take(&mut self, name: &str) -> Option<Directive> {
+        self.directives.extract_if(.., |directive| directive.name == name).last()
+    }
+
+    fn append(&mut self, path: &Path, content: &[u8], depth: usize) -> Result<(), String> {
+        for (number, line) in (1..).zip(content.split(|byte| *byte == b'\n')) {
+            if line.trim_ascii().starts_with(b"#") {
+                continue;
+            }
+            let location = format!("{}:{number}", path.display());
+            let words = split_line(line).ok_or(format!("{location}: unbalanced quotes"))?;
+            let words: Result<Vec<_>, _> = words.into_iter().map(String::from_utf8).collect();
+            let words = words.map_err(|_| format!("{location}: the line is not UTF-8"))?;
+            let (name, arguments) = match &words[..] {
+                [] => continue,
+                [_] => return Err(format!("{location}: expected a directive and its value")),
+                [name, arguments @ ..] => (name.to_ascii_lowercase().replace('_', "-"), arguments),
+            };
+            let directive = Directive { location, name, arguments: arguments.to_vec() };
+            match &*directive.name {
+                "dir" if directive.value()?.is_empty() => {
+                    return Err(directive.error("the path is empty"));
+                }
+                "dir" => self.dir = Some(self.resolve(directive.value()?)),
+                "include" => self.include(&directive, depth + 1)?,
+                _ => self.directives.push(directive),
+            }
+        }
+        Ok(())
+    }
+
+    fn include(&mut self, directive: &Directive, depth: usize) -> Result<(), String> {
+        if depth > INCLUDE_DEPTH_MAX {
+            return Err(directive.error("the files include each other without end"));
+        }
+        let pattern = directive.value()?;
+        let paths = if pattern.contains(['*', '?', '[']) {
+            let options = glob::MatchOptions {
+                require_literal_leading_dot: true,
+                ..glob::MatchOptions::new()
+            };
+            let dir = glob::Pattern::escape(&self.resolve("").to_string_lossy());
+            glob::glob_with(&Path::new(&dir).join(pattern).to_string_lossy(), options)
+                .map_err(|error| directive.error(&error.to_string()))?
+                .collect::<Result<_, _>>()
+                .map_err(|error| directive.error(&error.to_string()))?
+        } else {
+            vec![self.resolve(pattern)]
+        };
+        for path in paths {
+            let content = std::fs::read(&path).map_err(|error| {
+                directive.error(&format!("cannot read {}: {error}", path.display()))
+            })?;
+            self.append(&path, &content, depth)?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,186 @@
+//! The directives of Redis 6 to 8 and of Valkey for which annulet has no setting. `docs/settings.md` shows both tables.
+
+use super::parse::Directive;
+
+/// Directives that share one explanation.
+pub(in crate::config) struct DirectiveGroup {
+    /// The names, separated by spaces. A name that ends with `*` stands for all names that begin like it.
+    pub(in crate::config) names: &'static str,
+    /// What annulet does instead, in complete sentences.
+    pub(in crate::config) advice: &'static str,
+}
+
+const fn group(names: &'static str, advice: &'static str) -> DirectiveGroup {
+    DirectiveGroup { names, advice }
+}
+
+/// Returns the advice of the first group that has the directive with this name.
+pub(super) fn advice(groups: &[DirectiveGroup], name: &str) -> Option<&'static str> {
+    let matches = |pattern: &str| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    };
+    groups.iter().find(|group| group.names.split(' ').any(matches)).map(|group| group.advice)
+}
+
+/// Directives that stop the start, because ignoring them could weaken security or durability. [`is_harmless`] has the exceptions.
+pub(in crate::config) const REFUSED: &[DirectiveGroup] = &[
+    group(
+        "rename-command",
+        "annulet cannot rename or hide a command. Deny the command to your users in an `aclfile`, with a rule such as `-flushall`.",
+    ),
+    group(
+        "user",
+        "Move the `user` lines to a file of their own, and name that file with `aclfile`.",
+    ),
+    group(
+        "replicaof slaveof",
+        "A node cannot be the replica of a Redis server. Copy that server with `annulet import`, and set `replicas` on the NameNode.",
+    ),
+    group(
+        "sentinel",
+        "annulet needs no Sentinel processes. Set `sentinel-listen` on the DataNodes to serve Sentinel clients.",
+    ),
+    group(
+        "loadmodule",
+        "annulet loads no modules. Remove the line if the module does not protect or store your data.",
+    ),
+    group(
+        "tls-protocols tls-ciphers tls-ciphersuites",
+        "annulet always accepts TLS 1.2 and 1.3, with AES-GCM or ChaCha20-Poly1305. Remove the line if your policy allows that.",
+    ),
+    group(
+        "tls-ca-cert-dir",
+        "Put the CA certificates into one file, and name it with `tls-ca-cert-file`.",
+    ),
+    group(
+        "tls-key-file-pass",
+        "annulet reads only unencrypted keys. Decrypt the key into a file that no other user can read.",
+    ),
+    group(
+        "tls-auth-clients-user",
+        "A certificate does not select a user. Give each user a password, and let clients send AUTH.",
+    ),
+];
+
+/// Returns whether a directive of [`REFUSED`] has a value that can be ignored safely.
+pub(super) fn is_harmless(directive: &Directive) -> bool {
+    let text = directive.arguments.join(" ").to_ascii_lowercase();
+    let first_word = text.split(' ').next().unwrap_or_default();
+    match &*directive.name {
+        _ if text.is_empty() => true,
+        "rename-command" => annulet_commands::unsupported_reason(first_word).is_some(),
+        "replicaof" | "slaveof" => text == "no one",
+        // The packages of Redis 8 load these modules, which only add commands. Each of those commands gets an error.
+        "loadmodule" => {
+            let file = first_word.rsplit('/').next().unwrap_or_default();
+            ["bloom", "json", "search", "timeseries"].iter().any(|name| file.contains(name))
+        }
+        "tls-protocols" => text.contains("tlsv1.2"),
+        "tls-auth-clients-user" => text == "off",
+        _ => false,
+    }
+}
+
+/// Directives that have no effect. A node lists them at its start.
+pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
+    group(
+        "daemonize pidfile supervised set-proc-title proc-title-template",
+        "annulet stays in the foreground. Run it with a service manager such as systemd.",
+    ),
+    group(
+        "loglevel logfile log-format log-timestamp-format syslog-* crash-* always-show-logo ignore-warnings hide-user-data-from-log",
+        "annulet logs to standard error. Choose the level with `--log-level`.",
+    ),
+    group("unixsocket* rdma-* mptcp", "Clients connect over TCP, to the address in `listen`."),
+    group(
+        "tcp-backlog tcp-keepalive bind-source-addr socket-mark-id max-new-*",
+        "The socket options are fixed. The setting `timeout` closes idle clients.",
+    ),
+    group("databases cluster-databases", "There are always 16 databases."),
+    group(
+        "dbfilename rdb*",
+        "A node has its own file format. `annulet backup` writes an RDB file, and `annulet restore` loads one.",
+    ),
+    group(
+        "appendfilename appenddirname aof-* auto-aof-rewrite-percentage no-appendfsync-on-rewrite",
+        "A node with a data directory logs every write, and compacts the log by itself. Tune that with `fsync` and `compaction-min-size`.",
+    ),
+    group("stop-writes-on-bgsave-error", "A node always refuses writes that it cannot log."),
+    group(
+        "shutdown-*",
+        "On SIGTERM a node syncs its data directory. A node without a data directory moves its keys to other nodes, within `drain-timeout-s`.",
+    ),
+    group(
+        "masterauth masteruser primaryauth primaryuser",
+        "Nodes authenticate each other with the cluster secret, which is in `secret-file`.",
+    ),
+    group(
+        "cluster-announce-* replica-announce* slave-announce-* cluster-preferred-endpoint-type",
+        "Set `announce` to the address at which clients and other nodes reach this node.",
+    ),
+    group(
+        "min-replicas-max-lag min-slaves-max-lag repl-timeout",
+        "A replica no longer counts when it has been silent for `replica-timeout-ms`.",
+    ),
+    group(
+        "repl-* replica-* slave-* dual-channel-replication-enabled propagation-error-behavior",
+        "The NameNode places the replicas. Its settings are `replicas` and `replication`.",
+    ),
+    group("cluster-node-timeout", "Set `cluster-node-timeout` on the NameNode."),
+    group(
+        "cluster-* slot-migration-*",
+        "Every node is part of a cluster. Redis Cluster clients connect to `cluster-listen`, which is the client port plus 100.",
+    ),
+    group(
+        "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
+        "The setting `maxmemory-clients` limits the buffers of all clients together.",
+    ),
+    group(
+        "lfu-* maxmemory-eviction-tenacity",
+        "Tune eviction with `maxmemory-policy` and `maxmemory-samples`.",
+    ),
+    group(
+        "lazyfree-* activedefrag active-* activerehashing hz dynamic-hz jemalloc-bg-thread disable-thp",
+        "A node expires keys, frees memory and defragments it without any setting.",
+    ),
+    group(
+        "hash-max-* list-max-* list-compress-depth set-max-* zset-max-* hll-sparse-max-bytes stream-node-max-bytes hash-seed",
+        "annulet chooses the encoding of each value by itself.",
+    ),
+    group(
+        "io-threads-* events-per-io-thread prefetch-batch-max-size lookahead",
+        "Each of the worker `threads` reads requests and runs them.",
+    ),
+    group(
+        "oom-score-adj* server-cpulist bio-cpulist bgsave-cpulist",
+        "Let the service manager set this, for example with `OOMScoreAdjust=` or `CPUAffinity=` in systemd.",
+    ),
+    group(
+        "latency-tracking* commandlog-* slowlog-entry-* key-memory-histograms",
+        "Latency is always tracked. The slow log has the settings `slowlog-log-slower-than` and `slowlog-max-len`.",
+    ),
+    group(
+        "tls-replication tls-cluster tls-client-*",
+        "A node with a certificate uses TLS on its links to other nodes too, with that same certificate.",
+    ),
+    group(
+        "tls-session-* tls-prefer-server-ciphers tls-dh-params-file tls-auto-reload-interval",
+        "The TLS parameters are fixed. A node reloads its certificate when the file changes.",
+    ),
+    group(
+        "acl-pubsub-default",
+        "A new user has no channels. Add `allchannels` to the users that need all of them.",
+    ),
+    group("sanitize-dump-payload", "RESTORE always checks its payload."),
+    group(
+        "enable-debug-command enable-module-command enable-protected-configs",
+        "Clients can never run DEBUG, load a module or change a path.",
+    ),
+    group("import-mode", "Copy another server with `annulet import`."),
+    group(
+        "search-* search.* json.* bf-* bf.* cf-* ts-* vset-* array-* stream-idmp-* gopher-enabled locale-collate lua-replicate-commands \
+         lua-enable-* extended-redis-compatibility",
+        "annulet does not have this feature.",
+    ),
+];
