@@ -102,6 +102,15 @@ def reference_server(name):
     return program
 
 
+def debian_redis_conf():
+    """The path of the unchanged redis.conf of Debian's package. Raises `Unavailable` without one."""
+    def unpack(package, folder):
+        folder.mkdir(parents=True)
+        run(["apt-get", "download", package], cwd=folder)
+        run(["dpkg-deb", "--extract", next(folder.glob("*.deb")), folder])
+    return downloaded("redis-server", unpack) / "etc/redis/redis.conf"
+
+
 def ruby_with_sidekiq():
     """The command that starts a Ruby which finds Sidekiq: the installed one, or Debian's, unpacked. Raises `Unavailable` without one."""
     if shutil.which("sidekiq"):

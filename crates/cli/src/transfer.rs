@@ -3,6 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod databases;
 pub(crate) mod deadlines;
+pub(crate) mod differences;
 pub(crate) mod functions;
 pub(crate) mod load;
 pub(crate) mod loss;

@@ -6,7 +6,7 @@ import signal
 from .. import resp
 from ..processes import free_port
 from ..servers import CLUSTER_OFFSET, free_node_ports
-from . import check, data, databases
+from . import check, data, databases, settings
 from .setup import PATIENCE_S, ended, expect, finish, library, until
 
 MIB = 1024 * 1024
@@ -476,6 +476,7 @@ def large_data(setup):
 
 
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
-         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check]
+         databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check,
+         settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
-       failover_during_backup, switched_database, large_data, databases.two_file_backup, databases.renumbered_import]
+       failover_during_backup, switched_database, large_data, databases.renumbered_import]

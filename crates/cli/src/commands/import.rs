@@ -25,7 +25,7 @@ use crate::transfer::replica::{self, ReplicaState};
 use crate::transfer::source::{Source, SourceState};
 use crate::transfer::spool::Spool;
 use crate::transfer::target::{KeyCounts, Target, changes_database, describe};
-use crate::transfer::{StopRequest, deadlines};
+use crate::transfer::{StopRequest, deadlines, differences};
 
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 const POLL_PAUSE: Duration = Duration::from_millis(5);
@@ -81,9 +81,11 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     if !args.load.flush {
         target.check_empty().await?;
     }
+    let primaries = source.clone().primaries().await?;
+    output::announce(&differences::report(&source, &mut target).await?);
     let copied_at = clock::boot_millis();
     let mut upstreams = Vec::new();
-    for source in source.primaries().await? {
+    for source in primaries {
         upstreams.push(Upstream::start(source).await?);
     }
     let snapshots = download(&mut upstreams, stop).await?;
