@@ -40,12 +40,14 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
         "clusterscan" => "SCAN on the client port covers the whole cluster.",
         "commandlog" => "Only slow commands are logged. Use SLOWLOG.",
         "debug" => "It exposes the internals of Redis, which annulet does not share.",
-        "failover" | "psync" | "replconf" | "replicaof" | "slaveof" | "sync" => {
-            "The NameNode decides which node owns what."
+        "failover" => "The NameNode starts each failover. Use 'annulet drain' to take a node out.",
+        "psync" | "replconf" | "sync" => {
+            "Redis cannot be a replica of annulet. Use 'annulet backup' to write an RDB file."
         }
-        "hotkeys" => {
-            "Requests are not tracked by key. Use 'redis-cli --hotkeys' with an LFU policy."
+        "replicaof" | "slaveof" => {
+            "Use 'annulet import' to copy another server, or CONFIG SET replicas to add replicas."
         }
+        "hotkeys" => "Use 'annulet status' or the dashboard to see the hottest keys.",
         "increx" => "Use INCRBY and EXPIRE in a script or a transaction.",
         "migrate"
         | "restore-asking"
@@ -100,6 +102,9 @@ mod tests {
         assert!(
             error(&[b"script", b"debug"]).starts_with("ERR SCRIPT DEBUG is not supported. There")
         );
+        for name in ["SYNC", "PSYNC", "REPLCONF"] {
+            assert!(error(&[name.as_bytes()]).contains("'annulet backup'"), "{name}");
+        }
         assert!(error(&[b"synchronize"]).starts_with("ERR unknown command"));
     }
 }
