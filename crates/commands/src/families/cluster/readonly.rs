@@ -9,7 +9,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "readonly",
-    summary: "Accepted; only owners serve keys.",
+    summary: "Has no effect, because replicas serve no reads.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(1),

@@ -9,7 +9,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "readwrite",
-    summary: "Reads from owners only.",
+    summary: "Has no effect, because replicas serve no reads.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(1),

@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|replicas",
-    summary: "Always empty: slots have replicas, not nodes.",
+    summary: "Returns an empty list, because no node is only a replica.",
     since: "5.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

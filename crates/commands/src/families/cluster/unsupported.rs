@@ -29,7 +29,7 @@ const REFUSED: Flags = CLUSTER_FLAGS.and(Flags::ADMIN);
 const fn managed(name: &'static str, since: &'static str, arity: Arity) -> Spec {
     Spec {
         name,
-        summary: "Refused: the NameNode decides.",
+        summary: "Is refused, because the NameNode manages the cluster.",
         since,
         group: Group::Cluster,
         arity,

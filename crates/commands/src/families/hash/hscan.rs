@@ -24,7 +24,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hscan",
-    summary: "The fields of a hash, some with each call.",
+    summary: "Iterates over the fields of a hash.",
     since: "2.8.0",
     group: Group::Hash,
     arity: Arity::AtLeast(3),

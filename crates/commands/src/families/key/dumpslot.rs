@@ -17,7 +17,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "dumpslot",
-    summary: "The keys of a slot at one moment, some with each call; for `annulet backup`.",
+    summary: "Iterates over the keys of a slot at one moment; for `annulet backup`.",
     since: "7.2.0",
     group: Group::Generic,
     arity: Arity::Exactly(3),

@@ -29,7 +29,7 @@ use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "scan",
-    summary: "The keys of the database, some with each call.",
+    summary: "Iterates over the keys of the database.",
     since: "2.8.0",
     group: Group::Generic,
     arity: Arity::AtLeast(2),

@@ -105,7 +105,7 @@ pub(crate) const SMEMBERS: Spec = Spec {
 
 pub(crate) const SSCAN: Spec = Spec {
     name: "sscan",
-    summary: "The members of a set, some with each call.",
+    summary: "Iterates over the members of a set.",
     since: "2.8.0",
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(scan),

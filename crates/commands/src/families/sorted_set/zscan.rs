@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "zscan",
-    summary: "The members of a sorted set, some with each call.",
+    summary: "Iterates over the members of a sorted set.",
     since: "2.8.0",
     group: Group::SortedSet,
     arity: Arity::AtLeast(3),
