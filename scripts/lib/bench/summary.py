@@ -1,37 +1,31 @@
-"""The table of the main README: which records make up each of its figures."""
+"""The table of the main README: which record gives each of its figures."""
 import collections
-import re
 
-# `tests` is a regular expression for whole names. The figure is the range of the ratios of the series that `series` matches.
-# `nodes` chooses one size of the cluster, for a benchmark that measures several.
-Figure = collections.namedtuple("Figure", "text benchmark tests series nodes", defaults=[None])
+Figure = collections.namedtuple("Figure", "text nodes benchmark test series", defaults=["annulet"])
 FIGURES = (
-    Figure("CPU per single GET or SET on one node", "cpu", "(GET|SET) P=1, 64 B", "annulet"),
-    Figure("CPU per GET or SET in pipelines of 16 on one node", "cpu", "(GET|SET) P=16, 64 B", "annulet"),
-    Figure("CPU for 64 KiB values", "cpu", ".*64 KiB", "annulet"),
-    Figure("memory per small key", "memory", r"16 \+ .*", "annulet"),
-    Figure("memory per idle connection", "memory", "idle connection, one PING", "annulet"),
-    Figure("CPU per SET of a plain client, which three nodes forward", "forwarding", "SET .*", "annulet"),
-    Figure("CPU per GET or SET of a plain client, which sixteen nodes forward", "scaling", "(GET|SET) P=(1|16)", "annulet", nodes=16),
-    Figure("CPU per Lua script on one node", "commands", "script .*", "annulet"),
-    Figure("CPU per MGET of 50 keys on one node", "commands", "MGET .*", "annulet"),
-    Figure("CPU per ZPOPMIN in pipelines of 16 on one node", "commands", "ZPOPMIN .*", "annulet"),
-    Figure("CPU per single SET with a replica (ours sync, Valkey's async)", "replication", "SET P=1", "annulet-replica"),
+    Figure("CPU per GET", 1, "cpu", "GET P=1, 64 B"),
+    Figure("CPU per SET", 1, "cpu", "SET P=1, 64 B"),
+    Figure("CPU per pipelined GET", 1, "cpu", "GET P=16, 64 B"),
+    Figure("CPU per pipelined SET", 1, "cpu", "SET P=16, 64 B"),
+    Figure("CPU per pipelined Lua script", 1, "commands", "script P=16"),
+    Figure("CPU per pipelined ZPOPMIN", 1, "commands", "ZPOPMIN P=16"),
+    Figure("Memory per key", 1, "memory", "16 + 64"),
+    Figure("CPU per SET with a replica", 2, "replication", "SET P=1", "annulet-replica"),
+    Figure("CPU per SET in a small cluster", 3, "forwarding", "SET P=1"),
+    Figure("CPU per GET in a large cluster", 16, "scaling", "GET P=1"),
 )
 
 
 def rows(results):
     """The rows of the figures that were measured, the headings first."""
-    table = [["figure", "benchmark", "annulet as a multiple of Valkey"]]
+    table = [["Cost", "annulet nodes", "annulet ÷ Valkey", "Benchmark"]]
     for figure in FIGURES:
-        ratios = sorted(record["ratio"] for record in results.records(figure.benchmark) if "ratio" in record
-                        and figure.nodes in (None, record.get("nodes"))
-                        and re.fullmatch(figure.tests, record["test"]) and re.fullmatch(figure.series, record["series"]))
-        if ratios:
-            table.append([figure.text, f"`{figure.benchmark}`", " to ".join(dict.fromkeys(f"{ratios[end]:.1f}" for end in (0, -1)))])
-    pauses = {record["series"]: f"{record['pause_s']:.1f} s {'with' if any(run['errors'] for run in record['runs']) else 'without'} errors"
-              for record in results.records("failover")}
+        for record in results.records(figure.benchmark):
+            key = record["test"], record["series"], record.get("nodes", figure.nodes)
+            if "ratio" in record and key == (figure.test, figure.series, figure.nodes):
+                table.append([figure.text, str(figure.nodes), f"{record['ratio']:.1f}", f"`{figure.benchmark}`"])
+    pauses = {record["series"]: record["pause_s"] for record in results.records("failover")}
     if "annulet-replica" in pauses:
-        text = f"a pause of {pauses['annulet-replica']}; Valkey Cluster {pauses['valkey-cluster-replica']}"
-        table.append(["a primary is killed", "`failover`", text])
+        ratio = pauses["annulet-replica"] / pauses["valkey-cluster-replica"]
+        table.append(["Pause after a node is killed, compared with Valkey Cluster", "3", f"{ratio:.1f}", "`failover`"])
     return table

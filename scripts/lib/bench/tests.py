@@ -47,7 +47,7 @@ class Records(unittest.TestCase):
         add_ratios(records, *cpu.RATIO)
         self.assertEqual(report.rows(cpu, records), [["test", "series", "CPU, µs", "CPU / valkey"],
                                                      ["GET P=1, 64 B", "annulet", "4.00", "0.50"], ["", "valkey", "8.00", ""]])
-        self.assertEqual(summary.rows(Results({"cpu": {"records": records}}))[1:], [[summary.FIGURES[0].text, "`cpu`", "0.5"]])
+        self.assertEqual(summary.rows(Results({"cpu": {"records": records}}))[1:], [[summary.FIGURES[0].text, "1", "0.5", "`cpu`"]])
 
 
 class CommandLine(unittest.TestCase):
