@@ -1,5 +1,6 @@
 """Results as Markdown: the table of each benchmark, and the page that has them all."""
 import collections
+import re
 
 from . import summary
 
@@ -7,6 +8,16 @@ from . import summary
 Column = collections.namedtuple("Column", "field heading format")
 # The columns for the figures of `load.timed`.
 CPU_COLUMNS = (Column("cpu_us", "CPU, µs", "{:.2f}"), Column("requests_per_s", "requests/s", "{:,.0f}"), Column("busy", "busy", "{:.2f}"))
+# The programs that the page calls by another name than the results do.
+PROGRAM_NAMES = {"valkey": "Valkey", "redis8": "Redis"}
+
+INTRODUCTION = """This page shows the detailed benchmark results. [Benchmarks](README.md) explains how far you can trust the figures.
+`scripts/bench --write-docs` generates this page from [results.json](results.json), which also has every run and the exact commands.
+
+- The column `series` names the server or setup that was measured.
+- `P` is the number of commands in a pipeline, so `P=1` means no pipelining.
+- A column such as `CPU / valkey` divides annulet's figure by Valkey's. The table shows the median of this ratio over all runs.
+- `spread` shows how much the ratio varied between runs. A difference that is smaller than the spread is noise."""
 
 
 def rows(part, records):
@@ -48,19 +59,31 @@ def overview(results):
     return f"## The figures of the main README\n\n{as_markdown(table)}" if table[1:] else ""
 
 
+def plain_version(program, output):
+    """A text such as `Valkey 9.1.0`, from the output of a program's --version. A commit after the number is kept."""
+    number = re.search(r"\d+\.\d+\S*( \(commit \S+\))?", output)
+    return f"{PROGRAM_NAMES.get(program, program)} {number[0]}" if number else output
+
+
 def origin(session):
-    """A list item that says when, where and with what a session has measured."""
+    """A paragraph that says when, where and with what a session has measured."""
     machine = session["machine"]
-    return (f"- {session['date'][:10]}, `{session['command']}`{', **too short to be a measurement**' * session['quick']}: "
-            f"{'virtual ' * machine['virtual']}machine with {machine['cores']} cores ({machine['cpu']}), Linux {machine['kernel']}, "
-            f"load average {machine['load_average']} at the start. {'; '.join(session['versions'].values())}.")
+    versions = ", ".join(plain_version(*item) for item in session["versions"].items())
+    return (f"Measured on {session['date'][:10]} with {' and '.join(versions.rsplit(', ', 1))}.\n"
+            f"The {'virtual ' * machine['virtual']}machine had {machine['cores']} cores ({machine['cpu']}) "
+            f"and ran Linux {machine['kernel'].partition('-')[0]}. Its load average was {machine['load_average']} at the start."
+            + " **This run used `--quick`, so it was too short to give reliable figures.**" * session["quick"])
+
+
+def origins(sessions):
+    """The paragraphs about all sessions of a benchmark."""
+    return ["The table combines the following measurements."] * (len(sessions) > 1) + [origin(session) for session in sessions]
 
 
 def as_page(parts, results):
     """The page docs/benchmarks/results.md."""
-    blocks = ["# Results", "`scripts/bench --write-docs` writes this page from [results.json](results.json), which has every single run. "
-              "[README.md](README.md) says how far to trust the figures.", overview(results)]
+    blocks = ["# Results", INTRODUCTION, overview(results)]
     for part in parts:
         if results.records(part.NAME):
-            blocks += [section(part, results), part.TEXT, "\n".join(map(origin, results.sessions(part.NAME)))]
+            blocks += [section(part, results), part.TEXT, *origins(results.sessions(part.NAME))]
     return "\n\n".join(filter(None, blocks)) + "\n"

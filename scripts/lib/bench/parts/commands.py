@@ -5,8 +5,8 @@ from ..report import CPU_COLUMNS
 
 NAME = "commands"
 TITLE = "CPU per script, MGET, MSET and ZPOPMIN on one node"
-TEXT = """Measured like `cpu`, with 200,000 keys. The script is a rate limiter of two commands, INCR and PEXPIRE. ZPOPMIN empties one sorted
-set, which has as many members as the run has requests."""
+TEXT = """This benchmark has the same setup and columns as the `cpu` benchmark, but uses 200,000 keys.
+The Lua script is a rate limiter that calls INCR and PEXPIRE. The ZPOPMIN test pops members from one large sorted set until it is empty."""
 COLUMNS = CPU_COLUMNS
 SERIES = ("annulet", "valkey", "redis8")
 RATIO = ("cpu_us", "valkey")

@@ -4,10 +4,12 @@ from ..report import CPU_COLUMNS
 
 NAME = "cpu"
 TITLE = "CPU per GET and SET on one node"
-TEXT = """One server process on one core, redis-benchmark on the others, with 50 connections. `CPU` is the processor time of the server,
-user and kernel, divided by the requests: it does not depend on how fast the load generator is. `requests/s` does: it says
-what the server can do only where `busy`, the share of its core that it used, is near 1. `P` is the number of requests
-that a client sends at once. There are 1,000,000 keys of 16 bytes, and fewer with values of 1 KiB and 64 KiB."""
+TEXT = """The server runs on one core. redis-benchmark runs on the other cores, and opens 50 connections unless the test says otherwise.
+The tests with 64-byte values use 1,000,000 keys, and the tests with larger values use fewer keys. Key names have 16 bytes.
+
+- `CPU` is the server's CPU time (user and kernel) per request. This figure does not depend on the speed of redis-benchmark.
+- `busy` is the fraction of its core that the server used.
+- `requests/s` is the throughput. If `busy` is well below 1, the bottleneck was redis-benchmark and not the server."""
 COLUMNS = CPU_COLUMNS
 SERIES = ("annulet", "valkey", "redis8")
 RATIO = ("cpu_us", "valkey")

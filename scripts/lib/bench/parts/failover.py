@@ -11,11 +11,17 @@ from ..report import Column
 
 NAME = "failover"
 TITLE = "A primary is killed"
-TEXT = """Three primaries have one replica each, and one of them gets SIGKILL. Sixteen writers, which start at the other nodes, each
-append to a list of their own every 5 ms, and never repeat a write. `pause` is the longest time between two acknowledgements of one writer.
-`errors` counts error replies and failed connections, but no redirections. `lost` counts acknowledged writes that are missing afterwards;
-at annulet a single one fails the benchmark. annulet has its default timeouts and a sync replica. Valkey Cluster has an async replica, and
-`cluster-node-timeout 1000` instead of its default of 15,000."""
+TEXT = """The cluster has three primaries, and every key has one replica.
+The benchmark kills one primary with SIGKILL while 16 clients write.
+Each client appends to its own list every 5 ms, and does not retry failed writes.
+The clients initially connect to nodes that will not be killed.
+
+- `pause` is the longest time that any client went without a successful write.
+- `errors` counts error replies and failed connections. `-MOVED` redirections do not count as errors.
+- `lost` counts acknowledged writes that are missing afterwards. The benchmark fails if annulet loses even one such write.
+
+annulet runs with its default timeouts and synchronous replication. Valkey Cluster replicates asynchronously.
+To make Valkey fail over sooner, we lowered its `cluster-node-timeout` from the default of 15,000 ms to 1,000 ms."""
 COLUMNS = (Column("pause_s", "pause, s", "{:.2f}"), Column("errors", "errors", "{:,.0f}"), Column("lost", "lost", "{:,.0f}"),
            Column("acknowledged", "acknowledged", "{:,.0f}"))
 SERIES = ("annulet-replica", "valkey-cluster-replica")

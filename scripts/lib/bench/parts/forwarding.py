@@ -6,9 +6,14 @@ from ..servers import Server
 
 NAME = "forwarding"
 TITLE = "CPU per request through one node of three"
-TEXT = """Three annulet nodes and their NameNode, against one Valkey. All 50 connections go to one node. In a sharded database that node
-forwards two thirds of the requests. In an unsharded database it forwards none if it is the owner of the database, and otherwise all. The
-script is a rate limiter of two commands. All processes share one core, and `CPU` is the time of all of them per request."""
+TEXT = """This benchmark compares a cluster of three annulet nodes with one Valkey. All 50 clients connect to the same node.
+
+- In the rows `annulet`, the database is sharded, so the clients' node forwards two thirds of the requests.
+- In the rows `annulet-unsharded-owner`, the clients' node holds the whole database, so it forwards nothing.
+- In the rows `annulet-unsharded-forwarded`, another node holds the whole database, so every request is forwarded.
+
+The three nodes and the NameNode share one core, and `CPU` is their total CPU time per request.
+The Lua script is a rate limiter that calls INCR and PEXPIRE."""
 COLUMNS = CPU_COLUMNS
 SERIES = ("annulet", "annulet-unsharded-owner", "annulet-unsharded-forwarded", "valkey")
 RATIO = ("cpu_us", "valkey")

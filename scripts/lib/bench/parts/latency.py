@@ -6,11 +6,13 @@ from ..report import Column
 
 NAME = "latency"
 TITLE = "Latency at half of the saturating load"
-TEXT = """First each server is given as much as it takes (50 connections, the next pipeline of each as soon as its last is
-answered). Half of the *lowest* of these rates is then asked of every server, at random moments that do not depend on
-its answers. Latency counts from the moment at which a request was to be sent, so that waiting behind a stall counts.
-`sent late` is how late the load generator itself was, 99.9 % of the time; a latency that is not well above it is the
-generator's."""
+TEXT = """The benchmark first finds the highest throughput of each server with 50 connections.
+Every server then gets the same load, which is half of what the slowest server can handle.
+Requests are scheduled at random times, whether or not earlier requests have been answered.
+Latency is measured from the scheduled time, so it includes any wait behind a stalled request.
+
+`sent late` shows how far the load generator fell behind its schedule, at the 99.9th percentile.
+A latency tells you something about the server only if it is well above `sent late`."""
 COLUMNS = (Column("p50_us", "p50, µs", "{:,.0f}"), Column("p99_us", "p99, µs", "{:,.0f}"),
            Column("p99_9_us", "p99.9, µs", "{:,.0f}"), Column("sent_late_us", "sent late, µs", "{:,.0f}"),
            Column("rate", "requests/s", "{:,.0f}"), Column("saturated_per_s", "saturated at", "{:,.0f}"),
@@ -18,8 +20,8 @@ COLUMNS = (Column("p50_us", "p50, µs", "{:,.0f}"), Column("p99_us", "p99, µs",
 SERIES = ("annulet", "valkey", "redis8")
 RATIO = ("p99_9_us", "valkey")
 
-LATE = """The load generator was more than {:,.0f} µs late at times, because it did not have its core to itself: the
-high percentiles say little. Run this benchmark again on a quiet machine."""
+LATE = """The load generator had to share its core, and sometimes sent requests more than {:,.0f} µs late.
+The high percentiles are therefore unreliable. Run this benchmark again on a quiet machine."""
 # The generator is to be late by no more than this at the 99.9th percentile.
 SENT_LATE_US_MAX = 1000
 

@@ -10,11 +10,14 @@ from ..report import Column
 
 NAME = "memory"
 TITLE = "Memory"
-TEXT = """`resident` is the growth of the process's resident memory, per key or per connection, once it has stopped to
-change. `accounted` is the growth of `used_memory` in INFO: what the server believes. Keys have 16 bytes; `16 + 64` has
-values of 64 bytes. Fields of hashes and their values have 8 bytes, and other members 16. There are 10,000 connections.
-They have been idle for ten seconds, after one PING or after a few requests with 16 KiB of replies. What the kernel keeps
-for a socket is not in it."""
+TEXT = """`resident` is the number of bytes by which the server's resident memory (RSS) grows for each key or connection.
+`accounted` is the growth per key that the server itself reports as `used_memory` in INFO.
+
+All key names have 16 bytes. A test name such as `16 + 64` means a 16-byte key with a 64-byte string value.
+Hash fields and their values have 8 bytes each, and set members have 16 bytes.
+
+The connection tests open 10,000 connections. Each connection sends either one PING, or a few requests that return 16 KiB in total.
+Memory is measured after the connections have been idle for ten seconds. The kernel's memory for sockets is not counted."""
 COLUMNS = (Column("resident_bytes", "resident, B", "{:,.1f}"), Column("accounted_bytes", "accounted, B", "{:,.1f}"),
            Column("total_mb", "total, MB", "{:,.1f}"))
 SERIES = ("annulet", "valkey", "redis8")

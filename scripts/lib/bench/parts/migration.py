@@ -13,14 +13,15 @@ from ..report import Column
 
 NAME = "migration"
 TITLE = "Half of the keys move to a second node"
-TEXT = """One node holds keys of 16 bytes with values of 64 bytes, and a second one takes half of the slots: at annulet by
-joining, which counts from its open port until the cluster is settled, at Valkey by one CLUSTER MIGRATESLOTS. All processes
-share all cores. `freeze` is how long writes to a slot had to wait at its source while it changed hands. Beside a second
-join, a client sends GETs and SETs one at a time; `probe` is the 99th percentile of those whose slots stay where they
-are, in the two seconds before the join and while slots move, and its ratio says what those notice who have nothing to do
-with the migration. `resident` is the most that a process took beyond what it holds afterwards or held before. `stolen` is the
-share of the cores' time that the host of a virtual machine gave to others meanwhile: times of milliseconds say nothing
-about a server when it is not near 0."""
+TEXT = """One node holds 16-byte keys with 64-byte values, and a second node takes over half of the slots. All processes share all cores.
+For annulet, the time runs from when the new node opens its port until the cluster is settled.
+For Valkey, the time is the duration of one CLUSTER MIGRATESLOTS.
+
+- `freeze` is how long writes to a slot had to wait while the slot changed its owner.
+- `probe` is the p99 latency of GET and SET on slots that do not move. A single client measures this latency in a separate run.
+  The table shows the latency in the two seconds before the migration (`idle`), during the migration (`moving`), and the ratio of the two.
+- `resident beyond data` is the most extra memory that either node needed during the migration.
+- `stolen` is the share of CPU time that the host took away from the virtual machine. Trust the latencies only if `stolen` is near 0."""
 COLUMNS = (Column("keys_per_s", "keys/s", "{:,.0f}"), Column("seconds", "s", "{:.2f}"),
            Column("freeze_p50_ms", "freeze p50, ms", "{:.1f}"), Column("freeze_p99_ms", "p99", "{:.1f}"),
            Column("freeze_max_ms", "max", "{:.1f}"), Column("idle_p99_ms", "probe p99 idle, ms", "{:.2f}"),

@@ -12,10 +12,15 @@ from ..report import Column
 
 NAME = "persistence"
 TITLE = "One node with a data directory"
-TEXT = """One node with 2,000,000 keys and a data directory, against Valkey with its AOF, for two settings of fsync. The servers share all
-cores with redis-benchmark, which has 50 connections. `snapshot memory` is the peak during BGSAVE under SETs, as a multiple of the memory
-before. It includes child processes, and counts shared pages once. A `restart` follows a compaction of the log and SIGKILL, and ends when
-all keys are served. The files are then in the page cache. The data is in the temporary folder, so TMPDIR chooses the disk."""
+TEXT = """This benchmark compares one node that has a data directory with a Valkey that uses an AOF, for two fsync settings.
+Each server holds 2,000,000 keys, and shares all cores with redis-benchmark, which opens 50 connections.
+
+- `snapshot memory` is the peak memory use during BGSAVE while clients write, as a multiple of the memory use before BGSAVE.
+  The figure includes child processes, and counts shared pages once.
+- `restart` is the time that a killed server needs to start and serve all its keys again.
+  The server compacts its log just before it is killed, so its files are in the page cache.
+
+The data is written to the temporary directory. To measure another disk, set `TMPDIR`."""
 COLUMNS = (Column("value", "value", "{:,.2f}"),)
 SERIES = ("annulet", "valkey")
 RATIO = ("value", "valkey")

@@ -13,9 +13,12 @@ from ..servers import Server
 
 NAME = "replication"
 TITLE = "CPU per SET with a replica"
-TEXT = """The CPU of a primary and its replica together, on one core. annulet's replica is sync. Valkey's is async; in the tests `with WAIT`
-its clients send WAIT after each pipeline, which is its nearest to sync. 50 connections overwrite 400,000 keys that all belong to the node
-that they ask, so nothing is forwarded. A run ends when the replica has all writes."""
+TEXT = """A primary and its replica share one core, and `CPU` is their total CPU time per SET.
+annulet replicates synchronously, and Valkey replicates asynchronously.
+In the tests marked `with WAIT`, Valkey's clients send WAIT after each pipeline to approximate synchronous replication.
+
+Fifty clients overwrite 400,000 keys. The clients connect to the node that owns all these keys, so no request is forwarded.
+A run ends when the replica has received all writes."""
 COLUMNS = CPU_COLUMNS
 SERIES = ("annulet-replica", "valkey-replica")
 RATIO = ("cpu_us", "valkey-replica")

@@ -7,14 +7,20 @@ from ..servers import Server, for_cluster_clients
 
 NAME = "scaling"
 TITLE = "CPU per request by cluster size"
-TEXT = """The CPU of all processes of a cluster per request, as a multiple of one Valkey without a replica. `round trip` compares the time
-of a GET on a single connection instead. There are 200,000 keys with values of 64 bytes. Each node gets 48 connections, so the load
-grows with the cluster. All processes share one core and its caches, which real machines do not.
+TEXT = """The figures show the CPU time that a whole cluster needs per request.
+A figure of 2 means twice as much as one Valkey without a replica.
+Only the column `round trip` compares latency instead of CPU time, by timing GETs on a single connection.
 
-`annulet` and `twemproxy` serve plain clients, which send any key to any node. `twemproxy` has as many proxies as Valkeys.
-The series with `cluster` in their name get a cluster-aware load: each connection asks only for keys of one slot of its node, so no
-pipeline is split. That is the best case of a cluster client, which has to split a pipeline of unrelated keys among the nodes.
-annulet's replicas are sync, and run in the same nodes. Valkey's are async, and are further processes."""
+There are 200,000 keys with values of 64 bytes. Each node gets 48 connections, so the load grows with the cluster.
+All processes share one core and its CPU caches, unlike the nodes of a real cluster.
+
+- The rows `annulet`, `annulet-replica` and `twemproxy` use ordinary clients, which send any key to any node.
+- twemproxy is a proxy that spreads keys over several Valkey servers. The benchmark runs one proxy for each Valkey server.
+- The rows with `cluster` in their name imitate Redis Cluster clients, which send each request directly to the key's owner.
+  These rows show the best case, because all keys of a pipeline are in one slot.
+  A real Redis Cluster client often has to split a pipeline among several nodes.
+- In the rows with `replica` in their name, every key has one replica.
+  annulet keeps synchronous replicas on its existing nodes, while Valkey runs asynchronous replicas as additional processes."""
 SERIES = ("annulet", "annulet-replica", "valkey", "annulet-cluster-client", "twemproxy", "valkey-cluster", "valkey-cluster-replica")
 RATIO = ("cost_us", "valkey")
 

@@ -9,12 +9,15 @@ from ..report import Column
 
 NAME = "watchers"
 TITLE = "Delay of topology watchers"
-TEXT = """A cluster of a NameNode and two DataNodes, each a process; watchers subscribe to the topology, each over a connection
-of its own. Then a node joins and leaves again. Delay counts from the moment at which a change is on the NameNode's
-disk to the moment at which a watcher has read it. `last watcher` is how long the slowest of them had to wait, for the
-median change; `worst` is the slowest watcher of the slowest change. All watchers live in one process, whose own
-slowness counts; the last two columns are the processor time of the NameNode and of that process per change.
-A watcher that is far behind is told the whole topology instead of each change: `documents`."""
+TEXT = """A *watcher* is a client that subscribes to the *topology*, which is the list of nodes and their slots.
+The cluster has a NameNode and two DataNodes. A third node joins and leaves while each watcher listens on its own connection.
+The delay of a change runs from when the NameNode has saved the change until a watcher has read it.
+All watchers run in one process, so the delays include time spent in that process.
+
+- `last watcher` is the time until all watchers know of a change, as a median over all changes.
+- `worst` is the longest delay of any watcher for any change.
+- `documents` counts how often a watcher fell so far behind that it was sent the whole topology.
+- The last two columns show the CPU time per change of the NameNode and of the watchers' process."""
 COLUMNS = (Column("watchers", "watchers", "{:,.0f}"), Column("changes", "changes", "{:,.0f}"),
            Column("p50_ms", "p50, ms", "{:.2f}"), Column("p99_ms", "p99, ms", "{:.1f}"),
            Column("last_p50_ms", "last watcher, ms", "{:.1f}"), Column("max_ms", "worst, ms", "{:.1f}"),
@@ -23,7 +26,7 @@ COLUMNS = (Column("watchers", "watchers", "{:,.0f}"), Column("changes", "changes
 SERIES = ("annulet",)
 RATIO = None
 
-SLOW = """Some watcher heard of a change later than {} ms after its commit."""
+SLOW = """At least one watcher took more than {} ms to learn of a change."""
 # What is promised to a thousand watchers.
 DELAY_MS_MAX = 100
 

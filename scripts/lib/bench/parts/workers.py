@@ -6,12 +6,12 @@ from ..report import CPU_COLUMNS
 
 NAME = "workers"
 TITLE = "One worker against two"
-TEXT = """The same server with one thread on one core, and with two on two cores. If workers got in each other's way,
-CPU per request would rise with their number. The load generator has two threads as well."""
-SHARED = """This machine has too few cores for two workers and a load generator beside them, so that the three share:
-requests/s of two workers is a floor of what they could do, and cannot double here. CPU per request is what to look at;
-it includes what the load generator's presence costs the caches. Valkey's I/O threads, which spin while they wait, are
-left out for the same reason."""
+TEXT = """Each server is measured with one thread on one core, and with two threads on two cores. The load generator has two threads.
+If the server's threads slowed each other down, the CPU time per request would be higher with two threads."""
+SHARED = """This machine has so few cores that the two worker threads share them with the load generator.
+The second thread therefore cannot double `requests/s`, so compare the CPU time per request instead.
+The CPU time includes the cost of sharing the CPU caches with the load generator.
+Valkey is not measured with two threads, because its I/O threads occupy a core even while they wait."""
 COLUMNS = CPU_COLUMNS
 SERIES = ("annulet", "annulet-2-threads", "valkey", "valkey-2-threads")
 RATIO = ("cpu_us", "annulet")
