@@ -148,13 +148,6 @@ def from_debian(program, package):
     return ["env", f"LD_LIBRARY_PATH={os.pathsep.join(map(str, libraries))}", path]
 
 
-def from_crates_io(program, version):
-    """The path of a program: the installed one, or that of the crate of its name, built once."""
-    def install(crate, folder):
-        run(["cargo", "install", "--debug", "--locked", "--root", folder, crate], timeout_s=None)
-    return shutil.which(program) or downloaded(f"{program}@{version}", install) / "bin" / program
-
-
 def commit():
     """The abbreviated hash of the commit that is checked out; None outside a repository."""
     with contextlib.suppress(Failed):
