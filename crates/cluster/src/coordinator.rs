@@ -34,6 +34,7 @@ mod fallback_replicas;
 mod fault_tolerance;
 mod handover;
 mod health;
+mod key_counts;
 mod load_balancing;
 mod member;
 mod migrations;
@@ -79,6 +80,8 @@ use failure_detector::PendingProbes;
 pub use fault_tolerance::{
     FailureCause, FailureScope, FaultTolerance, NameNodeLocation, SinglePointOfFailure,
 };
+pub use key_counts::KeyTotal;
+use key_counts::LatestKeyCounts;
 use load_balancing::LoadBalancer;
 pub use load_balancing::{LoadPlan, SlotSwap};
 use member::{HealthCheck, Member};
@@ -229,6 +232,7 @@ pub struct Coordinator {
     /// The members with the most broken connections at the last tick, the worst first; empty if no connection is broken.
     suspects: Vec<NodeId>,
     losses: LossHistory,
+    key_counts: LatestKeyCounts,
     relapses: RelapseHistory,
     status_requests: Vec<PendingStatusRequest>,
     store_state: StoreState,
@@ -296,6 +300,7 @@ impl Coordinator {
             probes: PendingProbes::default(),
             suspects: Vec::new(),
             losses: LossHistory::default(),
+            key_counts: LatestKeyCounts::default(),
             relapses: RelapseHistory::default(),
             status_requests: Vec::new(),
             store_state: stored.store_state,
@@ -426,6 +431,7 @@ impl Coordinator {
         self.plan.is_rebalancing &= self.plan.done < self.plan.total;
         self.balance_load(now_ms);
         self.log_overdue_migrations(now_ms);
+        self.update_key_counts(now_ms);
         self.establish_if_due(now_ms);
     }
 
@@ -443,6 +449,7 @@ impl Coordinator {
             ToNameNode::Register(_) => {}
             ToNameNode::Heartbeat { sequence, version, load } => {
                 self.record_stall(now_ms, &node.id, load.health);
+                self.record_database_counts(&node, &load);
                 self.heartbeat(link, &node, sequence, version, load);
                 self.follow_restart(now_ms, &node.id)
             }

@@ -44,7 +44,7 @@ fn render(nodes: &[NodeRow], style: Style) -> String {
             node.id.clone(),
             node.state.as_str().to_owned(),
             node.slots.to_string(),
-            node.load.keys.to_string(),
+            node.counted_keys().map_or("?".to_owned(), |keys| keys.to_string()),
             used_of(node.load.memory_bytes, node.load.memory_bytes_max),
             node.load.connections.to_string(),
             heartbeat_age,

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, ONE_REPLICA, address, fill, info, key_of_each, text};
+use crate::support::cluster::{
+    Cluster, DATA_DIRS, ONE_REPLICA, address, fill, info, key_of_each, text,
+};
 use crate::support::{Client, Value, unsharded, wait};
 
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -36,6 +38,7 @@ fn a_database_is_shown_through_every_node_and_so_is_its_loss() {
 
     cluster.node(owner).kill();
     wait_for_status(&cluster, "ago with about 300 keys in 8192 slots; unsharded databases: 1");
+    wait_for_status(&cluster, ", 0 keys in");
     wait::until("the loss is counted", PATIENCE, || {
         ["dead_nodes", "lost_keys"].map(|name| info(cluster.namenode_port(), name)) == [1, 300]
     });
@@ -111,17 +114,52 @@ fn split_transactions_are_counted_once_and_are_no_warning() {
     assert!(!text(&cluster.annulet(&["status"])).contains("warning"));
 }
 
-#[test]
-fn after_a_failover_status_shows_all_keys_or_says_that_some_are_not_counted() {
-    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA]);
-    let ports = cluster.ports();
-    fill(ports[0], "k", 300);
-    wait_for_status(&cluster, ", 300 keys in");
-    cluster.take_node(ports[1]).kill();
-    wait::until("the survivor has counted all keys", PATIENCE, || {
-        let screen = text(&cluster.annulet(&["status"]));
-        let is_counted = screen.contains("failover:") && !screen.contains("not counted yet");
-        assert!(!is_counted || screen.contains(", 300 keys in"), "{screen}");
-        is_counted
+/// Waits until this many members have settled and counted their keys. No status on the way may show a wrong number of keys.
+#[track_caller]
+fn watch_keys(cluster: &Cluster, members: u64, may_be_unknown: bool) {
+    wait::until("all keys are counted", PATIENCE, || {
+        let status = cluster.ask("STATUS");
+        let total = &status["keys"];
+        let database = &status["databases"][0];
+        assert!(total["count"] == 3300 || may_be_unknown && total.is_null(), "{status}");
+        assert!(
+            database["keys"] == 300 || may_be_unknown && database["is_uncounted"] == true,
+            "{status}"
+        );
+        status["settled"] == true && status["members"] == members && total["age_ms"] == 0
     });
+}
+
+/// Writes the keys that [`watch_keys`] expects, and returns the port of the node with the unsharded ones.
+fn fill_for_watching(cluster: &Cluster) -> u16 {
+    let ports = cluster.ports();
+    fill(ports[0], "k", 3000);
+    fill(unsharded(ports[0]), "job", 300);
+    wait_for_status(cluster, ", 3300 keys in");
+    ports.into_iter().find(|port| info(*port, "annulet_unsharded_keys") == 300).expect("an owner")
+}
+
+#[test]
+fn the_number_of_keys_stays_the_same_in_a_failover_a_join_and_a_drain() {
+    let mut cluster = Cluster::start_with(3, &[ONE_REPLICA]);
+    let owner = fill_for_watching(&cluster);
+    cluster.take_node(owner).kill();
+    watch_keys(&cluster, 2, false);
+    let joined = cluster.add_node();
+    watch_keys(&cluster, 3, false);
+    let _leaving = cluster.take_node(joined);
+    let _drain = cluster.start_subcommand(&["drain", &address(joined)]);
+    watch_keys(&cluster, 2, false);
+}
+
+#[test]
+fn the_number_of_keys_does_not_drop_when_a_node_or_the_namenode_restarts() {
+    let mut cluster = Cluster::start_with(2, &[DATA_DIRS, ("ANNULET_DATANODE__FSYNC", "always")]);
+    let owner = fill_for_watching(&cluster);
+    cluster.take_node(owner).kill();
+    cluster.put_node(owner, cluster.start_process(owner, &[]));
+    watch_keys(&cluster, 2, false);
+    cluster.namenode().kill();
+    cluster.restart_namenode();
+    watch_keys(&cluster, 2, true);
 }

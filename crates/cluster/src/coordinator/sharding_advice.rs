@@ -36,7 +36,7 @@ impl Coordinator {
         // Sharding frees no memory while every node has a copy of every slot.
         let has_spare_node = nodes.count() > self.policy().replicas + 1;
         let first_step = if has_spare_node { "" } else { "add nodes and " };
-        let advice = |DatabaseRow { load, node, memory_bytes_max }: &DatabaseRow| {
+        let advice = |DatabaseRow { load, node, memory_bytes_max, .. }: &DatabaseRow| {
             let percent = load.bytes.saturating_mul(100).checked_div(*memory_bytes_max)?;
             let db = load.db;
             (percent >= LARGE_DATABASE_PERCENT).then(|| format!(

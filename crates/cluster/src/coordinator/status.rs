@@ -9,7 +9,7 @@ use super::empty_store::SURVIVOR_WAIT_REASON;
 use super::failure_detector::ProbePurpose;
 use super::plan::BootstrapState;
 use super::{
-    AdminReply, Coordinator, DepartedNode, Effect, FaultTolerance, NodeLoss, ProbeId,
+    AdminReply, Coordinator, DepartedNode, Effect, FaultTolerance, KeyTotal, NodeLoss, ProbeId,
     ReplicationStatus, RequestId, STATUS_REQUESTS_MAX, StoreState,
 };
 use crate::message::{
@@ -39,6 +39,9 @@ pub struct Status {
     pub members: usize,
     /// Number of slots with an owner.
     pub slots_assigned: usize,
+    /// The number of keys. It is absent after a start of the NameNode and after a loss, until all slots have been counted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<KeyTotal>,
     /// Whether the NameNode's store is older than the cluster. The members and slots are then those of the store.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_store_stale: bool,
@@ -76,6 +79,9 @@ pub struct DatabaseRow {
     /// The database's number and size.
     #[serde(flatten)]
     pub load: DatabaseLoad,
+    /// Whether the size is unknown, because no owner has reported it to this NameNode yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_uncounted: bool,
     /// The id of the node that owns the database.
     pub node: String,
     /// The memory limit of that node in bytes; 0: none.
@@ -142,6 +148,18 @@ pub struct NodeRow {
     pub addresses: Addresses,
     /// The node's incarnation, 32 hexadecimal digits.
     pub incarnation: String,
+}
+
+impl NodeRow {
+    /// Returns the number of keys on the node; `None` if it owns slots and has counted none of them yet.
+    pub fn counted_keys(&self) -> Option<u64> {
+        match (self.slots, self.load.counted_slots) {
+            // The last heartbeat of a failed node still counts the slots that it has lost.
+            (0, _) => Some(0),
+            (_, 0) => None,
+            _ => Some(self.load.keys),
+        }
+    }
 }
 
 /// A former member, as `DEPARTED` shows it.
@@ -264,6 +282,7 @@ impl Coordinator {
             generation: self.identity.generation,
             members: self.members.len(),
             slots_assigned: self.slots_assigned(),
+            keys: self.key_counts.total,
             is_store_stale: self.store_state == StoreState::Stale,
             moves: self.migration_progress(),
             replication: self.replication_status(),
@@ -277,15 +296,15 @@ impl Coordinator {
     }
 
     /// Returns the unsharded databases with their owners. The size is from the owner's last heartbeat, or just after a
-    /// migration from that of the previous owner.
+    /// migration or a failover from that of the previous owner.
     fn databases(&self) -> Vec<DatabaseRow> {
         let row = |db: u8| {
             let owner = self.slots.get(annulet_ring::Slot::of_database(db)?).owner.as_ref()?;
             let owner = self.members.get(&owner.id)?;
-            let members = std::iter::once(owner).chain(self.members.values());
-            let load = members.flat_map(|member| &member.load.databases).find(|it| it.db == db);
+            let load = self.key_counts.database(db);
             Some(DatabaseRow {
-                load: load.copied().unwrap_or(DatabaseLoad { db, keys: 0, bytes: 0 }),
+                load: load.unwrap_or(DatabaseLoad { db, keys: 0, bytes: 0 }),
+                is_uncounted: load.is_none(),
                 node: owner.node().id.to_string(),
                 memory_bytes_max: owner.load.memory_bytes_max,
             })

@@ -76,6 +76,7 @@ impl Coordinator {
 
     /// Gives a slot, empty, to `owner`: copies of it that nodes hold are void. Empty replicas are in sync at once.
     pub(super) fn assign_empty(&mut self, slot: Slot, owner: Option<NodeRef>) {
+        self.key_counts.forget_slot(slot);
         // If the store is stale, a member that this NameNode has never heard may be long gone. One with a data directory may yet
         // return and store writes, which need a timeline.
         let is_absent = |node: &NodeRef| {

@@ -14,6 +14,8 @@ pub struct Load {
     pub keys: u64,
     /// Number of slots that `keys` covers. Just after a failover, the node owns more slots than it has counted.
     pub counted_slots: u64,
+    /// The [checksum](Self::checksum_of) of the slots that `keys` covers.
+    pub counted_slots_checksum: u32,
     /// Bytes of the keys in the slots that the node serves, including their spilled values.
     pub used_bytes: u64,
     /// Bytes that count towards the memory limit: of all slots, and of the buffers of clients.
@@ -103,6 +105,15 @@ pub struct Load {
     /// The node's spill file, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub spill: Option<Box<SpillStats>>,
+}
+
+impl Load {
+    /// Returns the checksum of a set of slots. The checksums of disjoint sets add up to that of their union, with wrapping.
+    pub fn checksum_of(slots: impl Iterator<Item = Slot>) -> u32 {
+        let mix = |bits: u64| (bits ^ (bits >> 32)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        let hash = |slot: Slot| (mix(mix(u64::from(slot.get()) + 1)) >> 32) as u32;
+        slots.map(hash).fold(0, u32::wrapping_add)
+    }
 }
 
 /// The memory of the keys that a node cannot evict. Slots are placed by it.

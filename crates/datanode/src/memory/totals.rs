@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_cluster::message::UnevictableMemory;
+use annulet_cluster::message::{Load, UnevictableMemory};
 use annulet_cluster::sharding::Sharding;
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::Db;
@@ -14,6 +14,7 @@ use super::capacity::ImportCapacity;
 #[derive(Debug, Default)]
 pub(crate) struct OwnedSlotTotals {
     pub(crate) slots: u64,
+    pub(crate) slots_checksum: u32,
     pub(crate) keys: u64,
     /// Bytes of entries and tables.
     pub(crate) bytes: u64,
@@ -64,6 +65,7 @@ impl Memory {
             }
         }
         let slots = content_sizes.len() as u64;
+        served.slots_checksum = Load::checksum_of(content_sizes.iter().map(|(slot, _)| *slot));
         let usual_bytes_max =
             (4 * served.content_bytes / slots.max(1)).max(served.content_bytes / 64);
         let oversized = content_sizes.into_iter().filter(|(_, bytes)| *bytes > usual_bytes_max);

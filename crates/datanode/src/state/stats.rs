@@ -127,15 +127,21 @@ pub(crate) struct Stats {
     /// `used_bytes`, and the memory that the spilled values of those slots would take.
     pub(crate) content_bytes: AtomicU64,
     pub(crate) used_bytes_peak: AtomicU64,
-    pub(crate) keys: AtomicU64,
+    pub(crate) served: parking_lot::Mutex<ServedKeys>,
     /// This node's report about the database whose mode is being switched.
     pub(crate) closed_database: parking_lot::Mutex<Option<ClosedReport>>,
     /// The databases that had keys in their other mode at the last measurement, although no switch has hidden them.
     pub(crate) hidden_databases: parking_lot::Mutex<Vec<u8>>,
-    /// The number of slots that `keys` and `databases` cover. It is written after them, and read before them.
-    pub(crate) counted_slots: AtomicU64,
     /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.
     pub(crate) databases: parking_lot::Mutex<Vec<DatabaseLoad>>,
+}
+
+/// The number of keys that the node served at the last measurement, and the slots in which they were counted.
+#[derive(Debug, Default, Clone, Copy)]
+pub(crate) struct ServedKeys {
+    pub(crate) keys: u64,
+    pub(crate) slots: u64,
+    pub(crate) slots_checksum: u32,
 }
 
 /// The counters that one worker writes and other threads read. Two cache lines, since processors fetch lines in pairs.

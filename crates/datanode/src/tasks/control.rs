@@ -4,7 +4,7 @@ mod wire;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Acquire, Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
@@ -455,13 +455,14 @@ impl ControlLink<'_> {
         let node = self.node;
         let command_rate = self.command_rate.follow(node.stats.commands(), clock::boot_millis());
         node.stats.pace.store(command_rate, Relaxed);
-        let counted_slots = node.stats.counted_slots.load(Acquire);
+        let served = *node.stats.served.lock();
         let databases = node.stats.databases.lock().clone();
         // Read first: a topology is in the log before it is in the view, so `has_unsynced_topology` covers this version.
         let version = node.topology.view().version();
         let load = Load {
-            keys: stats::get(&node.stats.keys),
-            counted_slots,
+            keys: served.keys,
+            counted_slots: served.slots,
+            counted_slots_checksum: served.slots_checksum,
             used_bytes: stats::get(&node.stats.content_bytes),
             memory_bytes: node.memory.used_bytes(),
             memory_bytes_max: node.memory.max(),

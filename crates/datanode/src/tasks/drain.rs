@@ -197,7 +197,7 @@ pub(crate) fn status(node: &Node) -> String {
 fn describe(node: &Node, state: &DrainState) -> String {
     // The last measurement: counting the keys now would wait for the lock of every slot.
     let slots = node.topology.slots_owned();
-    let keys = stats::get(&node.stats.keys);
+    let keys = node.stats.served.lock().keys;
     let keys = if slots == 0 { 0 } else { keys };
     let moving = stats::get(&node.migration.slots_leaving);
     match state {

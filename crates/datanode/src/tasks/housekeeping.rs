@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::message::{Traffic, WORKLOAD_WINDOW_MS};
@@ -18,7 +18,7 @@ use crate::pubsub::broker::tracking::TrackingLimits;
 use crate::state::lifecycle::DrainState;
 use crate::state::lock_time::measured;
 use crate::state::stats;
-use crate::state::stats::RateBaseline;
+use crate::state::stats::{RateBaseline, ServedKeys};
 use crate::util::lazy_free::free_here;
 
 /// How often expired keys are removed.
@@ -241,13 +241,16 @@ fn remove_orphaned_watchers(node: &Node, last_seen_ms: &mut BTreeMap<u64, u64>, 
 
 fn measure(node: &Node) {
     let served = node.memory.served();
-    node.stats.keys.store(served.keys, Relaxed);
     node.stats.used_bytes.store(served.bytes, Relaxed);
     node.stats.content_bytes.store(served.content_bytes, Relaxed);
     let databases = database_sizes::database_loads(&node.memory);
     *node.stats.databases.lock() = databases;
     *node.stats.hidden_databases.lock() = Vec::from_iter(served.hidden_databases);
-    node.stats.counted_slots.store(served.slots, Release);
+    *node.stats.served.lock() = ServedKeys {
+        keys: served.keys,
+        slots: served.slots,
+        slots_checksum: served.slots_checksum,
+    };
     *node.stats.oversized_slots.lock() = served.oversized_slots;
     *node.durability.replica.bytes_by_owner.lock() = served.replica_bytes;
     *node.memory.unevictable.lock() = served.unevictable;
@@ -258,7 +261,7 @@ fn measure(node: &Node) {
 /// room in many pages.
 fn defrag_if_due(node: &Arc<Node>) {
     let dropped = stats::get(&node.migration.entries_dropped);
-    let left = stats::get(&node.stats.keys);
+    let left = node.stats.served.lock().keys;
     let is_sparse = dropped > 0 && dropped * DEFRAG_RATIO >= left;
     if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !node.memory.is_defrag_due() {
         return;

@@ -1,7 +1,8 @@
 //! Formats the status of the cluster for one screen.
 
 use annulet_cluster::coordinator::{
-    DatabaseRow, FaultTolerance, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus, Status,
+    DatabaseRow, FaultTolerance, KeyTotal, MigrationProgress, NodeLoss, NodeRow, ReplicationStatus,
+    Status,
 };
 use annulet_cluster::message::{HotKey, MemberState, Traffic};
 use annulet_ring::SLOT_COUNT;
@@ -59,7 +60,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         table(nodes, style),
         count(status.members as u64, "member"),
         status.slots_assigned.min(SLOT_COUNT.saturating_sub(status.replication.unavailable_slots)),
-        describe_keys(nodes)
+        describe_keys(status.keys, nodes)
     );
     text += &format!("sharded databases: {}\n", status.sharded_databases);
     for note in &status.notes {
@@ -93,14 +94,16 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
     text
 }
 
-/// Returns the keys and the memory of all nodes. A node counts the keys of a slot up to a second after it begins to serve that slot.
-fn describe_keys(nodes: &[NodeRow]) -> String {
-    let sum = |figure: fn(&NodeRow) -> u64| nodes.iter().map(figure).sum::<u64>();
-    let keys = count(sum(|it| it.load.keys), "key");
-    let text = format!("{keys} in {}", size(sum(|it| it.load.memory_bytes)));
-    match sum(|it| it.slots as u64).saturating_sub(sum(|it| it.load.counted_slots)) {
+/// Returns the keys and the memory of all nodes.
+fn describe_keys(total: Option<KeyTotal>, nodes: &[NodeRow]) -> String {
+    let Some(total) = total else { return "the keys are not counted yet".to_owned() };
+    let memory = size(nodes.iter().map(|it| it.load.memory_bytes).sum());
+    let text = format!("{} in {memory}", count(total.count, "key"));
+    match total.age_ms.div_ceil(1000) {
         0 => text,
-        slots => format!("{text}; the keys of {} are not counted yet", count(slots, "slot")),
+        seconds => format!(
+            "{text}\nthe total of keys is {seconds} s old, because some nodes have not counted their slots yet"
+        ),
     }
 }
 
@@ -225,16 +228,18 @@ fn databases(databases: &[DatabaseRow], style: Style) -> String {
         ("MEMORY", Align::Right),
         ("OF MAXMEMORY", Align::Right),
     ]);
-    let (used, mut empty): (Vec<_>, Vec<_>) = databases.iter().partition(|row| row.load.keys > 0);
+    let (used, mut empty): (Vec<_>, Vec<_>) =
+        databases.iter().partition(|row| row.load.keys > 0 || row.is_uncounted);
     empty.sort_by_key(|row| &row.node);
     for rows in used.chunks(1).chain(empty.chunk_by(|one, next| one.node == next.node)) {
-        let DatabaseRow { load, node, memory_bytes_max } = rows[0];
+        let DatabaseRow { load, is_uncounted, node, memory_bytes_max } = rows[0];
+        let if_counted = |text| if *is_uncounted { "?".to_owned() } else { text };
         table.row([
             number_list(rows.iter().map(|row| row.load.db)),
             node.clone(),
-            load.keys.to_string(),
-            size(load.bytes),
-            percent(load.bytes, *memory_bytes_max),
+            if_counted(load.keys.to_string()),
+            if_counted(size(load.bytes)),
+            if_counted(percent(load.bytes, *memory_bytes_max)),
         ]);
     }
     table.render(style)
@@ -287,7 +292,7 @@ fn table(nodes: &[NodeRow], style: Style) -> String {
         cells.push(node.slots.to_string().into());
         cells.extend(has_replicas.then(|| node.replica_slots.to_string().into()));
         cells.extend([
-            node.load.keys.to_string().into(),
+            node.counted_keys().map_or("?".to_owned(), |keys| keys.to_string()).into(),
             used_of(node.load.memory_bytes, node.load.memory_bytes_max).into(),
             node.load.evicted_keys.to_string().into(),
             node.load.connections.to_string().into(),
@@ -338,6 +343,7 @@ mod tests {
         serde_json::from_value(serde_json::json!({
             "settled": reasons.is_empty(), "reasons": reasons, "cluster_id": "c0ffee", "version": 9,
             "generation": 1, "members": 2, "slots_assigned": 16384, "moves": moves,
+            "keys": {"count": 2048, "age_ms": 0},
         }))
         .expect("a status")
     }
@@ -417,13 +423,14 @@ mod tests {
         let loss = serde_json::json!({"node": "b", "seconds_ago": 1, "slots": 0, "databases": [], "had_async_replicas": true});
         status.losses.push(serde_json::from_value(loss).expect("a loss"));
         let mut nodes = nodes(&[("a", "active", 16384, 100, true)]);
-        nodes[0].load.counted_slots = 8192;
+        nodes[0].load.keys = 1024;
+        status.keys = Some(KeyTotal { count: 2048, age_ms: 300 });
         let text = render(&status, &nodes, Style::PLAIN);
         assert!(
             text.contains("failover: b died 1 s ago; no slot was lost; its latest async"),
             "{text}"
         );
-        assert!(text.contains("; the keys of 8192 slots are not counted yet\n"), "{text}");
+        assert!(text.contains(", 2048 keys in 1.6 MiB\nthe total of keys is 1 s old"), "{text}");
     }
 
     #[test]

@@ -235,3 +235,58 @@ fn sharding_is_advised_from_half_of_a_node_on() {
     assert!(notes(&["a", "b"], 500, 1000).ends_with("cache, spread it with \"annulet shard 1\""));
     assert!(notes(&["a"], 500, 1000).contains("add nodes and spread it"));
 }
+
+/// Lets a node report one key in each of these slots, and in each of their unsharded databases.
+fn report_count(world: &mut TestCluster, name: &str, slots: &SlotSet) {
+    let has_database = |db: &u8| Slot::of_database(*db).is_some_and(|slot| slots.contains(slot));
+    let databases = (1..annulet_ring::DATABASES).filter(has_database);
+    world.process(name).load = Load {
+        keys: slots.len() as u64,
+        counted_slots_checksum: Load::checksum_of(slots.iter()),
+        databases: databases.map(|db| DatabaseLoad { db, keys: 1, bytes: 1 }).collect(),
+        ..Load::default()
+    };
+}
+
+fn count_owned(world: &mut TestCluster, names: &[&str]) {
+    for name in names {
+        let owned = world.owned(name);
+        report_count(world, name, &owned);
+    }
+    world.run(1000);
+}
+
+#[test]
+fn the_number_of_keys_outlasts_a_failover_but_not_a_loss() {
+    for (replicas, total) in [(1, Some(SLOT_COUNT as u64)), (0, None)] {
+        let mut world = TestCluster::replicated(&["a", "b", "c"], replicas);
+        count_owned(&mut world, &["a", "b", "c"]);
+        world.kill("c");
+        world.settle();
+        let status = world.status();
+        assert_eq!(status.keys.map(|it| it.count), total);
+        assert!(status.keys.is_none_or(|it| it.age_ms > 0));
+        assert_eq!(status.databases.iter().all(|it| it.load.keys == 1), replicas > 0);
+        count_owned(&mut world, &["a", "b"]);
+        assert_eq!(world.status().keys, Some(KeyTotal { count: SLOT_COUNT as u64, age_ms: 0 }));
+    }
+}
+
+#[test]
+fn slots_that_are_counted_twice_do_not_make_up_for_missing_ones() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    let half = world.owned("a");
+    report_count(&mut world, "b", &half);
+    count_owned(&mut world, &["a"]);
+    assert_eq!(world.status().keys, None);
+}
+
+#[test]
+fn a_restarted_name_node_does_not_take_missing_counts_for_zero() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    count_owned(&mut world, &["a", "b"]);
+    world.restart_name_node();
+    let Overview { status, nodes, .. } = world.coordinator.overview(world.now_ms);
+    assert_eq!((status.keys, nodes[0].counted_keys()), (None, None));
+    assert!(status.databases.iter().all(|it| it.is_uncounted));
+}
