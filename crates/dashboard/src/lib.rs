@@ -14,6 +14,7 @@ mod routes;
 mod state;
 #[cfg(test)]
 mod tests;
+mod throttle;
 
 use std::io;
 

@@ -75,7 +75,7 @@ async fn guard(
     request: Request,
     next: Next,
 ) -> impl IntoResponse {
-    let response = match access.refusal(request.headers()) {
+    let response = match access.refusal(&request) {
         Some(refusal) => refusal,
         None => next.run(request).await,
     };

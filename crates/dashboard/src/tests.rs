@@ -8,6 +8,7 @@ use serde_json::json;
 use super::*;
 use crate::events::EventKind;
 use crate::state::{HISTORY_BYTES_MAX, PAGE_BYTES_MAX, SampleHistory};
+use crate::throttle::{ADDRESSES_MAX, BURST_MAX, PasswordThrottle, REFILL_MS};
 
 /// Asserts the status of several paths for a request with one header.
 async fn assert_status(password: Option<&str>, (name, value): (&str, &str), status: u16) {
@@ -31,6 +32,30 @@ async fn a_password_is_needed_for_every_path_with_any_user_name() {
     }
     assert_status(Some("a:b"), ("authorization", "Basic ???"), 401).await;
     assert_status(Some("a:b"), ("host", "localhost"), 401).await;
+}
+
+fn client(number: usize) -> Option<http::ClientNetwork> {
+    Some(http::ClientNetwork((number as u32).to_be_bytes().into()))
+}
+
+#[test]
+fn wrong_passwords_throttle_only_their_address_and_only_for_a_while() {
+    let mut throttle = PasswordThrottle::default();
+    let mut admitted = |number, is_right, now_ms| {
+        (0..100).filter(|_| throttle.admit(client(number), is_right, now_ms)).count() as u64
+    };
+    assert_eq!(admitted(1, false, 0), BURST_MAX);
+    assert_eq!([admitted(1, true, 0), admitted(2, true, 0)], [0, 100]);
+    assert_eq!([admitted(1, true, REFILL_MS), admitted(1, false, REFILL_MS)], [100, 1]);
+    assert_eq!(admitted(1, false, 1000 * REFILL_MS), BURST_MAX);
+}
+
+#[test]
+fn addresses_beyond_the_limit_share_their_attempts() {
+    let mut throttle = PasswordThrottle::default();
+    let admitted =
+        (0..2 * ADDRESSES_MAX).filter(|&number| throttle.admit(client(number), false, 0));
+    assert_eq!(admitted.count(), ADDRESSES_MAX + BURST_MAX as usize);
 }
 
 #[tokio::test]

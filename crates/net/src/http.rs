@@ -10,6 +10,7 @@ mod tests;
 use std::convert::Infallible;
 use std::error::Error;
 use std::io;
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ use tokio::sync::watch;
 
 use crate::tcp::{ReservedPort, TcpListener, TcpStream};
 use crate::tls::{TlsAcceptor, TlsContext};
-use crate::{ConnectionLimiter, task};
+use crate::{ConnectionLimiter, limiter, task};
 
 /// The largest size of a request line and its headers.
 const REQUEST_BYTES_MAX: usize = 8 * 1024;
@@ -39,6 +40,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 /// The content type of Prometheus's text format.
 const TEXT_PLAIN: &str = "text/plain; version=0.0.4; charset=utf-8";
+
+/// An extension of each request that names its client: the IPv4 address, or the /64 prefix of the IPv6 address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClientNetwork(pub IpAddr);
 
 /// An HTTP response with a text body.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -128,12 +133,13 @@ pub async fn serve_requests<B>(
             continue;
         };
         let permit = limiter.acquire(address.ip());
+        let client = ClientNetwork(limiter::network(address.ip()));
         let handler = Rc::clone(&handler);
         let acceptor = acceptor.clone();
         tokio::task::spawn_local(async move {
             // Clients that send no request in time, or close the connection, get no response.
             tokio::select! {
-                _ = tokio::time::timeout(EXCHANGE_TIMEOUT, respond(stream, &acceptor, &*handler)) => {}
+                _ = tokio::time::timeout(EXCHANGE_TIMEOUT, respond(stream, client, &acceptor, &*handler)) => {}
                 () = permit.revoked() => {}
             }
         });
@@ -143,12 +149,14 @@ pub async fn serve_requests<B>(
 /// Serves one request, and waits until the client closes the connection.
 async fn respond<B: Body<Error: Error + Send + Sync> + From<String> + 'static>(
     stream: TcpStream,
+    client: ClientNetwork,
     acceptor: &TlsAcceptor,
     handler: &impl AsyncFn(Request<Incoming>) -> hyper::Response<B>,
 ) -> io::Result<u64> {
     let mut stream = acceptor.accept(stream).await.ok_or(io::ErrorKind::PermissionDenied)?;
     let lacks_certificate = acceptor.lacks_certificate(&stream);
-    let service = service_fn(|request: Request<Incoming>| async move {
+    let service = service_fn(|mut request: Request<Incoming>| async move {
+        request.extensions_mut().insert(client);
         Ok::<_, Infallible>(match *request.method() {
             _ if lacks_certificate && !HEALTH_PATHS.contains(&request.uri().path()) => {
                 let text = "this page requires a client certificate\n".to_owned();
