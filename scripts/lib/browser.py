@@ -55,12 +55,14 @@ class Browser:
         """The errors on the console since the last call, violations of the content security policy included."""
         return [entry["message"] for entry in self._post("/se/log", type="browser") if entry["level"] == "SEVERE"]
 
+    def resize(self, width, height=800):
+        self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
+
     def screenshot(self, path, width=1440):
         """Saves the whole page as a PNG file."""
         for _ in range(2):
             # The height depends on the width.
-            height = self.evaluate("document.body.offsetHeight")
-            self.devtools("Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=False)
+            self.resize(width, self.evaluate("document.body.offsetHeight"))
         path.write_bytes(base64.b64decode(self.devtools("Page.captureScreenshot")["data"]))
 
     def devtools(self, command, **parameters):

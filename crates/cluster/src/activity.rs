@@ -1,5 +1,7 @@
 //! The answer of a DataNode to `ACTIVITY`: what the dashboard needs and heartbeats do not carry.
 
+use std::collections::BTreeMap;
+
 use annulet_ring::Slot;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +17,15 @@ pub struct Activity {
     pub hits: u64,
     /// Lookups of reading commands that did not find their key, since the node started.
     pub misses: u64,
+    /// Keys that were evicted since the node started.
+    pub evictions: u64,
+    /// The CPU time of the node's process in milliseconds.
+    pub cpu_ms: u64,
+    /// A histogram of the execution times of all commands: the number of calls in each bucket, by its upper bound in nanoseconds.
+    /// CONFIG RESETSTAT empties it.
+    pub latencies: BTreeMap<u64, u64>,
+    /// The result of the scan that `ACTIVITY LARGEST-KEYS` keeps running.
+    pub largest_keys: LargestKeys,
     /// The slots with the most commands in the last few seconds, the hottest first.
     pub hot_slots: Vec<HotSlot>,
     /// The latest entries of the slow log, the newest first.
@@ -27,6 +38,30 @@ impl Activity {
         // Numbers, strings and lists always serialize.
         serde_json::to_vec(self).unwrap_or_default()
     }
+}
+
+/// The keys that take the most memory on one node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LargestKeys {
+    /// The keys, the largest first.
+    pub keys: Vec<LargeKey>,
+    /// Milliseconds since the start of the scan that has found the keys; `None` while the first scan is incomplete.
+    pub age_ms: Option<u64>,
+}
+
+/// A key with its size.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LargeKey {
+    /// The beginning of the key, with escapes for bytes that are not printable ASCII.
+    pub key: String,
+    /// The number of the key's database.
+    pub db: u8,
+    /// The slot of the key.
+    pub slot: Slot,
+    /// The reply of TYPE.
+    pub value_type: String,
+    /// The reply of MEMORY USAGE.
+    pub bytes: u64,
 }
 
 /// A slot with many commands.

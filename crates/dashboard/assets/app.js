@@ -1,7 +1,9 @@
 // Polls the NameNode and fills the panels.
 
 import { focusCharts, hitRatio, showCharts } from "./charts.js";
-import { badge, byName, bytes, colour, count, duration, element, exact, nodeLabel, note, percent, plural, show, table, timeOfDay, titled } from "./format.js";
+import {
+  ago, badge, byName, bytes, colour, count, cpu, duration, element, exact, keysOf, nodeLabel, note, percent, plural, show, table, timeOfDay, titled,
+} from "./format.js";
 import { showRing } from "./ring.js";
 
 const POLL_MS = 1000;
@@ -9,8 +11,10 @@ const TIMEOUT_MS = 5000;
 const HISTORY_MS = 15 * 60 * 1000;
 /** A node is shown as silent after this time without a heartbeat. */
 const SILENCE_MS = 1000;
+/** The largest number of nodes that the header names. */
+const FAILURES_MAX = 3;
 /** The colours of events and of the states of nodes; all others are "info". */
-const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad", unhealthy: "bad", demoted: "warn" };
+const TONES = { join: "good", recovery: "good", active: "good", failover: "warn", restart: "warn", loss: "bad", outage: "bad", silent: "bad", dead: "bad", unhealthy: "bad", demoted: "warn" };
 
 let overview = null;
 let samples = [];
@@ -28,6 +32,26 @@ function stateOf(node) {
   return node.is_loading ? "loading" : node.state;
 }
 
+/** Returns the latest death of each node that has not come back. */
+function deadNodes({ status: { losses }, nodes }) {
+  return losses.filter((loss) => loss === losses.find((it) => it.node === loss.node) && !nodes.some((it) => it.id === loss.node));
+}
+
+function describeDeath({ seconds_ago, slots, keys, had_async_replicas }) {
+  const died = `died ${ago(seconds_ago)}`;
+  if (slots) return `${died}; lost: ${keys == null ? "all keys" : `about ${plural(keys, "key")}`} in ${plural(slots, "slot")}`;
+  return `${died}; no slot was lost${had_async_replicas ? ", but its latest async writes may be lost" : ""}`;
+}
+
+/** Names the nodes that are silent or dead. A loss of keys is named even if its node has come back. */
+function showFailures() {
+  const silent = overview.nodes.filter(isSilent).map((it) => element("p", "bad", `${it.id} is silent`));
+  const dead = deadNodes(overview);
+  const deaths = overview.status.losses.filter((it) => it.slots || dead.includes(it));
+  const all = [...silent, ...deaths.map((it) => element("p", it.slots ? "bad" : "warn", `${it.node} ${describeDeath(it)}`))];
+  show("failures", ...all.slice(0, FAILURES_MAX), ...(all.length > FAILURES_MAX ? [note(`and ${all.length - FAILURES_MAX} more`)] : []));
+}
+
 function health({ status, nodes, migrations }) {
   if (!nodes.length) return badge("warn", "No nodes");
   if (status.replication.unavailable_slots) return badge("bad", "Slots unavailable");
@@ -42,6 +66,7 @@ function showHeader({ status: { replication, reasons, cluster_id, warnings = [],
   const summary = [replication.replicas ? plural(replication.replicas, `${replication.mode} replica`) : "no replicas"];
   if (namenodes.length) summary.push(`leader ${namenodes[0]}`, plural(namenodes.length - 1, "stand-by"));
   show("health", health(overview));
+  showFailures();
   show("reasons", titled(reasons.join("\n"), element("span", "", reasons.join(" · "))));
   show("summary", [...summary, `cluster ${cluster_id.slice(0, 8)}`].join(" · "));
   show("warnings", ...warnings.map((text) => element("p", "warn", text)));
@@ -61,31 +86,40 @@ function showNodes() {
   const columns = [
     ["Node", "", (it) => nodeLabel(it.id, it.id)],
     ["State", "", (it) => label(stateOf(it))],
-    ["Slots", "number", (it) => exact(it.slots)],
-    ["As replica", "number", (it) => exact(it.replica_slots)],
-    ["Keys", "number", (it) => count(it.keys)],
+    ["Slots", "number optional", (it) => exact(it.slots)],
+    ["As replica", "number optional", (it) => exact(it.replica_slots)],
+    ["Keys", "number", (it) => count(keysOf(it))],
     ["Memory", "number memory", memory],
-    ["Clients", "number", (it) => exact(it.connections)],
+    ["Clients", "number optional", (it) => exact(it.connections)],
     ["Requests/s", "number", (it) => count(sample(it)?.requests)],
+    ["Latency p99", "number", (it) => duration(sample(it)?.p99_nanos)],
+    ["CPU", "number", (it) => cpu(sample(it)?.cpu_ms)],
     ["Hit ratio", "number", (it) => percent(hitRatio([sample(it)]))],
-    ["Lag", "number", (it) => bytes(sample(it)?.lag)],
+    ["Evictions/s", "number", (it) => count(sample(it)?.evictions)],
+    ["Lag", "number optional", (it) => bytes(sample(it)?.lag)],
   ];
-  show("nodes", table(overview.nodes, columns, (row, { id }) => {
+  const rows = table(overview.nodes, columns, (row, { id }) => {
     row.dataset.node = id;
     row.classList.toggle("focused", id === focus);
+  });
+  rows.firstChild.after(...deadNodes(overview).map((loss) => {
+    const text = Object.assign(element("td", "empty", describeDeath(loss)), { colSpan: columns.length - 2 });
+    return element("tr", "dead", element("td", "", nodeLabel(loss.node, loss.node)), element("td", "", label("dead")), text);
   }));
+  show("nodes", rows);
   showRing(overview, focus);
   focusCharts(focus);
 }
 
 function showDatabases({ status, nodes }) {
-  const used = status.databases.filter((it) => it.keys);
-  const unused = nodes.map(({ id, databases }) => [id, databases.filter((it) => !it.keys).map((it) => it.db).join(", ")]).filter(([, list]) => list);
+  const used = status.databases.filter((it) => it.keys || it.is_uncounted);
+  const unusedOf = (id) => status.databases.filter((it) => it.node === id && !used.includes(it)).map((it) => it.db).join(", ");
+  const unused = nodes.map(({ id }) => [id, unusedOf(id)]).filter(([, list]) => list);
   const usedColumns = [
     ["Node", "", (it) => nodeLabel(it.node)],
     ["Unsharded", "number", (it) => it.db],
-    ["Keys", "number", (it) => count(it.keys)],
-    ["Memory", "number", (it) => bytes(it.bytes)],
+    ["Keys", "number", (it) => count(it.is_uncounted ? null : it.keys)],
+    ["Memory", "number", (it) => bytes(it.is_uncounted ? null : it.bytes)],
   ];
   const unusedColumns = [["Node", "", ([id]) => nodeLabel(id)], ["Unsharded, empty", "number fill", ([, list]) => list]];
   show("sharded", `sharded: ${status.sharded_databases.replaceAll(",", ", ")}`);
@@ -102,8 +136,20 @@ function showTraffic({ status: { traffic } }) {
   show("hot-keys", !traffic.hot_keys.length ? note("No key is hot.") : table(traffic.hot_keys, [
     ["Key", "fill", (it) => keyName(it.key)],
     ["DB", "", (it) => String(it.db)],
-    ["Owner", "", (it) => nodeLabel(it.node)],
+    ["Owner", "owner", (it) => nodeLabel(it.node)],
     ["Requests/s", "number", (it) => count(it.commands_per_second)],
+  ]));
+}
+
+function showLargestKeys({ largest_keys, scan_age_ms }) {
+  const isComplete = scan_age_ms != null;
+  show("scan", isComplete ? `from a scan that began ${ago(scan_age_ms / 1000)}` : "still scanning, so larger keys may exist");
+  show("largest-keys", !largest_keys.length ? note(isComplete ? "The scan has found no keys." : "") : table(largest_keys, [
+    ["Key", "fill", ([, it]) => keyName(it.key)],
+    ["Type", "", ([, it]) => it.value_type],
+    ["DB", "", ([, it]) => it.db],
+    ["Owner", "owner", ([id]) => nodeLabel(id)],
+    ["Memory", "number", ([, it]) => bytes(it.bytes)],
   ]));
 }
 
@@ -118,14 +164,14 @@ function showActivity({ events, hot_slots, slow_commands }) {
   show("hot-slots", !hot_slots.length ? note("No slot is busy.") : table(hot_slots, [
     ["Slot", "", ([, it]) => it.slot],
     ["Typical key", "fill", ([, it]) => keyName(it.key)],
-    ["Node", "", ([id]) => nodeLabel(id)],
+    ["Owner", "owner", ([id]) => nodeLabel(id)],
     ["Requests/s", "number", ([, it]) => count(it.commands_per_second)],
   ]));
   show("slow-commands", !slow_commands.length ? note("The slow logs are empty.") : table(slow_commands, [
     ["Time", "", ([, it]) => time(it.at_seconds * 1000)],
     ["Command", "fill", ([, it]) => keyName(`${it.name.toUpperCase().replace("|", " ")} ${it.key}`)],
-    ["Received by", "", ([id]) => nodeLabel(id)],
-    ["Took", "number", ([, it]) => duration(it.micros)],
+    ["Received by", "owner", ([id]) => nodeLabel(id)],
+    ["Took", "number", ([, it]) => duration(it.micros * 1000)],
   ]));
 }
 
@@ -151,11 +197,14 @@ async function refresh() {
     showDatabases(overview);
     showTraffic(overview);
     showActivity(cluster);
+    showLargestKeys(cluster);
   }
   return cluster.error && `The leading NameNode does not answer (${cluster.error}).`;
 }
 
 async function poll() {
+  // Each request keeps the DataNodes scanning for their largest keys, so a hidden tab sends none.
+  if (document.hidden) return document.addEventListener("visibilitychange", poll, { once: true });
   const problem = await refresh().catch((error) => `This NameNode does not answer (${error.message}).`);
   document.querySelector("main").classList.toggle("stale", Boolean(problem));
   if (problem) {

@@ -1,8 +1,8 @@
-// Four charts with one line for each node.
+// The charts, with one line for each node.
 
-import { byName, bytes, colour, count, element, nodeLabel, percent, sum, table, timeOfDay } from "./format.js";
+import { byName, bytes, colour, count, cpu, duration, element, nodeLabel, percent, sum, table, timeOfDay } from "./format.js";
 
-const HEIGHT = 132;
+const HEIGHT = 112;
 const SPAN_SECONDS_MIN = 60;
 const TOOLTIP_ROWS_MAX = 8;
 /** With more nodes, lines are thin. */
@@ -16,21 +16,33 @@ export function hitRatio(nodes) {
   return hits + misses ? (100 * hits) / (hits + misses) : null;
 }
 
+/** Returns the highest value of a field in these samples of nodes; null if no sample has the field. */
+function highest(nodes, field) {
+  const values = nodes.map((it) => it[field]).filter((it) => it != null);
+  return values.length ? Math.max(...values) : null;
+}
+
 // `value` takes the sample of one node, `total` those of all. `top` is the lowest upper end of the axis.
 const CHARTS = [
-  { title: "Requests/s", hint: "lines include forwarded ones", format: count, top: 10, value: (it) => it.requests,
+  { title: "Requests/s", hint: "lines include forwarded requests", format: count, top: 10, value: (it) => it.requests,
     totalName: "from clients", total: (all) => sum(all, (it) => it.client_requests) },
+  { title: "Latency p99", hint: "execution time, without waiting", format: duration, top: 4000, value: (it) => it.p99_nanos,
+    totalName: "slowest node", total: (all) => highest(all, "p99_nanos") },
+  { title: "CPU", hint: "100% is one core", format: cpu, top: 100, value: (it) => it.cpu_ms,
+    totalName: "busiest node", total: (all) => highest(all, "cpu_ms") },
+  { title: "Hit ratio", format: percent, steps: [50], top: 100, isFixed: true, value: (it) => hitRatio([it]),
+    totalName: "overall", total: hitRatio },
+  { title: "Evictions/s", format: count, top: 10, value: (it) => it.evictions,
+    totalName: "in total", total: (all) => sum(all, (it) => it.evictions) },
   { title: "Memory", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.memory,
     totalName: "in total", total: (all) => sum(all, (it) => it.memory) },
-  { title: "Hit ratio", format: percent, steps: [25], top: 100, isFixed: true, value: (it) => hitRatio([it]),
-    totalName: "overall", total: hitRatio },
   { title: "Replication lag", format: bytes, steps: POWERS_OF_TWO, top: 1024, value: (it) => it.lag,
-    totalName: "highest now", total: (all) => Math.max(...all.map((it) => it.lag)) },
+    totalName: "highest", total: (all) => highest(all, "lag") },
 ];
 
 for (const chart of CHARTS) {
   Object.assign(chart, { figure: element("b"), frame: element("div"), tooltip: element("div", "tooltip") });
-  const heading = element("h2", "", chart.title, element("small", "", chart.hint ?? ""), chart.figure, element("small", "", chart.totalName));
+  const heading = element("h2", "", chart.title, chart.figure, element("small", "", chart.hint ?? ""), element("small", "number", chart.totalName));
   document.getElementById("charts").append(element("section", "", heading, chart.frame));
   new ResizeObserver(() => chart.plot?.setSize({ width: chart.frame.clientWidth, height: HEIGHT })).observe(chart.frame);
 }
@@ -40,7 +52,7 @@ function createPlot(chart, ids, data) {
   const options = {
     width: chart.frame.clientWidth,
     height: HEIGHT,
-    padding: [8, 24, 0, 0],
+    padding: [8, 22, 0, 0],
     legend: { show: false },
     focus: { alpha: 0.12 },
     cursor: { y: false, drag: { x: false }, points: { show: false } },
@@ -49,8 +61,8 @@ function createPlot(chart, ids, data) {
       y: { range: (_plot, _min, max) => [0, chart.isFixed ? chart.top : Math.max(chart.top, max * 1.1)] },
     },
     axes: [
-      { ...AXIS, size: 22, space: 80, grid: { show: false }, values: timeLabels },
-      { ...AXIS, size: 56, space: 22, ...(chart.steps && { incrs: chart.steps }), values: (_plot, ticks) => ticks.map(chart.format) },
+      { ...AXIS, size: 22, space: 64, grid: { show: false }, values: timeLabels },
+      { ...AXIS, size: 56, space: 18, ...(chart.steps && { incrs: chart.steps }), values: (_plot, ticks) => ticks.map(chart.format) },
     ],
     series: [{}, ...ids.map((id) => ({ stroke: colour(id), pxAlign: 0, width: ids.length > FEW_NODES ? 1 : 1.75, points: { show: false } }))],
     hooks: { setCursor: [(plot) => showTooltip(chart, plot)] },
@@ -71,7 +83,8 @@ function showTooltip({ tooltip, ids, format }, plot) {
   const all = ids.map((id, line) => ({ id, value: plot.data[line + 1][idx] })).filter((it) => it.value != null);
   const rows = all.sort((a, b) => distance(a) - distance(b)).slice(0, TOOLTIP_ROWS_MAX).sort((a, b) => b.value - a.value);
   tooltip.replaceChildren(table(rows, [[timeOfDay(plot.data[0][idx] * 1000), "", (it) => nodeLabel(it.id)], ["", "number", (it) => format(it.value)]]));
-  tooltip.style.left = `${left > plot.over.clientWidth / 2 ? left - tooltip.offsetWidth - 12 : left + 12}px`;
+  const fitsRight = left + tooltip.offsetWidth < plot.over.clientWidth;
+  tooltip.style.left = `${Math.max(-plot.over.offsetLeft, fitsRight ? left + 12 : left - tooltip.offsetWidth - 12)}px`;
 }
 
 /** Draws the samples, of which there must be one at least. */

@@ -11,9 +11,23 @@ export const exact = (value) => value.toLocaleString("en");
 export const plural = (value, noun) => `${exact(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const percent = (value) => (value == null ? MISSING : `${+value.toFixed(1)}%`);
 export const timeOfDay = (ms) => new Date(ms).toLocaleTimeString("en-GB");
-export const duration = (micros) => (micros < 1e6 ? `${+(micros / 1e3).toPrecision(3)} ms` : `${(micros / 1e6).toFixed(1)} s`);
+/** Formats the milliseconds of CPU time in one second as a share of one core. */
+export const cpu = (ms) => percent(ms == null ? null : Math.round(ms / 10));
+/** Returns the keys of a node, like `NodeRow::counted_keys`; null if it has not counted any of its slots yet. */
+export const keysOf = (node) => (!node.slots ? 0 : node.counted_slots ? node.keys : null);
 export const sum = (items, value) => items.reduce((total, item) => total + (value(item) ?? 0), 0);
 export const byName = new Intl.Collator("en", { numeric: true }).compare;
+
+export function duration(nanos) {
+  if (nanos == null) return MISSING;
+  const [unit, name] = nanos < 1e6 ? [1e3, "µs"] : nanos < 1e9 ? [1e6, "ms"] : [1e9, "s"];
+  return `${+(nanos / unit).toPrecision(3)} ${name}`;
+}
+
+export function ago(seconds) {
+  if (seconds < 120) return `${Math.ceil(seconds)} s ago`;
+  return seconds < 7200 ? `${Math.floor(seconds / 60)} min ago` : `${Math.floor(seconds / 3600)} h ago`;
+}
 
 export function bytes(value) {
   if (value == null) return MISSING;
@@ -54,6 +68,8 @@ export function nodeLabel(id, text = shortId(id)) {
 export function table(items, columns, decorateRow = () => {}) {
   const rows = items.map((item) => {
     const row = element("tr", "", ...columns.map(([, style, cell]) => element("td", style, ...[cell(item)].flat())));
+    // On a narrow screen, the style sheet repeats the heading in the cell.
+    columns.forEach(([heading], index) => (row.cells[index].dataset.heading = heading));
     decorateRow(row, item);
     return row;
   });

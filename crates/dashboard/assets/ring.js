@@ -1,6 +1,6 @@
 // The ring of slots, and the migrations that change it.
 
-import { bytes, colour, count, exact, nodeLabel, note, plural, shortId, show, sum, table } from "./format.js";
+import { ago, bytes, colour, count, exact, keysOf, nodeLabel, note, plural, shortId, show, sum, table } from "./format.js";
 
 const SLOTS = 16384;
 const OWNER_BAND = { radius: 108, width: 32 };
@@ -34,14 +34,15 @@ function arcs(id, slots, { radius, width }, focus) {
 export function showRing({ owners, migrations, nodes, status }, focus) {
   const focused = nodes.find((node) => node.id === focus);
   const caption = focused ? shortId(focus) : plural(nodes.length, "node");
+  const age = !status.keys ? "not counted yet" : status.keys.age_ms ? `counted ${ago(status.keys.age_ms / 1000)}` : "";
   show(
     "ring",
     ...(status.slots_assigned < SLOTS ? [shape("circle", { r: OWNER_BAND.radius, "stroke-width": OWNER_BAND.width })] : []),
     ...Object.entries(owners).map(([id, slots]) => arcs(id, slots, OWNER_BAND, focus)),
     ...migrations.map(({ target, slots }) => arcs(target, slots, TARGET_BAND, focus)),
-    shape("text", { class: "large", y: 2 }, count(sum(focused ? [focused] : nodes, (node) => node.keys))),
+    shape("text", { class: "large", y: 2 }, count(focused ? keysOf(focused) : status.keys?.count)),
     shape("text", { y: 22 }, `keys on ${focused ? "" : caption}`),
-    shape("text", { y: 38 }, focused ? caption : ""),
+    shape("text", { y: 38 }, focused ? caption : age),
   );
   show("migrations", ...(migrations.length ? migrationList(migrations, status.moves) : []));
 }

@@ -73,7 +73,7 @@ impl Collector {
                 self.authenticate(leader::connect(address, &self.tls, TIMEOUT).await?).await?
             }
         };
-        let overview = query(&mut connection, "OVERVIEW").await?;
+        let overview = query(&mut connection, &["OVERVIEW"]).await?;
         *idle = Some(connection);
         Ok(overview)
     }
@@ -110,7 +110,10 @@ impl Collector {
 
     async fn activity(&self, address: &str) -> QueryResult<Activity> {
         let stream = self.tls.connect(address, TIMEOUT).await?;
-        query(&mut self.authenticate(stream).await?, "ACTIVITY").await
+        let is_watched = self.state.lock().is_watched(clock::boot_millis());
+        let command: &[&str] =
+            if is_watched { &["ACTIVITY", "LARGEST-KEYS"] } else { &["ACTIVITY"] };
+        query(&mut self.authenticate(stream).await?, command).await
     }
 
     async fn authenticate(&self, stream: Stream) -> QueryResult<Connection> {
@@ -122,7 +125,10 @@ impl Collector {
     }
 }
 
-async fn query<T: DeserializeOwned>(connection: &mut Connection, command: &str) -> QueryResult<T> {
-    let reply = connection.call(&[command]).await?;
+async fn query<T: DeserializeOwned>(
+    connection: &mut Connection,
+    command: &[&str],
+) -> QueryResult<T> {
+    let reply = connection.call(command).await?;
     Ok(serde_json::from_slice(reply.as_bytes().ok_or("the reply is no JSON document")?)?)
 }

@@ -6,6 +6,7 @@
 //! ```
 //!
 //! All of it runs on one thread of its own. Browsers only read what has been collected, so they cause no request in the cluster.
+//! While a browser is reading, the collector also asks the DataNodes to scan for their largest keys.
 
 mod access;
 mod collector;

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 
+use annulet_net::clock;
 use axum::Router;
 use axum::extract::{Path, Request, State};
 use axum::http::header::CONTENT_TYPE;
@@ -83,7 +84,7 @@ async fn guard(
 }
 
 async fn cluster(State(state): State<SharedState>) -> impl IntoResponse {
-    ([(CONTENT_TYPE, JSON)], state.lock().cluster_json())
+    ([(CONTENT_TYPE, JSON)], state.lock().cluster_json(clock::boot_millis()))
 }
 
 async fn history(State(state): State<SharedState>, Path(after_ms): Path<u64>) -> impl IntoResponse {

@@ -13,11 +13,13 @@ use crate::events::{self, ClusterEvent};
 
 /// The largest number of events that are kept.
 const EVENTS_MAX: usize = 100;
-/// The largest number of hot slots, and of slow commands, that are shown.
+/// The largest number of rows in the lists of hot slots, slow commands and largest keys.
 const ROWS_MAX: usize = 8;
+/// How long the dashboard counts as watched after the request of a browser.
+const WATCHED_MS: u64 = 20_000;
 /// How long samples are kept.
 const HISTORY_MS_MAX: u64 = 15 * 60 * 1000;
-/// The largest size of all samples. It shortens the history from about 100 nodes on.
+/// The largest size of all samples. It shortens the history from about 80 nodes on.
 pub(crate) const HISTORY_BYTES_MAX: usize = 8 << 20;
 /// The size at which a page of the history ends, so that a slow browser reads it before its connection is closed.
 pub(crate) const PAGE_BYTES_MAX: usize = 256 << 10;
@@ -48,6 +50,10 @@ struct NodeSample {
     client_requests: Option<u64>,
     hits: Option<u64>,
     misses: Option<u64>,
+    evictions: Option<u64>,
+    cpu_ms: Option<u64>,
+    /// The 99th percentile of the execution times since the previous sample.
+    p99_nanos: Option<u64>,
 }
 
 #[derive(Default)]
@@ -60,6 +66,7 @@ pub(crate) struct DashboardState {
     /// The answers for the latest sample, by node id.
     reports: BTreeMap<String, NodeReport>,
     pub(crate) history: SampleHistory,
+    watched_until_boot_ms: u64,
 }
 
 impl DashboardState {
@@ -78,7 +85,17 @@ impl DashboardState {
     }
 
     /// Adds a sample of the nodes that have answered. Without a current overview the charts get a gap.
-    pub(crate) fn add_sample(&mut self, reports: BTreeMap<String, NodeReport>, now_ms: u64) {
+    pub(crate) fn add_sample(&mut self, mut reports: BTreeMap<String, NodeReport>, now_ms: u64) {
+        // A key that has migrated since the scan of its former owner would be listed twice.
+        for (id, report) in &mut reports {
+            let mut owners = self.overview.iter().flat_map(|it| &it.owners);
+            let owned = owners.find(|(owner, _)| owner.as_str() == id).map(|(_, slots)| slots);
+            report
+                .activity
+                .largest_keys
+                .keys
+                .retain(|key| owned.is_some_and(|it| it.contains(key.slot)));
+        }
         let sample = |node: &NodeRow| {
             let now = reports.get(&node.id).filter(|_| self.error.is_none())?;
             let before = self.reports.get(&node.id).filter(|it| it.incarnation == now.incarnation);
@@ -97,6 +114,9 @@ impl DashboardState {
                 client_requests: rate(|it| it.client_commands),
                 hits: rate(|it| it.hits),
                 misses: rate(|it| it.misses),
+                evictions: rate(|it| it.evictions),
+                cpu_ms: rate(|it| it.cpu_ms),
+                p99_nanos: before.and_then(|it| p99_between(&it.activity, &now.activity)),
             };
             Some((node.id.clone(), sample))
         };
@@ -105,13 +125,26 @@ impl DashboardState {
         self.reports = reports;
     }
 
-    /// Returns everything but the history.
-    pub(crate) fn cluster_json(&self) -> String {
+    /// Returns whether a browser has shown the dashboard recently.
+    pub(crate) fn is_watched(&self, boot_ms: u64) -> bool {
+        boot_ms < self.watched_until_boot_ms
+    }
+
+    /// Returns everything but the history, and notes that a browser is watching.
+    pub(crate) fn cluster_json(&mut self, boot_ms: u64) -> String {
+        self.watched_until_boot_ms = boot_ms + WATCHED_MS;
+        // The age of the oldest scan. It is missing unless each owner has completed a scan.
+        let scan_age_ms =
+            self.nodes().iter().filter(|it| it.slots > 0).try_fold(0, |oldest, node| {
+                Some(self.reports.get(&node.id)?.activity.largest_keys.age_ms?.max(oldest))
+            });
         let document = json!({
             "overview": self.overview,
             "error": self.error,
             "events": self.events,
             "hot_slots": self.top(|it| &it.hot_slots, |it| it.commands_per_second),
+            "largest_keys": self.top(|it| &it.largest_keys.keys, |it| it.bytes),
+            "scan_age_ms": scan_age_ms,
             "slow_commands": self.top(|it| &it.slow_commands, |it| it.at_seconds),
         });
         document.to_string()
@@ -127,6 +160,20 @@ impl DashboardState {
         all.truncate(ROWS_MAX);
         all
     }
+}
+
+/// Returns the 99th percentile of the execution times between two reports, in nanoseconds; `None` if no command was timed.
+pub(crate) fn p99_between(before: &Activity, now: &Activity) -> Option<u64> {
+    let calls =
+        |activity: &Activity, nanos: u64| activity.latencies.get(&nanos).copied().unwrap_or(0);
+    let was_reset = before.latencies.iter().any(|(nanos, count)| calls(now, *nanos) < *count);
+    let added = |nanos| calls(now, nanos) - if was_reset { 0 } else { calls(before, nanos) };
+    let total: u64 = now.latencies.keys().copied().map(added).sum();
+    let mut slower = 0;
+    now.latencies.keys().copied().rev().find(|nanos| {
+        slower += added(*nanos);
+        slower > total / 100
+    })
 }
 
 /// Samples as JSON, with their Unix time in milliseconds; the oldest first.

@@ -1,5 +1,6 @@
 //! Tests of access control, events and the limits of the history. `scripts/dashboard` tests the page.
 
+use annulet_cluster::activity::Activity;
 use annulet_cluster::coordinator::Overview;
 use axum::http::Request;
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -98,6 +99,25 @@ fn the_history_is_limited_by_age_and_size_and_comes_in_pages() {
     assert!(
         history.page_json(0) == format!("[{}]", sample(101 - HISTORY_BYTES_MAX / PAGE_BYTES_MAX))
     );
+}
+
+#[test]
+fn the_latency_covers_only_the_calls_since_the_previous_report() {
+    let report = |fast, slow| Activity {
+        latencies: [(10, fast), (9000, slow)].into(),
+        ..Activity::default()
+    };
+    let p99 = |fast, slow| state::p99_between(&report(500, 500), &report(fast, slow));
+    assert_eq!([p99(599, 501), p99(598, 502), p99(500, 500)], [Some(10), Some(9000), None]);
+    assert_eq!(p99(7, 0), Some(10), "after CONFIG RESETSTAT");
+}
+
+#[test]
+fn the_dashboard_is_watched_only_for_a_while_after_a_request() {
+    let mut state = state::DashboardState::default();
+    assert!(!state.is_watched(1000));
+    state.cluster_json(1000);
+    assert!(state.is_watched(3000) && !state.is_watched(21_000));
 }
 
 /// Returns an overview with one death for each number of lost slots, the newest first.

@@ -16,6 +16,7 @@ pub(crate) mod capacity;
 pub(crate) mod database_sizes;
 mod expiry;
 mod headroom;
+pub(crate) mod largest_keys;
 pub(crate) mod replicas;
 mod resident;
 pub(crate) mod spill;

@@ -253,7 +253,7 @@ fn answer(
         return Ok(None);
     }
     if args.name() == b"ACTIVITY" && handshake.is_authenticated() {
-        answer_activity(node, out);
+        answer_activity(node, args, out);
         return Ok(None);
     }
     let greeting = PeerGreeting::decode(args);

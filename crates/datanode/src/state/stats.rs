@@ -19,6 +19,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use annulet_cluster::activity::LargestKeys;
 use annulet_cluster::message::{DatabaseLoad, Traffic, Workload};
 use annulet_cluster::sharding::ClosedReport;
 use annulet_ring::Slot;
@@ -61,6 +62,9 @@ pub(crate) struct Stats {
     pub(crate) stalls: [AtomicU64; Stall::ALL.len()],
     pub(crate) hot_slots: HotSlots,
     pub(crate) hot_keys: HotKeys,
+    /// The boot time in milliseconds until which the node scans for its largest keys.
+    pub(crate) largest_keys_wanted_until_ms: AtomicU64,
+    pub(crate) largest_keys: parking_lot::Mutex<LargestKeys>,
     /// The hot keys and the rates of the last complete window, for heartbeats and metrics.
     pub(crate) traffic: parking_lot::Mutex<Traffic>,
     /// The bytes that were sent and received on the connections which this node has opened to nodes in other zones.

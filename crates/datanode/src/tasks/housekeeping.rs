@@ -13,6 +13,7 @@ use annulet_store::{DetachedEntries, UnixMillis};
 
 use crate::memory::access_reports::AccessReporter;
 use crate::memory::database_sizes;
+use crate::memory::largest_keys::LargestKeyScanner;
 use crate::node::Node;
 use crate::pubsub::broker::tracking::TrackingLimits;
 use crate::state::lifecycle::DrainState;
@@ -64,6 +65,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut version = node.topology.view().version();
     let mut last_seen_ms = BTreeMap::new();
     let mut access_reporter = AccessReporter::default();
+    let mut largest_keys = LargestKeyScanner::default();
     let mut workload_window = WorkloadWindow::begin(&node);
     loop {
         tokio::select! {
@@ -89,6 +91,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             last_activity = None;
         }
         access_reporter.step(&node.memory);
+        largest_keys.step(&node.memory, clock::boot_millis());
         workload_window.end_if_due(&node);
         round += 1;
         // While slots migrate, the numbers of keys change fast, and `annulet status` and the drain port show them.

@@ -68,6 +68,12 @@ impl Histogram {
         powers
     }
 
+    /// Returns the upper bound and the number of values of each bucket that is not empty.
+    pub(crate) fn buckets(&self) -> impl Iterator<Item = (u64, u64)> {
+        let counts = self.buckets.iter().map(|bucket| bucket.load(Relaxed)).enumerate();
+        counts.filter(|(_, count)| *count > 0).map(|(bucket, count)| (last_of(bucket), count))
+    }
+
     /// The greatest value.
     pub(crate) fn max(&self) -> u64 {
         self.max.load(Relaxed)

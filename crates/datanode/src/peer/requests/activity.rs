@@ -1,26 +1,40 @@
-//! Answers `ACTIVITY`, the query with which the dashboard gets the cache hits, hot slots and slow commands of this node.
+//! Answers `ACTIVITY`, the query with which the dashboard gets the counters, hot slots, slow commands and largest keys of this node.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::activity::{Activity, SlowCommand};
 use annulet_commands::SlowLogEntry;
-use annulet_net::clock;
-use annulet_resp::{OwnedArgs, Reply, Version};
+use annulet_net::{clock, process};
+use annulet_resp::{Args, OwnedArgs, Reply, Version};
 use bytes::BytesMut;
 
 use crate::node::Node;
 
 /// The activity report for the dashboard lists at most this many slow commands.
 const SLOW_COMMANDS_MAX: usize = 8;
+/// How long the scan for the largest keys goes on after a query for them.
+const SCAN_AFTER_QUERY_MS: u64 = 10_000;
 
-/// Appends the answer to the dashboard's `ACTIVITY` query: a JSON document with this node's cache hits, hot slots and slow commands.
+/// Appends the answer to the dashboard's `ACTIVITY [LARGEST-KEYS]` query, which is an [`Activity`] as JSON.
 /// It locks no slot, so a slow command cannot delay the answer.
-pub(crate) fn answer_activity(node: &Node, out: &mut BytesMut) {
+pub(crate) fn answer_activity(node: &Node, args: Args<'_>, out: &mut BytesMut) {
     let stats = &node.stats;
+    if args.get(1).is_some_and(|option| option == b"LARGEST-KEYS") {
+        stats
+            .largest_keys_wanted_until_ms
+            .store(clock::boot_millis() + SCAN_AFTER_QUERY_MS, Relaxed);
+    }
+    let (user_seconds, kernel_seconds) = process::cpu_seconds();
     let tally = node.stats.tally();
     let activity = Activity {
         commands: stats.commands(),
         client_commands: tally.commands,
         hits: tally.hits,
         misses: tally.misses,
+        evictions: node.memory.evicted.load(Relaxed),
+        cpu_ms: ((user_seconds + kernel_seconds) * 1000.0) as u64,
+        latencies: stats.calls.latencies(),
+        largest_keys: stats.largest_keys.lock().clone(),
         hot_slots: stats.hot_slots.hottest(clock::monotonic_nanos()),
         slow_commands: stats
             .slow_log

@@ -4,6 +4,7 @@
 //! after that one in [`INTERVAL_MEAN`] on average, whose duration counts for the ones before it.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -197,6 +198,16 @@ impl CommandCounters {
             latencies: command.latencies.get().filter(|latencies| latencies.count() > 0),
         });
         figures.filter(|it| it.calls + it.rejected + it.failed > 0).collect()
+    }
+
+    /// Returns one histogram for all commands: the number of calls in each bucket, by its upper bound in nanoseconds. Takes no lock.
+    pub(crate) fn latencies(&self) -> BTreeMap<u64, u64> {
+        let mut merged = BTreeMap::new();
+        let histograms = self.commands.iter().filter_map(|it| it.latencies.get());
+        for (nanos, calls) in histograms.flat_map(Histogram::buckets) {
+            *merged.entry(nanos).or_default() += calls;
+        }
+        merged
     }
 
     /// Resets all statistics.
