@@ -171,7 +171,8 @@ impl TrafficReport {
         }
         text += &format!(
             "\nThis covers only the commands of these {seconds} s. An unsharded database must fit on one node.\n\
-             Keep job queues and locks unsharded: a sharded database orders a pipeline only within each slot, and evicts keys by default.\n"
+             Keep job queues and locks unsharded: a sharded database orders a pipeline only within each slot, and evicts keys by default.\n\
+             The flag below is for a new cluster. In a running cluster, use `annulet shard` and `annulet unshard`.\n"
         );
         if running != unchanged {
             text += &format!(
