@@ -303,9 +303,31 @@ fn banner(
         changed.map(|it| format!(" --{} {}", it.name(), (it.get)(common))).collect()
     };
     let tls = flags(&["tls-ca-cert-file", "tls-cert-file", "tls-key-file", "tls-server-name"]);
-    // A further node must not admit other clients, or evict other keys, than these nodes.
-    let rules =
-        flags(&["tls-auth-clients", "aclfile", "maxmemory-policy", "unsharded-maxmemory-policy"]);
+    // A further node must protect its keys as these nodes do.
+    let mut rules = flags(&[
+        "tls-auth-clients",
+        "aclfile",
+        "maxmemory",
+        "maxmemory-policy",
+        "unsharded-maxmemory-policy",
+        "fsync",
+    ]);
+    if let Some(directory) = &common.data_dir {
+        rules += &format!(" --data-dir {}", directory.join(format!("added-{another}")).display());
+    }
+    let credentials = match (
+        common.secret.is_some() || common.secret_file.is_some(),
+        &common.requirepass,
+    ) {
+        (true, Some(_)) => {
+            "              these commands need ANNULET_SECRET and ANNULET_DATANODE__REQUIREPASS\n"
+        }
+        (true, None) => "              these commands need the cluster secret in ANNULET_SECRET\n",
+        (false, Some(_)) => {
+            "              these commands need the password in ANNULET_DATANODE__REQUIREPASS\n"
+        }
+        (false, None) => "",
+    };
     let kept = common
         .data_dir
         .as_ref()
@@ -319,7 +341,7 @@ fn banner(
          {}\n\
          \x20 add a node  {annulet} datanode --listen 127.0.0.1:{another} --namenode {namenode}{tls}{rules}\n\
          \x20 drain one   {drain}\n\
-         \x20 look at it  {annulet} status --namenode {namenode}{tls}    (also nodes, ring, watch)\n",
+         \x20 look at it  {annulet} status --namenode {namenode}{tls}    (also nodes, ring, watch)\n{credentials}",
         client_ports(addresses, sharded, common),
     )
 }
@@ -343,6 +365,22 @@ mod tests {
         ] {
             assert!(text.contains(part), "{part}: {text}");
         }
+    }
+
+    #[test]
+    fn the_node_that_the_banner_suggests_keeps_its_keys_as_the_others_do() {
+        let config = Config {
+            data_dir: Some("d".into()),
+            maxmemory_policy: "noeviction".into(),
+            ..Config::default()
+        };
+        let addresses = config.resolve().expect("usable").announce;
+        let cluster = DevCluster::new(1, config).expect("usable");
+        let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
+        assert!(
+            text.contains(" --maxmemory-policy noeviction --data-dir d/added-7002\n"),
+            "{text}"
+        );
     }
 
     #[test]
