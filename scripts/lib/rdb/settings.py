@@ -32,6 +32,9 @@ def debian_redis_conf(setup):
     start_node(setup, *words)
     replies = resp.Connection(port).pipeline([["GET", "key"], ["CONFIG", "GET", "maxmemory-policy"]])
     expect((replies, source.rdb.read_bytes()), ([b"value", [b"maxmemory-policy", b"noeviction"]], dump))
+    for db, policy in [(0, b"allkeys-lru"), (1, b"noeviction")]:
+        resp.Connection(port).pipeline([["SELECT", db], ["CONFIG", "SET", "maxmemory-policy", policy]])
+        expect(resp.Connection(port).pipeline([["SELECT", 1 - db], ["CONFIG", "GET", "maxmemory-policy"]])[1][1], policy)
 
 
 def rewritten_redis_conf(setup):
@@ -54,11 +57,13 @@ def listed_differences(setup):
     for connection, word in [(source, "sesame"), (setup.connect(), "other")]:
         connection.pipeline([["ACL", "SETUSER", "equal", "on", ">sesame", "~a:*", "+@read"],
                              ["ACL", "SETUSER", "app", "on", f">{word}", f"~{word}"]])
-    source.pipeline([["ACL", "SETUSER", "copy", "on", ">sesame", "+psync", "+replconf", "+info"], ["CONFIG", "SET", "requirepass", "sesame"]])
+    source.pipeline([["ACL", "SETUSER", "copy", "on", ">sesame", "+psync", "+replconf", "+info"],
+                     ["CONFIG", "SET", "requirepass", "sesame"]])
     env = {"ANNULET_SOURCE_PASSWORD": "sesame"}
     output = setup.run("import", source.url, "--once", env=env)
-    expect_in(output, "user copy: is missing", "user default: needs a password", "user app: has other passwords",
-              "user app: has other permissions", 'timeout: "77" at the source, "0" in annulet', 'persistence: "log with fsync everysec"',
+    expect_in(output, "user copy: is missing", "user default: needs a password", "user app: has different passwords",
+              "user app: has different permissions", 'timeout: "77" at the source, "0" in annulet',
+              'persistence: "log with fsync everysec"',
               ' maxmemory-policy: "noeviction" at the source, "allkeys-lru" in annulet')
     expect([word for word in ["sesame", "equal", "unsharded-maxmemory-policy", "#"] if word in output], [])
     output = setup.run("import", source.url.replace("//", "//copy@"), "--once", env=env)

@@ -4,7 +4,7 @@ use annulet_datanode::Config;
 use annulet_namenode::Config as NameNodeConfig;
 use annulet_net::settings::SettingsTable;
 
-use super::persistence::{RedisPersistence, has_save_points};
+use super::persistence::{RedisPersistence, has_dev_data, has_node_data, has_save_points};
 use super::redis_conf::{self, RedisConf};
 use super::{ConfigSource, apply_environment, given_flags, parse_toml, read_file};
 use crate::args::NodeSettingsArgs;
@@ -22,7 +22,7 @@ pub(crate) struct DataNodeSettings {
 }
 
 /// Reads the defaults, the file, the environment and the flags, in this order, and logs what has no effect.
-/// `flags` are those that `args` does not have. `has_namenode` says whether the process runs a NameNode too.
+/// `flags` has the other flags, by the names of their settings. `has_namenode` says whether the process runs a NameNode too.
 ///
 /// # Errors
 /// For an unreadable file, an unknown key, an invalid value, or a directive of Redis that cannot be ignored safely.
@@ -53,7 +53,13 @@ pub(super) fn load_from(
     if let Some(path) = &args.config {
         let content = read_file(path)?;
         if redis_conf::is_redis_format(path, &content) {
-            redis_conf = Some(RedisConf::apply(path, &content, &mut settings, &mut persistence)?);
+            redis_conf = Some(RedisConf::apply(
+                path,
+                &content,
+                args.dir.as_deref(),
+                &mut settings,
+                &mut persistence,
+            )?);
         } else {
             let name = path.display().to_string();
             settings.apply(ConfigSource::File(&name), parse_toml(&name, &content)?)?;
@@ -72,7 +78,14 @@ pub(super) fn load_from(
 
     if let Some(redis_conf) = redis_conf {
         redis_conf.finish(&mut settings)?;
+    } else if persistence.data_dir().is_some()
+        && settings.config.maxmemory_policy == Config::default().maxmemory_policy
+    {
+        // A user of Redis's flags for persistence may expect Redis's policy too.
+        let note = "a full node evicts keys from sharded databases. To keep all keys, add --maxmemory-policy noeviction.";
+        settings.notes.push(note.to_owned());
     }
+    settings.check_layout()?;
     settings.notes.extend(persistence.unloaded_files(settings.config.data_dir.as_deref()));
     Ok(settings)
 }
@@ -99,6 +112,21 @@ impl DataNodeSettings {
         source.apply(&mut self.config, own)
     }
 
+    /// Refuses a data directory of the other command. `dev` has a folder for each node, so neither finds the keys of the other.
+    fn check_layout(&self) -> Result<(), String> {
+        let Some(directory) = &self.config.data_dir else { return Ok(()) };
+        let other =
+            match (self.namenode.is_some(), has_dev_data(directory), has_node_data(directory)) {
+                (true, false, true) => "datanode",
+                (false, true, false) => "dev",
+                _ => return Ok(()),
+            };
+        Err(format!(
+            "{} has the data of \"annulet {other}\"; choose another directory, and move the keys with \"annulet backup\" and \"annulet restore\"",
+            directory.display()
+        ))
+    }
+
     /// Lets `--bind` and `--port` each replace their part of `listen`.
     fn apply_address_flags(&mut self, args: &NodeSettingsArgs) -> Result<(), String> {
         // The node reports an address without a port.
@@ -123,7 +151,7 @@ impl DataNodeSettings {
         persistence.save = save.map_err(|reason| format!("--save: {reason}"))?.or(persistence.save);
         persistence.appendonly = args.appendonly.or(persistence.appendonly);
         persistence.dir = args.dir.clone().or(persistence.dir.take());
-        // Nothing turns off a data directory that is set under its own name.
+        // `save` and `appendonly` decide only about `dir`. The setting `data_dir` always turns persistence on.
         if self.config.data_dir.is_some() && persistence.is_off() {
             self.notes.push(
                 "`save` and `appendonly` are off, but `data-dir` is set, so keys are kept on disk."
@@ -134,6 +162,21 @@ impl DataNodeSettings {
             Some(directory) => Some(args.dir.clone().unwrap_or(directory)),
             None => persistence.data_dir(),
         };
+        match (&persistence.dir, &self.config.data_dir) {
+            (Some(dir), Some(used)) if dir != used => {
+                self.notes.push(format!(
+                    "`data-dir` overrides `dir`, so keys are kept in {}.",
+                    used.display()
+                ));
+            }
+            (Some(dir), Some(_)) if !dir.exists() => {
+                self.notes.push(format!(
+                    "{} does not exist, so it is created and has no keys.",
+                    dir.display()
+                ));
+            }
+            _ => {}
+        }
         Ok(())
     }
 }

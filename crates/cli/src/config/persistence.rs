@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 /// What a `redis.conf` and the flags with Redis's names say about persistence. `None` stands for a value that is not given.
 pub(super) struct RedisPersistence {
+    pub(super) has_redis_conf: bool,
     pub(super) dir: Option<PathBuf>,
     pub(super) appendonly: Option<bool>,
     /// Whether `save` has any save points.
@@ -17,6 +18,7 @@ pub(super) struct RedisPersistence {
 impl Default for RedisPersistence {
     fn default() -> Self {
         Self {
+            has_redis_conf: false,
             dir: None,
             appendonly: None,
             save: None,
@@ -39,9 +41,10 @@ impl RedisPersistence {
         self.dir.clone().or_else(|| is_requested.then(|| ".".into())).filter(|_| !self.is_off())
     }
 
-    /// Returns a warning for each file that Redis would load at its start, from `dir` or from `data_dir`.
+    /// Returns a warning for each file with keys that the node does not load, in `dir` or in `data_dir`.
     pub(super) fn unloaded_files(&self, data_dir: Option<&Path>) -> Vec<String> {
-        let mut directories: Vec<_> = self.dir.as_deref().into_iter().chain(data_dir).collect();
+        let dir = self.dir.as_deref().or(self.has_redis_conf.then_some(Path::new(".")));
+        let mut directories: Vec<_> = dir.into_iter().chain(data_dir).collect();
         directories.dedup();
         let existing = |name: &String| -> Vec<_> {
             let paths = directories.iter().map(|directory| directory.join(name));
@@ -54,11 +57,26 @@ impl RedisPersistence {
         });
         let logs = [&self.aof_directory, &self.aof_file].into_iter().flat_map(existing).map(|path| {
             format!(
-                "{path} is NOT loaded, because annulet cannot read Redis's append-only files. Start Redis on it, and use \"annulet import\"."
+                "{path} is NOT loaded, because annulet cannot read Redis's append-only files. It may be newer than an RDB file. Start Redis on it, and use \"annulet import\"."
             )
         });
-        snapshots.chain(logs).collect()
+        let is_unused =
+            |dir: &&Path| dir.canonicalize().ok() != data_dir.and_then(|it| it.canonicalize().ok());
+        let own = dir.filter(|dir| has_node_data(dir) || has_dev_data(dir)).filter(is_unused).map(|dir| {
+            format!("{} has data of annulet, which is NOT loaded. To load it, name that directory with --data-dir.", dir.display())
+        });
+        snapshots.chain(logs).chain(own).collect()
     }
+}
+
+/// Returns whether `annulet datanode` has used this directory.
+pub(super) fn has_node_data(directory: &Path) -> bool {
+    directory.join("identity").is_file()
+}
+
+/// Returns whether `annulet dev` has used this directory.
+pub(super) fn has_dev_data(directory: &Path) -> bool {
+    has_node_data(&directory.join("node-1"))
 }
 
 /// Returns whether the arguments of `save` turn snapshots on.

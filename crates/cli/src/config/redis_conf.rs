@@ -16,7 +16,7 @@ use annulet_net::tcp;
 use annulet_net::tls::ClientAuth;
 
 use self::parse::{Directive, ParsedFile};
-use self::unsupported::{IGNORED, REFUSED};
+use self::unsupported::{ENCODINGS, IGNORED, REFUSED};
 use super::ConfigSource;
 use super::datanode::DataNodeSettings;
 use super::persistence::{RedisPersistence, has_save_points};
@@ -41,20 +41,14 @@ pub(super) fn is_redis_format(path: &Path, content: &[u8]) -> bool {
     let Some(line) = lines.find(|line| !line.is_empty() && !line.starts_with('#')) else {
         return extension == "conf";
     };
-    let has_toml_key = line.split_once('=').is_some_and(|(key, value)| {
-        // Redis reads `requirepass =abc` as a password that begins with `=`.
-        let is_redis_value = key.ends_with(' ') && value.starts_with(char::is_alphanumeric);
-        key.split_whitespace().count() == 1 && !is_redis_value
-    });
+    let has_toml_key =
+        line.split_once('=').is_some_and(|(key, _)| key.split_whitespace().count() == 1);
     extension != "toml" && !has_toml_key && !line.starts_with('[')
 }
 
-/// Returns whether the directive of Redis with this name has no effect in annulet.
+/// Returns whether the setting with this name exists only for tools that expect it.
 pub(crate) fn has_no_effect(name: &str) -> bool {
-    match Config::setting(name) {
-        Some(setting) => setting.description.contains("has no effect"),
-        None => unsupported::advice(IGNORED, name).is_some(),
-    }
+    unsupported::advice(&[ENCODINGS], name).is_some()
 }
 
 /// The directives of a file that can be judged only after the environment and the flags have been applied.
@@ -78,11 +72,12 @@ impl RedisConf {
     pub(super) fn apply(
         path: &Path,
         content: &[u8],
+        dir_flag: Option<&Path>,
         settings: &mut DataNodeSettings,
         persistence: &mut RedisPersistence,
     ) -> Result<Self, String> {
         let name = path.display().to_string();
-        let mut file = ParsedFile::parse(path, content)?;
+        let mut file = ParsedFile::parse(path, content, dir_flag)?;
         settings.config.maxmemory_policy = "noeviction".to_owned();
         // No source can set an empty policy, so `finish` sees whether one has set it.
         settings.config.unsharded_maxmemory_policy.clear();
@@ -127,6 +122,7 @@ impl RedisConf {
         let defaults = Config::default();
         if config.unsharded_maxmemory_policy.is_empty() {
             config.unsharded_maxmemory_policy = config.maxmemory_policy.clone();
+            config.has_single_policy = true;
         }
         if config.tls_cert_file.is_none() {
             if let Some(directive) = self.tls_request {
@@ -158,9 +154,12 @@ impl RedisConf {
         if !self.has_bind && tcp::names_loopback(&config.listen) {
             note("`bind` is not set, so only clients on this machine can connect.");
         }
+        if config.requirepass.is_some() && config.aclfile.is_some() {
+            note("`requirepass` has no effect if `aclfile` has a line for the user `default`.");
+        }
         if config.maxmemory == defaults.maxmemory {
             note(
-                "`maxmemory` is not set, so keys may take 70 % of the memory. Write `maxmemory 0` for no limit, as in Redis.",
+                "`maxmemory` is not set, so keys may take 70 % of the memory. Redis would have no limit.",
             );
         }
         Ok(())
@@ -252,6 +251,7 @@ fn read_persistence(
     persistence: &mut RedisPersistence,
     notes: &mut Vec<String>,
 ) -> Result<(), String> {
+    persistence.has_redis_conf = true;
     persistence.dir = file.dir.clone();
     persistence.appendonly = file.take("appendonly").map(|it| it.parse(boolean)).transpose()?;
     // Save points add up, and `save ""` removes the earlier ones. So the last line says whether there are any.
@@ -274,7 +274,7 @@ fn read_persistence(
     Ok(())
 }
 
-/// Applies the directives that are left in the file with this name, and adds notes on those without effect.
+/// Applies the remaining directives, and adds notes on those without effect. `name` is the name of the file.
 fn apply_others(
     name: &str,
     file: &ParsedFile,
@@ -318,26 +318,22 @@ fn apply_directive(
                 .error(&format!("this is not supported, and it is not safe to ignore. {advice}"))),
         };
     }
-    let advice = unsupported::advice(IGNORED, name).filter(|_| has_no_effect(name));
-    let is_setting = Config::setting(name).is_some();
-    if !is_setting && !settings.is_for_namenode(name) {
+    if Config::setting(name).is_none() && !settings.is_for_namenode(name) {
         let unknown = || ConfigSource::File(&directive.location).unknown_key::<Config>(name);
-        return advice.map(Some).ok_or_else(unknown);
+        return unsupported::advice(IGNORED, name).map(Some).ok_or_else(unknown);
     }
-    // In Redis an empty value unsets these, also if an earlier line has set them.
+    // In Redis an empty value unsets these settings. Our parsers cannot unset a value, so only the last line is looked at.
     let may_be_unset = PATHS.contains(&name) || matches!(name, "requirepass" | "zone");
-    if may_be_unset {
-        let value = last(file, &directive.name).unwrap_or(directive).value()?;
-        if value.is_empty() || directive.value()?.is_empty() {
-            return Ok(None);
-        }
+    let directive = last(file, &directive.name).filter(|_| may_be_unset).unwrap_or(directive);
+    if may_be_unset && directive.value()?.is_empty() {
+        return Ok(None);
     }
     let value = match PATHS.contains(&name) {
-        true => file.resolve(directive.value()?).display().to_string(),
+        true => file.locate(directive.value()?).display().to_string(),
         false => directive.value()?.to_owned(),
     };
     settings.apply(ConfigSource::File(&directive.location), vec![(name.to_owned(), value)])?;
-    Ok(advice.filter(|_| is_setting))
+    Ok(unsupported::advice(&[ENCODINGS], name))
 }
 
 /// Returns whether a `user` line describes the user `default` as `requirepass` makes it. CONFIG REWRITE writes such a line.

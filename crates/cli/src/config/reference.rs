@@ -28,7 +28,7 @@ In a file you may write a name with `-` or with `_`. A size is a number of bytes
 The column *CONFIG SET* says whether you can change a setting while the cluster runs. Send that command to the client port of any DataNode.
 The new value then applies to the whole cluster, and it survives restarts.
 
-`annulet dev` takes the settings of both tables. If both tables have a name, the flag applies to the DataNodes.
+`annulet dev` takes the settings of both tables. If a setting appears in both tables, its flag applies to the DataNodes.
 The cluster secret and the TLS settings apply to the NameNode too.
 `annulet dev` ignores `id`, `namenode`, `bootstrap-nodes`, `etcd` and `kubernetes-store`, and warns if you set them.
 "#;

@@ -107,10 +107,10 @@ fn differing_users(theirs: &[String], ours: &[String]) -> Vec<String> {
                 if ours.needs_no_password() && !theirs.is_passwordless() {
                     add("needs a password at the source, but none in annulet");
                 } else if passwords(&theirs) != passwords(&ours) {
-                    add("has other passwords in annulet");
+                    add("has different passwords in annulet");
                 }
                 if rules(theirs.describe()) != rules(ours.describe()) {
-                    add("has other permissions in annulet");
+                    add("has different permissions in annulet");
                 }
             }
         }

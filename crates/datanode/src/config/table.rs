@@ -32,7 +32,7 @@ annulet_net::settings! {
         peer_listen: Option<String> = None, string;
         /// The address at which telnet can drain the node, or "off". The default is the client port plus 300, on loopback.
         drain_listen: Option<String> = None, string;
-        /// Allows a drain port that other machines can reach. That port asks for no password.
+        /// Lets other machines reach `drain-listen`. Anybody who connects there can remove the node without a password.
         drain_allow_remote: bool = false, boolean;
         /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). The port is closed by default.
         metrics_listen: Option<String> = None, string;
@@ -84,7 +84,7 @@ annulet_net::settings! {
         /// Spills every value after every command. This is very slow, and is meant only for tests.
         spill_eagerly: bool = false, boolean;
 
-        /// The password of the user `default`. Without it, clients need no password.
+        /// The password of the user `default`. Other users of the machine can see flags, so prefer the file or the environment.
         requirepass: Option<Password> = None, Password::parse;
         /// A file with users, in the format of Redis. If you edit the file, the next start loads it for the whole cluster.
         aclfile: Option<PathBuf> = None, path;
@@ -185,6 +185,8 @@ annulet_net::settings! {
         secret: Option<Secret>;
         /// The process has other nodes (`annulet dev`), so that no message may advise to stop it.
         shares_process: bool;
+        /// CONFIG SET `maxmemory-policy` applies to the databases of both modes, because the node was started from a `redis.conf`.
+        has_single_policy: bool;
     }
 }
 

@@ -235,6 +235,7 @@ impl ConfigChange {
                 &node.acl.users().with_default_password(Some(password).filter(|it| !it.is_empty())),
             ),
         };
+        let has_single_policy = node.settings.initial.has_single_policy;
         let wrong_port = "it holds for the whole cluster; set it on the client port";
         let checked =
             values.iter().filter(|(name, _)| *name != "requirepass").map(|&(name, value)| {
@@ -251,7 +252,9 @@ impl ConfigChange {
                     return Ok((name.to_owned(), text));
                 }
                 let meant = match (kind, name) {
-                    (DbKind::Unsharded, "maxmemory-policy") => "unsharded-maxmemory-policy",
+                    (DbKind::Unsharded, "maxmemory-policy") if !has_single_policy => {
+                        "unsharded-maxmemory-policy"
+                    }
                     _ => name,
                 };
                 let setting =
@@ -261,6 +264,9 @@ impl ConfigChange {
                 Ok((setting.name().to_owned(), text))
             });
         change.values.append(&mut checked.collect::<Result<_, Error>>()?);
+        if has_single_policy && let Some(policy) = change.values.get("maxmemory-policy").cloned() {
+            change.values.entry("unsharded-maxmemory-policy".to_owned()).or_insert(policy);
+        }
         Ok(change)
     }
 

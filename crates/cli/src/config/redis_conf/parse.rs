@@ -49,18 +49,30 @@ pub(super) struct ParsedFile {
     pub(super) directives: Vec<Directive>,
     /// The value of `dir`. Redis makes it the working directory at once, so later relative paths start there.
     pub(super) dir: Option<PathBuf>,
+    /// The value of `--dir`.
+    dir_flag: Option<PathBuf>,
 }
 
 impl ParsedFile {
     /// Parses the `content` of the file at `path`.
-    pub(super) fn parse(path: &Path, content: &[u8]) -> Result<Self, String> {
-        let mut file = Self::default();
+    pub(super) fn parse(
+        path: &Path,
+        content: &[u8],
+        dir_flag: Option<&Path>,
+    ) -> Result<Self, String> {
+        let mut file = Self { dir_flag: dir_flag.map(Path::to_owned), ..Self::default() };
         file.append(path, content, 0)?;
         Ok(file)
     }
 
-    /// Returns the path that Redis would open for `path`.
-    pub(super) fn resolve(&self, path: &str) -> PathBuf {
+    /// Finds a file that a setting names. Redis looks for it in `--dir`. If it is not there, `--dir` has moved only the data.
+    pub(super) fn locate(&self, path: &str) -> PathBuf {
+        let moved = self.dir_flag.as_ref().map(|dir| dir.join(path));
+        moved.filter(|path| path.exists()).unwrap_or_else(|| self.resolve(path))
+    }
+
+    /// Returns `path` as seen from `dir`.
+    fn resolve(&self, path: &str) -> PathBuf {
         self.dir.clone().unwrap_or_default().join(path)
     }
 
@@ -80,7 +92,10 @@ impl ParsedFile {
             let words = words.map_err(|_| format!("{location}: the line is not UTF-8"))?;
             let (name, arguments) = match &words[..] {
                 [] => continue,
-                [_] => return Err(format!("{location}: expected a directive and its value")),
+                // A word such as `requirepass=secret` must not appear in an error.
+                [name, arguments @ ..] if arguments.is_empty() || name.contains(['=', ':']) => {
+                    return Err(format!("{location}: expected a directive and its value"));
+                }
                 [name, arguments @ ..] => (name.to_ascii_lowercase().replace('_', "-"), arguments),
             };
             let directive = Directive { location, name, arguments: arguments.to_vec() };

@@ -147,6 +147,7 @@ fn a_directive_that_is_not_safe_to_ignore_stops_the_start() {
         "requirepass my secret",
         "requirepass 'secret",
         "secret",
+        "requirepass=secret # x",
         "appendonly ye",
         "save 60",
     ] {
@@ -202,4 +203,28 @@ fn files_of_redis_in_the_directory_are_named() {
         assert!(notes.contains(&format!("annulet restore {path}/{file}")), "{notes}");
         assert!(notes.contains("annulet import"), "{notes}");
     }
+}
+
+#[test]
+fn no_node_starts_silently_beside_data_of_annulet() {
+    for (folder, own, other) in [("", "datanode", "dev"), ("node-1", "dev", "datanode")] {
+        let directory = tempfile::tempdir().expect("a directory");
+        fs::create_dir_all(directory.path().join(folder)).expect("created");
+        fs::write(directory.path().join(folder).join("identity"), "").expect("written");
+        let load = |line: &str| load_command(line, &format!("dir {:?}", directory.path()), &[]);
+        assert!(!load(own).expect(own).notes.concat().contains("NOT loaded"));
+        assert!(load(other).expect_err(other).contains(&format!("data of \"annulet {own}\"")));
+        assert!(load(&format!("{own} --save=")).expect(own).notes.concat().contains("NOT loaded"));
+    }
+}
+
+#[test]
+fn an_acl_file_in_the_directory_of_the_flag_wins() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let aclfile = || {
+        load("dir /d\naclfile a", &format!("--dir {}", directory.path().display())).config.aclfile
+    };
+    assert_eq!(aclfile(), Some("/d/a".into()));
+    fs::write(directory.path().join("a"), "").expect("written");
+    assert_eq!(aclfile(), Some(directory.path().join("a")));
 }

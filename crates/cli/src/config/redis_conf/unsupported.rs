@@ -82,6 +82,12 @@ pub(super) fn is_harmless(directive: &Directive) -> bool {
     }
 }
 
+/// The thresholds of Redis's encodings. Most are settings too, but only so that CONFIG GET can show them.
+pub(super) const ENCODINGS: DirectiveGroup = group(
+    "hash-max-* list-max-* list-compress-depth set-max-* zset-max-* hll-sparse-max-bytes stream-node-max-bytes hash-seed",
+    "annulet chooses the encoding of each value by itself.",
+);
+
 /// Directives that have no effect. A node lists them at its start.
 pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
     group(
@@ -144,10 +150,7 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
         "lazyfree-* activedefrag active-* activerehashing hz dynamic-hz jemalloc-bg-thread disable-thp",
         "A node expires keys, frees memory and defragments it without any setting.",
     ),
-    group(
-        "hash-max-* list-max-* list-compress-depth set-max-* zset-max-* hll-sparse-max-bytes stream-node-max-bytes hash-seed",
-        "annulet chooses the encoding of each value by itself.",
-    ),
+    ENCODINGS,
     group(
         "io-threads-* events-per-io-thread prefetch-batch-max-size lookahead",
         "Each of the worker `threads` reads requests and runs them.",
