@@ -76,16 +76,20 @@ pub(crate) fn between(before: Option<&Overview>, now: &Overview, now_ms: u64) ->
 }
 
 fn death(loss: &NodeLoss, now_ms: u64) -> ClusterEvent {
-    let kind = if loss.slots == 0 { EventKind::Failover } else { EventKind::Loss };
+    let kind = if loss.is_failover() { EventKind::Failover } else { EventKind::Loss };
     let mut text = match (loss.slots, loss.keys) {
-        (0, _) => format!("{} died; no slot was lost", loss.node),
+        _ if loss.is_failover() => format!("{} died; no slot was lost", loss.node),
+        (0, _) => format!("{} died", loss.node),
         (slots, Some(keys)) => {
             format!("{} died with about {keys} keys in {slots} slots", loss.node)
         }
         (slots, None) => format!("{} died with all keys in {slots} slots", loss.node),
     };
-    if loss.slots == 0 && loss.had_async_replicas {
+    if loss.is_failover() && loss.had_async_replicas {
         text += ", but its latest async writes may be lost";
+    }
+    if loss.stale_slots > 0 {
+        text += &format!("; {} slots went back to an older copy", loss.stale_slots);
     }
     if !loss.databases.is_empty() {
         let numbers: Vec<_> = loss.databases.iter().map(u8::to_string).collect();

@@ -211,7 +211,7 @@ impl Coordinator {
                 "{node}: dead: {reason}; its {slots} slots are reassigned empty; their keys are lost"
             ),
         };
-        self.record_death(text, &member, &lost);
+        self.record_death(text, &member, &lost, last_copies - lost.len());
         let successors = without_crashed(&self.ring, id);
         self.set_ring(Ring::of_owners(|slot| {
             let promoted = self.slots.get(slot).holders().map(|it| &it.id).find(|it| *it != id);

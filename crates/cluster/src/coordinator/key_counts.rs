@@ -43,7 +43,7 @@ impl LatestKeyCounts {
         self.databases.get(&db).copied()
     }
 
-    /// Drops the counts that include a slot which starts empty, so that they do not hide a loss.
+    /// Drops the counts that include a slot which starts empty or goes back to an older copy, so that they do not hide a loss.
     pub(super) fn forget_slot(&mut self, slot: Slot) {
         self.total = None;
         if let Some(db) = slot.database() {

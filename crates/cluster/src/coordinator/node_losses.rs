@@ -22,6 +22,9 @@ pub struct NodeLoss {
     pub seconds_ago: u64,
     /// Number of slots that became empty.
     pub slots: usize,
+    /// Number of slots that went back to an older copy from a disk, and so have lost their later writes.
+    #[serde(default)]
+    pub stale_slots: usize,
     /// Keys of all databases in the node's last heartbeat, or with replicas the share of them in `slots`; `None` if it died before it reached this NameNode.
     pub keys: Option<u64>,
     /// The unsharded databases that had keys in the node's last heartbeat.
@@ -31,6 +34,13 @@ pub struct NodeLoss {
     pub had_async_replicas: bool,
 }
 
+impl NodeLoss {
+    /// Returns whether every slot of the node had another in-sync copy.
+    pub fn is_failover(&self) -> bool {
+        self.slots == 0 && self.stale_slots == 0
+    }
+}
+
 /// Sums of all losses since the NameNode started.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LossTotals {
@@ -38,7 +48,7 @@ pub struct LossTotals {
     pub dead_nodes: u64,
     /// Number of keys in their last heartbeats.
     pub lost_keys: u64,
-    /// Number of slots whose last copy was lost.
+    /// Number of slots whose last in-sync copy was lost.
     pub lost_slots: u64,
 }
 
@@ -62,7 +72,14 @@ impl Hash for LossHistory {
 
 impl Coordinator {
     /// Records the death of a member that had the last copy of the slots `lost`. Logs `text`, as a warning if keys are lost.
-    pub(super) fn record_death(&mut self, text: String, member: &Member, lost: &SlotSet) {
+    /// `stale_slots` is the number of further slots that went back to an older copy.
+    pub(super) fn record_death(
+        &mut self,
+        text: String,
+        member: &Member,
+        lost: &SlotSet,
+        stale_slots: usize,
+    ) {
         let slots = lost.len();
         let is_replicated = self.policy().replicas > 0;
         // The total may have been counted before the databases.
@@ -88,6 +105,7 @@ impl Coordinator {
             node: member.node().id.to_string(),
             seconds_ago: 0,
             slots,
+            stale_slots,
             keys: member.heard_ms.map(|_| keys),
             databases: databases.map(|database| database.db).collect(),
             had_async_replicas: is_replicated && !self.policy().is_sync(),
@@ -96,7 +114,7 @@ impl Coordinator {
         latest.push_front(LossRecord { at_ms: self.last_tick_ms, loss });
         latest.truncate(LOSSES_MAX);
         totals.dead_nodes += 1;
-        totals.lost_slots += slots as u64;
+        totals.lost_slots += (slots + stale_slots) as u64;
         totals.lost_keys = totals.lost_keys.saturating_add(keys);
     }
 

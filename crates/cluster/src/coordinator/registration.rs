@@ -351,6 +351,7 @@ impl Coordinator {
         self.abort_migrations_of(&old);
         let inherited = self.inherit_copies(&member, registration);
         let mut slots = self.release_copies(&old);
+        let last_copies = slots.len();
         if registration.accepts_loss_of(&old) {
             self.promote_stale_copies(&mut slots, Some(registration));
         }
@@ -361,9 +362,9 @@ impl Coordinator {
             "{old}: dead, replaced by a new process; its {} slots without another copy start again empty",
             slots.len()
         );
-        match inherited > 0 && slots.is_empty() {
+        match inherited > 0 && last_copies == 0 {
             true => self.log_info(format!("{old}: restarted, with {inherited} slots on its disk")),
-            false => self.record_death(text, &member, &slots),
+            false => self.record_death(text, &member, &slots, last_copies - slots.len()),
         }
         self.admit(now_ms, link, registration);
     }

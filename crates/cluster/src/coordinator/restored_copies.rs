@@ -370,6 +370,7 @@ impl Coordinator {
             let of_new = new.and_then(|new| Some((reported_copy(new, slot, record)?, &new.node)));
             if let Some((_, node)) = self.stale_copies(slot).chain(of_new).max() {
                 self.promote_restored(slot, vec![node.clone()]);
+                self.key_counts.forget_slot(slot);
                 lost.remove(slot);
             }
         }

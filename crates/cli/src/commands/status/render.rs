@@ -39,7 +39,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         text += &format!("{} {warning}\n", style.paint("warning:", Colour::Yellow));
     }
     for loss in &status.losses {
-        let is_failover = loss.slots == 0;
+        let is_failover = loss.is_failover();
         let is_async = is_failover && loss.had_async_replicas;
         let caveat = if is_async { "; its latest async writes may be lost" } else { "" };
         let label = match is_failover {
@@ -98,7 +98,12 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
 fn describe_keys(total: Option<KeyTotal>, nodes: &[NodeRow]) -> String {
     let Some(total) = total else { return "the keys are not counted yet".to_owned() };
     let memory = size(nodes.iter().map(|it| it.load.memory_bytes).sum());
-    let text = format!("{} in {memory}", count(total.count, "key"));
+    let mut text = format!("{} in {memory}", count(total.count, "key"));
+    let unconfirmed =
+        nodes.iter().filter(|it| !it.connected).filter_map(NodeRow::counted_keys).sum();
+    if unconfirmed > 0 {
+        text += &format!(", including {} on nodes that do not answer", count(unconfirmed, "key"));
+    }
     match total.age_ms.div_ceil(1000) {
         0 => text,
         seconds => format!(
@@ -184,13 +189,19 @@ fn describe_loss(loss: &NodeLoss) -> String {
         seconds @ ..7200 => format!("{} min", seconds / 60),
         seconds => format!("{} h", seconds / 3600),
     };
-    if loss.slots == 0 {
+    if loss.is_failover() {
         return format!("{} died {ago} ago; no slot was lost", loss.node);
     }
     let keys =
         loss.keys.map_or("all keys".to_owned(), |keys| format!("about {}", count(keys, "key")));
     let slots = count(loss.slots as u64, "slot");
-    let mut text = format!("{} died {ago} ago with {keys} in {slots}", loss.node);
+    let mut text = format!("{} died {ago} ago", loss.node);
+    if loss.slots > 0 {
+        text += &format!(" with {keys} in {slots}");
+    }
+    if loss.stale_slots > 0 {
+        text += &format!("; {} went back to an older copy", count(loss.stale_slots as u64, "slot"));
+    }
     if !loss.databases.is_empty() {
         text += &format!("; unsharded databases: {}", number_list(loss.databases.iter().copied()));
     }
@@ -413,6 +424,20 @@ mod tests {
              2 members, 16384 of 16384 slots served, 2048 keys in 1.6 MiB\n\
              sharded databases: 0\n"
         );
+    }
+
+    #[test]
+    fn older_copies_are_a_loss_and_the_keys_of_a_silent_node_are_marked() {
+        let still = serde_json::json!({"planned": 0, "under_way": 0, "done": 0, "total": 0});
+        let mut status = status(&[], still);
+        let loss = serde_json::json!({"node": "b", "seconds_ago": 1, "slots": 0, "stale_slots": 7, "databases": []});
+        status.losses.push(serde_json::from_value(loss).expect("a loss"));
+        let text = render(&status, &nodes(&[("a", "active", 16384, 100, false)]), Style::PLAIN);
+        assert!(
+            text.contains("lost: b died 1 s ago; 7 slots went back to an older copy\n"),
+            "{text}"
+        );
+        assert!(text.contains(", including 2048 keys on nodes that do not answer"), "{text}");
     }
 
     #[test]

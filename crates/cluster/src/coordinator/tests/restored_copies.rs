@@ -202,6 +202,8 @@ fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
     assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
     assert!(world.emptied().is_empty() && world.has_note("stale copies"));
+    assert_eq!(world.status().losses[0].stale_slots, SLOT_COUNT);
+    assert_eq!(world.coordinator.loss_totals().lost_slots, SLOT_COUNT as u64);
 }
 
 #[test]
@@ -297,6 +299,7 @@ fn an_empty_or_older_directory_takes_the_place_of_the_last_copy_only_with_consen
     world.settle();
     assert!(world.owned("a") == slots && world.emptied().is_empty());
     assert_eq!(discarded(&world, "a"), 0);
+    assert_eq!(world.status().losses[0].stale_slots, slots.len());
 
     // The consent does not cover what the node has stored since.
     stop(&mut world, "a", 9);
