@@ -37,9 +37,13 @@ function deadNodes({ status: { losses }, nodes }) {
   return losses.filter((loss) => loss === losses.find((it) => it.node === loss.node) && !nodes.some((it) => it.id === loss.node));
 }
 
-function describeDeath({ seconds_ago, slots, keys, had_async_replicas }) {
+const isLoss = (death) => death.slots > 0 || death.stale_slots > 0;
+
+function describeDeath({ seconds_ago, slots, stale_slots, keys, had_async_replicas }) {
   const died = `died ${ago(seconds_ago)}`;
-  if (slots) return `${died}; lost: ${keys == null ? "all keys" : `about ${plural(keys, "key")}`} in ${plural(slots, "slot")}`;
+  const older = stale_slots ? `; ${plural(stale_slots, "slot")} went back to an older copy` : "";
+  if (slots) return `${died}; lost: ${keys == null ? "all keys" : `about ${plural(keys, "key")}`} in ${plural(slots, "slot")}${older}`;
+  if (older) return died + older;
   return `${died}; no slot was lost${had_async_replicas ? ", but its latest async writes may be lost" : ""}`;
 }
 
@@ -47,8 +51,8 @@ function describeDeath({ seconds_ago, slots, keys, had_async_replicas }) {
 function showFailures() {
   const silent = overview.nodes.filter(isSilent).map((it) => element("p", "bad", `${it.id} is silent`));
   const dead = deadNodes(overview);
-  const deaths = overview.status.losses.filter((it) => it.slots || dead.includes(it));
-  const all = [...silent, ...deaths.map((it) => element("p", it.slots ? "bad" : "warn", `${it.node} ${describeDeath(it)}`))];
+  const deaths = overview.status.losses.filter((it) => isLoss(it) || dead.includes(it));
+  const all = [...silent, ...deaths.map((it) => element("p", isLoss(it) ? "bad" : "warn", `${it.node} ${describeDeath(it)}`))];
   show("failures", ...all.slice(0, FAILURES_MAX), ...(all.length > FAILURES_MAX ? [note(`and ${all.length - FAILURES_MAX} more`)] : []));
 }
 
@@ -143,7 +147,8 @@ function showTraffic({ status: { traffic } }) {
 
 function showLargestKeys({ largest_keys, scan_age_ms }) {
   const isComplete = scan_age_ms != null;
-  show("scan", isComplete ? `from a scan that began ${ago(scan_age_ms / 1000)}` : "still scanning, so larger keys may exist");
+  const reason = overview.nodes.some(isSilent) ? "a node is silent" : "still scanning";
+  show("scan", isComplete ? `from a scan that began ${ago(scan_age_ms / 1000)}` : `${reason}, so larger keys may exist`);
   show("largest-keys", !largest_keys.length ? note(isComplete ? "The scan has found no keys." : "") : table(largest_keys, [
     ["Key", "fill", ([, it]) => keyName(it.key)],
     ["Type", "", ([, it]) => it.value_type],
@@ -178,7 +183,7 @@ function showActivity({ events, hot_slots, slow_commands }) {
 async function load(path) {
   // Not relative to the page's URL: fetch refuses one with a password in it.
   const response = await fetch(new URL(path, location.origin + location.pathname), { signal: AbortSignal.timeout(TIMEOUT_MS) });
-  if (!response.ok) throw new Error(`HTTP status ${response.status}`);
+  if (!response.ok) throw new Error(`HTTP status ${response.status}`, { cause: response.status });
   return response.json();
 }
 
@@ -205,10 +210,16 @@ async function refresh() {
 async function poll() {
   // Each request keeps the DataNodes scanning for their largest keys, so a hidden tab sends none.
   if (document.hidden) return document.addEventListener("visibilitychange", poll, { once: true });
-  const problem = await refresh().catch((error) => `This NameNode does not answer (${error.message}).`);
+  let isRefused = false;
+  const problem = await refresh().catch((error) => {
+    isRefused = [401, 429].includes(error.cause);
+    return `This NameNode does not answer (${error.message}).`;
+  });
   document.querySelector("main").classList.toggle("stale", Boolean(problem));
   if (problem) {
     show("health", badge("bad", "Out of date"));
+    // Polling stops, because each further request would use up an attempt at the password.
+    if (isRefused) return show("warnings", element("p", "bad", "The login was refused. Wait a few seconds, and reload the page."));
     show("warnings", element("p", "bad", `${problem} This is the last known state; DataNodes keep serving without a NameNode.`));
   }
   setTimeout(poll, POLL_MS);
