@@ -27,7 +27,7 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: apt-get update && apt-get install --yes --no-install-recommends buildah dpkg-dev python3
+      - run: apt-get update && apt-get install --yes --no-install-recommends binutils buildah dpkg-dev python3
       # Helm comes from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
         with:
