@@ -62,7 +62,8 @@ annulet_net::settings! {
         host: Option<String> = None, string;
         /// How long a new cluster waits for more DataNodes after the first has registered, in milliseconds.
         bootstrap_ms: u64 = Options::default().bootstrap_ms, duration(0);
-        /// A new cluster stops waiting as soon as it has this number of DataNodes. With 0, it waits for all of `bootstrap-ms`.
+        /// A new cluster starts serving as soon as it has this number of DataNodes. With 0, the cluster always waits until
+        /// `bootstrap-ms` has passed.
         bootstrap_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
         /// The interval between the heartbeats of a DataNode, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);

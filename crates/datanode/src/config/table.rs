@@ -40,8 +40,8 @@ annulet_net::settings! {
         metrics_key_names: bool = false, boolean;
         /// The address for clients that are configured for Redis Sentinel. The port is closed by default.
         sentinel_listen: Option<String> = None, string;
-        /// The master name that Sentinel clients ask for. A suffix such as `-db1` leads them to the node that has that unsharded
-        /// database.
+        /// The master name that Sentinel clients ask for. A client that appends `-db1` to the name is sent to the node that holds
+        /// the unsharded database 1.
         sentinel_master_name: String = "mymaster".into(), master_name;
         /// The password of the Sentinel port. By default, that port needs no password.
         sentinel_password: Option<Password> = None, Password::parse;
