@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::fmt::Display;
 use std::fs::{self, File};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use annulet_cluster::coordinator::{
@@ -71,6 +72,8 @@ impl RedbStore {
         fs::create_dir_all(data_dir).map_err(unavailable)?;
         let path = data_dir.join(FILE_NAME);
         let was_emptied = fs::metadata(&path).is_ok_and(|file| file.len() == 0);
+        // The store has the hashes of passwords, so only the owner may read a new file.
+        File::options().append(true).create(true).mode(0o600).open(&path).map_err(unavailable)?;
         let mut store = Self { path, was_emptied, database: None };
         store.database()?;
         // Makes the file's name durable too.

@@ -32,6 +32,14 @@ fn the_directory_is_made_on_demand() {
 }
 
 #[test]
+fn other_users_cannot_read_the_store() {
+    use std::os::unix::fs::MetadataExt;
+    let directory = tempfile::tempdir().unwrap();
+    let store = RedbStore::open(directory.path()).unwrap();
+    assert_eq!(store.path().metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
 fn a_group_may_be_applied_again_when_it_is_not_known_whether_it_was() {
     let directory = tempfile::tempdir().unwrap();
     let mut store = RedbStore::open(directory.path()).unwrap();
