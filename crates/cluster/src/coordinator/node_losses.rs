@@ -82,16 +82,17 @@ impl Coordinator {
     ) {
         let slots = lost.len();
         let is_replicated = self.policy().replicas > 0;
+        let is_partial = is_replicated || stale_slots > 0;
         // The total may have been counted before the databases.
         let unsharded_keys = member.load.databases.iter().map(|it| it.keys).sum();
         let mut keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };
-        if is_replicated {
+        if is_partial {
             keys = keys
                 .saturating_mul(slots as u64)
                 .div_ceil(member.slots_at_last_heartbeat.max(1) as u64);
         }
         match keys {
-            _ if is_replicated && slots > 0 => {
+            _ if is_partial && slots > 0 => {
                 self.log_warning(format!("{text}; about {keys} keys are lost"))
             }
             0 => self.log_info(text),
@@ -99,7 +100,7 @@ impl Coordinator {
         }
         let databases = member.load.databases.iter().filter(|it| {
             let is_lost = Slot::of_database(it.db).is_some_and(|slot| lost.contains(slot));
-            it.keys > 0 && slots > 0 && (is_lost || !is_replicated)
+            it.keys > 0 && slots > 0 && (is_lost || !is_partial)
         });
         let loss = NodeLoss {
             node: member.node().id.to_string(),
