@@ -210,16 +210,17 @@ async function refresh() {
 async function poll() {
   // Each request keeps the DataNodes scanning for their largest keys, so a hidden tab sends none.
   if (document.hidden) return document.addEventListener("visibilitychange", poll, { once: true });
-  let isRefused = false;
+  let status;
   const problem = await refresh().catch((error) => {
-    isRefused = [401, 429].includes(error.cause);
+    status = error.cause;
+    if (status === 429) return "Too many wrong passwords have come from your address.";
     return `This NameNode does not answer (${error.message}).`;
   });
   document.querySelector("main").classList.toggle("stale", Boolean(problem));
   if (problem) {
     show("health", badge("bad", "Out of date"));
     // Polling stops, because each further request would use up an attempt at the password.
-    if (isRefused) return show("warnings", element("p", "bad", "The login was refused. Wait a few seconds, and reload the page."));
+    if (status === 401) return show("warnings", element("p", "bad", "The password was refused. Reload the page to log in again."));
     show("warnings", element("p", "bad", `${problem} This is the last known state; DataNodes keep serving without a NameNode.`));
   }
   setTimeout(poll, POLL_MS);
