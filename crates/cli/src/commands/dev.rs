@@ -50,10 +50,12 @@ struct DevCluster {
     port: u16,
     /// The settings as they were given. Their addresses are those of the first node, and each node has a folder in their directories.
     common: Config,
+    /// The `redis.conf`, if it gives all databases one eviction policy. No flag does that for a further node.
+    redis_conf: Option<PathBuf>,
 }
 
 impl DevCluster {
-    fn new(nodes: u16, common: Config) -> CliResult<Self> {
+    fn new(nodes: u16, common: Config, file: Option<PathBuf>) -> CliResult<Self> {
         let highest = u16::MAX - PORT_OFFSET_MAX - (nodes - 1);
         let port = common.listen.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let Some(port) = port.filter(|port| (2..=highest).contains(port)) else {
@@ -62,7 +64,8 @@ impl DevCluster {
                 common.listen
             )));
         };
-        let cluster = Self { nodes, port, common };
+        let redis_conf = file.filter(|_| common.has_single_policy);
+        let cluster = Self { nodes, port, common, redis_conf };
         // Checked first, so that a wrong setting leaves nothing on disk.
         cluster.node_settings(0).resolve().map_err(|error| CliError::Usage(error.to_string()))?;
         Ok(cluster)
@@ -148,7 +151,7 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     if let (Some(port), Some((host, _))) = (args.sentinel_port, common.listen.rsplit_once(':')) {
         common.sentinel_listen = Some(format!("{host}:{port}"));
     }
-    let cluster = DevCluster::new(args.nodes, common)?;
+    let cluster = DevCluster::new(args.nodes, common, args.node.config.clone())?;
     let (mut namenode, nodes, dashboard_url) = start(&cluster, namenode).await?;
     let reason = tokio::select! {
         signal = signals.next() => signal.to_string(),
@@ -304,14 +307,13 @@ fn banner(
     };
     let tls = flags(&["tls-ca-cert-file", "tls-cert-file", "tls-key-file", "tls-server-name"]);
     // A further node must protect its keys as these nodes do.
-    let mut rules = flags(&[
-        "tls-auth-clients",
-        "aclfile",
-        "maxmemory",
-        "maxmemory-policy",
-        "unsharded-maxmemory-policy",
-        "fsync",
-    ]);
+    let mut rules = flags(&["tls-auth-clients", "aclfile", "maxmemory", "fsync"]);
+    rules += &match &cluster.redis_conf {
+        Some(file) => {
+            format!(" --config {} --maxmemory-policy {}", file.display(), common.maxmemory_policy)
+        }
+        None => flags(&["maxmemory-policy", "unsharded-maxmemory-policy"]),
+    };
     if let Some(directory) = &common.data_dir {
         rules += &format!(" --data-dir {}", directory.join(format!("added-{another}")).display());
     }
@@ -354,7 +356,7 @@ mod tests {
     fn the_banner_names_the_ports_that_were_chosen_and_what_they_suit() {
         let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
         let addresses = config.resolve().expect("usable").announce;
-        let cluster = DevCluster::new(3, config).expect("usable");
+        let cluster = DevCluster::new(3, config, None).expect("usable");
         let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",
@@ -375,7 +377,7 @@ mod tests {
             ..Config::default()
         };
         let addresses = config.resolve().expect("usable").announce;
-        let cluster = DevCluster::new(1, config).expect("usable");
+        let cluster = DevCluster::new(1, config, None).expect("usable");
         let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
         assert!(
             text.contains(" --maxmemory-policy noeviction --data-dir d/added-7002\n"),

@@ -80,6 +80,7 @@ pub(super) fn load_from(
         redis_conf.finish(&mut settings)?;
     } else if persistence.data_dir().is_some()
         && settings.config.maxmemory_policy == Config::default().maxmemory_policy
+        && flags.iter().all(|(name, _)| *name != "maxmemory-policy")
     {
         // A user of Redis's flags for persistence may expect Redis's policy too.
         let note = "a full node evicts keys from sharded databases. To keep all keys, add --maxmemory-policy noeviction.";
