@@ -63,6 +63,11 @@ class Docs(unittest.TestCase):
         for name, text in main.generated_docs(Results.read(main.DOCS / "results.json")).items():
             self.assertTrue((main.DOCS / name).read_text() == text, f"{name} is out of date; run: scripts/bench --write-docs")
 
+    def test_the_readme_shows_the_committed_results(self):
+        readme = (ROOT / "README.md").read_text().replace("**", "").splitlines()
+        for row in summary.rows(Results.read(main.DOCS / "results.json")):
+            self.assertIn(f"| {' | '.join(row)} |", readme)
+
     def test_each_figure_of_the_readme_names_its_benchmark(self):
         section = (ROOT / "README.md").read_text().partition("## Against Valkey")[2].partition("\n## ")[0]
         rows = [line for line in section.splitlines() if line.startswith("|")][2:]
