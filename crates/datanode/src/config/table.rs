@@ -71,8 +71,8 @@ annulet_net::settings! {
         fsync | appendfsync: String = FsyncPolicy::default().name().into(), fsync;
         /// The node does not compact its log until the log has reached this size.
         compaction_min_size | auto_aof_rewrite_min_size: u64 = 64 * 1024 * 1024, size::limit;
-        /// Lets a node start although its data directory has lost data that no other node has. The error of the refused start tells you
-        /// the value.
+        /// Lets a node start although its data directory has lost data that no other node has. When the node refuses to start,
+        /// its error message tells you which value to set.
         accept_data_loss: Option<String> = None, incarnation;
 
         /// The directory to which a full node moves rarely used values, instead of evicting them.
@@ -159,7 +159,8 @@ annulet_net::settings! {
         /// LATENCY records events that take at least this number of milliseconds. With 0, it records nothing.
         latency_monitor_threshold: u64 = 0, integer::<u64>(0..=i64::MAX);
 
-        /// XADD and XTRIM with `~` remove entries in multiples of this number. The value 0 and values above 100 act as 100.
+        /// When you trim a stream approximately, with `~`, entries are removed in batches of up to this size.
+        /// If you set 0 or more than 100, annulet uses 100.
         stream_node_max_entries: u64 = 100, integer::<u64>(0..=i64::MAX);
         /// This encoding threshold of Redis has no effect.
         hash_max_listpack_entries | hash_max_ziplist_entries: i64 = 512, integer::<i64>(0..=i64::MAX);

@@ -180,7 +180,7 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
         "enable-debug-command enable-module-command enable-protected-configs",
         "Clients can never run DEBUG, load a module or change a path.",
     ),
-    group("import-mode", "Copy another server with `annulet import`."),
+    group("import-mode", "To copy the data of another server into annulet, run `annulet import`."),
     group(
         "search-* search.* json.* bf-* bf.* cf-* ts-* vset-* array-* stream-idmp-* gopher-enabled locale-collate lua-replicate-commands \
          lua-enable-* extended-redis-compatibility",
