@@ -22,23 +22,26 @@ use crate::kubernetes::ServiceAccountError;
 annulet_net::settings! {
     /// The settings of a NameNode. Values are checked when they are parsed.
     pub struct Config {
-        /// The address for DataNodes and for commands such as `annulet status`, as `host:port`.
+        /// The `host:port` to which DataNodes and commands such as `annulet status` connect.
         listen: String = "127.0.0.1:7000".into(), string;
-        /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). The port is closed by default.
+        /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). Both are off unless you set an address.
         metrics_listen: Option<String> = None, string;
-        /// The address of the read-only web dashboard, or "off". Only `annulet dev` opens the dashboard by default.
+        /// The address of the read-only web dashboard, or "off". The dashboard is off by default, except in the local cluster that
+        /// `annulet dev` starts.
         dashboard_listen: Option<String> = None, string;
         /// The password of the dashboard. It is required if other machines can reach the dashboard.
         dashboard_password: Option<String> = None, password;
         /// The directory in which the NameNode records which node owns which slots.
         data_dir: PathBuf = "./annulet-data".into(), path;
-        /// The addresses of an etcd cluster, with commas. The NameNode then keeps its records in etcd, which allows stand-by NameNodes.
+        /// The addresses of your etcd servers, separated by commas. If you set them, the NameNode keeps its state in etcd, so that a
+        /// stand-by NameNode can take over.
         etcd: Option<String> = None, etcd_addresses;
         /// The prefix of this cluster's keys in etcd. Clusters that share an etcd need different prefixes.
         etcd_prefix: String = "/annulet".into(), string;
         /// With etcd, a stand-by takes over about this number of seconds after the leading NameNode has failed.
         etcd_lease_s: u64 = 2, integer::<u64>(2..=600);
-        /// Whether the leading NameNode compacts etcd's history. Compaction also affects other applications that use the same etcd.
+        /// Whether the NameNode deletes old revisions of keys from etcd, so that etcd does not fill up. If other applications use the
+        /// same etcd, their old revisions are deleted too.
         etcd_compact: bool = true, boolean;
         /// The user name for etcd.
         etcd_user: Option<String> = None, string;
@@ -50,39 +53,43 @@ annulet_net::settings! {
         etcd_cert_file: Option<PathBuf> = None, path;
         /// The PEM file with the private key of the client certificate for etcd.
         etcd_key_file: Option<PathBuf> = None, path;
-        /// Makes the NameNode keep its records in the Kubernetes API, in a Lease and in Secrets with this name. The Helm chart sets it.
+        /// Makes the NameNode keep its state in the Kubernetes API, so that you need no etcd. The value is the name for the Kubernetes
+        /// objects (a Lease and Secrets) that the NameNode uses. The Helm chart sets this for you.
         kubernetes_store: Option<String> = None, object_name;
         /// In Kubernetes, a stand-by takes over about this number of seconds after the leading NameNode has failed.
         kubernetes_lease_s: u64 = 4, integer::<u64>(2..=600);
-        /// The address at which other processes reach this NameNode. The default is `listen`, with the host name in place of 0.0.0.0.
+        /// The address at which other processes reach this NameNode. The default is the `listen` address. If the NameNode listens on
+        /// 0.0.0.0, the default uses the machine's host name.
         announce: Option<String> = None, single_address;
         /// The availability zone or rack of the NameNode. Use the same names as for the DataNodes.
         zone: Option<String> = None, string;
-        /// The name of the machine, which is the announced host by default. Use the same name as for the DataNodes on that machine.
+        /// The name of the machine that runs this NameNode. Give the DataNodes on that machine the same `host`, so that `annulet status`
+        /// knows which processes would fail together. The default is the host part of the NameNode's address.
         host: Option<String> = None, string;
-        /// How long a new cluster waits for more DataNodes after the first has registered, in milliseconds.
+        /// After its first DataNode has joined, a new cluster waits this number of milliseconds for more nodes before it starts serving.
         bootstrap_ms: u64 = Options::default().bootstrap_ms, duration(0);
-        /// A new cluster starts serving as soon as it has this number of DataNodes. With 0, the cluster always waits until
-        /// `bootstrap-ms` has passed.
+        /// A new cluster starts serving as soon as this number of DataNodes has joined, even if the waiting time `bootstrap-ms` is not
+        /// over. With 0, the cluster always waits the full time.
         bootstrap_nodes: usize = 0, integer::<usize>(0..=u32::MAX.into());
-        /// The interval between the heartbeats of a DataNode, in milliseconds.
+        /// How often each DataNode sends a heartbeat to the NameNode, in milliseconds.
         heartbeat_ms: u64 = Options::default().heartbeat_ms, integer::<u64>(1..=500);
-        /// How long a DataNode may be silent before it is declared dead, in milliseconds.
+        /// If the NameNode hears nothing from a DataNode for this number of milliseconds, it treats that node as failed.
         cluster_node_timeout: u64 = ClusterPolicy::default().node_timeout_ms, node_timeout;
-        /// How long the cluster waits for an absent DataNode to return, in milliseconds. After that, other nodes may evict keys to make
-        /// room for new replicas.
+        /// How many milliseconds the cluster waits for a crashed or stopped DataNode to return. After that time, the other nodes recreate
+        /// the missing replicas, even if they must evict keys to make room.
         replica_rebuild_delay: u64 = ClusterPolicy::default().rebuild_delay_ms, rebuild_delay;
-        /// The interval at which the NameNode looks for overloaded DataNodes, in milliseconds. With 0, slots never move by themselves
-        /// because of load.
+        /// How often the NameNode checks whether it should move busy slots away from an overloaded DataNode, in milliseconds. 0 turns
+        /// this load balancing off.
         load_rebalance_interval: u64 = ClusterPolicy::default().load_rebalance_interval_ms, rebalance_interval;
         /// The number of extra copies of each key, which are kept on other DataNodes.
         replicas: usize = 0, integer::<usize>(0..=REPLICAS_MAX as i64);
         /// With "sync", a reply waits until the replicas have the write. With "async" it does not wait, so a failover may lose the
         /// latest writes.
         replication: String = ReplicationMode::default().to_string(), replication_mode;
-        /// The databases whose keys are spread over all nodes, such as "0,2", "none" or "all". Only a new cluster reads this setting.
+        /// The databases whose keys are spread over all nodes, such as "0,2", "none" or "all". This setting takes effect only when you
+        /// start a cluster for the first time.
         sharded_databases: String = ShardedDatabases::default().to_string(), databases;
-        /// The file with the cluster secret, with which the processes of a cluster authenticate each other.
+        /// The file that contains the cluster secret, a password that DataNodes and NameNodes use among themselves.
         secret_file: Option<PathBuf> = None, path;
         /// The PEM file with the certificate of this process, followed by any intermediate certificates. Setting it turns TLS on.
         tls_cert_file: Option<PathBuf> = None, path;
@@ -90,13 +97,14 @@ annulet_net::settings! {
         tls_key_file: Option<PathBuf> = None, path;
         /// The PEM file with the CAs that issue the certificates of nodes and clients.
         tls_ca_cert_file: Option<PathBuf> = None, path;
-        /// A name for which the certificates of all nodes are valid. By default, each certificate must match the address of its node.
+        /// The host name that this process expects in the certificate of every node that it connects to. By default, it expects the
+        /// address of the node.
         tls_server_name: Option<String> = None, string;
-        /// Whether clients and other nodes need a certificate: "no", "optional" or "yes".
+        /// Whether clients and nodes must present a TLS certificate when they connect: "no", "optional" or "yes".
         tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
         /// Accepts connections without TLS too. Use it only while you switch a running cluster to TLS.
         tls_allow_plaintext: bool = false, boolean;
-        /// How long a connection may stay open without proving the cluster secret, in milliseconds.
+        /// The NameNode closes a connection that has not authenticated within this number of milliseconds.
         auth_timeout_ms: u64 = 5000, duration(100);
         /// The largest number of connections to the NameNode.
         maxclients: usize = 10_000, integer::<usize>(1..=u32::MAX.into());

@@ -23,13 +23,15 @@ You can give a setting in three ways. A flag overrides the environment, and the 
 | an environment variable | `ANNULET_DATANODE__MAXMEMORY=2gb` or `ANNULET_NAMENODE__REPLICAS=1` |
 | a TOML file, given with `--config FILE` | `maxmemory = "2gb"` |
 
-In a file you may write a name with `-` or with `_`. A size is a number of bytes, or has a unit such as `mb` or `gb`.
+In a TOML file, `-` and `_` are interchangeable, so `data-dir` and `data_dir` are the same setting.
+A size is a number of bytes, or has a unit such as `mb` or `gb`.
 
-The column *CONFIG SET* says whether you can change a setting while the cluster runs. Send that command to the client port of any DataNode.
+The column *CONFIG SET* says whether you can change a setting while the cluster runs. Send CONFIG SET to the client port of any DataNode.
 The new value then applies to the whole cluster, and it survives restarts.
 
-`annulet dev` takes the settings of both tables. If a setting appears in both tables, its flag applies to the DataNodes.
-The cluster secret and the TLS settings apply to the NameNode too.
+`annulet dev` runs a NameNode and several DataNodes on your machine, so it accepts the settings of both.
+If DataNodes and the NameNode have a flag with the same name, such as `--maxclients`, `annulet dev` applies it to the DataNodes.
+The exceptions are `--secret-file` and the TLS flags, which `annulet dev` applies to the NameNode too.
 `annulet dev` ignores `id`, `namenode`, `bootstrap-nodes`, `etcd` and `kubernetes-store`, and warns if you set them.
 "#;
 
@@ -106,13 +108,15 @@ The column *in Redis* names the directive of Redis or Valkey that comes closest.
 {namenode}
 ## Redis directives that stop the start
 
-A node refuses a `redis.conf` with one of these directives, because ignoring it could weaken security or durability.
-A harmless value, such as `replicaof no one`, is accepted.
+annulet does not support the directives below, and ignoring them could weaken security or durability.
+A node therefore refuses to start if your `redis.conf` contains one of them.
+The node does start if the line is safe to ignore, such as `replicaof no one`.
 
 {refused}
 ## Redis directives that have no effect
 
-A node accepts these directives in a `redis.conf`, and lists them when it starts. A `*` stands for the rest of a name.
+If your `redis.conf` contains the directives below, the node ignores them and logs a warning at startup.
+In the table, `*` is a wildcard, so `syslog-*` includes `syslog-enabled`.
 
 {ignored}"
     );

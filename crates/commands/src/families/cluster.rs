@@ -69,7 +69,7 @@ pub(crate) const ROWS: &[&Spec] = &[
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster",
-    summary: "The cluster as its clients see it.",
+    summary: "Has subcommands that describe the cluster to Redis Cluster clients.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::AtLeast(2),

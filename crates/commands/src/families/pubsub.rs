@@ -82,7 +82,7 @@ const SPUBLISH: Spec = Spec {
 
 const PUBSUB: Spec = Spec {
     name: "pubsub",
-    summary: "A container for commands about channels.",
+    summary: "Has subcommands that inspect Pub/Sub channels.",
     since: "2.8.0",
     arity: Arity::AtLeast(2),
     flags: Flags::CONTAINER,
@@ -94,7 +94,7 @@ const ASKING: Flags = Flags::PUBSUB.and(Flags::LOADING).and(Flags::STALE);
 
 const CHANNELS: Spec = Spec {
     name: "pubsub|channels",
-    summary: "The channels that have subscribers.",
+    summary: "Returns the channels that have subscribers.",
     flags: ASKING,
     run: Run::PubSub(PubSub::Channels(ChannelKind::Named)),
     ..PUBSUB
@@ -102,7 +102,7 @@ const CHANNELS: Spec = Spec {
 
 const SHARDCHANNELS: Spec = Spec {
     name: "pubsub|shardchannels",
-    summary: "The sharded channels that have subscribers.",
+    summary: "Returns the sharded channels that have subscribers.",
     since: "7.0.0",
     run: Run::PubSub(PubSub::Channels(ChannelKind::Sharded)),
     ..CHANNELS
@@ -110,14 +110,14 @@ const SHARDCHANNELS: Spec = Spec {
 
 const NUMSUB: Spec = Spec {
     name: "pubsub|numsub",
-    summary: "The numbers of subscribers of channels.",
+    summary: "Returns the numbers of subscribers of channels.",
     run: Run::PubSub(PubSub::Count(ChannelKind::Named)),
     ..CHANNELS
 };
 
 const SHARDNUMSUB: Spec = Spec {
     name: "pubsub|shardnumsub",
-    summary: "The numbers of subscribers of sharded channels.",
+    summary: "Returns the numbers of subscribers of sharded channels.",
     since: "7.0.0",
     run: Run::PubSub(PubSub::Count(ChannelKind::Sharded)),
     ..CHANNELS
@@ -125,7 +125,7 @@ const SHARDNUMSUB: Spec = Spec {
 
 const NUMPAT: Spec = Spec {
     name: "pubsub|numpat",
-    summary: "The number of different patterns that clients subscribe to.",
+    summary: "Returns the number of different patterns that clients subscribe to.",
     arity: Arity::Exactly(2),
     run: Run::PubSub(PubSub::Patterns),
     ..CHANNELS

@@ -21,37 +21,43 @@ use super::{AUTO, Password};
 annulet_net::settings! {
     /// The settings of a DataNode. Values are checked when they are parsed, addresses by [`Config::resolve`].
     pub struct Config {
-        /// The name of the node in the cluster. By default, a new node is named after its announced address. A data directory remembers
-        /// the name.
+        /// The name of the node in the cluster. By default, a new node uses its address as its name. A node with a data directory keeps
+        /// its name across restarts.
         id: Option<String> = None, string;
-        /// The address of the client port, as `host:port`.
+        /// The client port, to which ordinary Redis clients connect, as `host:port`.
         listen: String = "127.0.0.1:7001".into(), string;
-        /// The address for Redis Cluster clients, or "off". The default is the client port plus 100.
+        /// The `host:port` to which Redis Cluster clients connect, or "off". The default is the client port plus 100, such as 7101.
         cluster_listen: Option<String> = None, string;
-        /// The address at which other DataNodes connect. The default is the client port plus 200.
+        /// The `host:port` to which other DataNodes connect. The default is the client port plus 200, such as 7201.
         peer_listen: Option<String> = None, string;
-        /// The address at which telnet can drain the node, or "off". The default is the client port plus 300, on loopback.
+        /// The address of an admin port, to which you can connect with telnet to drain the node. The default is the client port plus 300,
+        /// on localhost only. "off" closes the port.
         drain_listen: Option<String> = None, string;
-        /// Lets other machines reach `drain-listen`. Anybody who connects there can remove the node without a password.
+        /// Lets you open the admin port `drain-listen` to other machines. Anybody who reaches that port can remove the node from the
+        /// cluster without a password.
         drain_allow_remote: bool = false, boolean;
-        /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). The port is closed by default.
+        /// The address for Prometheus (`/metrics`) and for health checks (`/healthz`, `/readyz`). Both are off unless you set an address.
         metrics_listen: Option<String> = None, string;
-        /// Lets `/metrics` name the hottest keys.
+        /// Includes the names of the most frequently used keys in the Prometheus metrics.
         metrics_key_names: bool = false, boolean;
-        /// The address for clients that are configured for Redis Sentinel. The port is closed by default.
+        /// The address on which the node acts as a Redis Sentinel, for clients that expect one. This feature is off unless you set an
+        /// address.
         sentinel_listen: Option<String> = None, string;
-        /// The master name that Sentinel clients ask for. A client that appends `-db1` to the name is sent to the node that holds
-        /// the unsharded database 1.
+        /// The master name that you configure in your Sentinel clients. A client of the unsharded database 1 can use the name
+        /// `mymaster-db1` to connect directly to the node that holds this database.
         sentinel_master_name: String = "mymaster".into(), master_name;
         /// The password of the Sentinel port. By default, that port needs no password.
         sentinel_password: Option<Password> = None, Password::parse;
         /// The address at which clients and other nodes reach this node. Set it if you listen on 0.0.0.0 or run behind NAT.
         announce: Option<String> = None, string;
-        /// The address at which clients reach the cluster port. By default, it is derived from `announce`.
+        /// The address to which Redis Cluster clients are told to connect, for example behind NAT. By default, it has the same host as
+        /// the setting `announce`.
         cluster_announce: Option<String> = None, string;
-        /// The address at which other nodes reach the peer port. By default, it is derived from `announce`.
+        /// The address to which other DataNodes are told to connect, for example behind NAT. By default, it has the same host as the
+        /// setting `announce`.
         peer_announce: Option<String> = None, string;
-        /// The address at which clients reach the Sentinel port. By default, it is derived from `announce`.
+        /// The address at which clients reach this node's Sentinel port, for example behind NAT. By default, it has the same host as the
+        /// setting `announce`.
         sentinel_announce: Option<String> = None, string;
         /// The address of the NameNode. If there are stand-by NameNodes, list all addresses with commas.
         namenode: String = "127.0.0.1:7000".into(), annulet_net::leader::parse_addresses;
@@ -59,46 +65,51 @@ annulet_net::settings! {
         threads | io_threads: usize = 0, integer::<usize>(0..=u16::MAX.into());
         /// The node's share of the slots. A node with the weight 200 gets twice as many slots as a node with 100.
         weight: u32 = 100, integer::<u32>(1..=u32::MAX.into());
-        /// The availability zone or rack of the node. If possible, the copies of a slot are placed in different zones.
+        /// The availability zone or rack of the node. annulet tries to keep a slot and its replicas in different zones.
         zone: Option<String> = None, string;
-        /// The name of the machine, which is the announced host by default. If possible, the copies of a slot are placed on different
-        /// machines.
+        /// The name of the machine that runs this node. annulet tries to keep a slot and its replicas on different machines. The default
+        /// is the host part of the node's address.
         host: Option<String> = None, string;
 
         /// The directory in which keys are kept on disk. Without it, keys are kept in memory only.
         data_dir: Option<PathBuf> = None, path;
-        /// When the log is synced to disk: "always" (before each reply), "everysec" or "no".
+        /// How often the node syncs its append-only log to disk: "always" (before each reply), "everysec" or "no".
         fsync | appendfsync: String = FsyncPolicy::default().name().into(), fsync;
-        /// The node does not compact its log until the log has reached this size.
+        /// The size in bytes that the append-only log must reach before the node compacts it automatically, like an AOF rewrite in Redis.
         compaction_min_size | auto_aof_rewrite_min_size: u64 = 64 * 1024 * 1024, size::limit;
-        /// Lets a node start although its data directory has lost data that no other node has. When the node refuses to start,
-        /// its error message tells you which value to set.
+        /// Forces a node to start after you have lost its data directory. You give up the writes that existed only in that directory.
+        /// Copy the value for this setting from the error that the node prints when it refuses to start.
         accept_data_loss: Option<String> = None, incarnation;
 
-        /// The directory to which a full node moves rarely used values, instead of evicting them.
+        /// When the node reaches `maxmemory`, it moves rarely used values to this directory instead of evicting them. You must also set
+        /// `spill-max`.
         spill_dir: Option<PathBuf> = None, path;
-        /// The disk space that spilled values may take, such as "20gb".
+        /// The disk space, such as "20gb", that the node may use for values that do not fit in memory. See `spill-dir`.
         spill_max: u64 = 0, size::limit;
-        /// Values smaller than this number of bytes are never spilled to disk.
+        /// Values smaller than this number of bytes are never moved from memory to the directory `spill-dir`.
         spill_min_value_size: u64 = 512, integer::<u64>(0..=SPILLED_VALUE_BYTES_MAX as i64);
-        /// Spills every value after every command. This is very slow, and is meant only for tests.
+        /// Moves values to the directory `spill-dir` after every command, even if memory is free. This is very slow, and is meant only
+        /// for tests.
         spill_eagerly: bool = false, boolean;
 
-        /// The password of the user `default`. Other users of the machine can see flags, so prefer the file or the environment.
+        /// The password of the user `default`. Set it in the configuration file or the environment, because a flag is visible in `ps`.
         requirepass: Option<Password> = None, Password::parse;
-        /// A file with users, in the format of Redis. If you edit the file, the next start loads it for the whole cluster.
+        /// A file with ACL users, in the format of Redis. If you edit the file and restart one node, the users in the file replace the
+        /// users on all nodes.
         aclfile: Option<PathBuf> = None, path;
         /// The number of entries that ACL LOG keeps. An entry takes up to 2 KiB.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);
-        /// The largest number of keys that a node tracks for client-side caches. With 0, only the memory for tracking is limited.
+        /// The maximum number of keys that a node tracks for client-side caching (CLIENT TRACKING). With 0, the node tracks as many keys
+        /// as fit into half of `maxmemory-clients`.
         tracking_table_max_keys: u32 = 1_000_000, integer::<u32>(0..=u32::MAX.into());
-        /// Refuses clients of other machines while no password is set.
+        /// Accepts only clients on the same machine as long as no password is set, as in Redis.
         protected_mode: bool = true, boolean;
-        /// The file with the cluster secret, with which the processes of a cluster authenticate each other.
+        /// The file that contains the cluster secret, a password that DataNodes and NameNodes use among themselves.
         secret_file: Option<PathBuf> = None, path;
-        /// How long a client may stay connected without the password, in milliseconds.
+        /// If a password is required, a client that has not authenticated within this number of milliseconds is disconnected.
         auth_timeout_ms: u64 = 10_000, duration(100);
-        /// How long each request is delayed after a client has sent several wrong passwords, in milliseconds.
+        /// Slows down password guessing. After a few wrong passwords, each further wrong password pauses the connection for this number
+        /// of milliseconds.
         auth_failure_delay_ms: u64 = 1000, duration(0);
 
         /// The PEM file with the certificate of this process, followed by any intermediate certificates. Setting it turns TLS on.
@@ -107,9 +118,10 @@ annulet_net::settings! {
         tls_key_file: Option<PathBuf> = None, path;
         /// The PEM file with the CAs that issue the certificates of nodes and clients.
         tls_ca_cert_file: Option<PathBuf> = None, path;
-        /// A name for which the certificates of all nodes are valid. By default, each certificate must match the address of its node.
+        /// The host name that this process expects in the certificate of every node that it connects to. By default, it expects the
+        /// address of the node.
         tls_server_name: Option<String> = None, string;
-        /// Whether clients and other nodes need a certificate: "no", "optional" or "yes".
+        /// Whether clients and nodes must present a TLS certificate when they connect: "no", "optional" or "yes".
         tls_auth_clients: ClientAuth = ClientAuth::No, ClientAuth::parse;
         /// Accepts connections without TLS too. Use it only while you switch a running cluster to TLS.
         tls_allow_plaintext: bool = false, boolean;
@@ -118,39 +130,45 @@ annulet_net::settings! {
         maxclients: usize = 10_000, integer::<usize>(1..=u32::MAX.into());
         /// The connection of an idle client is closed after this number of seconds. With 0, it stays open.
         timeout: u32 = 0, integer::<u32>(0..=i32::MAX.into());
-        /// When a script has run for this number of milliseconds, other commands on its slots get `-BUSY`. With 0, they keep waiting.
+        /// The number of milliseconds after which a running script counts as busy. Commands on keys in the same slot as a busy script's
+        /// keys get a `-BUSY` error. With 0, commands always wait for the script to finish.
         busy_reply_threshold | lua_time_limit: u64 = 5000, integer::<u64>(0..=i64::MAX);
-        /// How long a command may wait for a migrating slot or an unreachable owner, in milliseconds.
+        /// How many milliseconds a command may wait when its key is unavailable, for example because the key's node is down. After that
+        /// time, the client gets an error.
         forward_timeout_ms: u64 = 5000, duration(0);
-        /// How long a node waits for an answer from another DataNode before it reconnects, in milliseconds.
+        /// If another DataNode does not answer for this number of milliseconds, this node closes the connection and opens a new one.
         peer_timeout_ms: u64 = 3000, duration(1000);
-        /// How long a replica may be silent before it is replaced, in milliseconds.
+        /// If a replica does not answer for this number of milliseconds, this node asks the NameNode to replace that replica.
         replica_timeout_ms: u64 = 2000, duration(1000);
-        /// How long the NameNode may be silent before the node reconnects, in milliseconds.
+        /// If the NameNode does not answer for this number of milliseconds, this node closes the connection and opens a new one.
         namenode_timeout_ms: u64 = 3000, duration(1000);
-        /// How long a drain after SIGTERM may take, in seconds.
+        /// How many seconds a node may spend moving its keys to other nodes after SIGTERM. A node with a data directory normally keeps
+        /// its keys on disk instead.
         drain_timeout_s: u64 = 30, duration(0);
 
-        /// The memory for keys and values, such as "2gb" or "70%". "0" means no limit. With "auto", the DataNodes of a machine share 70
-        /// % of its memory.
+        /// This node's memory limit for keys and values, such as "2gb" or "70%". "0" means no limit. With "auto", the limit is 70% of the
+        /// machine's memory, divided by the number of DataNodes on the machine.
         maxmemory: String = AUTO.into(), maxmemory;
-        /// What a full node evicts from sharded databases. The policies have the same names as in Redis.
+        /// The eviction policy for sharded databases, which applies when the node reaches `maxmemory`. The policies have the same names
+        /// as in Redis.
         maxmemory_policy: String = "allkeys-lru".into(), policy;
-        /// What a full node evicts from unsharded databases. Job queues need "noeviction".
+        /// The eviction policy for unsharded databases, which applies when the node reaches `maxmemory`. Keep "noeviction" for job
+        /// queues, so that no job is evicted.
         unsharded_maxmemory_policy: String = "noeviction".into(), policy;
         /// How many keys a node compares to choose a key to evict. A higher number is more exact, but slower.
         maxmemory_samples: u32 = 16, integer::<u32>(1..=64);
-        /// The memory for the buffers of all clients together. With 0, the node derives the limit from the memory that `maxmemory`
-        /// leaves free.
+        /// The memory limit for the input and output buffers of all clients together, such as "64mb". With 0, the node chooses a limit
+        /// automatically.
         maxmemory_clients: u64 = 0, client_buffers;
-        /// The memory for the near cache, which answers frequent reads of keys that other nodes own. With 0, the near cache is off.
+        /// The memory, such as "16mb", in which this node caches hot keys of other nodes, so that it forwards fewer reads. With 0, this
+        /// cache is off.
         near_cache_size: u64 = 0, size::limit;
-        /// A write gets `-NOREPLICAS` if its slot has fewer up-to-date replicas than this number.
+        /// A write fails with `-NOREPLICAS` unless its key has at least this number of up-to-date replicas.
         min_replicas_to_write | min_slaves_to_write: usize = 0, integer::<usize>(0..=i32::MAX.into());
         /// The bytes per second that this node may send when it moves slots to other nodes. 0 means no limit.
         migration_rate_limit: u64 = 0, size::limit;
 
-        /// The keyspace events that are published. The letters are the same as in Redis.
+        /// Which keyspace notifications are published. The value uses the same letters as in Redis, such as "KEA".
         notify_keyspace_events: String = String::new(), event_classes;
         /// A command enters the slow log if it takes at least this number of microseconds. With -1, the slow log is off.
         slowlog_log_slower_than: i64 = 10_000, integer::<i64>(-1..=i64::MAX);
@@ -159,26 +177,26 @@ annulet_net::settings! {
         /// LATENCY records events that take at least this number of milliseconds. With 0, it records nothing.
         latency_monitor_threshold: u64 = 0, integer::<u64>(0..=i64::MAX);
 
-        /// When you trim a stream approximately, with `~`, entries are removed in batches of up to this size.
-        /// If you set 0 or more than 100, annulet uses 100.
+        /// Approximate trimming, as in `XTRIM key MAXLEN ~ 1000`, removes stream entries in batches of up to this size. If you set 0 or
+        /// more than 100, annulet uses 100.
         stream_node_max_entries: u64 = 100, integer::<u64>(0..=i64::MAX);
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         hash_max_listpack_entries | hash_max_ziplist_entries: i64 = 512, integer::<i64>(0..=i64::MAX);
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         hash_max_listpack_value | hash_max_ziplist_value: u64 = 64, size::bytes;
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         list_max_listpack_size | list_max_ziplist_size: i64 = -2, integer::<i64>(i32::MIN.into()..=i32::MAX.into());
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         list_compress_depth: i64 = 0, integer::<i64>(0..=i32::MAX.into());
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         set_max_intset_entries: i64 = 512, integer::<i64>(0..=i64::MAX);
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         set_max_listpack_entries: i64 = 128, integer::<i64>(0..=i64::MAX);
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         set_max_listpack_value: i64 = 64, integer::<i64>(0..=i64::MAX);
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         zset_max_listpack_entries | zset_max_ziplist_entries: i64 = 128, integer::<i64>(0..=i64::MAX);
-        /// This encoding threshold of Redis has no effect.
+        /// Has no effect. annulet accepts this setting only for compatibility with Redis.
         zset_max_listpack_value | zset_max_ziplist_value: u64 = 64, size::bytes;
     }
     internal {

@@ -35,7 +35,8 @@ pub(in crate::config) const REFUSED: &[DirectiveGroup] = &[
     ),
     group(
         "replicaof slaveof",
-        "A node cannot be the replica of a Redis server. Copy that server with `annulet import`, and set `replicas` on the NameNode.",
+        "A node cannot be the replica of a Redis server. To copy the keys of that server, run `annulet import`. For replication within \
+         annulet, set `replicas` on the NameNode.",
     ),
     group(
         "sentinel",
@@ -43,11 +44,12 @@ pub(in crate::config) const REFUSED: &[DirectiveGroup] = &[
     ),
     group(
         "loadmodule",
-        "annulet loads no modules. Remove the line if the module does not protect or store your data.",
+        "annulet loads no modules. Before you remove the line, check that you do not rely on the module for security or persistence.",
     ),
     group(
         "tls-protocols tls-ciphers tls-ciphersuites",
-        "annulet always accepts TLS 1.2 and 1.3, with AES-GCM or ChaCha20-Poly1305. Remove the line if your policy allows that.",
+        "annulet always accepts TLS 1.2 and 1.3, with AES-GCM or ChaCha20-Poly1305. If your security policy allows these versions and \
+         ciphers, remove the line.",
     ),
     group(
         "tls-ca-cert-dir",
@@ -55,11 +57,11 @@ pub(in crate::config) const REFUSED: &[DirectiveGroup] = &[
     ),
     group(
         "tls-key-file-pass",
-        "annulet reads only unencrypted keys. Decrypt the key into a file that no other user can read.",
+        "annulet cannot read a TLS private key that has a passphrase. Decrypt the key into a file that no other user can read.",
     ),
     group(
         "tls-auth-clients-user",
-        "A certificate does not select a user. Give each user a password, and let clients send AUTH.",
+        "A client cannot log in as an ACL user with its TLS certificate. Give each user a password, and let clients send AUTH.",
     ),
 ];
 
@@ -101,25 +103,30 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
     group("unixsocket* rdma-* mptcp", "Clients connect over TCP, to the address in `listen`."),
     group(
         "tcp-backlog tcp-keepalive bind-source-addr socket-mark-id max-new-*",
-        "The socket options are fixed. The setting `timeout` closes idle clients.",
+        "You cannot change the socket options. To disconnect idle clients, set `timeout`.",
     ),
     group("databases cluster-databases", "There are always 16 databases."),
     group(
         "dbfilename rdb*",
-        "A node has its own file format. `annulet backup` writes an RDB file, and `annulet restore` loads one.",
+        "A node saves its keys in annulet's own format instead of RDB. `annulet backup` writes an RDB file, and `annulet restore` loads \
+         one.",
     ),
     group(
         "appendfilename appenddirname aof-* auto-aof-rewrite-percentage no-appendfsync-on-rewrite",
         "A node with a data directory logs every write, and compacts the log by itself. Tune that with `fsync` and `compaction-min-size`.",
     ),
-    group("stop-writes-on-bgsave-error", "A node always refuses writes that it cannot log."),
+    group(
+        "stop-writes-on-bgsave-error",
+        "If a node cannot write to its data directory, it always refuses write commands.",
+    ),
     group(
         "shutdown-*",
-        "On SIGTERM a node syncs its data directory. A node without a data directory moves its keys to other nodes, within `drain-timeout-s`.",
+        "On SIGTERM, a node with a data directory syncs its log to disk and exits. A node without a data directory has \
+         `drain-timeout-s` seconds to move its keys to other nodes.",
     ),
     group(
         "masterauth masteruser primaryauth primaryuser",
-        "Nodes authenticate each other with the cluster secret, which is in `secret-file`.",
+        "Nodes authenticate each other with a shared password, which they read from the file that `secret-file` names.",
     ),
     group(
         "cluster-announce-* replica-announce* slave-announce-* cluster-preferred-endpoint-type",
@@ -127,16 +134,18 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
     ),
     group(
         "min-replicas-max-lag min-slaves-max-lag repl-timeout",
-        "A replica no longer counts when it has been silent for `replica-timeout-ms`.",
+        "Use `replica-timeout-ms` to set how long a node waits for a replica that does not answer.",
     ),
     group(
         "repl-* replica-* slave-* dual-channel-replication-enabled propagation-error-behavior",
-        "The NameNode places the replicas. Its settings are `replicas` and `replication`.",
+        "The NameNode manages replication. On the NameNode, set `replicas` to the number of replicas, and `replication` to `sync` or \
+         `async`.",
     ),
     group("cluster-node-timeout", "Set `cluster-node-timeout` on the NameNode."),
     group(
         "cluster-* slot-migration-*",
-        "Every node is part of a cluster. Redis Cluster clients connect to `cluster-listen`, which is the client port plus 100.",
+        "Clustering is always on. Redis Cluster clients connect to a separate port (`cluster-listen`), by default the client port plus \
+         100.",
     ),
     group(
         "client-output-buffer-limit client-query-buffer-limit proto-max-bulk-len",
@@ -148,16 +157,16 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
     ),
     group(
         "lazyfree-* activedefrag active-* activerehashing hz dynamic-hz jemalloc-bg-thread disable-thp",
-        "A node expires keys, frees memory and defragments it without any setting.",
+        "Expiry, freeing memory and defragmentation are automatic, and you cannot tune them.",
     ),
     ENCODINGS,
     group(
         "io-threads-* events-per-io-thread prefetch-batch-max-size lookahead",
-        "Each of the worker `threads` reads requests and runs them.",
+        "annulet has no separate I/O threads. Use `threads` to set the number of threads that serve clients.",
     ),
     group(
         "oom-score-adj* server-cpulist bio-cpulist bgsave-cpulist",
-        "Let the service manager set this, for example with `OOMScoreAdjust=` or `CPUAffinity=` in systemd.",
+        "Set the OOM score and the CPU affinity in your service manager, such as with `OOMScoreAdjust=` and `CPUAffinity=` in systemd.",
     ),
     group(
         "latency-tracking* commandlog-* slowlog-entry-* key-memory-histograms",
@@ -165,20 +174,20 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
     ),
     group(
         "tls-replication tls-cluster tls-client-*",
-        "A node with a certificate uses TLS on its links to other nodes too, with that same certificate.",
+        "When TLS is on, the connections between nodes use TLS too. A node uses the same certificate for clients and for other nodes.",
     ),
     group(
         "tls-session-* tls-prefer-server-ciphers tls-dh-params-file tls-auto-reload-interval",
-        "The TLS parameters are fixed. A node reloads its certificate when the file changes.",
+        "You cannot change these TLS options. A node reloads its certificate when the file changes.",
     ),
     group(
         "acl-pubsub-default",
-        "A new user has no channels. Add `allchannels` to the users that need all of them.",
+        "A new ACL user has no access to Pub/Sub channels. To let a user access all channels, add the rule `allchannels`.",
     ),
     group("sanitize-dump-payload", "RESTORE always checks its payload."),
     group(
         "enable-debug-command enable-module-command enable-protected-configs",
-        "Clients can never run DEBUG, load a module or change a path.",
+        "Clients can never run DEBUG, load a module, or change a file path with CONFIG SET.",
     ),
     group("import-mode", "To copy the data of another server into annulet, run `annulet import`."),
     group(

@@ -34,12 +34,14 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
         | "arring" | "arscan" | "arseek" | "arset" => {
             "There is no array type. Use a list or a hash."
         }
-        "client|capa" => "Replicas serve no clients, so there is no redirect to enable.",
+        "client|capa" => {
+            "Valkey uses it to redirect clients from a replica to the primary. In annulet, every node answers for every key."
+        }
         "client|import-source" => "Use 'annulet import' to copy the keys of another server.",
         "cluster|flushslot" => "Use CLUSTER GETKEYSINSLOT and UNLINK to empty one slot.",
-        "clusterscan" => "SCAN on the client port covers the whole cluster.",
+        "clusterscan" => "Use SCAN on the client port, which returns the keys of all nodes.",
         "commandlog" => "Only slow commands are logged. Use SLOWLOG.",
-        "debug" => "It exposes the internals of Redis, which annulet does not share.",
+        "debug" => "It depends on the internals of Redis, and annulet is built differently.",
         "failover" => "The NameNode starts each failover. Use 'annulet drain' to take a node out.",
         "psync" | "replconf" | "sync" => {
             "Redis cannot be a replica of annulet. Use 'annulet backup' to write an RDB file."
@@ -56,20 +58,26 @@ pub fn unsupported_reason(name: &str) -> Option<&'static str> {
         | "cluster|getslotmigrations"
         | "cluster|migrateslots"
         | "cluster|migration"
-        | "cluster|syncslots" => "Slots move by themselves when nodes come and go.",
-        "module|load" | "module|loadex" | "module|unload" => {
-            "Redis's modules are libraries for its own process."
+        | "cluster|syncslots" => {
+            "annulet moves keys between nodes automatically when you add or remove a node."
         }
+        "module|load" | "module|loadex" | "module|unload" => "annulet cannot load Redis modules.",
         "pfdebug" | "pfselftest" => "It is for Redis's own tests.",
         "script|debug" => "There is no Lua debugger. Use redis.log in the script.",
-        "script|show" => "A script that came with EVAL is not cached on every node.",
-        "swapdb" => "Databases lie on several nodes, which cannot swap them at one moment.",
+        "script|show" => {
+            "Keep the source of your scripts yourself, because a node may not know a script that EVAL ran on another node."
+        }
+        "swapdb" => {
+            "Databases are spread over several nodes, so they cannot be swapped atomically."
+        }
         "vadd" | "vcard" | "vdim" | "vemb" | "vgetattr" | "vinfo" | "vismember" | "vlinks"
         | "vrandmember" | "vrange" | "vrem" | "vsetattr" | "vsim" => NO_VECTOR_SETS,
         "xcfgset" | "xidmprecord" => {
-            "XADD does not deduplicate by producer. Give entries explicit ids."
+            "XADD has no idempotent mode. To keep a retry from adding a duplicate, give each entry an explicit id."
         }
-        "xnack" => "A pending entry always has a consumer. Use XCLAIM to hand it to another one.",
+        "xnack" => {
+            "A consumer cannot release a pending stream entry. Use XCLAIM to assign the entry to another consumer."
+        }
         _ => return None,
     })
 }

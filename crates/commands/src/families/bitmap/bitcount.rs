@@ -19,7 +19,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "bitcount",
-    summary: "How many bits are 1.",
+    summary: "Returns how many bits are 1.",
     since: "2.6.0",
     group: Group::Bitmap,
     arity: Arity::AtLeast(2),

@@ -23,7 +23,7 @@ use crate::families::string::overwrite::overwrite;
 
 pub(crate) const BITFIELD: Spec = Spec {
     name: "bitfield",
-    summary: "Reads and changes integers of any length in a string.",
+    summary: "Reads and changes integers at given bit offsets in a string.",
     since: "3.2.0",
     group: Group::Bitmap,
     arity: Arity::AtLeast(2),
@@ -44,7 +44,7 @@ pub(crate) const BITFIELD: Spec = Spec {
 
 pub(crate) const BITFIELD_RO: Spec = Spec {
     name: "bitfield_ro",
-    summary: "Reads integers of any length in a string.",
+    summary: "Reads integers at given bit offsets in a string.",
     since: "6.0.0",
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(run_read_only),

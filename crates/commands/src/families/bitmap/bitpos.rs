@@ -22,7 +22,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "bitpos",
-    summary: "The position of the first bit with a value.",
+    summary: "Finds the first 1 bit or the first 0 bit in a string.",
     since: "2.8.7",
     group: Group::Bitmap,
     arity: Arity::AtLeast(3),

@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "getbit",
-    summary: "The value of a bit.",
+    summary: "Returns the value of a bit.",
     since: "2.2.0",
     group: Group::Bitmap,
     arity: Arity::Exactly(3),

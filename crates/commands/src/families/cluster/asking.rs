@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "asking",
-    summary: "Allows the next command on a slot that is being moved.",
+    summary: "Has no effect, because annulet never sends an ASK redirection.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(1),

@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|count-failure-reports",
-    summary: "How many nodes reported a node as failed; always zero.",
+    summary: "Always returns 0, because it is the NameNode that detects failed nodes.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

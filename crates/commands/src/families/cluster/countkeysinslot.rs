@@ -9,7 +9,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|countkeysinslot",
-    summary: "The number of keys in a slot.",
+    summary: "Returns the number of keys in a slot.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

@@ -8,7 +8,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|getkeysinslot",
-    summary: "Keys in a slot.",
+    summary: "Returns the names of keys in a slot.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(4),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|info",
-    summary: "The state of the cluster in numbers.",
+    summary: "Returns the state and the statistics of the cluster.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

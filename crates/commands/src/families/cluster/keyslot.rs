@@ -9,7 +9,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|keyslot",
-    summary: "The slot of a key.",
+    summary: "Returns the slot of a key.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

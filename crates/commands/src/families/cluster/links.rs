@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|links",
-    summary: "The links of the cluster bus: always none.",
+    summary: "Returns an empty list, because annulet does not use the Redis Cluster bus.",
     since: "7.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

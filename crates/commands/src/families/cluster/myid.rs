@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|myid",
-    summary: "The id of this node.",
+    summary: "Returns the id of this node.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

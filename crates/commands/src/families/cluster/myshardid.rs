@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|myshardid",
-    summary: "The id of this node's shard.",
+    summary: "Returns the id of this node's shard.",
     since: "7.2.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

@@ -10,7 +10,7 @@ use crate::api::server::ClusterMember;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|nodes",
-    summary: "The nodes of the cluster, line by line.",
+    summary: "Returns the nodes of the cluster, line by line.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|replicas",
-    summary: "Returns an empty list, because no node is only a replica.",
+    summary: "Returns an empty list, because annulet has no separate replica servers.",
     since: "5.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

@@ -8,7 +8,7 @@ use crate::api::server::ClusterMember;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|shards",
-    summary: "The nodes, their slots, and how to reach them.",
+    summary: "Returns the nodes, their slots, and how to reach them.",
     since: "7.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|slaves",
-    summary: "The old name of CLUSTER REPLICAS.",
+    summary: "Works like CLUSTER REPLICAS.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(3),

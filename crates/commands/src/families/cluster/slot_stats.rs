@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|slot-stats",
-    summary: "The number of keys in each slot of this node.",
+    summary: "Returns the number of keys in each slot of this node.",
     since: "8.0.0",
     group: Group::Cluster,
     arity: Arity::AtLeast(4),

@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "cluster|slots",
-    summary: "The owners of all slots, range by range.",
+    summary: "Returns the owners of all slots, range by range.",
     since: "3.0.0",
     group: Group::Cluster,
     arity: Arity::Exactly(2),

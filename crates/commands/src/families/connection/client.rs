@@ -30,7 +30,7 @@ use crate::api::server::ClientSnapshot;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client",
-    summary: "Commands on connections.",
+    summary: "Has subcommands that manage client connections.",
     since: "2.4.0",
     group: Group::Connection,
     arity: Arity::AtLeast(2),

@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "wait",
-    summary: "The number of replicas that have the writes of this connection.",
+    summary: "Waits until replicas have received the writes of this connection.",
     since: "3.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(3),

@@ -18,7 +18,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "waitaof",
-    summary: "The copies that have synced the writes of this connection.",
+    summary: "Waits until the writes of this connection are synced to disk.",
     since: "7.2.0",
     group: Group::Generic,
     arity: Arity::Exactly(4),

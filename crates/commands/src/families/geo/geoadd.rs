@@ -15,7 +15,7 @@ use crate::families::sorted_set::add::{self, ZaddOptions};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "geoadd",
-    summary: "Adds places to a sorted set.",
+    summary: "Adds locations to a geospatial index.",
     since: "3.2.0",
     group: Group::Geo,
     arity: Arity::AtLeast(5),

@@ -17,7 +17,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "geodist",
-    summary: "The distance between two places.",
+    summary: "Returns the distance between two locations.",
     since: "3.2.0",
     group: Group::Geo,
     arity: Arity::AtLeast(4),

@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "geohash",
-    summary: "The geohashes of places.",
+    summary: "Returns the geohashes of locations.",
     since: "3.2.0",
     group: Group::Geo,
     arity: Arity::AtLeast(2),

@@ -17,7 +17,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "geopos",
-    summary: "Longitude and latitude of places.",
+    summary: "Returns the longitude and latitude of locations.",
     since: "3.2.0",
     group: Group::Geo,
     arity: Arity::AtLeast(2),

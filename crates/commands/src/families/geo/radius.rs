@@ -21,7 +21,7 @@ use crate::api::prelude::*;
 
 pub(crate) const GEORADIUS: Spec = Spec {
     name: "georadius",
-    summary: "The places in a circle; the old name of GEOSEARCH.",
+    summary: "Returns the locations within a radius of a point.",
     since: "3.2.0",
     group: Group::Geo,
     arity: Arity::AtLeast(6),
@@ -47,7 +47,7 @@ pub(crate) const GEORADIUS_RO: Spec = Spec {
 
 pub(crate) const GEORADIUSBYMEMBER: Spec = Spec {
     name: "georadiusbymember",
-    summary: "The places in a circle around another one; the old name of GEOSEARCH.",
+    summary: "Returns the locations within a radius of a stored location.",
     arity: Arity::AtLeast(5),
     keys: Keys::Radius(5),
     run: Run::Keys(|cx, args, reply| around_member(cx, args, true, reply)),

@@ -25,7 +25,7 @@ use crate::api::prelude::*;
 
 pub(crate) const GEOSEARCH: Spec = Spec {
     name: "geosearch",
-    summary: "The places in a circle or in a rectangle.",
+    summary: "Returns the locations in a circle or in a rectangle.",
     since: "6.2.0",
     group: Group::Geo,
     arity: Arity::AtLeast(7),
@@ -37,7 +37,7 @@ pub(crate) const GEOSEARCH: Spec = Spec {
 
 pub(crate) const GEOSEARCHSTORE: Spec = Spec {
     name: "geosearchstore",
-    summary: "Stores the places in a circle or in a rectangle.",
+    summary: "Stores the locations in a circle or in a rectangle.",
     arity: Arity::AtLeast(8),
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::READS_ACROSS_SLOTS),

@@ -23,7 +23,7 @@ use crate::api::prelude::*;
 
 pub(crate) const HGET: Spec = Spec {
     name: "hget",
-    summary: "The value of a field of a hash.",
+    summary: "Returns the value of a field of a hash.",
     since: "2.0.0",
     group: Group::Hash,
     arity: Arity::Exactly(3),
@@ -41,7 +41,7 @@ pub(crate) const HGET: Spec = Spec {
 
 pub(crate) const HMGET: Spec = Spec {
     name: "hmget",
-    summary: "The values of several fields of a hash.",
+    summary: "Returns the values of several fields of a hash.",
     arity: Arity::AtLeast(3),
     run: Run::Keys(values),
     ..HGET
@@ -49,7 +49,7 @@ pub(crate) const HMGET: Spec = Spec {
 
 pub(crate) const HEXISTS: Spec = Spec {
     name: "hexists",
-    summary: "Whether a hash has a field.",
+    summary: "Returns whether a hash has a field.",
     flags: Flags::READ.and(Flags::FAST),
     run: Run::Keys(|cx, args, reply| {
         reply.integer(value(cx, args)?.is_some().into());
@@ -60,7 +60,7 @@ pub(crate) const HEXISTS: Spec = Spec {
 
 pub(crate) const HSTRLEN: Spec = Spec {
     name: "hstrlen",
-    summary: "The length of the value of a field of a hash.",
+    summary: "Returns the length of the value of a field of a hash.",
     since: "3.2.0",
     run: Run::Keys(|cx, args, reply| {
         reply.integer(value(cx, args)?.map_or(0, <[u8]>::len) as i64);

@@ -25,7 +25,7 @@ use crate::api::prelude::*;
 
 pub(crate) const HGETALL: Spec = Spec {
     name: "hgetall",
-    summary: "All fields of a hash, with their values.",
+    summary: "Returns all fields of a hash, with their values.",
     since: "2.0.0",
     group: Group::Hash,
     arity: Arity::Exactly(2),
@@ -48,7 +48,7 @@ pub(crate) const HGETALL: Spec = Spec {
 
 pub(crate) const HKEYS: Spec = Spec {
     name: "hkeys",
-    summary: "All fields of a hash.",
+    summary: "Returns all fields of a hash.",
     run: Run::Keys(|cx, args, reply| {
         write_fields(
             cx,
@@ -63,7 +63,7 @@ pub(crate) const HKEYS: Spec = Spec {
 
 pub(crate) const HVALS: Spec = Spec {
     name: "hvals",
-    summary: "The values of all fields of a hash.",
+    summary: "Returns the values of all fields of a hash.",
     run: Run::Keys(|cx, args, reply| {
         write_fields(
             cx,

@@ -15,7 +15,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hlen",
-    summary: "How many fields a hash has.",
+    summary: "Returns how many fields a hash has.",
     since: "2.0.0",
     group: Group::Hash,
     arity: Arity::Exactly(2),

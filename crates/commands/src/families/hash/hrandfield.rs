@@ -28,7 +28,7 @@ use crate::util::random::Random;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "hrandfield",
-    summary: "Random fields of a hash.",
+    summary: "Returns random fields of a hash.",
     since: "6.2.0",
     group: Group::Hash,
     arity: Arity::AtLeast(2),

@@ -23,7 +23,7 @@ use crate::api::prelude::*;
 
 pub(crate) const HTTL: Spec = Spec {
     name: "httl",
-    summary: "How long fields of a hash will live, in seconds.",
+    summary: "Returns how long fields of a hash will live, in seconds.",
     since: "7.4.0",
     group: Group::Hash,
     arity: Arity::AtLeast(5),
@@ -38,7 +38,7 @@ pub(crate) const HTTL: Spec = Spec {
 
 pub(crate) const HPTTL: Spec = Spec {
     name: "hpttl",
-    summary: "How long fields of a hash will live, in milliseconds.",
+    summary: "Returns how long fields of a hash will live, in milliseconds.",
     run: Run::Keys(|cx, args, reply| {
         let now = cx.now();
         each(cx, args, reply, |deadline| deadline.0.saturating_sub(now.0))
@@ -48,14 +48,14 @@ pub(crate) const HPTTL: Spec = Spec {
 
 pub(crate) const HEXPIRETIME: Spec = Spec {
     name: "hexpiretime",
-    summary: "The expiry times of fields of a hash, in seconds since the epoch.",
+    summary: "Returns the expiry times of fields of a hash, in seconds since the epoch.",
     run: Run::Keys(|cx, args, reply| each(cx, args, reply, |deadline| seconds(deadline.0))),
     ..HTTL
 };
 
 pub(crate) const HPEXPIRETIME: Spec = Spec {
     name: "hpexpiretime",
-    summary: "The expiry times of fields of a hash, in milliseconds since the epoch.",
+    summary: "Returns the expiry times of fields of a hash, in milliseconds since the epoch.",
     run: Run::Keys(|cx, args, reply| each(cx, args, reply, |deadline| deadline.0)),
     ..HTTL
 };

@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "pfmerge",
-    summary: "Adds the elements of HyperLogLogs to another one.",
+    summary: "Merges several HyperLogLogs into one.",
     since: "2.8.9",
     group: Group::HyperLogLog,
     arity: Arity::AtLeast(2),

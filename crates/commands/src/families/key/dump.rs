@@ -15,7 +15,7 @@ use crate::util::rdb;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "dump",
-    summary: "The value of a key as bytes, for RESTORE.",
+    summary: "Serializes the value of a key, in the format that RESTORE accepts.",
     since: "2.6.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

@@ -17,7 +17,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "dumpslot",
-    summary: "Iterates over the keys of a slot at one moment; for `annulet backup`.",
+    summary: "Reads a snapshot of the keys in one slot. `annulet backup` uses this command internally.",
     since: "7.2.0",
     group: Group::Generic,
     arity: Arity::Exactly(3),

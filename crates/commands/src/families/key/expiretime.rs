@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "expiretime",
-    summary: "The expiry time of a key, in seconds since the epoch.",
+    summary: "Returns the expiry time of a key, in seconds since the epoch.",
     since: "7.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

@@ -14,7 +14,7 @@ use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "keys",
-    summary: "All keys that match a pattern.",
+    summary: "Returns all keys that match a pattern.",
     since: "1.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

@@ -17,7 +17,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "memory",
-    summary: "How much memory keys and the server take.",
+    summary: "Has subcommands that report memory usage.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

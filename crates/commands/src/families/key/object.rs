@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "object",
-    summary: "Facts about how keys are stored.",
+    summary: "Has subcommands that inspect how a key is stored.",
     since: "2.2.3",
     group: Group::Generic,
     arity: Arity::AtLeast(2),

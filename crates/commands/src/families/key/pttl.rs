@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "pttl",
-    summary: "How long a key will live, in milliseconds.",
+    summary: "Returns how long a key will live, in milliseconds.",
     since: "2.6.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

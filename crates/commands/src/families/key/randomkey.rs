@@ -19,7 +19,7 @@ use crate::util::random::Random;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "randomkey",
-    summary: "A random key of the database.",
+    summary: "Returns a random key of the database.",
     since: "1.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(1),

@@ -26,7 +26,7 @@ use crate::util::rdb::SUSPENDED_DEADLINES;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "resumeexpiry",
-    summary: "Restores the expiry times that `annulet restore` or `annulet import` has suspended.",
+    summary: "Lets keys expire again after an interrupted `annulet restore` or `annulet import`, which pause expiry while they run.",
     since: "7.2.0",
     group: Group::Generic,
     arity: Arity::Exactly(1),

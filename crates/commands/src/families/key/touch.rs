@@ -11,7 +11,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "touch",
-    summary: "Marks keys as used now.",
+    summary: "Updates the last access time of keys.",
     since: "3.2.1",
     group: Group::Generic,
     arity: Arity::AtLeast(2),

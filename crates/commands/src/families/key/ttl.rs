@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "ttl",
-    summary: "How long a key will live, in seconds.",
+    summary: "Returns how long a key will live, in seconds.",
     since: "1.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "type",
-    summary: "The type of the value of a key.",
+    summary: "Returns the type of the value of a key.",
     since: "1.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(2),

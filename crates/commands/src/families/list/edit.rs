@@ -48,7 +48,7 @@ pub(crate) const LINSERT: Spec = Spec {
 
 pub(crate) const LREM: Spec = Spec {
     name: "lrem",
-    summary: "Removes an element from a list, at some or all of its positions.",
+    summary: "Removes some or all occurrences of an element from a list.",
     flags: Flags::WRITE.and(Flags::DELETE),
     run: Run::Keys(remove),
     ..LSET

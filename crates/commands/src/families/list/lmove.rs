@@ -23,7 +23,7 @@ use crate::api::prelude::*;
 
 pub(crate) const LMOVE: Spec = Spec {
     name: "lmove",
-    summary: "Moves an element between the ends of two lists.",
+    summary: "Pops an element from one list and pushes it to another list.",
     since: "6.2.0",
     group: Group::List,
     arity: Arity::Exactly(5),
@@ -44,7 +44,7 @@ pub(crate) const RPOPLPUSH: Spec = Spec {
 
 pub(crate) const BLMOVE: Spec = Spec {
     name: "blmove",
-    summary: "Moves an element between the ends of two lists, or waits for one.",
+    summary: "Works like LMOVE, but blocks while the source list is empty.",
     arity: Arity::Exactly(6),
     flags: LMOVE.flags.and(Flags::BLOCKING),
     run: Run::Blocking(BlockingSpec {
@@ -62,7 +62,7 @@ pub(crate) const BLMOVE: Spec = Spec {
 
 pub(crate) const BRPOPLPUSH: Spec = Spec {
     name: "brpoplpush",
-    summary: "Moves the last element of a list to the head of another one, or waits for one.",
+    summary: "Works like RPOPLPUSH, but blocks while the source list is empty.",
     since: "2.2.0",
     arity: Arity::Exactly(4),
     flags: LMOVE.flags.and(Flags::BLOCKING),

@@ -21,7 +21,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "lpos",
-    summary: "The positions of an element in a list.",
+    summary: "Returns the positions of an element in a list.",
     since: "6.0.6",
     group: Group::List,
     arity: Arity::AtLeast(3),

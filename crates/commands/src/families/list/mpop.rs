@@ -23,7 +23,7 @@ use crate::api::prelude::*;
 
 pub(crate) const LMPOP: Spec = Spec {
     name: "lmpop",
-    summary: "Pops elements from the first list that has any.",
+    summary: "Pops elements from the first non-empty list among the given keys.",
     since: "7.0.0",
     group: Group::List,
     arity: Arity::AtLeast(4),
@@ -35,7 +35,7 @@ pub(crate) const LMPOP: Spec = Spec {
 
 pub(crate) const BLMPOP: Spec = Spec {
     name: "blmpop",
-    summary: "Pops elements from the first list that has any, or waits for one.",
+    summary: "Pops elements from the first non-empty list. Blocks if all given lists are empty.",
     arity: Arity::AtLeast(5),
     keys: Keys::Counted(2),
     flags: LMPOP.flags.and(Flags::BLOCKING),
@@ -54,7 +54,7 @@ pub(crate) const BLMPOP: Spec = Spec {
 
 pub(crate) const BLPOP: Spec = Spec {
     name: "blpop",
-    summary: "Pops the first element of the first list that has any, or waits for one.",
+    summary: "Pops the head of the first non-empty list. Blocks if all given lists are empty.",
     since: "2.0.0",
     arity: Arity::AtLeast(3),
     keys: Keys::AllButLast,
@@ -71,7 +71,7 @@ pub(crate) const BLPOP: Spec = Spec {
 
 pub(crate) const BRPOP: Spec = Spec {
     name: "brpop",
-    summary: "Pops the last element of the first list that has any, or waits for one.",
+    summary: "Pops the tail of the first non-empty list. Blocks if all given lists are empty.",
     run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_one(cx, args, ListEnd::Right, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),

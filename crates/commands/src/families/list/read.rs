@@ -21,7 +21,7 @@ use crate::api::prelude::*;
 
 pub(crate) const LLEN: Spec = Spec {
     name: "llen",
-    summary: "The length of a list.",
+    summary: "Returns the length of a list.",
     since: "1.0.0",
     group: Group::List,
     arity: Arity::Exactly(2),
@@ -37,7 +37,7 @@ pub(crate) const LLEN: Spec = Spec {
 
 pub(crate) const LINDEX: Spec = Spec {
     name: "lindex",
-    summary: "The element of a list at a position.",
+    summary: "Returns the element of a list at a position.",
     arity: Arity::Exactly(3),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
@@ -57,7 +57,7 @@ pub(crate) const LINDEX: Spec = Spec {
 
 pub(crate) const LRANGE: Spec = Spec {
     name: "lrange",
-    summary: "A range of the elements of a list.",
+    summary: "Returns a range of the elements of a list.",
     arity: Arity::Exactly(4),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {

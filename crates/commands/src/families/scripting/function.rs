@@ -27,7 +27,7 @@ const ENGINE: &[u8] = b"LUA";
 
 pub(crate) const FUNCTION: Spec = Spec {
     name: "function",
-    summary: "A container for commands on function libraries.",
+    summary: "Has subcommands that manage function libraries.",
     since: "7.0.0",
     group: Group::Scripting,
     arity: Arity::AtLeast(2),
@@ -80,7 +80,7 @@ fn change_locally(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply
 
 pub(crate) const DUMP: Spec = Spec {
     name: "function|dump",
-    summary: "All libraries, as a payload for FUNCTION RESTORE.",
+    summary: "Returns all libraries, as a payload for FUNCTION RESTORE.",
     arity: Arity::Exactly(2),
     run: Run::Session(|cx, _, reply| {
         reply.bulk(&cx.server.scripts().functions().dump());
@@ -91,7 +91,7 @@ pub(crate) const DUMP: Spec = Spec {
 
 pub(crate) const LIST: Spec = Spec {
     name: "function|list",
-    summary: "The libraries and their functions.",
+    summary: "Returns the libraries and their functions.",
     flags: Flags::NO_SCRIPT,
     run: Run::Session(list),
     ..FUNCTION
@@ -149,7 +149,7 @@ fn write_function(function: &LibraryFunction, reply: &mut Reply<'_>) {
 
 pub(crate) const KILL: Spec = Spec {
     name: "function|kill",
-    summary: "Ends the busy functions that have written nothing.",
+    summary: "Stops long-running functions, unless they have already written data.",
     arity: Arity::Exactly(2),
     flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
     // The DataNode, which knows the running functions, asks all nodes instead.
@@ -159,7 +159,7 @@ pub(crate) const KILL: Spec = Spec {
 
 pub(crate) const STATS: Spec = Spec {
     name: "function|stats",
-    summary: "The function that has been running longest, and the numbers of libraries and functions.",
+    summary: "Shows the longest-running function call, and counts the loaded libraries and functions.",
     // The DataNode adds the running function.
     run: Run::Node(NodeCommand::FunctionStats, |cx, _, reply| {
         write_function_stats(&cx.server.scripts().functions(), None, reply);

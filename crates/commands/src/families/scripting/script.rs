@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SCRIPT: Spec = Spec {
     name: "script",
-    summary: "A container for commands on scripts.",
+    summary: "Has subcommands that manage Lua scripts.",
     since: "2.6.0",
     group: Group::Scripting,
     arity: Arity::AtLeast(2),
@@ -45,7 +45,7 @@ fn load(cx: &mut SessionContext<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> O
 
 pub(crate) const EXISTS: Spec = Spec {
     name: "script|exists",
-    summary: "Whether scripts are known, by their SHA1.",
+    summary: "Returns whether scripts are known, by their SHA1.",
     arity: Arity::AtLeast(3),
     flags: Flags::NO_SCRIPT,
     run: Run::Node(NodeCommand::ScriptExists, |cx, args, reply| {
@@ -87,7 +87,7 @@ pub fn is_flush(args: Args<'_>) -> bool {
 
 pub(crate) const KILL: Spec = Spec {
     name: "script|kill",
-    summary: "Ends a busy script that has written nothing; with FORCE, rolls back one that has.",
+    summary: "Stops a long-running script. If the script has already written data, add FORCE, which also undoes its writes.",
     arity: Arity::AtLeast(2),
     flags: Flags::NO_SCRIPT.and(Flags::ALLOW_BUSY),
     // The DataNode, which knows the running scripts, asks all nodes instead.

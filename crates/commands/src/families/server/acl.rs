@@ -24,7 +24,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl",
-    summary: "The users of the server.",
+    summary: "Has subcommands that manage users.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

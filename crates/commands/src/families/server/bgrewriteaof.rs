@@ -10,7 +10,7 @@ use crate::api::server::SaveAction;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "bgrewriteaof",
-    summary: "Starts a snapshot, which compacts the log.",
+    summary: "Compacts the append-only log by writing a snapshot in the background.",
     since: "1.0.0",
     group: Group::Server,
     arity: Arity::Exactly(1),

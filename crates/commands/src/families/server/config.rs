@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "config",
-    summary: "The configuration of the server.",
+    summary: "Has subcommands that read and change settings.",
     since: "2.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "dbsize",
-    summary: "The number of keys in the selected database.",
+    summary: "Returns the number of keys in the selected database.",
     since: "1.0.0",
     group: Group::Server,
     arity: Arity::Exactly(1),

@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "info",
-    summary: "Figures and facts about the server.",
+    summary: "Returns information and statistics about the server.",
     since: "1.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(1),

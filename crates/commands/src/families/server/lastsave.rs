@@ -11,7 +11,7 @@ use crate::api::server::SaveAction;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "lastsave",
-    summary: "The time of the latest snapshot.",
+    summary: "Returns the time of the latest snapshot.",
     since: "1.0.0",
     group: Group::Server,
     arity: Arity::Exactly(1),

@@ -19,7 +19,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "latency",
-    summary: "How long commands take.",
+    summary: "Has subcommands that report latency.",
     since: "2.8.13",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -10,7 +10,7 @@ use crate::api::server::REDIS_VERSION;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "lolwut",
-    summary: "The version of the server.",
+    summary: "Returns the version of the server.",
     since: "5.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(1),

@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "module",
-    summary: "Extensions of the server.",
+    summary: "Exists only for compatibility, because annulet has no modules.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -11,7 +11,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "role",
-    summary: "The part that the server has in replication.",
+    summary: "Always reports the role `master`, because annulet has no separate replica servers.",
     since: "2.8.12",
     group: Group::Server,
     arity: Arity::Exactly(1),

@@ -15,7 +15,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "slowlog",
-    summary: "Commands that have taken long.",
+    summary: "Has subcommands that read and clear the slow log.",
     since: "2.2.12",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "time",
-    summary: "The server's clock.",
+    summary: "Returns the server's clock.",
     since: "2.6.0",
     group: Group::Server,
     arity: Arity::Exactly(1),

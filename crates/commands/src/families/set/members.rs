@@ -47,7 +47,7 @@ pub(crate) const SREM: Spec = Spec {
 
 pub(crate) const SISMEMBER: Spec = Spec {
     name: "sismember",
-    summary: "Whether a set has a member.",
+    summary: "Returns whether a set has a member.",
     arity: Arity::Exactly(3),
     flags: Flags::READ.and(Flags::FAST),
     run: Run::Keys(|cx, args, reply| {
@@ -60,7 +60,7 @@ pub(crate) const SISMEMBER: Spec = Spec {
 
 pub(crate) const SMISMEMBER: Spec = Spec {
     name: "smismember",
-    summary: "Whether a set has several members.",
+    summary: "Returns, for each given value, whether it is a member of a set.",
     since: "6.2.0",
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
@@ -77,7 +77,7 @@ pub(crate) const SMISMEMBER: Spec = Spec {
 
 pub(crate) const SCARD: Spec = Spec {
     name: "scard",
-    summary: "The number of members of a set.",
+    summary: "Returns the number of members of a set.",
     arity: Arity::Exactly(2),
     flags: Flags::READ.and(Flags::FAST),
     run: Run::Keys(|cx, args, reply| {
@@ -90,7 +90,7 @@ pub(crate) const SCARD: Spec = Spec {
 
 pub(crate) const SMEMBERS: Spec = Spec {
     name: "smembers",
-    summary: "All members of a set.",
+    summary: "Returns all members of a set.",
     arity: Arity::Exactly(2),
     flags: Flags::READ.and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {

@@ -35,7 +35,7 @@ pub(crate) const SPOP: Spec = Spec {
 
 pub(crate) const SRANDMEMBER: Spec = Spec {
     name: "srandmember",
-    summary: "Random members of a set.",
+    summary: "Returns random members of a set.",
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::NO_COALESCING),
     run: Run::Keys(random_members),
     ..SPOP

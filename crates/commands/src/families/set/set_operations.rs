@@ -27,7 +27,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SINTER: Spec = Spec {
     name: "sinter",
-    summary: "The members that all of several sets have.",
+    summary: "Returns the intersection of sets.",
     since: "1.0.0",
     group: Group::Set,
     arity: Arity::AtLeast(2),
@@ -39,21 +39,21 @@ pub(crate) const SINTER: Spec = Spec {
 
 pub(crate) const SUNION: Spec = Spec {
     name: "sunion",
-    summary: "The members that any of several sets has.",
+    summary: "Returns the union of sets.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, union)),
     ..SINTER
 };
 
 pub(crate) const SDIFF: Spec = Spec {
     name: "sdiff",
-    summary: "The members of a set that other sets do not have.",
+    summary: "Returns the members of a set that other sets do not have.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, difference)),
     ..SINTER
 };
 
 pub(crate) const SINTERSTORE: Spec = Spec {
     name: "sinterstore",
-    summary: "Stores the members that all of several sets have.",
+    summary: "Stores the intersection of sets in a key.",
     arity: Arity::AtLeast(3),
     keys: Keys::Into(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE).and(Flags::READS_ACROSS_SLOTS),
@@ -64,7 +64,7 @@ pub(crate) const SINTERSTORE: Spec = Spec {
 
 pub(crate) const SUNIONSTORE: Spec = Spec {
     name: "sunionstore",
-    summary: "Stores the members that any of several sets has.",
+    summary: "Stores the union of sets in a key.",
     flags: Flags::WRITE
         .and(Flags::DENY_OOM)
         .and(Flags::OVERWRITE)
@@ -84,7 +84,7 @@ pub(crate) const SDIFFSTORE: Spec = Spec {
 
 pub(crate) const SINTERCARD: Spec = Spec {
     name: "sintercard",
-    summary: "The number of members that all of several sets have.",
+    summary: "Counts the members in the intersection of sets.",
     since: "7.0.0",
     arity: Arity::AtLeast(3),
     keys: Keys::Counted(1),

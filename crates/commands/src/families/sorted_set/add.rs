@@ -20,7 +20,7 @@ use crate::api::prelude::*;
 
 pub(crate) const ZADD: Spec = Spec {
     name: "zadd",
-    summary: "Sets the scores of members of a sorted set.",
+    summary: "Adds members to a sorted set, or updates their scores.",
     since: "1.2.0",
     group: Group::SortedSet,
     arity: Arity::AtLeast(4),

@@ -20,7 +20,7 @@ use crate::api::prelude::*;
 
 pub(crate) const ZCOUNT: Spec = Spec {
     name: "zcount",
-    summary: "The number of members between two scores.",
+    summary: "Returns the number of members between two scores.",
     since: "2.0.0",
     group: Group::SortedSet,
     arity: Arity::Exactly(4),
@@ -32,7 +32,7 @@ pub(crate) const ZCOUNT: Spec = Spec {
 
 pub(crate) const ZLEXCOUNT: Spec = Spec {
     name: "zlexcount",
-    summary: "The number of members between two others in the order of bytes.",
+    summary: "Counts the members in a lexicographical range.",
     since: "2.8.9",
     run: Run::Keys(|cx, args, reply| count(cx, args, reply, RangeKind::Lex)),
     ..ZCOUNT
@@ -56,7 +56,7 @@ pub(crate) const ZREMRANGEBYSCORE: Spec = Spec {
 
 pub(crate) const ZREMRANGEBYLEX: Spec = Spec {
     name: "zremrangebylex",
-    summary: "Removes the members between two others in the order of bytes.",
+    summary: "Removes the members in a lexicographical range.",
     since: "2.8.9",
     run: Run::Keys(|cx, args, reply| remove(cx, args, reply, RangeKind::Lex)),
     ..ZREMRANGEBYRANK

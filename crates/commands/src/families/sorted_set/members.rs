@@ -46,7 +46,7 @@ pub(crate) const ZREM: Spec = Spec {
 
 pub(crate) const ZSCORE: Spec = Spec {
     name: "zscore",
-    summary: "The score of a member.",
+    summary: "Returns the score of a member.",
     arity: Arity::Exactly(3),
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
@@ -59,7 +59,7 @@ pub(crate) const ZSCORE: Spec = Spec {
 
 pub(crate) const ZMSCORE: Spec = Spec {
     name: "zmscore",
-    summary: "The scores of several members.",
+    summary: "Returns the scores of several members.",
     since: "6.2.0",
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| {
@@ -75,7 +75,7 @@ pub(crate) const ZMSCORE: Spec = Spec {
 
 pub(crate) const ZCARD: Spec = Spec {
     name: "zcard",
-    summary: "The number of members of a sorted set.",
+    summary: "Returns the number of members of a sorted set.",
     arity: Arity::Exactly(2),
     flags: Flags::READ.and(Flags::FAST),
     run: Run::Keys(|cx, args, reply| {
@@ -88,7 +88,7 @@ pub(crate) const ZCARD: Spec = Spec {
 
 pub(crate) const ZRANK: Spec = Spec {
     name: "zrank",
-    summary: "The number of members with a lower score.",
+    summary: "Returns the rank of a member, counted from the lowest score.",
     since: "2.0.0",
     flags: Flags::READ.and(Flags::FAST).and(Flags::ACCESS),
     run: Run::Keys(|cx, args, reply| rank(cx, args, reply, "zrank", |position, _| position)),
@@ -97,7 +97,7 @@ pub(crate) const ZRANK: Spec = Spec {
 
 pub(crate) const ZREVRANK: Spec = Spec {
     name: "zrevrank",
-    summary: "The number of members with a higher score.",
+    summary: "Returns the rank of a member, counted from the highest score.",
     run: Run::Keys(|cx, args, reply| {
         rank(cx, args, reply, "zrevrank", |position, len| len - 1 - position)
     }),

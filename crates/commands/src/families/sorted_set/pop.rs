@@ -48,7 +48,7 @@ pub(crate) const ZPOPMAX: Spec = Spec {
 
 pub(crate) const BZPOPMIN: Spec = Spec {
     name: "bzpopmin",
-    summary: "Pops the member with the lowest score from the first sorted set that has any, or waits for one.",
+    summary: "Pops the member with the lowest score. Blocks if all given sorted sets are empty.",
     arity: Arity::AtLeast(3),
     keys: Keys::AllButLast,
     flags: ZPOPMIN.flags.and(Flags::BLOCKING),
@@ -64,7 +64,7 @@ pub(crate) const BZPOPMIN: Spec = Spec {
 
 pub(crate) const BZPOPMAX: Spec = Spec {
     name: "bzpopmax",
-    summary: "Pops the member with the highest score from the first sorted set that has any, or waits for one.",
+    summary: "Pops the member with the highest score. Blocks if all given sorted sets are empty.",
     run: Run::Blocking(BlockingSpec {
         run: |cx, args, reply| pop_one(cx, args, PopSide::Max, reply),
         timeout: |args| timeout(args.at(args.len() - 1)),
@@ -77,7 +77,7 @@ pub(crate) const BZPOPMAX: Spec = Spec {
 
 pub(crate) const ZMPOP: Spec = Spec {
     name: "zmpop",
-    summary: "Pops members from the first sorted set that has any.",
+    summary: "Pops members from the first non-empty sorted set among the given keys.",
     since: "7.0.0",
     arity: Arity::AtLeast(4),
     keys: Keys::Counted(1),
@@ -89,7 +89,7 @@ pub(crate) const ZMPOP: Spec = Spec {
 
 pub(crate) const BZMPOP: Spec = Spec {
     name: "bzmpop",
-    summary: "Pops members from the first sorted set that has any, or waits for one.",
+    summary: "Works like ZMPOP, but blocks while all given sorted sets are empty.",
     arity: Arity::AtLeast(5),
     keys: Keys::Counted(2),
     flags: ZMPOP.flags.and(Flags::BLOCKING),

@@ -20,7 +20,7 @@ use crate::util::random::choose;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "zrandmember",
-    summary: "Random members of a sorted set.",
+    summary: "Returns random members of a sorted set.",
     since: "6.2.0",
     group: Group::SortedSet,
     arity: Arity::AtLeast(2),

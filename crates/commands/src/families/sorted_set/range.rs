@@ -27,7 +27,7 @@ use crate::api::prelude::*;
 
 pub(crate) const ZRANGE: Spec = Spec {
     name: "zrange",
-    summary: "The members in a range of positions, scores or bytes.",
+    summary: "Returns a range of members, by rank, by score or in lexicographical order.",
     since: "1.2.0",
     group: Group::SortedSet,
     arity: Arity::AtLeast(4),
@@ -47,28 +47,36 @@ pub(crate) const ZREVRANGE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Rank), reversed: Some(true) })
     }),
-    ..legacy("zrevrange", "The members in a range of positions, the highest score first.", "1.2.0")
+    ..legacy(
+        "zrevrange",
+        "Returns the members in a range of positions, the highest score first.",
+        "1.2.0",
+    )
 };
 
 pub(crate) const ZRANGEBYSCORE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Score), reversed: Some(false) })
     }),
-    ..legacy("zrangebyscore", "The members between two scores.", "1.0.5")
+    ..legacy("zrangebyscore", "Returns the members between two scores.", "1.0.5")
 };
 
 pub(crate) const ZREVRANGEBYSCORE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Score), reversed: Some(true) })
     }),
-    ..legacy("zrevrangebyscore", "The members between two scores, the highest first.", "2.2.0")
+    ..legacy(
+        "zrevrangebyscore",
+        "Returns the members between two scores, the highest first.",
+        "2.2.0",
+    )
 };
 
 pub(crate) const ZRANGEBYLEX: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         list(cx, args, reply, ImpliedOptions { by: Some(RangeKind::Lex), reversed: Some(false) })
     }),
-    ..legacy("zrangebylex", "The members between two others in the order of bytes.", "2.8.9")
+    ..legacy("zrangebylex", "Returns the members in a lexicographical range.", "2.8.9")
 };
 
 pub(crate) const ZREVRANGEBYLEX: Spec = Spec {
@@ -77,14 +85,14 @@ pub(crate) const ZREVRANGEBYLEX: Spec = Spec {
     }),
     ..legacy(
         "zrevrangebylex",
-        "The members between two others in the order of bytes, the last first.",
+        "Returns the members in a lexicographical range, in reverse order.",
         "2.8.9",
     )
 };
 
 pub(crate) const ZRANGESTORE: Spec = Spec {
     name: "zrangestore",
-    summary: "Stores the members in a range.",
+    summary: "Stores the result of a ZRANGE in another key.",
     since: "6.2.0",
     arity: Arity::AtLeast(5),
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),

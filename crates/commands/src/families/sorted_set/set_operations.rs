@@ -34,7 +34,7 @@ use crate::families::set::load_operands;
 
 pub(crate) const ZUNION: Spec = Spec {
     name: "zunion",
-    summary: "The members that any of several sorted sets has.",
+    summary: "Returns the union of sorted sets.",
     since: "6.2.0",
     group: Group::SortedSet,
     arity: Arity::AtLeast(3),
@@ -46,21 +46,21 @@ pub(crate) const ZUNION: Spec = Spec {
 
 pub(crate) const ZINTER: Spec = Spec {
     name: "zinter",
-    summary: "The members that all of several sorted sets have.",
+    summary: "Returns the intersection of sorted sets.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zinter", SetOperation::Intersection)),
     ..ZUNION
 };
 
 pub(crate) const ZDIFF: Spec = Spec {
     name: "zdiff",
-    summary: "The members of a sorted set that other sorted sets do not have.",
+    summary: "Returns the members of a sorted set that other sorted sets do not have.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zdiff", SetOperation::Difference)),
     ..ZUNION
 };
 
 pub(crate) const ZUNIONSTORE: Spec = Spec {
     name: "zunionstore",
-    summary: "Stores the members that any of several sorted sets has.",
+    summary: "Stores the union of sorted sets in a key.",
     since: "2.0.0",
     arity: Arity::AtLeast(4),
     keys: Keys::IntoCounted,
@@ -76,7 +76,7 @@ pub(crate) const ZUNIONSTORE: Spec = Spec {
 
 pub(crate) const ZINTERSTORE: Spec = Spec {
     name: "zinterstore",
-    summary: "Stores the members that all of several sorted sets have.",
+    summary: "Stores the intersection of sorted sets in a key.",
     run: Run::Keys(|cx, args, reply| {
         store(cx, args, reply, "zinterstore", SetOperation::Intersection)
     }),
@@ -95,7 +95,7 @@ pub(crate) const ZDIFFSTORE: Spec = Spec {
 
 pub(crate) const ZINTERCARD: Spec = Spec {
     name: "zintercard",
-    summary: "The number of members that all of several sorted sets have.",
+    summary: "Counts the members in the intersection of sorted sets.",
     since: "7.0.0",
     run: Run::Keys(count),
     ..ZUNION

@@ -21,7 +21,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xdelex",
-    summary: "Removes entries of a stream, with a policy for those that consumer groups refer to.",
+    summary: "Removes entries of a stream. Its options can keep entries that consumer groups have not acknowledged.",
     since: "8.2.0",
     group: Group::Stream,
     arity: Arity::AtLeast(5),

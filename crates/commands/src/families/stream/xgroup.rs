@@ -20,7 +20,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xgroup",
-    summary: "Consumer groups of streams.",
+    summary: "Has subcommands that manage consumer groups.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::AtLeast(2),

@@ -18,7 +18,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xinfo",
-    summary: "Facts about streams.",
+    summary: "Has subcommands that inspect streams.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::AtLeast(2),

@@ -15,7 +15,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xlen",
-    summary: "The number of entries of a stream.",
+    summary: "Returns the number of entries of a stream.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::Exactly(2),

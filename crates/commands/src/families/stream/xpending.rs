@@ -30,7 +30,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xpending",
-    summary: "The entries that a consumer group has not acknowledged.",
+    summary: "Returns the entries that a consumer group has not acknowledged.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::AtLeast(3),

@@ -23,7 +23,7 @@ use crate::api::prelude::*;
 
 pub(crate) const XRANGE: Spec = Spec {
     name: "xrange",
-    summary: "The entries of a stream from one id to another.",
+    summary: "Returns the entries of a stream from one id to another.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::AtLeast(4),
@@ -35,7 +35,7 @@ pub(crate) const XRANGE: Spec = Spec {
 
 pub(crate) const XREVRANGE: Spec = Spec {
     name: "xrevrange",
-    summary: "The entries of a stream from one id back to another.",
+    summary: "Returns a range of stream entries, the newest first.",
     run: Run::Keys(|cx, args, reply| range(cx, args, reply, true)),
     ..XRANGE
 };

@@ -26,7 +26,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xread",
-    summary: "The entries of several streams after given ids.",
+    summary: "Returns the entries of several streams after given ids.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::AtLeast(4),

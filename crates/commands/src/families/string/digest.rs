@@ -19,7 +19,7 @@ use crate::api::value_condition::digest;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "digest",
-    summary: "The XXH3 hash of a string value.",
+    summary: "Returns the XXH3 hash of a string value.",
     since: "8.4.0",
     group: Group::String,
     arity: Arity::Exactly(2),

@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "get",
-    summary: "The value of a string key.",
+    summary: "Returns the value of a string key.",
     since: "1.0.0",
     group: Group::String,
     arity: Arity::Exactly(2),

@@ -19,7 +19,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "getrange",
-    summary: "Part of the string value of a key.",
+    summary: "Returns part of the string value of a key.",
     since: "2.4.0",
     group: Group::String,
     arity: Arity::Exactly(4),

@@ -27,7 +27,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "lcs",
-    summary: "The longest common subsequence of two strings.",
+    summary: "Returns the longest common subsequence of two strings.",
     since: "7.0.0",
     group: Group::String,
     arity: Arity::AtLeast(3),

@@ -16,7 +16,7 @@ const UNCHECKED_KEYS_MAX: usize = 1000;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "mget",
-    summary: "The string values of several keys.",
+    summary: "Returns the string values of several keys.",
     since: "1.0.0",
     group: Group::String,
     arity: Arity::AtLeast(2),

@@ -21,7 +21,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "msetex",
-    summary: "Sets the string values and the time to live of several keys in one slot.",
+    summary: "Sets several string keys with a time to live. All keys must be in the same slot.",
     since: "8.4.0",
     group: Group::String,
     arity: Arity::AtLeast(4),

@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "msetnx",
-    summary: "Sets the string values of several keys that do not exist.",
+    summary: "Sets several string keys, but only if none of them exists.",
     since: "1.0.1",
     group: Group::String,
     arity: Arity::Pairs(3),

@@ -13,7 +13,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "strlen",
-    summary: "The length of the string value of a key.",
+    summary: "Returns the length of the string value of a key.",
     since: "2.2.0",
     group: Group::String,
     arity: Arity::Exactly(2),

@@ -12,7 +12,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "substr",
-    summary: "Part of the string value of a key; the old name of GETRANGE.",
+    summary: "Returns part of a string. SUBSTR is the old name of GETRANGE.",
     since: "1.0.0",
     group: Group::String,
     arity: Arity::Exactly(4),

@@ -38,7 +38,7 @@ const DISCARD: Spec = Spec {
 
 const WATCH: Spec = Spec {
     name: "watch",
-    summary: "Makes the next transaction depend on keys: it runs only if they do not change.",
+    summary: "Watches keys, so that the next transaction is aborted if one of them changes.",
     since: "2.2.0",
     arity: Arity::AtLeast(2),
     keys: Keys::Every { first: 1, step: 1 },

@@ -16,7 +16,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|caching",
-    summary: "Says whether the keys of the next command are tracked.",
+    summary: "Turns tracking for client-side caching on or off for the next command.",
     since: "6.0.0",
     group: Group::Connection,
     arity: Arity::Exactly(3),

@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|getname",
-    summary: "The name of the connection.",
+    summary: "Returns the name of the connection.",
     since: "2.6.9",
     group: Group::Connection,
     arity: Arity::Exactly(2),

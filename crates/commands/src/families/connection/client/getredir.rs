@@ -11,7 +11,7 @@ use crate::api::tracking::shown_redirect;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|getredir",
-    summary: "The connection that receives invalidation messages.",
+    summary: "Returns the id of the client to which CLIENT TRACKING redirects invalidation messages.",
     since: "6.0.0",
     group: Group::Connection,
     arity: Arity::Exactly(2),

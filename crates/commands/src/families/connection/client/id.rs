@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|id",
-    summary: "The number of the connection.",
+    summary: "Returns the id of the connection.",
     since: "5.0.0",
     group: Group::Connection,
     arity: Arity::Exactly(2),

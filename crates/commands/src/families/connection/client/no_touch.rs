@@ -12,7 +12,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|no-touch",
-    summary: "Chooses whether the connection marks the keys that it reads as used.",
+    summary: "Controls whether this connection's commands update the LRU and LFU statistics of keys.",
     since: "7.2.0",
     group: Group::Connection,
     arity: Arity::Exactly(3),

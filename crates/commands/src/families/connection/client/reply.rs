@@ -14,7 +14,7 @@ use crate::api::session::ReplyMode;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|reply",
-    summary: "Chooses which requests of the connection are answered.",
+    summary: "Turns the server's replies on or off for this connection.",
     since: "3.2.0",
     group: Group::Connection,
     arity: Arity::Exactly(3),

@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|setinfo",
-    summary: "Describes the client library.",
+    summary: "Sets the library name or version that CLIENT LIST shows for this connection.",
     since: "7.2.0",
     group: Group::Connection,
     arity: Arity::Exactly(4),

@@ -8,7 +8,7 @@ use crate::api::tracking::{TrackingMode, shown_redirect};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "client|trackinginfo",
-    summary: "The state of client-side caching on the connection.",
+    summary: "Returns the state of client-side caching on the connection.",
     since: "6.2.0",
     group: Group::Connection,
     arity: Arity::Exactly(2),

@@ -6,7 +6,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "memory|malloc-stats",
-    summary: "The statistics of the allocator.",
+    summary: "Returns the statistics of the allocator.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),

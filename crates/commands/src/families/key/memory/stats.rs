@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "memory|stats",
-    summary: "How the memory of this node is used.",
+    summary: "Returns how the memory of this node is used.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),

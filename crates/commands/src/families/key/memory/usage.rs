@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "memory|usage",
-    summary: "The bytes that a key and its value take.",
+    summary: "Returns the bytes that a key and its value take.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),

@@ -30,7 +30,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "object|encoding",
-    summary: "How the value of a key is encoded.",
+    summary: "Returns how the value of a key is encoded.",
     since: "2.2.3",
     group: Group::Generic,
     arity: Arity::Exactly(3),

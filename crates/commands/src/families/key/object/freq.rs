@@ -11,7 +11,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "object|freq",
-    summary: "How often a key is used.",
+    summary: "Returns how often a key is used.",
     since: "4.0.0",
     group: Group::Generic,
     arity: Arity::Exactly(3),

@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "object|idletime",
-    summary: "The time since a key was last used.",
+    summary: "Returns the time since a key was last used.",
     since: "2.2.3",
     group: Group::Generic,
     arity: Arity::Exactly(3),

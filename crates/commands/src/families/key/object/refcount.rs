@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "object|refcount",
-    summary: "The number of references to a value.",
+    summary: "Returns the number of references to a value.",
     since: "2.2.3",
     group: Group::Generic,
     arity: Arity::Exactly(3),

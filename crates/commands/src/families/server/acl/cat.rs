@@ -14,7 +14,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|cat",
-    summary: "The categories of commands, or the commands of one.",
+    summary: "Lists the ACL categories, or the commands in one category.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

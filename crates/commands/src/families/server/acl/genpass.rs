@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|genpass",
-    summary: "A random password.",
+    summary: "Returns a random password.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

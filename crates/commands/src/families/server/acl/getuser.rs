@@ -11,7 +11,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|getuser",
-    summary: "The flags, password hashes and permissions of a user.",
+    summary: "Returns the flags, password hashes and permissions of a user.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::Exactly(3),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|list",
-    summary: "All users with their rules.",
+    summary: "Returns all users with their rules.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),

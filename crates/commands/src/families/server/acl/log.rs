@@ -12,7 +12,7 @@ use crate::families::connection::client::list::write_line;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|log",
-    summary: "The latest refused requests.",
+    summary: "Lists recently denied commands and failed logins.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|users",
-    summary: "The names of all users.",
+    summary: "Returns the names of all users.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),

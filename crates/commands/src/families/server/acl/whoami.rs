@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "acl|whoami",
-    summary: "The user of this connection.",
+    summary: "Returns the user of this connection.",
     since: "6.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),

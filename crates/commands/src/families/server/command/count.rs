@@ -7,7 +7,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|count",
-    summary: "The number of commands.",
+    summary: "Returns the number of commands.",
     since: "2.8.13",
     group: Group::Server,
     arity: Arity::Exactly(2),

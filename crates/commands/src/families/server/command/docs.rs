@@ -11,7 +11,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|docs",
-    summary: "Descriptions of some or all commands.",
+    summary: "Returns the documentation of commands.",
     since: "7.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -19,7 +19,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|getkeys",
-    summary: "The keys among the arguments of a command.",
+    summary: "Returns the keys among the arguments of a command.",
     since: "2.8.13",
     group: Group::Server,
     arity: Arity::AtLeast(3),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|getkeysandflags",
-    summary: "The keys among the arguments of a command, with their flags.",
+    summary: "Returns the keys among the arguments of a command, with their flags.",
     since: "7.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),

@@ -15,7 +15,7 @@ use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "command|list",
-    summary: "The names of all commands, or of some.",
+    summary: "Returns the names of all commands, or of some.",
     since: "7.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -14,7 +14,7 @@ use crate::util::glob::Glob;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "config|get",
-    summary: "The settings that match a pattern.",
+    summary: "Returns the settings that match a pattern.",
     since: "2.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(3),

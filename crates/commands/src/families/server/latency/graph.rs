@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "latency|graph",
-    summary: "A chart of the latency spikes of one event.",
+    summary: "Returns a chart of the latency spikes of one event.",
     since: "2.8.13",
     group: Group::Server,
     arity: Arity::Exactly(3),

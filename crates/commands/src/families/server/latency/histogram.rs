@@ -11,7 +11,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "latency|histogram",
-    summary: "How long the calls of commands took.",
+    summary: "Returns how long the calls of commands took.",
     since: "7.0.0",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "latency|latest",
-    summary: "The latest latency spike of each event.",
+    summary: "Returns the latest latency spike of each event.",
     since: "2.8.13",
     group: Group::Server,
     arity: Arity::Exactly(2),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "latency|reset",
-    summary: "Removes latency spikes.",
+    summary: "Clears the history of latency spikes.",
     since: "2.8.13",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -9,7 +9,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "module|list",
-    summary: "Lists the modules that are loaded.",
+    summary: "Returns an empty list, because annulet has no modules.",
     since: "4.0.0",
     group: Group::Server,
     arity: Arity::Exactly(2),

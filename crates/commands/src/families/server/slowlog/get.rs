@@ -12,7 +12,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "slowlog|get",
-    summary: "The latest entries of the slow log.",
+    summary: "Returns the latest entries of the slow log.",
     since: "2.2.12",
     group: Group::Server,
     arity: Arity::AtLeast(2),

@@ -10,7 +10,7 @@ use crate::api::prelude::*;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "slowlog|len",
-    summary: "The number of entries in the slow log.",
+    summary: "Returns the number of entries in the slow log.",
     since: "2.2.12",
     group: Group::Server,
     arity: Arity::Exactly(2),

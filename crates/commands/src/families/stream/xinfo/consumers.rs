@@ -25,7 +25,7 @@ use crate::families::stream::replies;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xinfo|consumers",
-    summary: "The consumers of a group.",
+    summary: "Returns the consumers of a group.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::Exactly(4),

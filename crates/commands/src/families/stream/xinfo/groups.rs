@@ -17,7 +17,7 @@ use crate::families::stream::{lag, replies};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xinfo|groups",
-    summary: "The consumer groups of a stream.",
+    summary: "Returns the consumer groups of a stream.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::Exactly(3),

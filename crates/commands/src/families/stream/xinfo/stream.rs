@@ -14,7 +14,7 @@ use crate::families::stream::replies;
 
 pub(crate) const SPEC: Spec = Spec {
     name: "xinfo|stream",
-    summary: "Facts about a stream.",
+    summary: "Returns information about a stream.",
     since: "5.0.0",
     group: Group::Stream,
     arity: Arity::AtLeast(3),
