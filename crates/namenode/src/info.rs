@@ -112,10 +112,12 @@ const CLUSTER: &[ClusterRow] = &[
         ),
     ClusterRow::counter("dead_nodes", |it| it.summary.progress.losses.dead_nodes)
         .exported("annulet_cluster_dead_nodes_total", "Members that were declared dead"),
-    ClusterRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys)
-        .exported("annulet_cluster_lost_keys_total", "Keys in the last heartbeats of dead members"),
+    ClusterRow::counter("lost_keys", |it| it.summary.progress.losses.lost_keys).exported(
+        "annulet_cluster_lost_keys_total",
+        "Estimated number of keys in slots that became empty",
+    ),
     ClusterRow::counter("lost_slots", |it| it.summary.progress.losses.lost_slots)
-        .exported("annulet_cluster_lost_slots_total", "Slots whose last copy was lost"),
+        .exported("annulet_cluster_lost_slots_total", "Slots whose last in-sync copy was lost"),
     ClusterRow::gauge("replicas", |it| it.summary.progress.replication.replicas as u64)
         .exported("annulet_cluster_replicas", "Replicas that each slot should have"),
     ClusterRow::gauge("under_replicated_slots", |it| {

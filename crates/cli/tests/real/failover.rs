@@ -94,7 +94,7 @@ fn slots_whose_copies_are_all_silent_wait_until_one_returns_or_they_are_forgotte
     cluster.settle();
     assert!(info(namenode, "lost_slots") > 0);
     assert!(text(&cluster.annulet(&["status"])).contains("lost:"));
-    assert!(cluster.namenode().log().contains("are reassigned empty"));
+    assert!(cluster.namenode().log().contains("start again empty"));
     cluster.assert_fair();
 }
 

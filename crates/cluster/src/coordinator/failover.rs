@@ -204,13 +204,7 @@ impl Coordinator {
         if accepts_stale {
             self.promote_stale_copies(&mut lost, None);
         }
-        let text = match lost.len() {
-            0 if last_copies > 0 => format!("{node}: dead: {reason}"),
-            0 => format!("{node}: dead: {reason}; no slot is lost"),
-            slots => format!(
-                "{node}: dead: {reason}; its {slots} slots are reassigned empty; their keys are lost"
-            ),
-        };
+        let text = format!("{node}: dead: {reason}");
         self.record_death(text, &member, &lost, last_copies - lost.len());
         let successors = without_crashed(&self.ring, id);
         self.set_ring(Ring::of_owners(|slot| {

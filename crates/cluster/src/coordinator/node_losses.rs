@@ -3,10 +3,11 @@
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-use annulet_ring::{Slot, SlotSet};
+use annulet_ring::SlotSet;
 use serde::{Deserialize, Serialize};
 
 use super::{Coordinator, Member};
+use crate::message::DatabaseLoad;
 
 /// The largest number of losses that the status shows.
 const LOSSES_MAX: usize = 10;
@@ -25,9 +26,9 @@ pub struct NodeLoss {
     /// Number of slots that went back to an older copy from a disk, and so have lost their later writes.
     #[serde(default)]
     pub stale_slots: usize,
-    /// Keys of all databases in the node's last heartbeat, or with replicas the share of them in `slots`; `None` if it died before it reached this NameNode.
+    /// An estimate of the keys in the slots that became empty; `None` if the node died before it reached this NameNode.
     pub keys: Option<u64>,
-    /// The unsharded databases that had keys in the node's last heartbeat.
+    /// The unsharded databases that had keys, and became empty.
     pub databases: Vec<u8>,
     /// Whether the cluster had async replicas at that time, which may have lacked the node's latest writes.
     #[serde(default)]
@@ -46,7 +47,7 @@ impl NodeLoss {
 pub struct LossTotals {
     /// Number of members that were declared dead.
     pub dead_nodes: u64,
-    /// Number of keys in their last heartbeats.
+    /// An estimate of the keys in the slots that became empty.
     pub lost_keys: u64,
     /// Number of slots whose last in-sync copy was lost.
     pub lost_slots: u64,
@@ -71,8 +72,10 @@ impl Hash for LossHistory {
 }
 
 impl Coordinator {
-    /// Records the death of a member that had the last copy of the slots `lost`. Logs `text`, as a warning if keys are lost.
+    /// Records the death of a member that had the last copy of the slots `lost`. Logs `text`, as a warning if slots are lost.
     /// `stale_slots` is the number of further slots that went back to an older copy.
+    ///
+    /// Must be called before the lost slots are reassigned, because that resets their key counts.
     pub(super) fn record_death(
         &mut self,
         text: String,
@@ -81,35 +84,32 @@ impl Coordinator {
         stale_slots: usize,
     ) {
         let slots = lost.len();
-        let is_replicated = self.policy().replicas > 0;
-        let is_partial = is_replicated || stale_slots > 0;
-        // The total may have been counted before the databases.
-        let unsharded_keys = member.load.databases.iter().map(|it| it.keys).sum();
-        let mut keys = if slots > 0 { member.load.keys.max(unsharded_keys) } else { 0 };
-        if is_partial {
-            keys = keys
-                .saturating_mul(slots as u64)
-                .div_ceil(member.slots_at_last_heartbeat.max(1) as u64);
+        // The member may have been only a replica of a lost database, so the size comes from the database's last owner.
+        let databases = lost.iter().filter_map(|slot| self.key_counts.database(slot.database()?));
+        let mut databases = Vec::from_iter(databases.filter(|it| it.keys > 0));
+        databases.sort_by_key(|it| it.db);
+        // The keys of sharded databases are assumed to be spread evenly over the slots.
+        let sharded_keys = member.load.keys.saturating_sub(total_keys(&member.load.databases));
+        let lost_sharded_keys = match member.slots_at_last_heartbeat as u64 {
+            0 => 0,
+            owned => sharded_keys.saturating_mul(slots as u64).div_ceil(owned),
+        };
+        let keys = lost_sharded_keys.saturating_add(total_keys(&databases));
+        let emptied = format!("{text}; {slots} slots without another copy start again empty");
+        match (slots, keys) {
+            (0, _) if stale_slots > 0 => self.log_info(text),
+            (0, _) => self.log_info(format!("{text}; no slot is lost")),
+            (_, 0) => self.log_warning(emptied),
+            _ => self.log_warning(format!("{emptied}; about {keys} keys are lost")),
         }
-        match keys {
-            _ if is_partial && slots > 0 => {
-                self.log_warning(format!("{text}; about {keys} keys are lost"))
-            }
-            0 => self.log_info(text),
-            _ => self.log_warning(format!("{text}; {keys} keys are lost")),
-        }
-        let databases = member.load.databases.iter().filter(|it| {
-            let is_lost = Slot::of_database(it.db).is_some_and(|slot| lost.contains(slot));
-            it.keys > 0 && slots > 0 && (is_lost || !is_partial)
-        });
         let loss = NodeLoss {
             node: member.node().id.to_string(),
             seconds_ago: 0,
             slots,
             stale_slots,
             keys: member.heard_ms.map(|_| keys),
-            databases: databases.map(|database| database.db).collect(),
-            had_async_replicas: is_replicated && !self.policy().is_sync(),
+            databases: databases.iter().map(|database| database.db).collect(),
+            had_async_replicas: self.policy().replicas > 0 && !self.policy().is_sync(),
         };
         let LossHistory { latest, totals } = &mut self.losses;
         latest.push_front(LossRecord { at_ms: self.last_tick_ms, loss });
@@ -132,4 +132,8 @@ impl Coordinator {
     pub fn loss_totals(&self) -> LossTotals {
         self.losses.totals
     }
+}
+
+fn total_keys(databases: &[DatabaseLoad]) -> u64 {
+    databases.iter().fold(0, |sum, it| sum.saturating_add(it.keys))
 }

@@ -355,16 +355,13 @@ impl Coordinator {
         if registration.accepts_loss_of(&old) {
             self.promote_stale_copies(&mut slots, Some(registration));
         }
-        for slot in slots.iter() {
-            self.assign_empty(slot, Some(registration.node.clone()));
-        }
-        let text = format!(
-            "{old}: dead, replaced by a new process; its {} slots without another copy start again empty",
-            slots.len()
-        );
+        let text = format!("{old}: dead, replaced by a new process");
         match inherited > 0 && last_copies == 0 {
             true => self.log_info(format!("{old}: restarted, with {inherited} slots on its disk")),
             false => self.record_death(text, &member, &slots, last_copies - slots.len()),
+        }
+        for slot in slots.iter() {
+            self.assign_empty(slot, Some(registration.node.clone()));
         }
         self.admit(now_ms, link, registration);
     }

@@ -183,8 +183,10 @@ fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
     world.drain("d", false).unwrap();
     world.settle();
     assert_eq!(world.status().losses, []);
+    let mut db = 0;
     for (name, keys) in [("b", 20), ("c", 300)] {
-        let databases = vec![DatabaseLoad { db: 3, keys: 1, bytes: 50 }];
+        db = world.owned(name).iter().find_map(Slot::database).unwrap();
+        let databases = vec![DatabaseLoad { db, keys: 1, bytes: 50 }];
         let load = Load { keys, databases, ..Load::default() };
         world.send(name, ToNameNode::Heartbeat { sequence: 1000, version: 2, load });
         world.kill(name);
@@ -196,11 +198,35 @@ fn a_death_and_a_restart_are_losses_and_a_drain_is_none() {
     let losses = world.status().losses;
     let shown: Vec<_> = losses.iter().map(|loss| (loss.node.as_str(), loss.keys)).collect();
     assert_eq!(shown, [("c", Some(300)), ("b", Some(20))]);
-    assert_eq!(losses[0].databases, [3]);
+    assert_eq!(losses[0].databases, [db]);
     assert!(losses[0].seconds_ago < losses[1].seconds_ago);
     let LossTotals { dead_nodes, lost_keys, lost_slots } = world.coordinator.loss_totals();
     assert_eq!((dead_nodes, lost_keys), (2, 320));
     assert!(lost_slots > 0);
+}
+
+#[test]
+fn a_lost_database_counts_in_full_whether_its_owner_or_its_replica_is_forgotten_last() {
+    for is_owner_last in [false, true] {
+        let names = ["a", "b", "c", "d"];
+        let mut world = TestCluster::replicated(&names, 1);
+        let record = world.coordinator.slots.get(Slot::of_database(1).unwrap());
+        let name_of = |node: &NodeRef| names.into_iter().find(|it| *it == node.id.as_str());
+        let mut holders = Vec::from_iter(record.holders().filter_map(name_of));
+        let databases = vec![DatabaseLoad { db: 1, keys: 5000, bytes: 1 }];
+        world.process(holders[0]).load = Load { keys: 5000, databases, ..Load::default() };
+        world.heartbeats();
+        holders.iter().for_each(|name| world.kill(name));
+        world.run(20_000);
+        if is_owner_last {
+            holders.reverse();
+        }
+        for name in &holders {
+            super::failover::forget(&mut world, name).unwrap();
+        }
+        assert_eq!(world.coordinator.loss_totals().lost_keys, 5000);
+        assert_eq!(world.status().losses[0].databases, [1]);
+    }
 }
 
 #[test]
