@@ -82,7 +82,7 @@ pub struct DatabaseRow {
     /// Whether the size is unknown, because no owner has reported it to this NameNode yet.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_uncounted: bool,
-    /// The id of the node that owns the database.
+    /// The id of the node that owns the database. While the database waits for an owner, this is a node with a copy.
     pub node: String,
     /// The memory limit of that node in bytes; 0: none.
     pub memory_bytes_max: u64,
@@ -299,7 +299,7 @@ impl Coordinator {
     /// migration or a failover from that of the previous owner.
     fn databases(&self) -> Vec<DatabaseRow> {
         let row = |db: u8| {
-            let owner = self.slots.get(annulet_ring::Slot::of_database(db)?).owner.as_ref()?;
+            let owner = self.slots.get(annulet_ring::Slot::of_database(db)?).holders().next()?;
             let owner = self.members.get(&owner.id)?;
             let load = self.key_counts.database(db);
             Some(DatabaseRow {

@@ -62,6 +62,19 @@ fn discarded(world: &TestCluster, name: &str) -> usize {
 }
 
 #[test]
+fn the_status_lists_the_databases_that_wait_for_a_failed_node() {
+    let mut world = persistent(&["a", "b", "c"], 1, ReplicationMode::Sync);
+    let databases = world.status().databases.len();
+    let [a, _, c] = ["a", "b", "c"].map(|name| stop(&mut world, name, 5));
+    start(&mut world, "a", a);
+    start(&mut world, "c", c);
+    world.run(LONG_WAIT_MS);
+    let mut slots = (1..annulet_ring::DATABASES).filter_map(Slot::of_database);
+    assert!(slots.any(|slot| world.coordinator.slots.get(slot).owner.is_none()));
+    assert_eq!(world.status().databases.len(), databases);
+}
+
+#[test]
 fn slots_wait_for_the_disk_of_a_failed_node_and_return_to_it() {
     let mut world = persistent(&["a", "b"], 0, ReplicationMode::Sync);
     let slots = world.owned("a");
