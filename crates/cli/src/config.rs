@@ -169,7 +169,8 @@ impl ConfigSource<'_> {
                 format!("use {}", self.spell("data_dir"))
             }
             Some((distance, name)) if distance <= SUGGESTION_DISTANCE_MAX.min(name.len() - 1) => {
-                format!("did you mean {}?", self.spell(name))
+                let name = if key.contains('-') { name.replace('_', "-") } else { name.clone() };
+                format!("did you mean {}?", self.spell(&name))
             }
             _ => "--help and docs/settings.md list the settings".to_owned(),
         };

@@ -21,7 +21,7 @@ pub(crate) async fn run(args: &ForgetArgs) -> CliResult {
             )
         }
         false => format!(
-            "{} is forgotten; it had the last in-sync copy of {}, which go back to a stale copy or start empty; \"annulet status\" shows what is lost",
+            "{} is forgotten; it had the last in-sync copy of {}, which go back to an older copy or start empty; \"annulet status\" shows what is lost",
             args.node,
             count(lost as u64, "slot")
         ),

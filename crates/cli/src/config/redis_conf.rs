@@ -79,7 +79,7 @@ impl RedisConf {
         let name = path.display().to_string();
         let mut file = ParsedFile::parse(path, content, dir_flag)?;
         settings.config.maxmemory_policy = "noeviction".to_owned();
-        // No source can set an empty policy, so `finish` sees whether one has set it.
+        // An empty policy means that it is not set. `finish` then copies `maxmemory-policy`.
         settings.config.unsharded_maxmemory_policy.clear();
 
         let has_bind = last(&file, "bind").or(last(&file, "listen")).is_some();

@@ -133,7 +133,7 @@ fn a_standby_that_the_datanodes_do_not_know_is_no_help() {
 #[test]
 fn a_machine_with_most_of_the_datanodes_is_not_survived() {
     let cluster = Machines::start(&[4], 1, &[2, 2, 3]);
-    cluster.wait_for_status("loss of machine 127.0.0.2: it has more than half of the DataNodes");
+    cluster.wait_for_status("loss of machine 127.0.0.2: more than half of the DataNodes");
     drop(cluster.lose(2));
     cluster.wait_for_status("most members are unreachable");
 }

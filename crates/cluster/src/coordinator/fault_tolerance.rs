@@ -163,8 +163,10 @@ impl FailureCause {
                 ),
             ),
             Self::MostDatanodes => (
-                "it has more than half of the DataNodes, and nothing fails over while so many are silent",
-                format!("add DataNodes {elsewhere}, until no {noun} has more than half"),
+                "more than half of the DataNodes would be silent, and nothing fails over then",
+                format!(
+                    "start the DataNodes that are down, or add DataNodes {elsewhere} until no {noun} has more than half"
+                ),
             ),
             Self::MinReplicasToWrite => (
                 "too few DataNodes would be left for min-replicas-to-write, so writes would be refused",

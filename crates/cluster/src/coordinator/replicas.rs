@@ -274,7 +274,7 @@ impl Coordinator {
                     ),
                 };
                 reasons.push(format!(
-                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {empty_slots} slots would start empty, and {stale_slots} go back to a stale copy{shared}"
+                    "{id} has failed, and {slots} slots wait for it or for another failed node; if its data is gone for good, run \"annulet forget {id}\": {empty_slots} slots would start empty, and {stale_slots} go back to an older copy{shared}"
                 ));
             } else if is_sync && !member.load.replicates_synchronously {
                 reasons.push(format!("the replicas of {id} have not caught up for sync mode"));

@@ -376,7 +376,7 @@ impl Coordinator {
         }
         if lost.len() < before {
             self.log_warning(format!(
-                "{} slots go on with stale copies from disk; their later writes are lost",
+                "{} slots go back to older copies from disk; their later writes are lost",
                 before - lost.len()
             ));
         }

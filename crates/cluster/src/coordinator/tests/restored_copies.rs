@@ -214,7 +214,7 @@ fn a_stale_copy_is_kept_and_only_an_administrator_promotes_it() {
     assert!(world.coordinator.unsettled_reasons().iter().any(|it| it.contains(&preview)));
     assert_eq!(forget(&mut world, "b"), Ok(SLOT_COUNT));
     assert_eq!(world.owned("a").len(), SLOT_COUNT);
-    assert!(world.emptied().is_empty() && world.has_note("stale copies"));
+    assert!(world.emptied().is_empty() && world.has_note("older copies"));
     assert_eq!(world.status().losses[0].stale_slots, SLOT_COUNT);
     assert_eq!(world.coordinator.loss_totals().lost_slots, SLOT_COUNT as u64);
 }

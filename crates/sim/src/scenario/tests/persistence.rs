@@ -113,7 +113,7 @@ fn a_node_that_was_declared_dead_does_not_erase_the_last_copy() {
 
     stale.kill();
     stale.start();
-    let offer = format!("{SLOT_COUNT} go back to a stale copy");
+    let offer = format!("{SLOT_COUNT} go back to an older copy");
     wait_until("STATUS offers its copies", || cluster::status().to_string().contains(&offer));
     NAMENODE.call(["FORGET", &lost.id()]).succeeds();
     cluster::settle();
