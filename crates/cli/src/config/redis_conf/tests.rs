@@ -134,6 +134,7 @@ fn a_directive_that_is_not_safe_to_ignore_stops_the_start() {
         "user default off",
         "replicaof 10.0.0.1 6379",
         "loadmodule /json/audit.so",
+        "loadmodule /x/ldap_search_auth.so",
         "tls-port 6380",
         "tls-cert-file c",
         "tls-cluster yes",
@@ -161,6 +162,7 @@ fn a_directive_that_is_not_safe_to_ignore_stops_the_start() {
 fn harmless_values_of_those_directives_are_accepted() {
     for text in [
         "rename-command DEBUG ''",
+        "rename-command MODULE ''",
         "replicaof no one",
         "loadmodule /usr/lib/redis/modules/rejson.so",
         "tls-protocols 'TLSv1.2 TLSv1.3'",

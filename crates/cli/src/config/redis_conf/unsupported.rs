@@ -71,12 +71,17 @@ pub(super) fn is_harmless(directive: &Directive) -> bool {
     let first_word = text.split(' ').next().unwrap_or_default();
     match &*directive.name {
         _ if text.is_empty() => true,
-        "rename-command" => annulet_commands::unsupported_reason(first_word).is_some(),
+        // MODULE exists, but it cannot load a module.
+        "rename-command" => {
+            first_word == "module" || annulet_commands::unsupported_reason(first_word).is_some()
+        }
         "replicaof" | "slaveof" => text == "no one",
-        // The packages of Redis 8 load these modules, which only add commands. Each of those commands gets an error.
+        // The packages of Redis 8 and Valkey load these modules, which only add commands. Each of those commands gets an error.
         "loadmodule" => {
             let file = first_word.rsplit('/').next().unwrap_or_default();
-            ["bloom", "json", "search", "timeseries"].iter().any(|name| file.contains(name))
+            let of_redis = ["redisbloom.so", "redisearch.so", "redistimeseries.so", "rejson.so"];
+            let of_valkey = ["libjson.so", "libsearch.so", "libvalkey_bloom.so"];
+            of_redis.contains(&file) || of_valkey.contains(&file)
         }
         "tls-protocols" => text.contains("tlsv1.2"),
         "tls-auth-clients-user" => text == "off",
