@@ -59,11 +59,12 @@ def listed_differences(setup):
                              ["ACL", "SETUSER", "app", "on", f">{word}", f"~{word}"]])
     source.pipeline([["ACL", "SETUSER", "copy", "on", ">sesame", "+psync", "+replconf", "+info"],
                      ["CONFIG", "SET", "requirepass", "sesame"]])
+    setup.connect().pipeline([["ACL", "SETUSER", "extra", "on", "nopass"]])
     env = {"ANNULET_SOURCE_PASSWORD": "sesame"}
     output = setup.run("import", source.url, "--once", env=env)
     expect_in(output, "user copy: is missing", "user default: needs a password", "user app: has different passwords",
               "user app: has different permissions", 'timeout: "77" at the source, "0" in annulet',
-              'persistence: "log with fsync everysec"',
+              'persistence: "log with fsync everysec"', "user extra: exists only in annulet",
               ' maxmemory-policy: "noeviction" at the source, "allkeys-lru" in annulet')
     expect([word for word in ["sesame", "equal", "unsharded-maxmemory-policy", "#"] if word in output], [])
     output = setup.run("import", source.url.replace("//", "//copy@"), "--once", env=env)

@@ -62,7 +62,7 @@ pub(crate) async fn report(source: &Source, target: &mut Target) -> CliResult<St
         Err(reason) => vec![format!("The settings were not compared, because {reason}")],
     });
     Ok(match lines.is_empty() {
-        true => "The users and settings of the source match those of annulet.".to_owned(),
+        true => "The users and settings of the source match those of annulet. This check covers one node, and cannot see renamed commands.".to_owned(),
         false => format!(
             "Users and settings are not imported. Check these before you switch over (docs/migrating.md):\n  {}",
             lines.join("\n  ")
@@ -115,6 +115,11 @@ fn differing_users(theirs: &[String], ours: &[String]) -> Vec<String> {
             }
         }
     }
+    let added = ours
+        .iter()
+        .map(|line| name_of(line))
+        .filter(|name| theirs.iter().all(|line| name_of(line) != *name));
+    lines.extend(added.map(|name| format!("user {}: exists only in annulet", printable(name))));
     lines
 }
 
