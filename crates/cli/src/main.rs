@@ -19,6 +19,7 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::Parser;
+use clap::error::{ContextKind, ContextValue};
 
 use args::{Cli, Command};
 use error::{CliError, CliResult};
@@ -29,7 +30,7 @@ const CONTROL_THREADS: usize = 2;
 fn main() -> ExitCode {
     annulet_net::process::set_allocator_stats_hook(allocator::stats);
     annulet_net::process::set_release_hook(allocator::release);
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().unwrap_or_else(|error| with_config_tip(error).exit());
     match logging::start(&cli.log_level).and_then(|()| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -40,6 +41,16 @@ fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Adds a tip to the error for a `redis.conf` that is given without `--config`, as `redis-server` takes it.
+fn with_config_tip(mut error: clap::Error) -> clap::Error {
+    let rejected = error.get(ContextKind::InvalidArg).or(error.get(ContextKind::InvalidSubcommand));
+    if let Some(file) = rejected.map(ToString::to_string).filter(|it| it.ends_with(".conf")) {
+        let tip = format!("give the file with --config, as in 'annulet dev --config {file}'");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 fn run(command: Command) -> CliResult {

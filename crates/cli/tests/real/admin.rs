@@ -115,6 +115,14 @@ fn the_exit_code_is_0_for_yes_1_for_no_and_2_for_wrong_usage() {
 }
 
 #[test]
+fn a_redis_conf_without_its_flag_gets_a_tip() {
+    for arguments in [&["redis.conf"][..], &["dev", "redis.conf"], &["datanode", "redis.conf"]] {
+        let errors = String::from_utf8_lossy(&run(arguments).stderr).into_owned();
+        assert!(errors.contains("--config redis.conf"), "{arguments:?}: {errors}");
+    }
+}
+
+#[test]
 fn a_wrong_setting_is_told_with_its_place_and_the_right_one() {
     let cluster = Cluster::start(1);
     let file = cluster.directory.path().join("datanode.toml");
