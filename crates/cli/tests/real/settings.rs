@@ -210,5 +210,8 @@ fn a_setting_that_was_edited_after_config_set_counts_on_its_node() {
     assert_eq!(set(ports[1], "maxclients", "500"), Value::ok());
     wait_for(&ports, "maxclients", "500");
     assert_eq!(restart(&mut cluster, ports[0], "600"), "500", "the command is later now");
+    wait::until("the node has warned of the override", Duration::from_secs(10), || {
+        cluster.node(ports[0]).log().contains("CONFIG SET maxclients default")
+    });
     assert_eq!(restart(&mut cluster, ports[0], "700"), "700");
 }

@@ -130,6 +130,22 @@ fn overridden(node: &Node, name: &str, stored: &str) -> Option<OverriddenSetting
     Some(OverriddenSetting { name: name.to_owned(), configured, stored: stored.to_owned() })
 }
 
+/// Logs a warning for each setting in which an earlier CONFIG SET wins over the node's own value. A restart of Redis would undo it.
+pub(crate) fn warn_of_overrides(node: &Node) {
+    let overrides = node.topology.view().settings().overrides();
+    let current = node.settings.current.lock().clone();
+    for setting in overrides.keys().filter_map(|name| Config::setting(name)) {
+        let name = setting.name();
+        let own = (setting.get)(&node.settings.initial);
+        let effective = (setting.get)(&current);
+        if effective != own {
+            tracing::warn!(
+                "{name} is {effective:?} because of an earlier CONFIG SET, although this node was started with {own:?}; to undo that, run \"CONFIG SET {name} default\""
+            );
+        }
+    }
+}
+
 /// Removes those names and values from `changed` for which this node's own value was edited later.
 pub(super) fn remove_superseded(node: &Node, settings: &Settings, changed: &mut Vec<(&str, &str)>) {
     if changed.iter().all(|(name, _)| Config::setting(name).is_none()) {

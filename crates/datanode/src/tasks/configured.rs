@@ -8,7 +8,7 @@ use annulet_net::Backoff;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::reconfiguration::configured::ConfiguredChange;
+use crate::reconfiguration::configured::{ConfiguredChange, warn_of_overrides};
 use crate::reconfiguration::settings::{ChangeOutcome, change_cluster};
 use crate::state::acl;
 
@@ -40,6 +40,7 @@ async fn run(node: &Node, stored: oneshot::Sender<()>) {
     let mut version = latest_version();
     store(node, true).await;
     acl::warn_if_overridden(&node.acl, &node.settings.initial);
+    warn_of_overrides(node);
     let _ = stored.send(());
     loop {
         if version != latest_version() {
