@@ -34,10 +34,21 @@ pub(crate) fn load_datanode(
     let variables: Vec<_> = std::env::vars().collect();
     let mut settings = load_from(args, &variables, flags, has_namenode).map_err(CliError::Usage)?;
     settings.config.secret = secret::load(args.secret_file.as_deref())?;
+    settings.notes.extend(missing_secret_note(&settings.config).map(str::to_owned));
     for note in &settings.notes {
         tracing::warn!("{note}");
     }
     Ok(settings)
+}
+
+/// Returns a warning if clients have to log in, but the ports between the nodes are open to every local process.
+pub(super) fn missing_secret_note(config: &Config) -> Option<&'static str> {
+    // Without a secret of its own, a node derives one from `requirepass`.
+    let has_secret =
+        config.secret.is_some() || config.secret_file.is_some() || config.requirepass.is_some();
+    (config.aclfile.is_some() && !has_secret).then_some(
+        "`aclfile` protects only the client ports. Without a cluster secret, every user of this machine can read and delete all keys. Set --secret-file (docs/users.md).",
+    )
 }
 
 pub(super) fn load_from(

@@ -171,3 +171,16 @@ fn dev_takes_the_settings_of_both_servers() {
         assert_eq!((settings.config.maxclients, settings.namenode), (7, Some(expected)));
     }
 }
+
+#[test]
+fn an_acl_file_without_a_cluster_secret_gets_a_warning() {
+    for (text, warns) in [
+        ("aclfile u", true),
+        ("aclfile u\nrequirepass p", false),
+        ("aclfile u\nsecret-file s", false),
+        ("port 1", false),
+    ] {
+        let config = load_command("datanode", text, &[]).expect(text).config;
+        assert_eq!(datanode::missing_secret_note(&config).is_some(), warns, "{text}");
+    }
+}
