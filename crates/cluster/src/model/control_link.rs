@@ -1,10 +1,11 @@
 //! Control links between the processes, and values that many states share.
 
 use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
+use super::explore::fingerprint;
 use crate::coordinator::LinkId;
 use crate::message::{ToNameNode, ToNode};
 
@@ -14,9 +15,7 @@ pub(super) struct HashedRc<T>(Arc<(u64, T)>);
 
 impl<T: Hash> HashedRc<T> {
     pub(super) fn new(value: T) -> Self {
-        let mut hasher = DefaultHasher::new();
-        value.hash(&mut hasher);
-        Self(Arc::new((hasher.finish(), value)))
+        Self(Arc::new((fingerprint(&value) as u64, value)))
     }
 }
 

@@ -109,7 +109,7 @@ fn path_to<S: TransitionSystem>(initial: &S, steps: &[ParentEdge], to: u32) -> V
 }
 
 /// Returns a hash of 128 bits, so that two of many million states do not collide.
-fn fingerprint(state: &impl Hash) -> u128 {
+pub(super) fn fingerprint(state: &impl Hash) -> u128 {
     let mut print = Fingerprint { halves: [1, 2] };
     state.hash(&mut print);
     u128::from(print.halves[0]) << 64 | u128::from(print.halves[1])
