@@ -20,7 +20,7 @@ REPLACED_SECONDS_MAX = 10
 SETTLED_SECONDS_MAX = 60
 STOPPED_SECONDS_MAX = 5
 LOOK_SECONDS = 0.1
-# A process may take this much more than its memory limit and a tenth.
+# Buffers do not count towards maxmemory (decision 0046). Beside its keys, a process may take 110 % of maxmemory, and this much more.
 EMPTY_NODE_MIB = 64
 # So much more than its bound a process may take before the trial ends for the sake of the machine.
 MEMORY_EMERGENCY = 2.5
@@ -35,6 +35,8 @@ class Runner:
         self.longest_lock_us = None
         self.load_summary = None
         self.peaks = {}
+        # The largest size of the keys of each process so far, in MiB.
+        self.key_peaks = collections.Counter()
         self.killed = "no node was killed"
         os.environ.update(ANNULET_SECRET=SECRET, ANNULET_DATANODE__REQUIREPASS=PASSWORD.decode(),
                           ANNULET_DATANODE__MAXMEMORY=f"{options.memory_mib}mb")
@@ -93,8 +95,11 @@ class Runner:
                 continue
             peak = process.resident_bytes(peak=True) >> 20
             self.peaks[name] = max(peak, self.peaks.get(name, 0))
-            if peak > self.peak_max:
-                self.fault("a process took too much memory", f"{name}: {peak} MiB")
+            self.key_peaks[pid] = max(self.key_peaks[pid], self.members[pid]["used_bytes"] >> 20 if pid in self.members else 0)
+            # The limit of a container includes the keys.
+            keys_mib = 0 if self.options.container_mib else min(self.key_peaks[pid], self.options.memory_mib)
+            if peak > self.peak_max + keys_mib:
+                self.fault("a process took too much memory", f"{name}: {peak} MiB, with at most {self.key_peaks[pid]} MiB of keys")
             if process.log.stat().st_size > LOG_BYTES_MAX:
                 self.fault("a log grew too much", f"{name}: {process.log.stat().st_size >> 20} MiB; {process.tail()}")
         self.pids = {pid: process for pid, process in self.pids.items() if process.poll() is None}
