@@ -130,7 +130,8 @@ fn overridden(node: &Node, name: &str, stored: &str) -> Option<OverriddenSetting
     Some(OverriddenSetting { name: name.to_owned(), configured, stored: stored.to_owned() })
 }
 
-/// Logs a warning for each setting in which an earlier CONFIG SET wins over the node's own value. A restart of Redis would undo it.
+/// Logs a warning for each setting in which an earlier CONFIG SET wins over the node's own value.
+/// Users of Redis expect a restart to undo CONFIG SET.
 pub(crate) fn warn_of_overrides(node: &Node) {
     let overrides = node.topology.view().settings().overrides();
     let current = node.settings.current.lock().clone();
