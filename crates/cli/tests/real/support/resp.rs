@@ -207,7 +207,10 @@ impl Client {
     pub(crate) fn call<A: AsRef<[u8]>>(&mut self, arguments: &[A]) -> Value {
         match self.try_call(arguments) {
             Ok(reply) => reply,
-            Err(error) => panic!("{:?}: {error}", request(arguments).escape_ascii().to_string()),
+            Err(error) => {
+                let request = request(arguments);
+                panic!("{}: {error}", request[..request.len().min(500)].escape_ascii())
+            }
         }
     }
 
