@@ -299,8 +299,10 @@ impl ModelCluster {
         let mut stored = DurableState::clone(&self.stored);
         stored.generation = Generation(stored.generation.0 + 1);
         self.name_nodes += 1;
-        let coordinator =
+        let mut coordinator =
             Coordinator::new(stored.clone(), options(), self.name_nodes.into(), self.now_ms);
+        // A real NameNode on a network waits too. Otherwise a restarted node would begin a second cluster in an empty store.
+        coordinator.await_running_nodes(self.now_ms);
         self.name_node = Some(HashedRc::new(coordinator));
         self.stored = HashedRc::new(stored);
     }

@@ -126,9 +126,14 @@ fn a_name_node_on_a_backup_takes_nothing_from_an_owner_that_lives() {
 
 #[test]
 #[ignore = "the long form: scripts/model --long"]
-fn a_name_node_on_a_backup_survives_one_fault_more() {
+fn a_name_node_on_a_backup_survives_a_node_that_returns_late() {
     let late = FaultBudget { faults: 4, waits: 1, queries: 1, ..BACKUP };
     assert_clean("a backup, and an absent node that asks again later", late);
+}
+
+#[test]
+#[ignore = "the long form: scripts/model --long"]
+fn a_name_node_on_a_backup_survives_the_death_of_a_node() {
     let dead = FaultBudget { faults: 3, crashes: 1, ..BACKUP };
     // More than three million states: searched in part, as the pairs below.
     assert_clean_within("a backup, and a node dies", dead, PAIR_STATES_MAX);
