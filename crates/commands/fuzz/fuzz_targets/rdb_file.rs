@@ -13,7 +13,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         // A payload has ten bytes of version and checksum, and no key.
         assert!((key.payload.len() as u64) < length + 10);
         if let Ok(plan) = RestorePlan::new(key.payload)
-            && plan.check().is_ok()
+            && plan.check_is_empty().is_ok()
         {
             plan.field_deadlines().for_each(drop);
             assert!(plan.commands(&key.key, key.expires_at).all(|words| words[1] == key.key));
