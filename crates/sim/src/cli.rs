@@ -93,6 +93,12 @@ pub(crate) fn main() -> ExitCode {
             options.spill = spill.or(mutant.map(|_| false));
             options.near_cache = near_cache.or(mutant.map(|it| it == Mutant::M32));
             options.switches = switches.or(mutant.map(|it| it == Mutant::M33));
+            // M4 shows only if an owner loses the NameNode and still reaches its sync replicas, which is rare among all faults.
+            if mutant == Some(Mutant::M4) && options.faults == FaultKind::ALL {
+                options.faults = vec![FaultKind::Partition, FaultKind::Cut];
+                options.replicas = replicas.or(Some(1));
+                options.replication = replication.or(Some(ReplicationMode::Sync));
+            }
             one(seed, &options, (!args.report).then_some(&args.trace))
         }
         None => {
