@@ -1,7 +1,7 @@
 //! Runs commands of every type on a slot while it is copied: the target must end with the same keys.
 
 use annulet_ring::Slot;
-use annulet_store::{ClockShift, ExportProgress};
+use annulet_store::{UnixMillis, ExportProgress};
 
 use crate::harness::Harness;
 use proptest::prelude::*;
@@ -125,7 +125,7 @@ fn copy(source: &Harness, target: &Harness, bytes_max: usize) -> ExportProgress 
         .entries()
         .export_chunk(bytes_max, &mut frame, &mut Default::default())
         .expect("the log has room");
-    let applied = target.keyspace.lock(slot()).entries().apply(&frame, ClockShift::NONE);
+    let applied = target.keyspace.lock(slot()).entries().apply(&frame, UnixMillis(0));
     applied.expect("what was sent is right");
     progress
 }

@@ -114,7 +114,7 @@ fn main() {
         while let Some(from) = position {
             segment.clear();
             position = stream.export_from(from, 64 * 1024, &mut segment);
-            let edit = Stream::decode(&segment, annulet_store::ClockShift::NONE);
+            let edit = Stream::decode(&segment);
             copy.apply(edit.expect("a segment is an edit"));
         }
     });

@@ -34,7 +34,7 @@ pub use log::{
     ChangeRecord, ChangeSink, CorruptEffects, Digest, Effect, EffectDecoder, LogLimits, LogOverflow,
 };
 pub use primitives::cpu_cache::prefetch_value;
-pub use primitives::{ClockShift, ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
+pub use primitives::{ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
     AccessSweep, ChangeKind, CollectionEditor, EffectInputs, Entries, ExpiryProgress,
     ExportProgress, KeyChange, OwnedEntries, ScanStep, SlotGuard, SpilledEntries, WatchToken,

@@ -50,7 +50,6 @@ pub use stream::{
     StreamTrim, StreamView,
 };
 
-use crate::primitives::ClockShift;
 
 /// A hash, a list, a set, a sorted set or a stream.
 ///
@@ -107,9 +106,8 @@ pub trait Collection: CollectionType + Clone + Default + Send + Sync + 'static {
     /// Appends the encoding of an edit to `out`.
     fn encode(edit: Self::Edit<'_>, out: &mut Vec<u8>);
 
-    /// Decodes an edit, `None` if the bytes are invalid. `clock` converts deadlines from the clock of the node that
-    /// made the change.
-    fn decode(bytes: &[u8], clock: ClockShift) -> Option<Self::Edit<'_>>;
+    /// Decodes an edit, `None` if the bytes are invalid.
+    fn decode(bytes: &[u8]) -> Option<Self::Edit<'_>>;
 
     /// Appends one encoded edit that adds the members from `position` on, at least one and about `bytes_max` bytes.
     /// Returns the position for the next call, `None` at the end. The first position is 0; other positions have a

@@ -14,7 +14,6 @@ use annulet_net::tcp::{self, TcpListener, TcpStream};
 use annulet_net::tls::TlsAcceptor;
 use annulet_net::{ConnectionLimiter, LogRateLimiter, Permit, clock};
 use annulet_resp::{Args, Limits, Progress, ProtocolError, RequestParser, write_request};
-use annulet_store::UnixMillis;
 use bytes::{Buf, BytesMut};
 
 use super::start::next_connection;
@@ -89,9 +88,8 @@ async fn serve(
     caller: IpAddr,
     permit: Permit,
 ) {
-    let handshake_at = UnixMillis(clock::unix_millis());
     let ended = match greet(&node, &acceptor, stream, caller, permit).await {
-        Ok(Some((socket, greeting))) => pass_on(&node, socket, greeting, handshake_at).await,
+        Ok(Some((socket, greeting))) => pass_on(&node, socket, greeting).await,
         Ok(None) => Ok(()),
         Err(ended) => Err(ended),
     };
@@ -111,7 +109,6 @@ async fn pass_on(
     node: &Arc<Node>,
     socket: Socket,
     greeting: PeerGreeting,
-    handshake_at: UnixMillis,
 ) -> Result<(), PeerPortError> {
     let inbound = InboundGuard::new(node);
     let accepted_ms = clock::boot_millis();
@@ -141,7 +138,6 @@ async fn pass_on(
                                 &inbound.0,
                                 socket,
                                 greeting.node,
-                                handshake_at,
                             )
                             .await
                         }

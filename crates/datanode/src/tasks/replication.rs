@@ -27,7 +27,6 @@ use std::time::Duration;
 
 use annulet_net::clock;
 use annulet_ring::NodeRef;
-use annulet_store::UnixMillis;
 
 use self::frames::TailFrame;
 use crate::durability::replica::TailRecipient;
@@ -97,11 +96,7 @@ async fn connect(node: &Node, replica: &NodeRef, purpose: LinkPurpose) -> Option
 async fn send_tail(node: Arc<Node>, TailRecipient { owner, replica }: TailRecipient) -> Option<()> {
     let inbound = node.durability.replica.inbound.lock().get(&owner).cloned()?;
     let mut socket = connect(&node, &replica, LinkPurpose::Replication).await?;
-    {
-        let tail = &inbound.lock().await.tail;
-        let now = UnixMillis(clock::unix_millis().saturating_add_signed(tail.clock_ahead_ms));
-        TailFrame { now, records: &tail.records() }.encode(&mut socket.output);
-    }
+    TailFrame { records: &inbound.lock().await.tail.records() }.encode(&mut socket.output);
     socket.finish().await;
     Some(())
 }

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use annulet_disk::{DataDirectory, LoadProgress, LogEnd, LogWriter, Record, SnapshotWriter, slots_of_snapshot};
-use annulet_store::{ClockShift, Keyspace};
+use annulet_store::{UnixMillis, Keyspace};
 
 static KEYSPACE: LazyLock<Keyspace<()>> = LazyLock::new(|| Keyspace::new(7, |_| ()));
 
@@ -43,7 +43,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let loaded = directory.load(&LoadProgress::default(), |record| {
         let Record::Changes { slot, effects, .. } = record else { return Ok(()) };
         slots.lock().unwrap().push(slot);
-        KEYSPACE.lock(slot).entries().apply(effects, ClockShift::NONE).map(drop)
+        KEYSPACE.lock(slot).entries().apply(effects, UnixMillis(0)).map(drop)
     });
     std::fs::remove_dir_all(path).unwrap();
     let is_damaged = flipped != 0 || kind & 2 != 0;

@@ -86,7 +86,7 @@ impl<'e> EntryRef<'e> {
         self.0.shared_value()
     }
 
-    /// Returns the whole seconds since the last access. Wraps after 194 days.
+    /// Returns the whole seconds since the last access. Wraps after 192 days.
     pub fn idle(self, now: UnixMillis) -> u32 {
         self.0.idle_seconds(now)
     }

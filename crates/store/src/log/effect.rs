@@ -8,7 +8,7 @@
 //! ```
 //!
 //! An effect is a result, not a command: applied to equal entries it gives equal entries at any time. Deadlines are
-//! absolute times on the sender's clock (see [`ClockShift`](crate::ClockShift)).
+//! Unix times.
 
 use std::fmt;
 
@@ -107,7 +107,7 @@ pub enum Effect<'a> {
     },
     /// Sets idle time and frequency of the key of the preceding effect, which must be in the same chunk.
     Access {
-        /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
+        /// The second of the last access (24 bits), and the heat (8 bits).
         statistics: u32,
     },
     /// Sets idle time and frequency of a key, if it exists. This is no write: it has no sequence number, and may be lost.
@@ -116,7 +116,7 @@ pub enum Effect<'a> {
         db: Db,
         /// The key.
         key: &'a [u8],
-        /// The second of the last access on the sender's clock (24 bits), and the heat (8 bits).
+        /// The second of the last access (24 bits), and the heat (8 bits).
         statistics: u32,
     },
     /// Deletes all keys of one database, or of all.

@@ -1,17 +1,18 @@
 //! When and how often an entry is used, in four bytes.
 //!
 //! ```text
-//! [second of the last access: 24 bits, wraps after 194 days][heat: 8 bits]
+//! [second of the last access: 24 bits, which wrap around][heat: 8 bits]
 //! ```
 //! Heat is a logarithm of the number of accesses, in sixteenths of a doubling. It is 0 until the second access and
 //! falls with time: see [`EvictionScorer`](crate::primitives::eviction_scorer::EvictionScorer).
 
-use crate::primitives::{ClockShift, UnixMillis};
+use crate::primitives::{UnixMillis};
 
 const HEAT_BITS: u32 = 8;
 const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;
-/// A longer idle time means that the access lies a few seconds ahead: another thread or node has read its clock later.
-const IDLE_SECONDS_MAX: u32 = SECONDS_MASK - 10;
+/// A longer idle time means that the access lies up to two days ahead, because the clock was set back or another node's clock is ahead.
+/// Such an entry counts as just used.
+const IDLE_SECONDS_MAX: u32 = SECONDS_MASK - 2 * 86_400;
 
 /// When and how often one entry was accessed: 24 bits of seconds, 8 bits of heat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,11 +44,9 @@ impl AccessStats {
         self.0
     }
 
-    /// Returns statistics that another node has sent, on this node's clock.
-    pub(crate) fn received(statistics: u32, shift: ClockShift) -> AccessStats {
-        // Whole seconds only: the delay of the network must not change idle times.
-        let ahead = shift.receiver_now.0.wrapping_sub(shift.sender_now.0).cast_signed() / 1000;
-        AccessStats(statistics.wrapping_add((ahead as u32) << HEAT_BITS))
+    /// Returns the statistics that [`bits`](Self::bits) has encoded.
+    pub(crate) fn from_bits(statistics: u32) -> AccessStats {
+        AccessStats(statistics)
     }
 
     /// Returns the heat as it was at the last access, in sixteenths of a doubling.
@@ -55,7 +54,7 @@ impl AccessStats {
         self.0 as u8
     }
 
-    /// Returns the whole seconds since the last access. Wraps after 194 days.
+    /// Returns the whole seconds since the last access. Wraps after 192 days.
     pub(crate) fn idle_seconds(self, now: UnixMillis) -> u32 {
         let idle = seconds(now).wrapping_sub(self.0 >> HEAT_BITS) & SECONDS_MASK;
         if idle > IDLE_SECONDS_MAX { 0 } else { idle }
@@ -76,7 +75,7 @@ mod tests {
         for start in [0, 999, 1_000, turn - 1_000, turn * 77 - 1] {
             let access = AccessStats::at(UnixMillis(start));
             assert_eq!(
-                AccessStats::at(UnixMillis(start + 1000)).idle_seconds(UnixMillis(start)),
+                AccessStats::at(UnixMillis(start + 86_400_000)).idle_seconds(UnixMillis(start)),
                 0
             );
             for idle in [0, 1, 59, 86_400, u64::from(IDLE_SECONDS_MAX)] {

@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use crate::entry::{Entry, SpilledValue, UnreadableValue, Value};
 use crate::log::CorruptEffects;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
-use crate::primitives::{ClockShift, Db, DbKind, UnixMillis};
+use crate::primitives::{Db, DbKind, UnixMillis};
 use crate::slot::Entries;
 use crate::slot::spill::loaded;
 use crate::table::DetachedEntries;
@@ -415,7 +415,7 @@ impl DumpDecoder {
             ([], value_type) => {
                 if value_type != Type::String {
                     let edits = std::mem::take(&mut entry.bytes);
-                    entry.collection = Some(AnyCollection::decode(&edits, ClockShift::NONE)?);
+                    entry.collection = Some(AnyCollection::decode(&edits)?);
                 }
                 done.push(entry);
                 return Some(());

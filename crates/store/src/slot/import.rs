@@ -3,7 +3,7 @@
 use crate::entry::{Entry, EntryHeader};
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::access_stats::AccessStats;
-use crate::primitives::{ClockShift, Db};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::Entries;
 use crate::value::{Collection, TypeVisitor};
 
@@ -16,22 +16,23 @@ impl Entries<'_> {
         self.grow_for(keys);
     }
 
-    /// Applies effects of another node, or from the disk. Returns their number. The change record of a persistent slot and an export
-    /// get them with the times of this node's clock; watchers do not notice them. Waits for the disk if a
+    /// Applies effects of another node, or from the disk. Returns their number. Deadlines stay as they are, and nothing expires:
+    /// `now` is only the time of the access. The change record of a persistent slot and an export get the effects, and watchers do not
+    /// notice them. Waits for the disk if a
     /// [spilled value that it needs](Self::spilled_for_effects) is not pinned.
     ///
     /// # Errors
     /// When the bytes are not valid effects, a key belongs to another slot, or a change does not fit the existing
     /// value or that cannot be read. The effects before the error have been applied, so the caller must abort the import and call
     /// [`detach`](Self::detach).
-    pub fn apply(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
+    pub fn apply(&mut self, effects: &[u8], now: UnixMillis) -> Result<usize, CorruptEffects> {
         // A dump that began while this node was the owner would miss these changes.
         self.stop_dump();
         // A log that contains an effect which does not fit could not be loaded.
-        self.apply_all(effects, shift).inspect_err(|_| drop(self.output.record.take()))
+        self.apply_all(effects, now).inspect_err(|_| drop(self.output.record.take()))
     }
 
-    fn apply_all(&mut self, effects: &[u8], shift: ClockShift) -> Result<usize, CorruptEffects> {
+    fn apply_all(&mut self, effects: &[u8], now: UnixMillis) -> Result<usize, CorruptEffects> {
         let mut decode = Effect::decode(effects);
         let mut applied = 0;
         let mut previous = None;
@@ -48,9 +49,9 @@ impl Entries<'_> {
                 self.load(db, key).map_err(|_| CorruptEffects { offset })?;
             }
             if self.metadata.is_unobserved() {
-                self.apply_one(effect, previous, shift)
+                self.apply_one(effect, previous, now)
             } else {
-                self.apply_observed(effect, previous, shift)
+                self.apply_observed(effect, previous, now)
             }
             .ok_or(CorruptEffects { offset })?;
             previous = Some(effect);
@@ -68,48 +69,37 @@ impl Entries<'_> {
         &mut self,
         effect: Effect<'_>,
         previous: Option<Effect<'_>>,
-        shift: ClockShift,
+        now: UnixMillis,
     ) -> Option<()> {
         match effect {
-            Effect::Put { db, key, value, expires_at } => {
-                let expires_at = expires_at.map(|deadline| shift.shift(deadline));
-                self.record_received(Effect::Put { db, key, value, expires_at });
-            }
-            Effect::Expire { db, key, at } => {
-                self.record_received(Effect::Expire { db, key, at: shift.shift(at) });
-            }
             Effect::Edit { db, key, of, edit } => {
                 return of.with(EditApplier {
                     entries: self,
                     db,
                     key,
                     edit,
-                    shift,
+                    now,
                     records: true,
                 })?;
             }
             Effect::Copy { db, key, .. } => {
                 self.add_to_record(effect);
-                self.apply_one(effect, previous, shift)?;
+                self.apply_one(effect, previous, now)?;
                 self.export_copied_entry(db, key);
                 return Some(());
             }
-            Effect::Reserve { .. } => self.add_to_record(effect),
-            // The effect that it refers to is the last one in the record too.
-            Effect::Access { statistics } => {
-                self.add_to_record(Effect::access(AccessStats::received(statistics, shift)));
-            }
-            Effect::Touch { db, key, statistics } => {
-                let statistics = AccessStats::received(statistics, shift).bits();
-                self.record_received(Effect::Touch { db, key, statistics });
-            }
-            Effect::Append { .. }
+            // The effect that an `Access` refers to is the last one in the record too.
+            Effect::Reserve { .. } | Effect::Access { .. } => self.add_to_record(effect),
+            Effect::Put { .. }
+            | Effect::Expire { .. }
+            | Effect::Touch { .. }
+            | Effect::Append { .. }
             | Effect::WriteAt { .. }
             | Effect::Delete { .. }
             | Effect::Persist { .. }
             | Effect::Flush { .. } => self.record_received(effect),
         }
-        self.apply_one(effect, previous, shift)
+        self.apply_one(effect, previous, now)
     }
 
     /// Applies the effect that follows `previous`. Returns `None` when it does not fit the existing value.
@@ -117,16 +107,15 @@ impl Entries<'_> {
         &mut self,
         effect: Effect<'_>,
         previous: Option<Effect<'_>>,
-        shift: ClockShift,
+        now: UnixMillis,
     ) -> Option<()> {
         match effect {
             Effect::Put { db, key, value, expires_at } => {
-                let expires_at = expires_at.map(|deadline| shift.shift(deadline));
-                self.store(shift.receiver_now, db, key, value, expires_at);
+                self.store(now, db, key, value, expires_at);
             }
             Effect::Append { db, key, suffix } => {
                 self.string_or_nothing(db, key)?;
-                self.extend(shift.receiver_now, db, key, suffix);
+                self.extend(now, db, key, suffix);
             }
             Effect::WriteAt { db, key, offset, part } => {
                 let index =
@@ -146,7 +135,7 @@ impl Entries<'_> {
             }
             Effect::Expire { db, key, at } => {
                 if let Some(index) = self.find(db, key) {
-                    self.change_expiry(index, Some(shift.shift(at)));
+                    self.change_expiry(index, Some(at));
                 }
             }
             Effect::Persist { db, key } => {
@@ -155,7 +144,7 @@ impl Entries<'_> {
                 }
             }
             Effect::Edit { db, key, of, edit } => {
-                of.with(EditApplier { entries: self, db, key, edit, shift, records: false })??;
+                of.with(EditApplier { entries: self, db, key, edit, now, records: false })??;
             }
             Effect::Copy { db, key, source_db, source } => {
                 (source_db.slot_of(source) == self.slot).then_some(())?;
@@ -166,10 +155,10 @@ impl Entries<'_> {
             }
             Effect::Access { statistics } => {
                 let (db, key) = previous?.identity()?;
-                self.set_access(db, key, AccessStats::received(statistics, shift));
+                self.set_access(db, key, AccessStats::from_bits(statistics));
             }
             Effect::Touch { db, key, statistics } => {
-                self.set_access(db, key, AccessStats::received(statistics, shift));
+                self.set_access(db, key, AccessStats::from_bits(statistics));
             }
             Effect::Flush { db } => {
                 let all = self.take_all(db);
@@ -194,7 +183,7 @@ struct EditApplier<'a, 'b> {
     db: Db,
     key: &'a [u8],
     edit: &'a [u8],
-    shift: ClockShift,
+    now: UnixMillis,
     /// Whether the change record and an export get the edit.
     records: bool,
 }
@@ -204,9 +193,9 @@ impl TypeVisitor for EditApplier<'_, '_> {
     type Result = Option<()>;
 
     fn run<T: Collection>(self) -> Option<()> {
-        let EditApplier { entries, db, key, edit, shift, records } = self;
-        let edit = T::decode(edit, shift)?;
-        let mut editor = entries.edit_ignoring_expiry::<T>(shift.receiver_now, db, key).ok()?;
+        let EditApplier { entries, db, key, edit, now, records } = self;
+        let edit = T::decode(edit)?;
+        let mut editor = entries.edit_ignoring_expiry::<T>(now, db, key).ok()?;
         match records {
             true => editor.apply_received(edit),
             false => _ = editor.apply_unrecorded(edit),

@@ -17,7 +17,7 @@ use hashbrown::hash_table::Entry as TableEntry;
 use crate::entry::{Entry, EntryHeader, SLOW_TO_FREE_BYTES, Value};
 use crate::log::Effect;
 use crate::primitives::access_stats::AccessStats;
-use crate::primitives::{ClockShift, Db, UnixMillis};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::export::ExportState;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::{Entries, WatchToken};
@@ -248,9 +248,8 @@ impl Entries<'_> {
         // The index stays valid, since no inverse edit removes the key.
         let index = self.find(db, key)?;
         let of = self.tables.get(index)?.value().type_of();
-        let same_clock = ClockShift { sender_now: now, receiver_now: now };
         for edit in patch.inverses.iter().rev() {
-            self.apply_one(Effect::Edit { db, key, of, edit }, None, same_clock)?;
+            self.apply_one(Effect::Edit { db, key, of, edit }, None, now)?;
         }
         let entry = self.tables.get_mut(index)?;
         self.metadata.subtract(entry);

@@ -5,7 +5,7 @@ use super::hash_edit::{HashChange, HashEdit, HashRows};
 use super::members::{Members, MembersView};
 use super::row_edit::{NewDeadline, RowEdit};
 use super::rows::Row;
-use crate::primitives::{ClockShift, UnixMillis};
+use crate::primitives::{UnixMillis};
 
 /// A hash. Small hashes keep their fields in insertion order.
 ///
@@ -202,8 +202,8 @@ impl Collection for Hash {
         edit.encode(out);
     }
 
-    fn decode(bytes: &[u8], clock: ClockShift) -> Option<HashEdit<'_>> {
-        HashEdit::decode(bytes).map(|edit| edit.shifted(clock))
+    fn decode(bytes: &[u8]) -> Option<HashEdit<'_>> {
+        HashEdit::decode(bytes)
     }
 
     fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {

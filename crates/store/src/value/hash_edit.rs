@@ -9,7 +9,7 @@
 
 use super::hash::Field;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
-use crate::primitives::{ClockShift, UnixMillis};
+use crate::primitives::{UnixMillis};
 
 /// One change of a hash. Deadlines are absolute, on the clock of the node that made the change.
 #[derive(Clone, Copy, Debug)]
@@ -77,7 +77,6 @@ const SET_MANY: u8 = 6;
 #[derive(Clone, Copy, Debug)]
 pub struct HashRows<'a> {
     rows: ByteReader<'a>,
-    shift: ClockShift,
 }
 
 impl Default for HashRows<'_> {
@@ -89,7 +88,7 @@ impl Default for HashRows<'_> {
 impl<'a> HashRows<'a> {
     /// Wraps fields that [`push`](Self::push) has written. Ignores everything after the first invalid byte.
     pub fn new(rows: &'a [u8]) -> Self {
-        HashRows { rows: ByteReader(rows), shift: ClockShift::NONE }
+        HashRows { rows: ByteReader(rows) }
     }
 
     /// Appends a field to `rows`.
@@ -104,34 +103,21 @@ impl<'a> HashRows<'a> {
 
     /// Returns the fields.
     pub fn iter(self) -> impl Iterator<Item = Field<'a>> {
-        let HashRows { mut rows, shift } = self;
-        std::iter::from_fn(move || read_row(&mut rows, shift))
+        let HashRows { mut rows } = self;
+        std::iter::from_fn(move || read_row(&mut rows))
     }
 }
 
-fn read_row<'a>(rows: &mut ByteReader<'a>, shift: ClockShift) -> Option<Field<'a>> {
+fn read_row<'a>(rows: &mut ByteReader<'a>) -> Option<Field<'a>> {
     let deadline = match rows.byte()? {
         0 => None,
-        1 => Some(shift.shift(rows.deadline()?)),
+        1 => Some(rows.deadline()?),
         _ => return None,
     };
     Some(Field { deadline, name: rows.bytes()?, value: rows.bytes()? })
 }
 
 impl<'a> HashEdit<'a> {
-    /// Converts the deadlines from the clock of the node that made the change.
-    pub fn shifted(self, shift: ClockShift) -> Self {
-        match self {
-            HashEdit::SetMany(rows) => HashEdit::SetMany(HashRows { shift, ..rows }),
-            HashEdit::SetDeadline { field, deadline: Some(deadline) } => {
-                HashEdit::SetDeadline { field, deadline: Some(shift.shift(deadline)) }
-            }
-            HashEdit::SetDeadline { deadline: None, .. }
-            | HashEdit::Set { .. }
-            | HashEdit::Remove { .. } => self,
-        }
-    }
-
     pub(super) fn encode(self, out: &mut Vec<u8>) {
         match self {
             HashEdit::Set { field, value, keeps_deadline } => {
@@ -166,9 +152,9 @@ impl<'a> HashEdit<'a> {
                 keeps_deadline: kind == SET_KEEPING_DEADLINE,
             },
             SET_MANY => {
-                let rows = HashRows { rows: reader, shift: ClockShift::NONE };
+                let rows = HashRows { rows: reader };
                 while !reader.is_empty() {
-                    read_row(&mut reader, ClockShift::NONE)?;
+                    read_row(&mut reader)?;
                 }
                 HashEdit::SetMany(rows)
             }

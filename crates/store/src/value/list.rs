@@ -13,7 +13,6 @@ use std::ops::Range;
 use super::packed_strings::{InsertOrder, PackedStrings};
 use super::tree::{Page as _, Tree};
 use super::{ByteStrings, Collection};
-use crate::primitives::ClockShift;
 use crate::primitives::varint::put_bytes;
 pub use edit::{ListEdit, ListPositions};
 use page::Page;
@@ -104,7 +103,7 @@ impl Collection for List {
         edit.encode(out);
     }
 
-    fn decode(bytes: &[u8], _clock: ClockShift) -> Option<ListEdit<'_>> {
+    fn decode(bytes: &[u8]) -> Option<ListEdit<'_>> {
         ListEdit::decode(bytes)
     }
 

@@ -8,7 +8,6 @@
 use super::members::Members;
 use super::paged_table::PagedTable;
 use super::{AnyCollection, Collection, Hash, Set, Type, TypeVisitor};
-use crate::primitives::ClockShift;
 use crate::primitives::varint::{ByteReader, put_bytes};
 
 const PACKED: u8 = 0;
@@ -28,11 +27,10 @@ impl AnyCollection {
         }
     }
 
-    /// Decodes what [`encode`](Self::encode) has written; `None` if the bytes are invalid. `clock` converts the deadlines of
-    /// fields.
-    pub fn decode(bytes: &[u8], clock: ClockShift) -> Option<AnyCollection> {
+    /// Decodes what [`encode`](Self::encode) has written; `None` if the bytes are invalid.
+    pub fn decode(bytes: &[u8]) -> Option<AnyCollection> {
         let (of, edits) = bytes.split_first()?;
-        Type::of(*of)?.with(CollectionDecoder { edits: ByteReader(edits), clock })?
+        Type::of(*of)?.with(CollectionDecoder { edits: ByteReader(edits) })?
     }
 
     /// Appends an encoding for this process only, which also keeps the order of the members of a hash or set: HKEYS and HVALS must
@@ -68,7 +66,7 @@ impl AnyCollection {
             ((&PAGED, rows), Type::Set) => {
                 Some(Set(Members::Paged(PagedTable::decode(rows)?.into())).into())
             }
-            ((&EDITS, edits), _) => Self::decode(edits, ClockShift::NONE),
+            ((&EDITS, edits), _) => Self::decode(edits),
             _ => None,
         }
     }
@@ -76,17 +74,16 @@ impl AnyCollection {
 
 struct CollectionDecoder<'a> {
     edits: ByteReader<'a>,
-    clock: ClockShift,
 }
 
 impl TypeVisitor for CollectionDecoder<'_> {
     type Result = Option<AnyCollection>;
 
     fn run<T: Collection>(self) -> Option<AnyCollection> {
-        let CollectionDecoder { mut edits, clock } = self;
+        let CollectionDecoder { mut edits } = self;
         let mut collection = T::default();
         while !edits.is_empty() {
-            collection.apply(T::decode(edits.bytes()?, clock)?);
+            collection.apply(T::decode(edits.bytes()?)?);
         }
         Some(collection.into())
     }
@@ -99,7 +96,7 @@ mod tests {
     use crate::value::{CollectionType, Hash, HashEdit, Set, SetEdit};
 
     #[test]
-    fn a_decoded_collection_is_equal_and_its_deadlines_follow_the_clock() {
+    fn a_decoded_collection_is_equal_and_keeps_its_deadlines() {
         let mut set = Set::default();
         let members: Vec<_> = (0..10_000).map(|number: u32| format!("member:{number}")).collect();
         for member in &members {
@@ -107,15 +104,15 @@ mod tests {
         }
         let mut bytes = Vec::new();
         AnyCollection::from(set).encode(&mut bytes);
-        let decoded = AnyCollection::decode(&bytes, ClockShift::NONE).expect("a set");
+        let decoded = AnyCollection::decode(&bytes).expect("a set");
         let decoded = Set::of(&decoded).expect("a set").view();
         assert!(
             decoded.len() == 10_000 && members.iter().all(|it| decoded.contains(it.as_bytes()))
         );
         bytes.truncate(bytes.len() - 1);
-        assert!(AnyCollection::decode(&bytes, ClockShift::NONE).is_none());
-        assert!(AnyCollection::decode(&[], ClockShift::NONE).is_none());
-        assert!(AnyCollection::decode(&[0], ClockShift::NONE).is_none(), "a string is none");
+        assert!(AnyCollection::decode(&bytes).is_none());
+        assert!(AnyCollection::decode(&[]).is_none());
+        assert!(AnyCollection::decode(&[0]).is_none(), "a string is none");
 
         let mut hash = Hash::default();
         let field = b"field".as_slice();
@@ -123,9 +120,8 @@ mod tests {
         hash.apply(HashEdit::SetDeadline { field, deadline: Some(UnixMillis(1_000)) });
         bytes.clear();
         AnyCollection::from(hash).encode(&mut bytes);
-        let later = ClockShift { sender_now: UnixMillis(0), receiver_now: UnixMillis(500) };
-        let decoded = AnyCollection::decode(&bytes, later).expect("a hash");
+        let decoded = AnyCollection::decode(&bytes).expect("a hash");
         let deadline = Hash::of(&decoded).expect("a hash").view().next_deadline();
-        assert_eq!(deadline, Some(UnixMillis(1_500)));
+        assert_eq!(deadline, Some(UnixMillis(1_000)));
     }
 }

@@ -5,7 +5,6 @@ use super::members::{Members, MembersView};
 use super::packed_rows;
 use super::row_edit::{NewDeadline, RowEdit};
 use super::set_edit::{EncodedMembers, SetChange, SetEdit};
-use crate::primitives::ClockShift;
 
 /// A set. Small sets keep their members in insertion order, or in ascending order while all are integers.
 #[derive(Clone, Default)]
@@ -127,7 +126,7 @@ impl Collection for Set {
         edit.encode(out);
     }
 
-    fn decode(bytes: &[u8], _clock: ClockShift) -> Option<SetEdit<'_>> {
+    fn decode(bytes: &[u8]) -> Option<SetEdit<'_>> {
         SetEdit::decode(bytes)
     }
 

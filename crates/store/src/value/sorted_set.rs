@@ -17,7 +17,6 @@ use std::ops::Range;
 
 use super::Collection;
 use super::tree::{Page as _, Tree};
-use crate::primitives::ClockShift;
 pub use edit::{ScoredMembers, SortedSetChange, SortedSetEdit};
 use index::{MemberHash, ScoreIndex};
 use page::Page;
@@ -102,7 +101,7 @@ impl Collection for SortedSet {
         edit.encode(out);
     }
 
-    fn decode(bytes: &[u8], _clock: ClockShift) -> Option<SortedSetEdit<'_>> {
+    fn decode(bytes: &[u8]) -> Option<SortedSetEdit<'_>> {
         SortedSetEdit::decode(bytes)
     }
 

@@ -33,7 +33,6 @@ pub use view::StreamView;
 
 use super::Collection;
 use super::tree::Page;
-use crate::primitives::ClockShift;
 use crate::primitives::heap::class_bytes;
 use crate::primitives::varint::{ByteReader, put_number};
 
@@ -169,8 +168,8 @@ impl Collection for Stream {
         edit.encode(out);
     }
 
-    fn decode(bytes: &[u8], clock: ClockShift) -> Option<StreamEdit<'_>> {
-        StreamEdit::decode(bytes, clock)
+    fn decode(bytes: &[u8]) -> Option<StreamEdit<'_>> {
+        StreamEdit::decode(bytes)
     }
 
     fn export_from(&self, position: u64, bytes_max: usize, out: &mut Vec<u8>) -> Option<u64> {

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use annulet_store::{ChangeRecord, ChangeSink, ClockShift, Effect, UnixMillis};
+use annulet_store::{ChangeRecord, ChangeSink, Effect, UnixMillis};
 use proptest::prelude::*;
 
 use crate::undo::{fingerprint, operations};
@@ -54,7 +54,7 @@ proptest! {
             let mut replica = replica.lock(slot());
             prop_assert!(records.len() <= usize::from(commits) + usize::from(expires));
             for effects in records {
-                replica.entries().apply(&effects, ClockShift::NONE).unwrap();
+                replica.entries().apply(&effects, UnixMillis(0)).unwrap();
             }
             prop_assert!(fingerprint(&owner.lock(slot()).entries()) == fingerprint(&replica.entries()));
         }
@@ -104,7 +104,7 @@ fn a_copy_of_a_large_value_is_replicated_by_its_name() {
     let effects = records.take().concat();
     let mut replica = replica.lock(slot());
     assert!(effects.len() < 100);
-    replica.entries().apply(&effects, ClockShift::NONE).unwrap();
+    replica.entries().apply(&effects, UnixMillis(0)).unwrap();
     assert!(fingerprint(&guard.entries()) == fingerprint(&replica.entries()));
 }
 
@@ -112,7 +112,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_log_and_the_export_of_a_persistent_replica_have_its_entries_on_its_own_clock(
+    fn the_log_and_the_export_of_a_persistent_replica_have_its_entries(
         rounds in prop::collection::vec((operations(), 0..100_000_usize), 1..10),
     ) {
         let [sent, logged] = [(); 2].map(|()| Arc::new(Records::default()));
@@ -120,13 +120,12 @@ proptest! {
         let replica = keyspace().with_change_sink(logged.clone());
         owner.lock(slot()).set_replicated(true);
         replica.lock(slot()).set_persistent();
-        let shift = ClockShift { sender_now: DAWN, receiver_now: UnixMillis(77) };
         let mut snapshot = Vec::new();
         for (operations, chunk_bytes) in rounds {
             operations.iter().for_each(|it| it.run(&mut owner.lock(slot()).entries(), DAWN));
             let mut replica = replica.lock(slot());
             let mut entries = replica.entries();
-            sent.take().iter().for_each(|effects| _ = entries.apply(effects, shift).unwrap());
+            sent.take().iter().for_each(|effects| _ = entries.apply(effects, UnixMillis(77)).unwrap());
             if !entries.is_exporting() {
                 entries.start_export();
             }
@@ -136,7 +135,7 @@ proptest! {
 
         for effects in [logged.take().concat(), snapshot] {
             let loaded = keyspace();
-            loaded.lock(slot()).entries().apply(&effects, ClockShift::NONE).unwrap();
+            loaded.lock(slot()).entries().apply(&effects, UnixMillis(0)).unwrap();
             prop_assert!(fingerprint(&loaded.lock(slot()).entries()) == fingerprint(&replica.lock(slot()).entries()));
         }
     }
@@ -149,6 +148,6 @@ fn effects_that_do_not_fit_are_not_logged() {
     replica.lock(slot()).set_persistent();
     let mut effects = Vec::new();
     Effect::WriteAt { db: db(0), key: &key(1), offset: 5, part: b"x" }.encode(&mut effects);
-    assert!(replica.lock(slot()).entries().apply(&effects, ClockShift::NONE).is_err());
+    assert!(replica.lock(slot()).entries().apply(&effects, UnixMillis(0)).is_err());
     assert!(records.take().is_empty());
 }

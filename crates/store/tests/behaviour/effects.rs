@@ -1,6 +1,6 @@
 //! The encoding of effects.
 
-use annulet_store::{ClockShift, Db, Effect, UnixMillis};
+use annulet_store::{Db, Effect, UnixMillis};
 use proptest::prelude::*;
 
 use crate::{contents, db, key, keyspace, slot};
@@ -88,7 +88,7 @@ proptest! {
         let keyspace = keyspace();
         let mut guard = keyspace.lock(slot());
         let mut entries = guard.entries();
-        let _ = entries.apply(&bytes, ClockShift::NONE);
+        let _ = entries.apply(&bytes, UnixMillis(0));
         contents(&entries);
     }
 
@@ -108,7 +108,7 @@ proptest! {
         let keyspace = keyspace();
         let mut guard = keyspace.lock(slot());
         let mut entries = guard.entries();
-        let _ = entries.apply(&bytes, ClockShift::NONE);
+        let _ = entries.apply(&bytes, UnixMillis(0));
         for (_, key) in contents(&entries).into_keys() {
             prop_assert_eq!(annulet_ring::Slot::of_key(&key), slot());
         }
@@ -147,6 +147,6 @@ fn a_key_of_another_slot_is_refused_where_it_stands() {
     Effect::Put { db: db(0), key: b"elsewhere", value: b"v", expires_at: None }.encode(&mut bytes);
     let keyspace = keyspace();
     let mut guard = keyspace.lock(slot());
-    let error = guard.entries().apply(&bytes, ClockShift::NONE).unwrap_err();
+    let error = guard.entries().apply(&bytes, UnixMillis(0)).unwrap_err();
     assert_eq!((error.offset, contents(&guard.entries()).len()), (offset, 1));
 }

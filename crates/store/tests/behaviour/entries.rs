@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use annulet_store::{ClockShift, Effect, Entries, UnixMillis};
+use annulet_store::{Effect, Entries, UnixMillis};
 
 use crate::{DAWN, contents, db, key, keyspace, sent, slot};
 
@@ -100,7 +100,7 @@ fn a_large_value_that_leaves_its_slot_is_freed_when_the_slot_is_unlocked() {
         |entries| {
             let mut flush = Vec::new();
             Effect::Flush { db: None }.encode(&mut flush);
-            assert_eq!(entries.apply(&flush, ClockShift::NONE), Ok(1));
+            assert_eq!(entries.apply(&flush, UnixMillis(0)), Ok(1));
         },
     ];
     for write in writes {

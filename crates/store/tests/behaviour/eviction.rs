@@ -3,7 +3,7 @@
 use annulet_ring::Slot;
 use annulet_store::value::{Set, SetEdit};
 use annulet_store::{
-    ClockShift, Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, ExportProgress,
+    Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, ExportProgress,
     Keyspace, UnixMillis,
 };
 
@@ -239,11 +239,11 @@ fn frequencies_order_keys_by_their_accesses_within_a_second_too_or_are_unknown()
 }
 
 #[test]
-fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_with_another_clock() {
+fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_whose_clock_is_corrected_later() {
     let [source, target] = [(); 2].map(|()| Keyspace::new(1, |_| ()));
     let written = UnixMillis(1_000_000);
     let db = Db::unsharded(0).unwrap();
-    let shift = ClockShift { sender_now: UnixMillis(1_020_000), receiver_now: UnixMillis(70_000) };
+    let now = UnixMillis(1_020_000);
     let [mut source, mut target] = [&source, &target].map(|keyspace| {
         keyspace.track_frequency(DbKind::Unsharded, true);
         keyspace.lock(db.slot().unwrap())
@@ -262,11 +262,10 @@ fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_with_anot
     while progress == ExportProgress::More {
         let mut chunk = Vec::new();
         progress = source.export_chunk(70_000, &mut chunk, &mut Default::default()).unwrap();
-        target.apply(&chunk, shift).unwrap();
+        target.apply(&chunk, UnixMillis(70_000)).unwrap();
     }
-    let now = shift.receiver_now;
     for key in &keys {
         assert_eq!(target.peek(now, db, key).unwrap().idle(now), 20);
-        assert_eq!(target.frequency(now, db, key), source.frequency(shift.sender_now, db, key));
+        assert_eq!(target.frequency(now, db, key), source.frequency(now, db, key));
     }
 }

@@ -1,7 +1,7 @@
 //! Expiry of hash fields, on access and by scans.
 
 use annulet_store::value::{Hash, HashEdit};
-use annulet_store::{ClockShift, Entries, Keyspace, UnixMillis};
+use annulet_store::{Entries, Keyspace, UnixMillis};
 
 use crate::{DAWN, db, key, keyspace, sent, slot};
 
@@ -110,7 +110,7 @@ fn a_target_has_the_fields_that_the_owner_has_and_removes_them_by_itself_later()
 
     let mut guard = target.lock(slot());
     let mut copied = guard.entries();
-    copied.apply(&stream, ClockShift::NONE).unwrap();
+    copied.apply(&stream, UnixMillis(0)).unwrap();
     let lengths = |entries: &mut Entries<'_>| [1, 2, 3].map(|number| len(entries, &key(number)));
     assert_eq!(lengths(&mut copied), [None, None, Some(5)]);
     assert_eq!(lengths(&mut copied), lengths(&mut entries));

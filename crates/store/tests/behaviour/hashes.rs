@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulet_store::value::{Collection, Field, Hash, HashEdit, HashRows};
-use annulet_store::{ClockShift, UnixMillis};
+use annulet_store::{UnixMillis};
 use proptest::prelude::*;
 
 use super::DAWN;
@@ -73,7 +73,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn apply(hash: &mut Hash, edit: HashEdit<'_>) -> (usize, usize) {
     let mut bytes = Vec::new();
     Hash::encode(edit, &mut bytes);
-    let change = hash.apply(Hash::decode(&bytes, ClockShift::NONE).unwrap());
+    let change = hash.apply(Hash::decode(&bytes).unwrap());
     (change.added, change.removed)
 }
 
@@ -146,7 +146,7 @@ fn check_copy(hash: &Hash, model: &Model) {
     while let Some(from) = position {
         let mut segment = Vec::new();
         position = hash.export_from(from, 1000, &mut segment);
-        let edit = Hash::decode(&segment, ClockShift::NONE).unwrap();
+        let edit = Hash::decode(&segment).unwrap();
         let HashEdit::SetMany(rows) = edit else { panic!("{edit:?}") };
         let rows = rows.iter().count();
         assert_eq!(copy.apply(edit).added, rows, "nothing is copied twice");
@@ -177,7 +177,7 @@ proptest! {
 
     #[test]
     fn damaged_edits_are_refused_or_harmless(bytes in prop::collection::vec(0..20_u8, 0..40)) {
-        if let Some(edit) = Hash::decode(&bytes, ClockShift::NONE) {
+        if let Some(edit) = Hash::decode(&bytes) {
             let mut hash = Hash::default();
             hash.apply(edit);
             check(&hash, &contents(hash.view().iter(DAWN)));

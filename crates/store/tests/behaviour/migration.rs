@@ -3,14 +3,14 @@
 use annulet_ring::Slot;
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    ClockShift, Effect, Entries, ExportProgress, Keyspace, LogLimits, LogOverflow, UnixMillis,
+    Effect, Entries, ExportProgress, Keyspace, LogLimits, LogOverflow, UnixMillis,
     WatchToken,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, sent, slot};
 
-const SHIFT: ClockShift =
-    ClockShift { sender_now: UnixMillis(10_000), receiver_now: UnixMillis(70_000) };
+/// The clock of a target, by which the deadlines in these tests have passed.
+const TARGET_NOW: UnixMillis = UnixMillis(70_000);
 
 /// Returns the keys of the effects in a chunk.
 fn keys_of(chunk: &[u8]) -> Vec<Vec<u8>> {
@@ -146,7 +146,7 @@ fn what_changes_a_part_of_a_large_value_leaves_that_part_to_be_sent() {
     let mut target = target.entries();
     entries.put(DAWN, db(0), &key(1), &[0; 1_000_000], None);
     entries.start_export();
-    target.apply(&sent(&mut entries), SHIFT).unwrap();
+    target.apply(&sent(&mut entries), TARGET_NOW).unwrap();
     entries.append(DAWN, db(0), &key(1), b"suffix");
     for offset in [0, 400_000, 1_000_000] {
         assert!(entries.write_at(DAWN, db(0), &key(1), offset, b"part"));
@@ -154,7 +154,7 @@ fn what_changes_a_part_of_a_large_value_leaves_that_part_to_be_sent() {
     assert!(!entries.write_at(DAWN, db(0), &key(1), 1_000_003, b"part"), "it is not so long");
     let log = sent(&mut entries);
     assert!(log.len() < 150, "{} bytes", log.len());
-    target.apply(&log, SHIFT).unwrap();
+    target.apply(&log, TARGET_NOW).unwrap();
     assert_eq!(contents(&target), contents(&entries));
     assert_eq!(&contents(&target)[&(db(0), key(1))].0[400_000..][..5], b"part\0");
 }
@@ -175,14 +175,11 @@ fn half_sent(test: impl FnOnce(&mut Entries<'_>, &mut Entries<'_>)) {
         let (progress, chunk) = chunk(&mut entries, 1_000);
         assert_eq!(progress, ExportProgress::More);
         assert!(chunk.len() < 70_000, "{} bytes in one chunk", chunk.len());
-        target.apply(&chunk, SHIFT).unwrap();
+        target.apply(&chunk, TARGET_NOW).unwrap();
     }
     test(&mut entries, &mut target);
-    target.apply(&sent(&mut entries), SHIFT).unwrap();
-    let shifted = |deadline: UnixMillis| SHIFT.shift(deadline);
-    let expected =
-        contents(&entries).into_iter().map(|(key, (value, at))| (key, (value, at.map(shifted))));
-    assert_eq!(contents(&target), expected.collect());
+    target.apply(&sent(&mut entries), TARGET_NOW).unwrap();
+    assert_eq!(contents(&target), contents(&entries));
 }
 
 #[test]
@@ -292,7 +289,7 @@ fn remaining_time_travels_and_the_target_is_due_by_its_own_clock() {
     stream.extend(sent(&mut entries));
     let mut guard = target.lock(slot());
     let mut entries = guard.entries();
-    entries.apply(&stream, SHIFT).unwrap();
+    entries.apply(&stream, TARGET_NOW).unwrap();
     let deadlines: Vec<_> = contents(&entries).into_values().map(|(_, at)| at).collect();
     assert_eq!(deadlines, [Some(UnixMillis(70_500)), Some(UnixMillis(70_300))]);
     let first = annulet_ring::Slot::new(0).unwrap();
@@ -311,7 +308,7 @@ fn what_a_target_applies_reaches_the_export_of_its_snapshot() {
     Effect::Flush { db: Some(db(0)) }.encode(&mut stream);
     entries.start_export();
     sent(&mut entries);
-    assert_eq!(entries.apply(&stream, SHIFT), Ok(3));
+    assert_eq!(entries.apply(&stream, TARGET_NOW), Ok(3));
     assert_eq!((sent(&mut entries), entries.total_len()), (stream, 0));
 }
 
@@ -327,9 +324,9 @@ fn every_effect_has_a_number_and_the_target_goes_on_after_the_last_one() {
     assert!(!owner.remove(DAWN, db(0), b"{tag}nothing") && owner.sequence() == 3);
     owner.append(DAWN, db(0), &key(1), b"more");
     owner.start_export();
-    target.apply(&sent(&mut owner), SHIFT).unwrap();
+    target.apply(&sent(&mut owner), TARGET_NOW).unwrap();
     owner.remove(DAWN, db(0), &key(2));
-    target.apply(&sent(&mut owner), SHIFT).unwrap();
+    target.apply(&sent(&mut owner), TARGET_NOW).unwrap();
     owner.complete_export();
     assert_eq!((owner.sequence(), target.sequence()), (5, 0), "a copy has fewer effects");
     target.set_sequence(owner.sequence());
@@ -355,7 +352,7 @@ fn watched_keys_stay_watched_at_the_next_owner() {
     (0..20).for_each(|number| owner.watch(DAWN, db(0), &key(number), watcher));
     owner.append(DAWN, db(0), &key(1), b"before the move");
     owner.start_export();
-    target.apply(&sent(&mut owner), SHIFT).unwrap();
+    target.apply(&sent(&mut owner), TARGET_NOW).unwrap();
     owner.complete_export();
     owner.export_watchers(&mut watched);
     target.import_watchers(&watched).unwrap();
@@ -399,7 +396,7 @@ fn a_part_of_a_value_that_is_not_here_is_refused() {
     for effect in wrong {
         let mut bytes = Vec::new();
         effect.encode(&mut bytes);
-        assert!(entries.apply(&bytes, SHIFT).is_err(), "{effect:?}");
+        assert!(entries.apply(&bytes, TARGET_NOW).is_err(), "{effect:?}");
     }
     assert_eq!(contents(&entries)[&(db(0), key(1))].0, b"value");
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use annulet_store::value::{Hash, HashEdit, Type};
-use annulet_store::{ClockShift, Db, Entries, ExportProgress, Keyspace, UnixMillis};
+use annulet_store::{Db, Entries, ExportProgress, Keyspace, UnixMillis};
 use proptest::prelude::*;
 
 use crate::{key, slot};
@@ -155,13 +155,13 @@ proptest! {
             if let Step::Chunk { bytes_max } = step {
                 frame.clear();
                 source.export_chunk(*bytes_max, &mut frame, &mut Default::default()).expect("the log has room");
-                target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
+                target.apply(&frame, UnixMillis(0)).expect("what was sent is right");
             }
         }
         loop {
             frame.clear();
             let progress = source.export_chunk(10_000, &mut frame, &mut Default::default()).expect("the log has room");
-            target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
+            target.apply(&frame, UnixMillis(0)).expect("what was sent is right");
             if progress == ExportProgress::UpToDate {
                 break;
             }
@@ -191,7 +191,7 @@ fn assert_replaced_like_the_source(replace: impl FnOnce(&mut Entries<'_>)) {
     while source.peek(NOW, Db::default(), &key(0)).is_some() {
         frame.clear();
         source.export_chunk(10_000, &mut frame, &mut Default::default()).expect("the log has room");
-        target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
+        target.apply(&frame, UnixMillis(0)).expect("what was sent is right");
         if target.peek(NOW, Db::default(), &key(0)).is_some() {
             run(&mut source, &Step::Remove { key: 0, fields: 0..5_000 });
         }
@@ -203,7 +203,7 @@ fn assert_replaced_like_the_source(replace: impl FnOnce(&mut Entries<'_>)) {
         progress = source
             .export_chunk(10_000, &mut frame, &mut Default::default())
             .expect("the log has room");
-        target.apply(&frame, ClockShift::NONE).expect("what was sent is right");
+        target.apply(&frame, UnixMillis(0)).expect("what was sent is right");
     }
     assert_eq!(source.unsent_bytes(), 0);
     assert!(contents(&target) == contents(&source), "the target has other fields");

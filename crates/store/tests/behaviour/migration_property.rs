@@ -1,6 +1,6 @@
 //! Migrates a slot while it is written with random commands: the target must end with the same entries.
 
-use annulet_store::{ClockShift, Db, Digest, Entries, ExportProgress, Keyspace, UnixMillis};
+use annulet_store::{Db, Digest, Entries, ExportProgress, Keyspace, UnixMillis};
 use proptest::prelude::*;
 
 use crate::{Contents, contents, db, key, slot};
@@ -114,8 +114,7 @@ impl Link<'_> {
     fn send(&mut self, now: UnixMillis, frame: &[u8]) {
         self.sent.update(frame);
         self.received.update(frame);
-        let shift = ClockShift { sender_now: now, receiver_now: UnixMillis(now.0 + SKEW_MS) };
-        self.target.apply(frame, shift).unwrap();
+        self.target.apply(frame, UnixMillis(now.0 + SKEW_MS)).unwrap();
     }
 }
 
@@ -239,11 +238,6 @@ impl Run<'_> {
     }
 }
 
-fn shifted(contents: Contents) -> Contents {
-    let shift = |deadline: UnixMillis| UnixMillis(deadline.0 + SKEW_MS);
-    contents.into_iter().map(|(key, (value, at))| (key, (value, at.map(shift)))).collect()
-}
-
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
@@ -270,7 +264,7 @@ proptest! {
         run.model.expire(run.now);
 
         let kept = contents(&run.source);
-        prop_assert_eq!(shifted(kept.clone()), contents(&run.link.target));
+        prop_assert_eq!(&kept, &contents(&run.link.target));
         prop_assert_eq!(run.link.sent, run.link.received);
         let mut live = Model(kept);
         live.expire(run.now);
@@ -281,7 +275,7 @@ proptest! {
         if let Some(earliest) = earliest {
             let late = UnixMillis(earliest.0 + PATIENCE_MS_MAX);
             prop_assert_eq!(target.due(late, first), Some(slot()), "nothing waits for ever");
-            prop_assert_eq!(source.due(UnixMillis(late.0 - SKEW_MS), first), Some(slot()));
+            prop_assert_eq!(source.due(late, first), Some(slot()));
         }
         drop(run.link.target.detach());
         prop_assert!(contents(&run.link.target).is_empty());

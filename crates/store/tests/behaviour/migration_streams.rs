@@ -3,7 +3,7 @@
 use annulet_store::value::{
     Stream, StreamDeliveries, StreamDelivery, StreamEdit, StreamFields, StreamId, StreamIds,
 };
-use annulet_store::{ClockShift, Db, Entries, ExportProgress, Keyspace, UnixMillis};
+use annulet_store::{Db, Entries, ExportProgress, Keyspace, UnixMillis};
 
 use crate::{key, slot};
 
@@ -39,8 +39,8 @@ fn work(entries: &mut Entries<'_>, number: u64) {
     }
 }
 
-/// Returns the whole content of the stream as text, with times moved by `ahead_ms`.
-fn text(entries: &Entries<'_>, ahead_ms: u64) -> String {
+/// Returns the whole content of the stream as text.
+fn text(entries: &Entries<'_>) -> String {
     let mut text = String::new();
     entries.for_each(NOW, Db::default(), |key, entry| {
         let stream = entry.value().view::<Stream>().expect("a stream");
@@ -52,12 +52,12 @@ fn text(entries: &Entries<'_>, ahead_ms: u64) -> String {
         for group in stream.groups() {
             text += &format!("{} {:?}\n", group.last_id(), group.entries_read());
             for consumer in group.consumers() {
-                let seen = consumer.seen().0 + ahead_ms;
+                let seen = consumer.seen().0;
                 text += &format!("{} {seen}\n", consumer.name().escape_ascii());
             }
             for (delivery, consumer) in group.deliveries(StreamId::MIN, StreamId::MAX) {
                 let name = consumer.name().escape_ascii();
-                let time = delivery.time.0 + ahead_ms;
+                let time = delivery.time.0;
                 text += &format!("{} {name} {time} {}\n", delivery.id, delivery.count);
             }
         }
@@ -75,7 +75,6 @@ fn a_target_ends_with_the_same_stream() {
     let mut target = target.entries();
     (0..20_000).for_each(|number| work(&mut source, number));
     let receiver_now = UnixMillis(NOW.0 + AHEAD_MS);
-    let clocks = ClockShift { sender_now: NOW, receiver_now };
     source.start_export();
     let mut frame = Vec::new();
     let mut chunks = 0;
@@ -85,7 +84,7 @@ fn a_target_ends_with_the_same_stream() {
         let progress = source
             .export_chunk(10_000, &mut frame, &mut Default::default())
             .expect("the log has room");
-        target.apply(&frame, clocks).expect("what was sent is right");
+        target.apply(&frame, receiver_now).expect("what was sent is right");
         chunks += 1;
         if chunks < 50 {
             (number..number + 20).for_each(|number| work(&mut source, number));
@@ -94,5 +93,5 @@ fn a_target_ends_with_the_same_stream() {
             break;
         }
     }
-    assert_eq!(text(&target, 0), text(&source, AHEAD_MS));
+    assert_eq!(text(&target), text(&source));
 }

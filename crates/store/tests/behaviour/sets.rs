@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use annulet_store::ClockShift;
 use annulet_store::value::{Collection, EncodedMembers, Set, SetEdit};
 use proptest::prelude::*;
 
@@ -45,7 +44,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn apply(set: &mut Set, edit: SetEdit<'_>) -> usize {
     let mut bytes = Vec::new();
     Set::encode(edit, &mut bytes);
-    set.apply(Set::decode(&bytes, ClockShift::NONE).unwrap()).0
+    set.apply(Set::decode(&bytes).unwrap()).0
 }
 
 fn run(set: &mut Set, model: &mut Model, step: &Step) {
@@ -106,7 +105,7 @@ fn check_copy(set: &Set, model: &Model) {
     while let Some(from) = position {
         let mut segment = Vec::new();
         position = set.export_from(from, 500, &mut segment);
-        let edit = Set::decode(&segment, ClockShift::NONE).unwrap();
+        let edit = Set::decode(&segment).unwrap();
         let SetEdit::AddMany(members) = edit else { panic!("{edit:?}") };
         assert_eq!(copy.apply(edit).0, members.iter().count(), "nothing is copied twice");
     }
@@ -136,7 +135,7 @@ proptest! {
 
     #[test]
     fn damaged_edits_are_refused_or_harmless(bytes in prop::collection::vec(0..20_u8, 0..40)) {
-        if let Some(edit) = Set::decode(&bytes, ClockShift::NONE) {
+        if let Some(edit) = Set::decode(&bytes) {
             let mut set = Set::default();
             set.apply(edit);
             check(&set, &contents(set.view().iter()));

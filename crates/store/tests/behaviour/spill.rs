@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    ClockShift, Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder,
+    Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder,
     EvictionRule, Evictor, ExportProgress, Keyspace, MemoryValueStore, ResidentKeys, SpillArea,
     SpilledEntries, SpilledValue, StoredValue, UnixMillis, ValueStore,
 };
@@ -207,7 +207,7 @@ fn an_export_sends_what_changes_and_is_spilled_between_its_chunks_in_bounded_chu
         }
         spilled.append_to(&mut chunk).unwrap();
         assert!(chunk.len() < 11_000 || chunk.len() > 64 * 1024, "{} bytes", chunk.len());
-        to.apply(&chunk, ClockShift::NONE).unwrap();
+        to.apply(&chunk, UnixMillis(0)).unwrap();
         target.spill(to);
         if progress == ExportProgress::UpToDate && round >= 60 {
             break;

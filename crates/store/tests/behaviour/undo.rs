@@ -7,7 +7,7 @@ use annulet_store::value::{
     SortedSet, SortedSetEdit, Stream, StreamDeliveries, StreamDelivery, StreamEdit, StreamFields,
     StreamId,
 };
-use annulet_store::{ClockShift, Db, Entries, EntryRef, LogLimits, UnixMillis, WatchToken};
+use annulet_store::{Db, Entries, EntryRef, LogLimits, UnixMillis, WatchToken};
 use proptest::prelude::*;
 
 use crate::{DAWN, db, key, keyspace, sent, slot};
@@ -218,7 +218,7 @@ proptest! {
             }
         }
         stream.extend(sent(&mut source.entries()));
-        target.entries().apply(&stream, ClockShift::NONE).unwrap();
+        target.entries().apply(&stream, UnixMillis(0)).unwrap();
         prop_assert!(fingerprint(&source.entries()) == fingerprint(&target.entries()));
         for mut entries in [source.entries(), control.entries()] {
             entries.expire_due(UnixMillis(1_000_000), usize::MAX);

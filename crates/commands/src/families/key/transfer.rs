@@ -14,8 +14,8 @@
 use std::sync::Arc;
 
 use annulet_ring::ShardedDatabases;
-use annulet_store::value::{AnyCollection, Collection};
-use annulet_store::{ClockShift, Db};
+use annulet_store::value::AnyCollection;
+use annulet_store::{Db};
 
 use super::copy::CopyOptions;
 use crate::api::context::OwnedValue;
@@ -27,10 +27,8 @@ use crate::families::transactions::parse_watcher;
 const STRING_PASSES: usize = 4;
 /// Decoding a byte of a collection takes as long as reading this many bytes.
 const COLLECTION_PASSES: usize = 200;
-/// A value keeps its deadlines if the receiver's clock is at most this far from the time at which it was read, in milliseconds.
-const SAME_CLOCK_MS_MAX: u64 = 100;
-/// The length of the three times that begin an encoded value.
-const HEADER_BYTES: usize = 24;
+/// The length of the deadline that begins an encoded value.
+const HEADER_BYTES: usize = 8;
 
 /// A key that MOVE or COPY takes from one database to another, of which at least one is unsharded.
 #[derive(Clone, Copy, Debug)]
@@ -133,7 +131,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         cx.budget(Cost::Bytes(total_bytes * STRING_PASSES))?;
         cx.budget(Cost::Members(total_members))?;
         match cx.cloned(key) {
-            Some((value, expiry)) => reply.bulk(&encode(&value, expiry, cx.now())),
+            Some((value, expiry)) => reply.bulk(&encode(&value, expiry)),
             None => reply.null(),
         }
         // The command that uses the value counts its own hits and misses.
@@ -186,15 +184,9 @@ pub(crate) fn damaged() -> Error {
     )
 }
 
-/// Returns three times of 8 bytes: now, the key's deadline, and the earliest deadline of a hash field. 0 stands for no deadline.
-/// They are followed by 0 and a string, or by an encoded collection.
-fn encode(value: &OwnedValue, expiry: Expiry, now: UnixMillis) -> Vec<u8> {
-    let field_deadline = match value {
-        OwnedValue::Collection(AnyCollection::Hash(hash)) => hash.view().next_deadline(),
-        _ => None,
-    };
-    let times = [Some(now), expiry.deadline(), field_deadline];
-    let mut out = times.map(|time| time.map_or(0, |it| it.0).to_le_bytes()).concat();
+/// Returns the key's deadline in 8 bytes, or 0 for no deadline. It is followed by 0 and a string, or by an encoded collection.
+fn encode(value: &OwnedValue, expiry: Expiry) -> Vec<u8> {
+    let mut out = expiry.deadline().map_or(0, |it| it.0).to_le_bytes().to_vec();
     let mut string = |value: &[u8]| {
         out.push(0);
         out.extend_from_slice(value);
@@ -216,24 +208,16 @@ pub(crate) fn decoding_cost<'a>(values: impl Iterator<Item = &'a [u8]>) -> Cost 
     Cost::Bytes(values.map(cost).sum())
 }
 
-/// Decodes a reply to [`VALUE`]. The deadlines stay as they are, unless the clocks differ or a deadline has passed on the way. Then the
-/// remaining times stay as they are, so that the receiver sees what the sender has read.
+/// Decodes a reply to [`VALUE`]. Deadlines stay as they are (I11). A key whose deadline has passed on the way lives for another
+/// millisecond, so that the command sees what the sender has read.
 pub(crate) fn decode(bytes: &[u8], now: UnixMillis) -> Option<(OwnedValue, Expiry)> {
-    let (header, value) = bytes.split_at_checked(HEADER_BYTES)?;
-    let times: [[u8; 8]; 3] = header.as_chunks().0.try_into().ok()?;
-    let [sender_now, deadlines @ ..] = times.map(|time| UnixMillis(u64::from_le_bytes(time)));
-    let deadlines = deadlines.map(|it| Some(it).filter(|it| it.0 > 0));
-    let keeps_deadlines = now.0.abs_diff(sender_now.0) <= SAME_CLOCK_MS_MAX
-        && deadlines.iter().flatten().all(|deadline| *deadline > now);
-    let clock = match keeps_deadlines {
-        true => ClockShift::NONE,
-        false => ClockShift { sender_now, receiver_now: now },
-    };
+    let (header, value) = bytes.split_first_chunk::<HEADER_BYTES>()?;
+    let deadline = Some(u64::from_le_bytes(*header)).filter(|deadline| *deadline > 0);
     let value = match value.split_first()? {
         (0, string) => OwnedValue::Shared(Arc::new(string.to_vec())),
-        _ => OwnedValue::Collection(AnyCollection::decode(value, clock)?),
+        _ => OwnedValue::Collection(AnyCollection::decode(value)?),
     };
-    Some((value, deadlines[0].map(|deadline| clock.shift(deadline)).into()))
+    Some((value, deadline.map(|it| UnixMillis(it.max(now.0 + 1))).into()))
 }
 
 #[cfg(test)]
@@ -241,12 +225,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_kept_unless_the_clocks_differ_or_it_has_passed_on_the_way() {
+    fn a_deadline_is_kept_unless_it_has_passed_on_the_way() {
         for (deadline, now, expected) in
-            [(9000, 1005, 9000), (9000, 995, 9000), (9000, 3000, 11_000), (1005, 1005, 1010)]
+            [(9000, 1005, 9000), (9000, 995, 9000), (9000, 3000, 9000), (1005, 1005, 1006)]
         {
             let expiry = Expiry::At(UnixMillis(deadline));
-            let encoded = encode(&OwnedValue::Copied(vec![]), expiry, UnixMillis(1000));
+            let encoded = encode(&OwnedValue::Copied(vec![]), expiry);
             let (_, expiry) = decode(&encoded, UnixMillis(now)).expect("a value");
             assert_eq!(expiry.deadline(), Some(UnixMillis(expected)));
         }

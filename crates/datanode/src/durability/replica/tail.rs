@@ -17,8 +17,6 @@ const HALF_BYTES_MAX: usize = 2 * 1024 * 1024;
 pub(crate) struct RecordTail {
     older: Vec<u8>,
     newer: Vec<u8>,
-    /// By how many milliseconds the owner's wall clock is ahead of this node's.
-    pub(crate) clock_ahead_ms: i64,
 }
 
 /// A replica that may lack the last records of a failed owner.

@@ -154,7 +154,6 @@ impl<'a> BatchExport<'a> {
         let bytes: u64 = offers.iter().map(|offer| offer.bytes).sum();
         ImportOfferFrame {
             attempt: self.attempt,
-            now: now(),
             overcommit_bytes,
             kind: self.kind,
             is_urgent,
@@ -261,7 +260,7 @@ impl<'a> BatchExport<'a> {
                 ExportProgress::More => break,
             }
         }
-        self.data.send(now(), out);
+        self.data.send(out);
         Ok(self.next == self.slots.len())
     }
 
@@ -326,7 +325,7 @@ impl<'a> BatchExport<'a> {
             }
             ticket.merge(&self.node.durability.replication.slot_ticket(slot));
             drop(guard);
-            self.data.send(now(), out);
+            self.data.send(out);
             if !watched.is_empty() {
                 exported.digest.update(&watched);
                 encode_watched(slot, &watched, out);

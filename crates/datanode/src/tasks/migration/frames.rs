@@ -6,7 +6,7 @@ use annulet_cluster::message::{AbortCause, AttemptId, CopyVersion, MigrationKind
 use annulet_cluster::migration::ImportReceipt;
 use annulet_resp::{Args, write_request};
 use annulet_ring::{Epoch, Generation, Slot, SlotSet};
-use annulet_store::{Digest, UnixMillis};
+use annulet_store::Digest;
 use bytes::BytesMut;
 
 use super::error::ImportError;
@@ -23,11 +23,10 @@ pub(super) struct SlotOffer {
     pub(super) bytes: u64,
 }
 
-/// `LEARN attempt now-ms overcommit kind urgent evict (epoch:slots sizes)...`
+/// `LEARN attempt overcommit kind urgent evict (epoch:slots sizes)...`
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ImportOfferFrame {
     pub(super) attempt: AttemptId,
-    pub(super) now: UnixMillis,
     /// Bytes by which the target may exceed its memory limit.
     pub(super) overcommit_bytes: u64,
     pub(super) kind: MigrationKind,
@@ -47,7 +46,6 @@ impl ImportOfferFrame {
         let mut args = vec![
             b"LEARN".to_vec(),
             self.attempt.to_string().into_bytes(),
-            self.now.0.to_string().into_bytes(),
             self.overcommit_bytes.to_string().into_bytes(),
             kind_word(self.kind).to_vec(),
             u8::from(self.is_urgent).to_string().into_bytes(),
@@ -65,7 +63,7 @@ impl ImportOfferFrame {
 
     pub(super) fn decode(args: Args<'_>) -> Option<Self> {
         let mut offers = Vec::new();
-        for at in (7..args.len()).step_by(2) {
+        for at in (6..args.len()).step_by(2) {
             let (epoch, slots) = wire::text(args.at(at))?.split_once(':')?;
             let epoch = Epoch(epoch.parse().ok()?);
             let slots = slots.parse::<SlotSet>().ok()?;
@@ -79,14 +77,13 @@ impl ImportOfferFrame {
                 offers.push(SlotOffer { slot, epoch, keys, bytes });
             }
         }
-        let now = UnixMillis(number(args.get(2)?)?);
-        let overcommit_bytes = number(args.get(3)?)?;
+        let overcommit_bytes = number(args.get(2)?)?;
         let kinds = [MigrationKind::Move, MigrationKind::FullSync, MigrationKind::Switchover];
-        let kind = kinds.into_iter().find(|kind| args.get(4) == Some(kind_word(*kind)))?;
+        let kind = kinds.into_iter().find(|kind| args.get(3) == Some(kind_word(*kind)))?;
         let attempt = decode_attempt(args.get(1)?)?;
-        let is_urgent = args.get(5)? == b"1";
-        let may_evict = args.get(6)? == b"1";
-        Some(Self { attempt, now, overcommit_bytes, kind, is_urgent, may_evict, offers })
+        let is_urgent = args.get(4)? == b"1";
+        let may_evict = args.get(5)? == b"1";
+        Some(Self { attempt, overcommit_bytes, kind, is_urgent, may_evict, offers })
     }
 }
 
@@ -102,7 +99,7 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?))
 }
 
-/// `DATA now-ms (slot effects)...`, while it is built. Its buffer is reused for the next one.
+/// `DATA (slot effects)...`, while it is built. Its buffer is reused for the next one.
 #[derive(Debug, Default)]
 pub(super) struct DataFrame {
     effects: Vec<u8>,
@@ -136,11 +133,10 @@ impl DataFrame {
     }
 
     /// Appends the frame to `out`, if it has any effects, and begins the next one.
-    pub(super) fn send(&mut self, now: UnixMillis, out: &mut BytesMut) {
+    pub(super) fn send(&mut self, out: &mut BytesMut) {
         if !self.parts.is_empty() {
-            let now = now.0.to_string();
             let slots: Vec<String> = self.parts.iter().map(|(slot, _)| slot.to_string()).collect();
-            let mut args: Vec<&[u8]> = vec![b"DATA", now.as_bytes()];
+            let mut args: Vec<&[u8]> = vec![b"DATA"];
             let mut start = 0;
             for (slot, (_, end)) in slots.iter().zip(&self.parts) {
                 args.extend([slot.as_bytes(), &self.effects[start..*end]]);
@@ -152,11 +148,10 @@ impl DataFrame {
         self.parts.clear();
     }
 
-    /// Decodes a DATA frame: the sender's clock, and the effects of each slot.
-    pub(super) fn decode(args: Args<'_>) -> Option<(UnixMillis, DataParts<'_>)> {
-        let now = UnixMillis(number(args.get(1)?)?);
+    /// Decodes a DATA frame into the effects of each slot.
+    pub(super) fn decode(args: Args<'_>) -> Option<DataParts<'_>> {
         let part = |at| Some((decode_slot(args.at(at))?, args.get(at + 1)?));
-        Some((now, (2..args.len()).step_by(2).map(part).collect::<Option<_>>()?))
+        (1..args.len()).step_by(2).map(part).collect()
     }
 }
 

@@ -13,7 +13,7 @@ use annulet_cluster::slot::{SlotEffect, SlotEvent, SlotState};
 use annulet_net::{clock, task};
 use annulet_resp::{Args, Progress, RequestParser};
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, DbKind, Digest, UnixMillis};
+use annulet_store::{DbKind, Digest, UnixMillis};
 use bytes::{Buf, BytesMut};
 use tokio::sync::oneshot;
 
@@ -34,7 +34,6 @@ use crate::reconfiguration::assignment::{self, ImportStart};
 use crate::state::lock_time::measured;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
-use crate::util::clock_offset::ClockOffset;
 use crate::util::parse::number;
 use crate::util::socket::{IoOutcome, Socket};
 
@@ -67,7 +66,7 @@ pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), Import
 
 async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), ImportError> {
     let mut learner =
-        Importer { node, batch: None, clock: ClockOffset::default(), needs_sync: false };
+        Importer { node, batch: None, needs_sync: false };
     let ended = learner.serve(&mut socket).await;
     learner.forget_unpromised();
     ended
@@ -76,7 +75,6 @@ async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), ImportError> 
 struct Importer<'a> {
     node: &'a Node,
     batch: Option<BatchImport<'a>>,
-    clock: ClockOffset,
     /// Whether the log has to be durable before the next answer.
     needs_sync: bool,
 }
@@ -180,10 +178,9 @@ impl Importer<'_> {
                 encode_learning(&copies, out);
             }
             b"DATA" => {
-                let (sender_now, parts) = DataFrame::decode(args).ok_or_else(garbled)?;
-                let shift = self.clock.heard(sender_now, now());
+                let parts = DataFrame::decode(args).ok_or_else(garbled)?;
                 for (slot, effects) in parts {
-                    self.data(slot, effects, shift)?;
+                    self.data(slot, effects)?;
                     task::preemption_point();
                 }
                 self.evict_to_fit()?;
@@ -217,8 +214,6 @@ impl Importer<'_> {
     /// Begins to import a batch. Returns the versions of the copies that this node has of its slots.
     fn learn(&mut self, learn: &ImportOfferFrame) -> Result<KeptCopies, ImportRefusal> {
         self.forget_unpromised();
-        self.clock = ClockOffset::default();
-        self.clock.heard(learn.now, now());
         if let Some(error) = self.node.durability.log().and_then(LogQueue::error) {
             return Err(ImportError::DiskFailed { reason: error }.into());
         }
@@ -284,7 +279,7 @@ impl Importer<'_> {
         Ok(copies)
     }
 
-    fn data(&mut self, slot: Slot, effects: &[u8], shift: ClockShift) -> Result<(), ImportRefusal> {
+    fn data(&mut self, slot: Slot, effects: &[u8]) -> Result<(), ImportRefusal> {
         let batch = self.batch.as_mut().ok_or(ImportError::NoBatch { frame: "DATA" })?;
         batch.bytes += effects.len() as u64;
         let Some(digest) = batch.open.get_mut(&slot) else {
@@ -298,7 +293,7 @@ impl Importer<'_> {
                 let mut entries = guard.entries();
                 let before = entries.used_bytes() + entries.spilled_bytes();
                 entries
-                    .apply(effects, shift)
+                    .apply(effects, UnixMillis(clock::unix_millis()))
                     .map_err(|error| ImportError::CorruptData(slot, error))?;
                 Ok((before, entries.used_bytes() + entries.spilled_bytes()))
             })?;
@@ -460,8 +455,4 @@ fn check_importing(state: &SlotState, expected: AttemptId, slot: Slot) -> Result
         SlotState::Importing { attempt, sealed: false } if *attempt == expected => Ok(()),
         _ => Err(ImportError::NotMigrating(slot)),
     }
-}
-
-fn now() -> UnixMillis {
-    UnixMillis(clock::unix_millis())
 }

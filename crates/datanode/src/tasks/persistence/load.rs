@@ -10,7 +10,7 @@ use annulet_cluster::slot::{Slot as SlotRole, SlotState};
 use annulet_disk::{LogEnd, NO_TERM, Record, SPILL_FILE_BYTES_MIN};
 use annulet_net::{clock, task};
 use annulet_ring::Slot;
-use annulet_store::{ClockShift, UnixMillis, ValueStore};
+use annulet_store::{UnixMillis, ValueStore};
 
 use super::error::{PersistenceError, RecordError, SpillOverflow};
 use crate::durability::persistence::Persistence;
@@ -51,8 +51,6 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
     let log = &persistence.log;
     let started_ms = clock::boot_millis();
     let now = UnixMillis(clock::unix_millis());
-    // Deadlines stay as they are, so the time for which the node was down counts.
-    let shift = ClockShift { sender_now: now, receiver_now: now };
     if node.memory.spill.is_some() {
         node.memory.set_limit(&node.settings.current.lock());
     }
@@ -61,7 +59,7 @@ fn read(node: &Node, persistence: &Persistence) -> Result<LogEnd, PersistenceErr
         if !node.lifecycle.is_loading() {
             return Err(RecordError::NoCluster);
         }
-        apply(node, persistence, record, shift)?;
+        apply(node, persistence, record, now)?;
         Ok(check_spill_disk(node).inspect_err(|error| _ = spill_error.set(error.clone()))?)
     };
     let end = persistence.directory.load(&persistence.load_progress, |record| {
@@ -123,14 +121,14 @@ fn apply(
     node: &Node,
     persistence: &Persistence,
     record: Record<'_>,
-    shift: ClockShift,
+    now: UnixMillis,
 ) -> Result<(), RecordError> {
     match record {
         Record::Changes { slot, sequence, effects } => {
             spill::apply_in_parts(&node.memory, slot, effects, |effects| {
                 let mut guard = node.slots.keyspace().lock(slot);
                 let mut entries = guard.entries();
-                entries.apply(effects, shift).map(|_| entries.set_sequence(sequence))
+                entries.apply(effects, now).map(|_| entries.set_sequence(sequence))
             })
             .map_err(|error| RecordError::CorruptChanges(slot, error))?;
             spill::make_room_blocking(&node.memory);

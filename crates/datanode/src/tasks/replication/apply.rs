@@ -5,7 +5,7 @@ use std::sync::Arc;
 use annulet_cluster::slot::{Access, Assignment, RecordAction, Role};
 use annulet_net::clock;
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{ClockShift, Effect, KeyHash, SpilledValue, ValuePin};
+use annulet_store::{Effect, KeyHash, SpilledValue, UnixMillis, ValuePin};
 use smallvec::SmallVec;
 
 use super::error::ApplyError;
@@ -34,7 +34,7 @@ pub(super) struct RefusedRecord {
 /// Applies the records that have arrived together.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Applier {
-    shift: ClockShift,
+    now: UnixMillis,
     /// Whether the node has no memory for further changes.
     is_full: bool,
     now_ms: u64,
@@ -87,8 +87,8 @@ pub(super) fn prefetch(node: &Node, input: &[u8]) -> usize {
 }
 
 impl Applier {
-    pub(super) fn new(shift: ClockShift, is_full: bool) -> Self {
-        Self { shift, is_full, now_ms: clock::boot_millis() }
+    pub(super) fn new(is_full: bool) -> Self {
+        Self { now: UnixMillis(clock::unix_millis()), is_full, now_ms: clock::boot_millis() }
     }
 
     /// Applies a record whole, or skips it if it is outdated. One that [is slow](is_slow) must not be applied on a worker.
@@ -132,14 +132,14 @@ impl Applier {
             RecordAction::Apply => {}
         }
         let applied = if !are_slow(&changes) {
-            guard.entries().apply(changes.effects, self.shift)
+            guard.entries().apply(changes.effects, self.now)
         } else {
             // Topology updates are not blocked meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
             let call = Arc::new(OffloadedCall::new(None));
             let mut entries =
                 node.slots.busy.check_out(&call, std::slice::from_mut(&mut guard)).remove(0);
             drop(guard);
-            let applied = entries.entries().apply(changes.effects, self.shift);
+            let applied = entries.entries().apply(changes.effects, self.now);
             guard = node.slots.keyspace().lock(slot);
             let checked_in = guard.check_in(entries);
             if node.slots.busy.remove(&call) {

@@ -1,7 +1,6 @@
 //! Encodes and decodes the frames of a replication stream. A header is numbers of 64 bits, little endian.
 
 use annulet_resp::{Args, write_request};
-use annulet_store::UnixMillis;
 use bytes::BytesMut;
 
 use crate::durability::replication::memory_pressure::MemoryPressure;
@@ -16,8 +15,6 @@ pub(super) struct RecordsFrame<'a> {
     pub(super) offset: u64,
     /// The topology version that the owner has applied.
     pub(super) topology: u64,
-    /// The owner's wall clock, by which the replica converts deadlines.
-    pub(super) now: UnixMillis,
     /// The owner's boot time in milliseconds, which the acknowledgement repeats.
     pub(super) sent_ms: u64,
     /// Whether subscribers would miss messages if the owner failed now.
@@ -36,12 +33,10 @@ pub(super) struct AckFrame {
     pub(super) memory: [MemoryPressure; 2],
 }
 
-/// `TAIL now records`
+/// `TAIL records`
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TailFrame<'a> {
-    /// The wall clock of the failed owner, as the sender estimates it.
-    pub(super) now: UnixMillis,
-    /// Whole records of that owner.
+    /// Whole records of the failed owner.
     pub(super) records: &'a [u8],
 }
 
@@ -68,32 +63,29 @@ impl LeaseFrame {
 
 impl<'a> TailFrame<'a> {
     pub(super) fn encode(&self, out: &mut BytesMut) {
-        write_request(out, [b"TAIL", &self.now.0.to_le_bytes()[..], self.records]);
+        write_request(out, [b"TAIL".as_slice(), self.records]);
     }
 
     pub(super) fn decode(args: Args<'a>) -> Option<Self> {
-        (args.len() == 3 && args.name() == b"TAIL").then_some(())?;
-        words(args.at(1)).map(|[now]| Self { now: UnixMillis(now), records: args.at(2) })
+        (args.len() == 2 && args.name() == b"TAIL").then(|| Self { records: args.at(1) })
     }
 }
 
 impl<'a> RecordsFrame<'a> {
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let pending = self.has_pending_messages.into();
-        let header = [self.stream, self.offset, self.topology, self.now.0, self.sent_ms, pending];
+        let header = [self.stream, self.offset, self.topology, self.sent_ms, pending];
         write_request(out, [b"RECORDS", header.map(u64::to_le_bytes).as_flattened(), self.bytes]);
     }
 
     pub(super) fn decode(args: Args<'a>) -> Option<Self> {
         (args.len() == 3 && args.name() == b"RECORDS").then_some(())?;
-        let [stream, offset, topology, now, sent_ms, pending] = words(args.at(1))?;
-        let now = UnixMillis(now);
+        let [stream, offset, topology, sent_ms, pending] = words(args.at(1))?;
         let has_pending_messages = pending != 0;
         Some(Self {
             stream,
             offset,
             topology,
-            now,
             sent_ms,
             has_pending_messages,
             bytes: args.at(2),

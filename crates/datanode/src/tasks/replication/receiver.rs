@@ -9,7 +9,7 @@ use annulet_cluster::replication::LEASE_RENEWAL_MS;
 use annulet_net::{clock, task};
 use annulet_resp::{Progress, RequestParser};
 use annulet_ring::{NodeRef, Slot, SlotSet};
-use annulet_store::{ClockShift, SpilledValue, UnixMillis};
+use annulet_store::SpilledValue;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::apply::{Applier, RefusedRecord, is_slow, prefetch, try_pin_inputs};
@@ -21,7 +21,6 @@ use crate::memory::replicas::{make_room_for_replica, pressure_on};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::peer::wire::LIMITS;
-use crate::util::clock_offset::ClockOffset;
 use crate::util::socket::{IoOutcome, Socket};
 use crate::util::{notify, time_slice};
 
@@ -38,16 +37,14 @@ const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 /// Bytes of records that are applied before other connections of the worker get their turn.
 const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
-/// Serves the stream of `owner` until its connection ends. `handshake_at` is a time before this node answered the handshake.
+/// Serves the stream of `owner` until its connection ends.
 pub(crate) async fn serve(
     node: &Arc<Node>,
     socket: Socket,
     owner: NodeRef,
-    handshake_at: UnixMillis,
 ) {
     let me = node.topology.me();
-    let clock = ClockOffset::after_handshake(handshake_at);
-    let mut receiver = Receiver { node, me, owner, socket, clock, last_refusal: None };
+    let mut receiver = Receiver { node, me, owner, socket, last_refusal: None };
     let mut stop = node.lifecycle.stop.subscribe();
     let ended = tokio::select! {
         biased;
@@ -65,7 +62,6 @@ struct Receiver<'a> {
     me: NodeRef,
     owner: NodeRef,
     socket: Socket,
-    clock: ClockOffset,
     /// A refusal that is final if the next attempt has the same result.
     last_refusal: Option<RefusedRecord>,
 }
@@ -106,8 +102,6 @@ impl Receiver<'_> {
                     silence.set(tokio::time::sleep(SILENCE_MAX));
                 }
             }
-            // Taken before waiting for the lock: the frames have arrived, and the wait would be mistaken for a clock difference.
-            let received_at = UnixMillis(clock::unix_millis());
             // An earlier connection of the same owner may still be read: the offsets keep the two apart.
             let mut inbound = match inbound.try_lock() {
                 Ok(inbound) => inbound,
@@ -126,7 +120,7 @@ impl Receiver<'_> {
                 if let Some(tail) = TailFrame::decode(parser.args(input)) {
                     // Its sender may have a stream of its own, which must not wait.
                     drop(inbound);
-                    apply_tail(self.node, tail.records, self.clock.heard(tail.now, received_at))
+                    apply_tail(self.node, tail.records)
                         .await;
                     return Ok(());
                 }
@@ -140,8 +134,7 @@ impl Receiver<'_> {
             // Before the records, which a failover may let survive.
             let pending_at = frame.has_pending_messages.then_some(frame.topology);
             self.node.pubsub.note_pending_messages(&self.owner, pending_at);
-            let shift = self.clock.heard(frame.now, received_at);
-            self.apply_all(&mut inbound, shift).await?;
+            self.apply_all(&mut inbound).await?;
             // So every in-sync copy survives what the owner's does. A replica whose disk fails falls silent, and is removed.
             if let Some(log) = self.node.durability.log() {
                 log.until_acknowledged().await.map_err(|_| StreamError::DiskFailed)?;
@@ -169,7 +162,6 @@ impl Receiver<'_> {
     async fn apply_all(
         &mut self,
         inbound: &mut InboundStream,
-        shift: ClockShift,
     ) -> Result<(), StreamError> {
         let mut _pins = Vec::new();
         while !inbound.unapplied.is_empty() {
@@ -180,14 +172,12 @@ impl Receiver<'_> {
                 log.until_writable().await.map_err(|_| StreamError::DiskFailed)?;
             }
             spill::until_room(&self.node.memory).await;
-            let applier = Applier::new(shift, !make_room_for_replica(&self.node.memory));
+            let applier = Applier::new(!make_room_for_replica(&self.node.memory));
             let (applied_bytes, end) = apply_short_records(self.node, applier, &inbound.unapplied)?;
             self.last_refusal.take_if(|_| applied_bytes > 0);
             let InboundStream { unapplied, tail, topology, .. } = inbound;
             if self.node.durability.replication.has_several_replicas() {
                 tail.extend(&unapplied[..applied_bytes]);
-                tail.clock_ahead_ms =
-                    shift.sender_now.0.wrapping_sub(shift.receiver_now.0).cast_signed();
             }
             match applied_bytes == unapplied.len() {
                 true if unapplied.capacity() > KEPT_BYTES_MAX => *unapplied = BytesMut::new(),
@@ -207,7 +197,7 @@ impl Receiver<'_> {
                 BatchEnd::Slow(length) => {
                     let rest = BytesMut::from(&unapplied[length..]);
                     let record = std::mem::replace(unapplied, rest).freeze();
-                    while let Err(refused) = self.apply_slow(shift, record.clone()).await {
+                    while let Err(refused) = self.apply_slow(record.clone()).await {
                         self.handle_refusal(refused, *topology).await;
                     }
                     self.last_refusal = None;
@@ -220,9 +210,9 @@ impl Receiver<'_> {
     }
 
     /// Applies the record at the start of `bytes` on a background thread.
-    async fn apply_slow(&mut self, shift: ClockShift, bytes: Bytes) -> Result<(), RefusedRecord> {
+    async fn apply_slow(&mut self, bytes: Bytes) -> Result<(), RefusedRecord> {
         let node = Arc::clone(self.node);
-        let applier = Applier::new(shift, !make_room_for_replica(&self.node.memory));
+        let applier = Applier::new(!make_room_for_replica(&self.node.memory));
         let applying = task::blocking(move || {
             Record::decode(&mut &bytes[..]).map_or(Ok(()), |record| applier.apply(&node, record))
         });
@@ -331,8 +321,8 @@ fn apply_short_records(
 }
 
 /// Applies those records of a failed owner, from another replica, that continue a copy of this node.
-async fn apply_tail(node: &Node, mut records: &[u8], shift: ClockShift) {
-    let applier = Applier::new(shift, false);
+async fn apply_tail(node: &Node, mut records: &[u8]) {
+    let applier = Applier::new(false);
     while let Ok(record) = Record::decode(&mut records) {
         if matches!(record.body, RecordBody::Changes(_)) && !is_slow(&record) {
             let _pins = match try_pin_inputs(node, &record) {

@@ -10,7 +10,7 @@ use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
 use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{Progress, RequestParser};
-use annulet_store::{DbKind, UnixMillis};
+use annulet_store::{DbKind};
 use bytes::Buf;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
@@ -182,14 +182,12 @@ impl Sender<'_> {
             self.unacknowledged.get(index).map_or(&[][..], |batch| &batch.bytes()[skipped..]);
         let bytes = &rest[..rest.len().min(FRAME_BYTES_MAX)];
         if needs_frame || !bytes.is_empty() {
-            let now = UnixMillis(clock::unix_millis());
             let sent_ms = clock::boot_millis();
             let topology = self.node.topology.view().version();
             RecordsFrame {
                 stream: self.stream.offsets.id,
                 offset: self.sent,
                 topology,
-                now,
                 sent_ms,
                 // Read after the records were taken.
                 has_pending_messages: self.node.pubsub.has_pending_messages(),

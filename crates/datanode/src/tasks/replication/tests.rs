@@ -66,12 +66,10 @@ impl ReplicaSet {
     /// Opens a stream from a member to the replica, and sends one frame.
     async fn send(&self, from: &Member, topology: u64, bytes: &[u8]) -> FakePeer {
         let mut peer = FakePeer::call(from, &self.replica, LinkPurpose::Replication).await;
-        let now = UnixMillis(clock::unix_millis());
         RecordsFrame {
             stream: 1,
             offset: 0,
             topology,
-            now,
             sent_ms: 1,
             has_pending_messages: false,
             bytes,

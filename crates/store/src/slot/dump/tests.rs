@@ -122,7 +122,7 @@ fn a_dump_that_cannot_be_complete_is_aborted() {
         |entries, _| entries.stop_idle_dump(UnixMillis(NOW.0 + IDLE_MS_MAX + 1)),
         |entries, _| (0..KEYS).for_each(|number| write(entries, number * 16 + 15)),
         |entries, _| drop(entries.detach()),
-        |entries, _| _ = entries.apply(&[], ClockShift::NONE),
+        |entries, _| _ = entries.apply(&[], UnixMillis(0)),
     ];
     for cause in causes {
         with_entries(1, |entries| {

@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::entry::EntryRef;
 use crate::keyspace::Keyspace;
-use crate::primitives::{ClockShift, Db, UnixMillis};
+use crate::primitives::{Db, UnixMillis};
 use crate::slot::{Entries, ExportProgress};
 
 const NOW: UnixMillis = UnixMillis(1_000);
@@ -166,7 +166,7 @@ impl Run<'_> {
             .entries
             .export_chunk(bytes_max, &mut chunk, &mut Default::default())
             .expect("room in the log");
-        self.target.apply(&chunk, ClockShift::NONE).expect("effects");
+        self.target.apply(&chunk, UnixMillis(0)).expect("effects");
         progress
     }
 

@@ -3,7 +3,6 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::primitives::ClockShift;
 
 /// The length of a member and its first byte. Each following byte is one higher.
 type HashSeed = (usize, u8);
@@ -102,7 +101,7 @@ fn apply(list: &mut List, copy: &mut List, step: &Step) {
     let mut bytes = Vec::new();
     List::encode(edit, &mut bytes);
     let len = list.apply(edit);
-    assert_eq!(copy.apply(List::decode(&bytes, ClockShift::NONE).unwrap()), len);
+    assert_eq!(copy.apply(List::decode(&bytes).unwrap()), len);
 }
 
 fn check(list: &List, model: &[Vec<u8>]) {
@@ -132,7 +131,7 @@ fn export(list: &List, bytes_max: usize) -> List {
     while let Some(from) = position {
         edit.clear();
         position = list.export_from(from, bytes_max, &mut edit);
-        copy.apply(List::decode(&edit, ClockShift::NONE).unwrap());
+        copy.apply(List::decode(&edit).unwrap());
     }
     copy
 }
@@ -169,7 +168,7 @@ proptest! {
         let bytes = [&[kind], &bytes[..]].concat();
         let mut list = List::default();
         list.apply(ListEdit::PushBack(ByteStrings::Given(&[b"one", b"two", b"three"])));
-        if let Some(edit) = List::decode(&bytes, ClockShift::NONE) {
+        if let Some(edit) = List::decode(&bytes) {
             list.apply(edit);
             prop_assert_eq!(list.view().iter().count(), list.view().len());
         }

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
-use crate::primitives::ClockShift;
 use crate::value::ByteStrings;
 
 type Model = BTreeMap<Vec<u8>, f64>;
@@ -71,7 +70,7 @@ fn apply(set: &mut SortedSet, copy: &mut SortedSet, model: &mut Model, step: &St
         let mut bytes = Vec::new();
         SortedSet::encode(edit, &mut bytes);
         let change = set.apply(edit);
-        assert_eq!(copy.apply(SortedSet::decode(&bytes, ClockShift::NONE).unwrap()), change);
+        assert_eq!(copy.apply(SortedSet::decode(&bytes).unwrap()), change);
         change
     };
     let applied = match step {
@@ -146,7 +145,7 @@ fn export(set: &SortedSet, bytes_max: usize) -> SortedSet {
     while let Some(from) = position {
         edit.clear();
         position = set.export_from(from, bytes_max, &mut edit);
-        copy.apply(SortedSet::decode(&edit, ClockShift::NONE).unwrap());
+        copy.apply(SortedSet::decode(&edit).unwrap());
     }
     copy
 }
@@ -198,7 +197,7 @@ proptest! {
         let bytes = [&[kind], &bytes[..]].concat();
         let mut set = SortedSet::default();
         set.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(1.0, b"one"), (2.0, b"two")])));
-        if let Some(edit) = SortedSet::decode(&bytes, ClockShift::NONE) {
+        if let Some(edit) = SortedSet::decode(&bytes) {
             set.apply(edit);
             prop_assert_eq!(set.view().iter().count(), set.view().len());
         }

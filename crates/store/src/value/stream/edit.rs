@@ -12,7 +12,7 @@ use super::id::put_id;
 use super::page::PageEntries;
 use super::{StreamDeliveries, StreamFields, StreamId, StreamIds};
 use crate::primitives::varint::{ByteReader, put_bytes, put_number};
-use crate::primitives::{ClockShift, UnixMillis};
+use crate::primitives::{UnixMillis};
 
 /// One change of a stream. Changes of a missing group do nothing.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -108,7 +108,6 @@ pub struct StreamPage<'a>(pub(super) &'a [u8]);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamEdits<'a> {
     bytes: &'a [u8],
-    clock: ClockShift,
 }
 
 const ADD: u8 = 1;
@@ -195,21 +194,21 @@ impl<'a> StreamEdit<'a> {
         }
     }
 
-    /// Decodes an edit, `None` if the bytes are invalid. `clock` converts its times.
-    pub(super) fn decode(bytes: &'a [u8], clock: ClockShift) -> Option<Self> {
+    /// Decodes an edit, `None` if the bytes are invalid.
+    pub(super) fn decode(bytes: &'a [u8]) -> Option<Self> {
         if let Some((&SEVERAL, edits)) = bytes.split_first() {
             let mut rest = ByteReader(edits);
             while !rest.0.is_empty() {
-                Self::read(&mut rest, clock)?;
+                Self::read(&mut rest)?;
             }
-            return Some(Self::Several(StreamEdits { bytes: edits, clock }));
+            return Some(Self::Several(StreamEdits { bytes: edits }));
         }
         let mut bytes = ByteReader(bytes);
-        Self::read(&mut bytes, clock).filter(|_| bytes.0.is_empty())
+        Self::read(&mut bytes).filter(|_| bytes.0.is_empty())
     }
 
     /// Reads the next edit of a sequence, which cannot be a [`Several`](Self::Several).
-    fn read(from: &mut ByteReader<'a>, clock: ClockShift) -> Option<Self> {
+    fn read(from: &mut ByteReader<'a>) -> Option<Self> {
         let edit = match from.byte()? {
             ADD => Self::Add { id: from.id()?, fields: fields(from)? },
             REMOVE => Self::Remove { ids: StreamIds::decode(from)? },
@@ -228,8 +227,8 @@ impl<'a> StreamEdit<'a> {
             SET_CONSUMER => Self::SetConsumer {
                 group: from.bytes()?,
                 consumer: from.bytes()?,
-                seen: clock.shift(UnixMillis(from.number()?)),
-                active: option(from)?.map(|active| clock.shift(UnixMillis(active))),
+                seen: UnixMillis(from.number()?),
+                active: option(from)?.map(UnixMillis),
             },
             REMOVE_CONSUMER => {
                 Self::RemoveConsumer { group: from.bytes()?, consumer: from.bytes()? }
@@ -237,7 +236,7 @@ impl<'a> StreamEdit<'a> {
             DELIVER => Self::Deliver {
                 group: from.bytes()?,
                 consumer: from.bytes()?,
-                deliveries: StreamDeliveries::decode(from, clock)?,
+                deliveries: StreamDeliveries::decode(from)?,
             },
             ACKNOWLEDGE => {
                 Self::Acknowledge { group: from.bytes()?, ids: StreamIds::decode(from)? }
@@ -254,7 +253,7 @@ impl<'a> Iterator for StreamEdits<'a> {
 
     fn next(&mut self) -> Option<StreamEdit<'a>> {
         let mut rest = ByteReader(self.bytes);
-        let edit = StreamEdit::read(&mut rest, self.clock);
+        let edit = StreamEdit::read(&mut rest);
         self.bytes = rest.0;
         edit
     }

@@ -9,7 +9,7 @@
 
 use super::StreamId;
 use crate::primitives::varint::{ByteReader, put_number};
-use crate::primitives::{ClockShift, UnixMillis};
+use crate::primitives::{UnixMillis};
 
 /// A delivery of an entry to a consumer that has not acknowledged it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,11 +28,7 @@ pub struct StreamIds<'a>(DeltaList<'a, StreamId>);
 
 /// Deliveries, in any order.
 #[derive(Clone, Copy, Debug)]
-pub struct StreamDeliveries<'a> {
-    list: DeltaList<'a, StreamDelivery>,
-    /// Converts the times to the clock of this node.
-    clock: ClockShift,
-}
+pub struct StreamDeliveries<'a>(DeltaList<'a, StreamDelivery>);
 
 #[derive(Clone, Copy, Debug)]
 enum DeltaList<'a, T> {
@@ -160,18 +156,15 @@ impl PartialEq for StreamIds<'_> {
 impl<'a> StreamDeliveries<'a> {
     /// Makes a list of these deliveries.
     pub fn given(deliveries: &'a [StreamDelivery]) -> Self {
-        Self { list: DeltaList::Given(deliveries), clock: ClockShift::NONE }
+        Self(DeltaList::Given(deliveries))
     }
 
     pub(super) fn encode(self, out: &mut Vec<u8>) {
-        match self.clock == ClockShift::NONE {
-            true => self.list.encode(out),
-            false => DeltaList::Given(&self.collect::<Vec<_>>()).encode(out),
-        }
+        self.0.encode(out);
     }
 
-    pub(super) fn decode(bytes: &mut ByteReader<'a>, clock: ClockShift) -> Option<Self> {
-        Some(Self { list: DeltaList::decode(bytes)?, clock })
+    pub(super) fn decode(bytes: &mut ByteReader<'a>) -> Option<Self> {
+        DeltaList::decode(bytes).map(Self)
     }
 }
 
@@ -179,8 +172,7 @@ impl Iterator for StreamDeliveries<'_> {
     type Item = StreamDelivery;
 
     fn next(&mut self) -> Option<StreamDelivery> {
-        let delivery = self.list.next()?;
-        Some(StreamDelivery { time: self.clock.shift(delivery.time), ..delivery })
+        self.0.next()
     }
 }
 

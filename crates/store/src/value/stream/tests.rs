@@ -18,7 +18,7 @@ fn copied(stream: &Stream, bytes_max: usize) -> Stream {
         let mut bytes = Vec::new();
         position = stream.export_from(from, bytes_max, &mut bytes);
         assert!(position.is_none_or(|next| next > from), "{from} to {position:?}");
-        copy.apply(Stream::decode(&bytes, ClockShift::NONE).expect("a segment is an edit"));
+        copy.apply(Stream::decode(&bytes).expect("a segment is an edit"));
     }
     copy
 }
@@ -40,11 +40,11 @@ proptest! {
             let bytes = change.with_edit(&before, |edit| {
                 let mut bytes = Vec::new();
                 Stream::encode(edit, &mut bytes);
-                prop_assert_eq!(Stream::decode(&bytes, ClockShift::NONE), Some(edit));
+                prop_assert_eq!(Stream::decode(&bytes), Some(edit));
                 prop_assert_eq!(stream.apply(edit), model.apply(change), "{:?}", change);
                 Ok(bytes)
             })?;
-            follower.apply(Stream::decode(&bytes, ClockShift::NONE).unwrap());
+            follower.apply(Stream::decode(&bytes).unwrap());
         }
         model.assert_equals(stream.view());
         model.assert_equals(follower.view());
@@ -83,7 +83,7 @@ proptest! {
     #[test]
     fn damaged_bytes_are_no_edit_or_a_harmless_one(bytes in vec(any::<u8>(), 0..200), kind in 0..14_u8) {
         let bytes = [&[kind], bytes.as_slice()].concat();
-        if let Some(edit) = Stream::decode(&bytes, ClockShift::NONE) {
+        if let Some(edit) = Stream::decode(&bytes) {
             let mut stream = Stream::default();
             stream.apply(edit);
             read_all(stream.view());
@@ -106,7 +106,7 @@ proptest! {
         stream.export_from(0, usize::MAX, &mut bytes);
         let at = at.index(bytes.len());
         bytes[at] = byte;
-        if let Some(edit) = Stream::decode(&bytes, ClockShift::NONE) {
+        if let Some(edit) = Stream::decode(&bytes) {
             stream.apply(edit);
             read_all(stream.view());
             let mut stream = Stream::default();

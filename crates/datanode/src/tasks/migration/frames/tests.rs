@@ -42,18 +42,17 @@ fn learn_tells_the_epoch_and_the_size_of_each_slot() {
     let learn = ImportOfferFrame {
         kind: Default::default(),
         attempt: ATTEMPT,
-        now: UnixMillis(1_795_259_747_436),
         overcommit_bytes: 7,
         is_urgent: true,
         may_evict: false,
         offers,
     };
     let frame = written(|out| learn.encode(out));
-    assert_eq!(frame.as_args().len(), 7 + 2 * 3);
-    assert_eq!(frame.as_args().at(7), b"4:1-2,9");
+    assert_eq!(frame.as_args().len(), 6 + 2 * 3);
+    assert_eq!(frame.as_args().at(6), b"4:1-2,9");
     assert_eq!(ImportOfferFrame::decode(frame.as_args()), Some(learn));
     for garbled in [&["4:1"][..], &["4:1", "15-bytes-no-more"], &["4:17000", ""], &["x:1", ""]] {
-        let front = ["LEARN", "3.17", "5", "0", "move", "0", "1"].into_iter();
+        let front = ["LEARN", "3.17", "0", "move", "0", "1"].into_iter();
         let frame: OwnedArgs = front.chain(garbled.iter().copied()).collect();
         let decoded = ImportOfferFrame::decode(frame.as_args());
         assert!(decoded.is_none() || garbled[1].len() == 16, "{garbled:?}");
@@ -69,23 +68,23 @@ fn data_carries_parts_of_several_slots_and_its_buffer_is_used_again() {
     data.part(slot(8), &mut digests[1], |_| ());
     data.part(slot(9), &mut digests[1], |out| out.extend_from_slice(b"nine\r\n"));
     assert_eq!(data.len(), 11);
-    data.send(UnixMillis(5), &mut out);
-    data.send(UnixMillis(6), &mut out);
+    data.send(&mut out);
+    data.send(&mut out);
     data.part(slot(7), &mut digests[0], |out| out.push(b'!'));
-    data.send(UnixMillis(7), &mut out);
+    data.send(&mut out);
     let frames = frames(out);
     assert_eq!(frames.len(), 2, "an empty one is not sent");
-    let parts = |frame: &OwnedArgs| -> (u64, Vec<(u16, Vec<u8>)>) {
-        let (now, parts) = DataFrame::decode(frame.as_args()).expect("DATA");
-        (now.0, parts.into_iter().map(|(slot, effects)| (slot.get(), effects.to_vec())).collect())
+    let parts = |frame: &OwnedArgs| -> Vec<(u16, Vec<u8>)> {
+        let parts = DataFrame::decode(frame.as_args()).expect("DATA");
+        parts.into_iter().map(|(slot, effects)| (slot.get(), effects.to_vec())).collect()
     };
-    assert_eq!(parts(&frames[0]), (5, vec![(7, b"seven".to_vec()), (9, b"nine\r\n".to_vec())]));
-    assert_eq!(parts(&frames[1]), (7, vec![(7, b"!".to_vec())]));
+    assert_eq!(parts(&frames[0]), vec![(7, b"seven".to_vec()), (9, b"nine\r\n".to_vec())]);
+    assert_eq!(parts(&frames[1]), vec![(7, b"!".to_vec())]);
     let mut seven = Digest::default();
     seven.update(b"seven");
     seven.update(b"!");
     assert_eq!(digests[0], seven);
-    let odd: OwnedArgs = ["DATA", "5", "7"].into_iter().collect();
+    let odd: OwnedArgs = ["DATA", "7"].into_iter().collect();
     assert_eq!(DataFrame::decode(odd.as_args()), None);
 }
 

@@ -9,10 +9,6 @@ fn offer(key: &str, epoch: u64) -> SlotOffer {
     SlotOffer { slot: Slot::of_key(key.as_bytes()), epoch: Epoch(epoch), keys: 1, bytes: 100 }
 }
 
-fn now() -> u64 {
-    clock::unix_millis()
-}
-
 fn effects(effects: &[Effect<'_>]) -> Vec<u8> {
     let mut bytes = Vec::new();
     effects.iter().for_each(|effect| effect.encode(&mut bytes));
@@ -24,11 +20,10 @@ fn put<'a>(key: &'a str, value: &'a [u8], expires_at: Option<UnixMillis>) -> Eff
 }
 
 impl FakePeer {
-    async fn learn(&mut self, attempt: AttemptId, now: u64, offers: Vec<SlotOffer>) {
+    async fn learn(&mut self, attempt: AttemptId, offers: Vec<SlotOffer>) {
         ImportOfferFrame {
             kind: Default::default(),
             attempt,
-            now: UnixMillis(now),
             overcommit_bytes: 0,
             is_urgent: false,
             may_evict: true,
@@ -38,10 +33,9 @@ impl FakePeer {
         self.flush().await;
     }
 
-    async fn data(&mut self, now: u64, slot: Slot, effects: &[u8]) {
-        let now = now.to_string();
+    async fn data(&mut self, slot: Slot, effects: &[u8]) {
         let slot = slot.to_string();
-        let args: [&[u8]; 4] = [b"DATA", now.as_bytes(), slot.as_bytes(), effects];
+        let args: [&[u8]; 3] = [b"DATA", slot.as_bytes(), effects];
         write_request(&mut self.0.output, args);
         self.flush().await;
     }
@@ -64,11 +58,11 @@ async fn pair() -> (Member, Member, FakePeer) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_mark_comes_back_when_everything_before_it_is_applied() {
     let (_source, target, mut peer) = pair().await;
-    peer.learn(ATTEMPT, now(), vec![offer("{a}", 1)]).await;
+    peer.learn(ATTEMPT, vec![offer("{a}", 1)]).await;
     peer.answer_is(&["LEARNING"]).await;
     for mark in ["1", "2"] {
         let value = mark.as_bytes();
-        peer.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", value, None)])).await;
+        peer.data(Slot::of_key(b"{a}"), &effects(&[put("{a}", value, None)])).await;
         peer.send(&["MARK", mark]).await;
         peer.answer_is(&["MARKED", mark]).await;
         assert_eq!(target.get("{a}").as_deref(), Some(value));
@@ -82,14 +76,14 @@ async fn a_mark_comes_back_when_everything_before_it_is_applied() {
 async fn a_batch_is_refused_once_and_the_next_one_is_taken() {
     let (source, target, mut peer) = pair().await;
     decide(&[&source, &target], &slots_of(&["{b}"]), (2, &target, None));
-    peer.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 2)]).await;
+    peer.learn(ATTEMPT, vec![offer("{a}", 1), offer("{b}", 2)]).await;
     let slot = Slot::of_key(b"{b}");
     let reason = format!("slot {slot} cannot be imported now");
     peer.answer_is(&["REFUSED", "trouble", &reason]).await;
-    peer.data(now(), Slot::of_key(b"{a}"), &effects(&[put("{a}", b"late", None)])).await;
+    peer.data(Slot::of_key(b"{a}"), &effects(&[put("{a}", b"late", None)])).await;
     peer.send(&["MARK", "1"]).await;
     peer.send(&["FIN", "7", "1", "1", "1"]).await;
-    peer.learn(NEXT, now(), vec![offer("{a}", 1)]).await;
+    peer.learn(NEXT, vec![offer("{a}", 1)]).await;
     peer.answer_is(&["LEARNING"]).await;
     assert_eq!(
         (target.keys(), crate::state::stats::get(&target.node.migration.slots_arriving)),
@@ -109,9 +103,9 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
         [(2, digest), (1, Digest(1)), (1, digest)].into_iter().enumerate()
     {
         let attempt = AttemptId { number: number as u64, ..ATTEMPT };
-        peer.learn(attempt, now(), vec![offer("{a}", 1)]).await;
+        peer.learn(attempt, vec![offer("{a}", 1)]).await;
         peer.answer_is(&["LEARNING"]).await;
-        peer.data(now(), slot, &stream).await;
+        peer.data(slot, &stream).await;
         let fin = FinFrame { slot, keys, sequence: 0, digest };
         fin.encode(&mut peer.0.output);
         peer.flush().await;
@@ -141,13 +135,13 @@ async fn what_does_not_agree_with_its_fin_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
     let (_source, target, mut peer) = pair().await;
-    peer.learn(ATTEMPT, now(), vec![offer("{a}", 1), offer("{b}", 1)]).await;
+    peer.learn(ATTEMPT, vec![offer("{a}", 1), offer("{b}", 1)]).await;
     peer.answer_is(&["LEARNING"]).await;
     let slot = Slot::of_key(b"{a}");
     let stream = effects(&[put("{a}", b"value", None)]);
     let mut digest = Digest::default();
     digest.update(&stream);
-    peer.data(now(), slot, &stream).await;
+    peer.data(slot, &stream).await;
     FinFrame { slot, keys: 1, sequence: 1, digest }.encode(&mut peer.0.output);
     peer.flush().await;
     let is_sealed = || matches!(target.state(slot), SlotState::Importing { sealed: true, .. });
@@ -161,25 +155,18 @@ async fn a_source_that_is_gone_before_all_is_promised_leaves_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_deadline_is_not_late_by_the_time_its_frame_has_waited() {
+async fn a_deadline_stays_as_it_is_even_if_it_has_passed_by_the_clock_of_the_target() {
     let (_source, target, mut peer) = pair().await;
-    let ahead = 3_600_000;
-    let theirs = || now() + ahead;
-    peer.learn(ATTEMPT, theirs(), vec![offer("{a}", 1)]).await;
+    peer.learn(ATTEMPT, vec![offer("{a}", 1)]).await;
     peer.answer_is(&["LEARNING"]).await;
-    let written = theirs();
-    let deadline = UnixMillis(written + 60_000);
-    let stream = effects(&[put("{a}", b"value", Some(deadline))]);
-    let expected = deadline.0 - ahead;
-    // Pretends that the frame has waited in a buffer for five seconds.
-    peer.data(written - 5_000, Slot::of_key(b"{a}"), &stream).await;
+    let deadline = Some(UnixMillis(clock::unix_millis() - 3_600_000));
+    peer.data(Slot::of_key(b"{a}"), &effects(&[put("{a}", b"value", deadline)])).await;
     peer.send(&["MARK", "1"]).await;
     peer.answer_is(&["MARKED", "1"]).await;
     let mut guard = target.node.slots.keyspace().lock(Slot::of_key(b"{a}"));
     let mut entries = guard.entries();
     let at = entries.get(UnixMillis(1), Db::default(), b"{a}").and_then(|entry| entry.expires_at());
-    let late = at.expect("a deadline").0.checked_sub(expected).expect("never early");
-    assert!(late < 1_000, "late by {late} ms");
+    assert_eq!(at, deadline);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -194,12 +181,12 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
     decide(&[&source, &target], &Slot::all().collect(), (1, &source, None));
     let mut peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let large = |bytes| SlotOffer { keys: 1_000, bytes, ..offer("{a}", 1) };
-    peer.learn(ATTEMPT, now(), vec![large(1_000_001)]).await;
+    peer.learn(ATTEMPT, vec![large(1_000_001)]).await;
     let refused = peer.next().await.expect("an answer");
     let words: Vec<_> = refused.as_args().iter().take(2).collect();
     assert_eq!(words, [b"REFUSED".as_slice(), b"full"]);
     assert_eq!((target.state(Slot::of_key(b"{a}")), target.keys()), (SlotState::None, 0));
-    peer.learn(NEXT, now(), vec![large(990_000)]).await;
+    peer.learn(NEXT, vec![large(990_000)]).await;
     peer.answer_is(&["LEARNING"]).await;
     let table = target.node.slots.keyspace().lock(Slot::of_key(b"{a}")).entries().used_bytes();
     assert!(table > 7_000, "{table} bytes of table for 1000 keys");
@@ -207,7 +194,7 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
     let value = vec![0; 60_000];
     for number in 0..20 {
         let key = format!("{{a}}{number}");
-        peer.data(now(), Slot::of_key(b"{a}"), &effects(&[put(&key, &value, None)])).await;
+        peer.data(Slot::of_key(b"{a}"), &effects(&[put(&key, &value, None)])).await;
     }
     let refused = peer.next().await.expect("an answer");
     assert_eq!(refused.as_args().at(1), b"full");
@@ -220,7 +207,6 @@ async fn what_a_source_declares_takes_no_memory() {
     let slot = Slot::of_key(b"{a}");
     peer.learn(
         ATTEMPT,
-        now(),
         vec![SlotOffer { keys: u64::MAX, bytes: 1 << 30, ..offer("{a}", 1) }],
     )
     .await;
@@ -231,7 +217,7 @@ async fn what_a_source_declares_takes_no_memory() {
         SlotOffer { bytes: u64::MAX, ..offer("{a}", 1) },
         SlotOffer { bytes: u64::MAX, ..offer("{b}", 1) },
     ];
-    peer.learn(NEXT, now(), both).await;
+    peer.learn(NEXT, both).await;
     let refused = peer.next().await.expect("an answer");
     assert_eq!(refused.as_args().at(1), b"full", "beside what is promised already");
 }
@@ -245,11 +231,11 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
     let mut peer = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
     let slots: Vec<Slot> = Db::all().filter_map(Db::slot).take(2).collect();
     let large = |slot, bytes| SlotOffer { slot, bytes, ..offer("{a}", 1) };
-    peer.learn(ATTEMPT, now(), vec![large(Slot::of_key(b"{a}"), 2_000_000)]).await;
+    peer.learn(ATTEMPT, vec![large(Slot::of_key(b"{a}"), 2_000_000)]).await;
     peer.answer_is(&["LEARNING"]).await;
-    peer.learn(ATTEMPT, now(), vec![large(slots[0], 2_000_000)]).await;
+    peer.learn(ATTEMPT, vec![large(slots[0], 2_000_000)]).await;
     assert_eq!(peer.next().await.expect("an answer").as_args().at(1), b"full");
-    peer.learn(ATTEMPT, now(), vec![large(slots[0], 500_000)]).await;
+    peer.learn(ATTEMPT, vec![large(slots[0], 500_000)]).await;
     peer.answer_is(&["LEARNING"]).await;
     // Another source comes at the same time, before anything has arrived and after.
     let mut second = FakePeer::call(&source, &target, LinkPurpose::Migration).await;
@@ -257,12 +243,12 @@ async fn a_node_that_evicts_takes_no_unsharded_database_for_which_it_could_evict
     let value = vec![0; 450_000];
     let put = Effect::Put { db, key: b"queue", value: &value, expires_at: None };
     for arriving in [Vec::new(), effects(&[put])] {
-        peer.data(now(), slots[0], &arriving).await;
+        peer.data(slots[0], &arriving).await;
         peer.send(&["MARK", "1"]).await;
         peer.answer_is(&["MARKED", "1"]).await;
-        second.learn(NEXT, now(), vec![large(slots[1], 600_000)]).await;
+        second.learn(NEXT, vec![large(slots[1], 600_000)]).await;
         assert_eq!(second.next().await.expect("an answer").as_args().at(1), b"full");
-        second.learn(NEXT, now(), vec![large(slots[1], 300_000)]).await;
+        second.learn(NEXT, vec![large(slots[1], 300_000)]).await;
         second.answer_is(&["LEARNING"]).await;
         second.send(&["CANCEL"]).await;
     }
@@ -302,7 +288,6 @@ fn has_room(
     let offer = SlotOffer { slot: Slot::LAST, epoch: Epoch(1), keys: 1, bytes: mebibytes << 20 };
     let learn = ImportOfferFrame {
         attempt: AttemptId { generation: annulet_ring::Generation(1), number: 1 },
-        now: UnixMillis(1),
         overcommit_bytes: 0,
         kind,
         is_urgent: false,

@@ -121,14 +121,14 @@ impl Change {
                 }
                 let mut bytes = Vec::new();
                 assert_eq!(stream.export_from(0, usize::MAX, &mut bytes), None);
-                let Some(StreamEdit::Several(edits)) = Stream::decode(&bytes, ClockShift::NONE)
+                let Some(StreamEdit::Several(edits)) = Stream::decode(&bytes)
                 else {
                     panic!("several")
                 };
                 let mut pages = vec![bytes[0]];
                 let edits = edits.filter(|edit| matches!(edit, StreamEdit::AddPage { .. }));
                 edits.for_each(|edit| Stream::encode(edit, &mut pages));
-                with(Stream::decode(&pages, ClockShift::NONE).unwrap())
+                with(Stream::decode(&pages).unwrap())
             }
             Self::Remove(ids) => with(StreamEdit::Remove { ids: StreamIds::given(ids) }),
             Self::Trim(last) => with(StreamEdit::Trim { last: *last }),
