@@ -92,6 +92,19 @@ tests:
           - exp_labels: {severity: warning, job: annulet}
             exp_annotations: {summary: "A DataNode cannot serve, or stalls again and again.", runbook: "docs/runbook.md#annuletnodeunhealthy"}
 
+  - name: "AnnuletClockWrong: a clock that is corrected at once, then one that stays behind"
+    interval: 1m
+    input_series:
+      - {series: 'annulet_cluster_clock_offset_seconds{job="annulet",instance="a",node="n1"}', values: 3600 0x4 -60x5}
+      - {series: 'annulet_cluster_clock_offset_seconds{job="annulet",instance="a",node="n2"}', values: 0.5x11}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: AnnuletClockWrong, exp_alerts: []}
+      - eval_time: 10m
+        alertname: AnnuletClockWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet, node: n1}
+            exp_annotations: {summary: "The clock of n1 differs from the clocks of the other DataNodes.", runbook: "docs/runbook.md#annuletclockwrong"}
+
   - name: "AnnuletSlotsUnavailable: slots without an owner"
     interval: 1m
     input_series:

@@ -22,6 +22,7 @@
 
 mod absence;
 mod admin_error;
+mod clocks;
 mod demotion;
 mod divergence;
 mod drain;
@@ -263,6 +264,8 @@ pub struct Coordinator {
     settings_due_ms: u64,
     /// This NameNode and its stand-bys; empty until their locations are reported.
     namenodes: Vec<NameNodeLocation>,
+    /// The distance of this NameNode's wall clock from its boot clock, in milliseconds.
+    clock_reading: Option<i64>,
     last_tick_ms: u64,
     output: StepOutput,
 }
@@ -324,6 +327,7 @@ impl Coordinator {
             absences: stored.absences.into_iter().map(absence).collect(),
             settings_due_ms: 0,
             namenodes: Vec::new(),
+            clock_reading: None,
             last_tick_ms: now_ms,
             output: StepOutput::default(),
         };
@@ -420,6 +424,9 @@ impl Coordinator {
         self.suspect(now_ms);
         self.probe_takeovers(now_ms);
         self.check_health(now_ms);
+        if self.check_clocks() {
+            self.replan();
+        }
         if !self.are_decisions_paused() {
             self.update_demotions(now_ms);
             self.remove_restarting_replicas();
@@ -448,6 +455,7 @@ impl Coordinator {
         match message {
             ToNameNode::Register(_) => {}
             ToNameNode::Heartbeat { sequence, version, load } => {
+                member.clock.record(now_ms, load.unix_ms);
                 self.record_stall(now_ms, &node.id, load.health);
                 self.record_database_counts(&node, &load);
                 self.heartbeat(link, &node, sequence, version, load);

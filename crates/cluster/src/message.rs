@@ -76,6 +76,9 @@ pub struct Registration {
     pub domain: FailureDomain,
     /// Process id, for people.
     pub pid: u32,
+    /// The node's wall clock, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
     /// [`RELEASE`] of the node.
     pub release: String,
     /// The addresses at which the node looks for the leading NameNode, with commas.

@@ -1,7 +1,7 @@
 //! Runs commands of every type on a slot while it is copied: the target must end with the same keys.
 
 use annulet_ring::Slot;
-use annulet_store::{UnixMillis, ExportProgress};
+use annulet_store::{ExportProgress, UnixMillis};
 
 use crate::harness::Harness;
 use proptest::prelude::*;

@@ -334,6 +334,7 @@ impl EventLoop {
             };
             events.push(event);
         }
+        self.coordinator.record_wall_clock(clock::boot_millis(), clock::unix_millis());
         self.coordinator.step_all(now_ms, events, &mut effects);
         PendingEffects { effects, reads, now_ms }
     }
@@ -355,13 +356,18 @@ impl EventLoop {
             false => self.coordinator.replication_status(),
         };
         // Once a second is enough for an alert, however often the topology changes.
-        let fault_tolerance = match counted_before.is_some_and(|it| it.1 == counted_at.1) {
-            true => published.fault_tolerance,
-            false => self.coordinator.fault_tolerance().map(Into::into),
-        };
+        let (fault_tolerance, clock_offsets_ms) =
+            match counted_before.is_some_and(|it| it.1 == counted_at.1) {
+                true => (published.fault_tolerance, published.clock_offsets_ms),
+                false => (
+                    self.coordinator.fault_tolerance().map(Into::into),
+                    self.coordinator.clock_offsets_ms().into(),
+                ),
+            };
         self.publisher.set_progress(ClusterStats {
             replication,
             fault_tolerance,
+            clock_offsets_ms,
             moves: self.coordinator.migration_progress(),
             health: self.coordinator.health_totals(),
             losses: self.coordinator.loss_totals(),

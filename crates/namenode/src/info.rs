@@ -193,6 +193,15 @@ pub(crate) fn pages(shared: &Arc<ServerState>) -> impl Fn(&str) -> Option<Respon
             }
             if let Some(cluster) = &snapshot.cluster {
                 CLUSTER.iter().for_each(|row| row.write_sample(cluster, 0, &mut exposition));
+                let metric = "annulet_cluster_clock_offset_seconds";
+                exposition.family(
+                    metric,
+                    Kind::Gauge,
+                    "How far a member's clock is ahead of the median of the members' clocks",
+                );
+                for (id, offset_ms) in cluster.summary.progress.clock_offsets_ms.iter() {
+                    exposition.sample(metric, &[("node", id.as_str())], *offset_ms as f64 / 1000.0);
+                }
                 if let Some(totals) = &cluster.summary.progress.fault_tolerance {
                     FAULT_TOLERANCE
                         .iter()

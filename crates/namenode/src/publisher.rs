@@ -41,6 +41,8 @@ pub(crate) struct ClusterStats {
     pub(crate) replication: ReplicationStatus,
     /// `None` while the coordinator cannot tell.
     pub(crate) fault_tolerance: Option<Arc<FaultTolerance>>,
+    /// By how much the wall clock of each member is ahead of the median.
+    pub(crate) clock_offsets_ms: Arc<[(annulet_ring::NodeId, i64)]>,
     pub(crate) slots_assigned: usize,
     /// Whether the cluster is settled as far as the NameNode knows, without asking the nodes.
     pub(crate) looks_settled: bool,

@@ -17,4 +17,4 @@ pub mod varint;
 
 pub use cold_box::ColdBox;
 pub use db::{DATABASES, Db, DbKind};
-pub use time::{UnixMillis};
+pub use time::UnixMillis;

@@ -50,7 +50,6 @@ pub use stream::{
     StreamTrim, StreamView,
 };
 
-
 /// A hash, a list, a set, a sorted set or a stream.
 ///
 /// A small collection is one byte string in the entry's own allocation. A large one consists of pages, which clones

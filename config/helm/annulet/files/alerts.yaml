@@ -77,6 +77,14 @@ groups:
           summary: "A DataNode cannot serve, or stalls again and again."
           runbook: docs/runbook.md#annuletnodeunhealthy
 
+      - alert: AnnuletClockWrong
+        expr: max by (job, namespace, node) (abs(annulet_cluster_clock_offset_seconds{job="annulet"})) > 2
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.node }} differs from the clocks of the other DataNodes."
+          runbook: docs/runbook.md#annuletclockwrong
+
       - alert: AnnuletNotSettled
         expr: max by (job, namespace) (annulet_cluster_settled{job="annulet"}) == 0
         for: 30m

@@ -81,7 +81,9 @@ impl Coordinator {
                 .values()
                 .map(Member::node)
                 .filter(|it| mutant::is(Mutant::M3) && !record.replicas.contains(it));
-            let Some(survivor) = outsiders.chain(record.holders()).find(is_up).cloned() else {
+            let survivors = outsiders.chain(record.holders()).filter(is_up);
+            let Some(survivor) = survivors.min_by_key(|it| self.has_wrong_clock(&it.id)).cloned()
+            else {
                 continue;
             };
             if record.owner.as_ref() == Some(failed) {

@@ -197,9 +197,9 @@ impl Coordinator {
         self.replan();
     }
 
-    /// Returns the latest reports of the members that should have slots.
+    /// Returns the latest reports of the members that may swap slots.
     fn workloads(&self) -> impl Iterator<Item = (&NodeId, &Workload)> {
-        let sharing = self.members.iter().filter(|(_, member)| member.has_share());
+        let sharing = self.members.iter().filter(|(_, it)| it.has_share() && !it.clock.is_wrong);
         sharing.map(|(id, member)| (id, &member.load.workload))
     }
 

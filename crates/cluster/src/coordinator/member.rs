@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
+use super::clocks::MemberClock;
 use super::demotion::Demotion;
 use super::health::MemberHealth;
 use super::{LinkId, PROBE_FAILURES_MAX, PROBE_INTERVAL_MS, ProbeOutcome, StoredMember};
@@ -35,6 +36,7 @@ pub(super) struct Member {
     pub(super) health_check: Option<HealthCheck>,
     /// Whether the node can serve, while it sends heartbeats.
     pub(super) health: MemberHealth,
+    pub(super) clock: MemberClock,
     /// Set while the node has no share of the slots because it is or was unhealthy.
     pub(super) demotion: Option<Demotion>,
     /// Whether the log already says that the node is running but not connected.
@@ -81,6 +83,7 @@ impl Member {
             trusted_until_ms,
             health_check: None,
             health: MemberHealth::default(),
+            clock: MemberClock::default(),
             demotion: None,
             absence_noted: false,
             failure_checked_ms: None,
@@ -106,9 +109,10 @@ impl Member {
         self.load.spill.as_ref().is_some_and(|spill| spill.is_unwritable)
     }
 
-    /// Returns whether the node is a poor target for the slots of a drain: its disk does not work, or it cannot serve.
+    /// Returns whether the node is a poor target for the slots of a drain: its disk does not work, its clock is wrong, or it cannot serve.
     pub(super) fn is_impaired(&self) -> bool {
         self.is_spill_unwritable()
+            || self.clock.is_wrong
             || self.load.disk_error.is_some()
             || self.health.problem().is_some_and(|it| it != HealthProblem::Stalling)
     }

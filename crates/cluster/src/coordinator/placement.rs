@@ -43,6 +43,14 @@ impl Coordinator {
     /// Returns the ring for the members. `rebalance` has the new weights if an administrator asks for a rebalance, which does not
     /// wait for absent nodes.
     pub(super) fn place(&self, rebalance: Option<&BTreeMap<NodeId, u32>>) -> (Ring, Placement) {
+        let (ring, placement) = self.place_by_weight_and_memory(rebalance);
+        (self.with_handovers(self.with_right_clocks(ring)), placement)
+    }
+
+    fn place_by_weight_and_memory(
+        &self,
+        rebalance: Option<&BTreeMap<NodeId, u32>>,
+    ) -> (Ring, Placement) {
         let places = self.with_handovers(self.projected_ring());
         let balanced = self.preferred_ring(&places, rebalance.unwrap_or(&BTreeMap::new()));
         let balanced = self.with_large_databases(&places, balanced, rebalance.is_some());
@@ -75,7 +83,7 @@ impl Coordinator {
         placement.vacating = packing.vacating().map(|bin| ids[bin].clone()).collect();
         placement.redirected = redirected.len();
         let owner = |slot| redirected.get(&slot).copied().or_else(|| ring.owner(slot)).cloned();
-        (self.with_handovers(Ring::of_owners(owner)), placement)
+        (Ring::of_owners(owner), placement)
     }
 
     /// Returns the ring by the weights, except that the slots of draining and demoted members go only to [`Self::drain_targets`].

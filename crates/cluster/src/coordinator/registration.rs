@@ -218,7 +218,7 @@ impl Coordinator {
         self.replan();
     }
 
-    /// Makes `link` the link of a member and welcomes the node on it.
+    /// Makes `link` the link of a member and welcomes the node on it. The caller makes a new plan.
     fn attach(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let node = &registration.node;
         if self.bootstrap == BootstrapState::Empty {
@@ -231,6 +231,7 @@ impl Coordinator {
         self.startup.obeyed |= !self.is_rebuilding();
         let Some(member) = self.members.get_mut(&node.id) else { return };
         member.heard_ms = Some(now_ms);
+        member.clock.record(now_ms, registration.unix_ms);
         member.release.clone_from(&registration.release);
         member.namenodes.clone_from(&registration.namenodes);
         member.local_ip.clone_from(&registration.local_ip);
@@ -255,6 +256,7 @@ impl Coordinator {
             self.links.remove(&old);
             self.then(Effect::CloseLink(old));
         }
+        self.check_clocks();
         self.welcome(link);
     }
 
@@ -323,10 +325,14 @@ impl Coordinator {
             .map(|(id, _)| id.clone())
             .collect();
         for id in concluded {
-            let Some(IdTakeover { link, registration, old, .. }) = self.takeovers.remove(&id)
+            let Some(IdTakeover { link, mut registration, old, health_check }) =
+                self.takeovers.remove(&id)
             else {
                 continue;
             };
+            // The node's clock has gone on while its registration waited.
+            let waited_ms = now_ms - health_check.began_ms;
+            registration.unix_ms = registration.unix_ms.map(|it| it.saturating_add(waited_ms));
             if self.members.get(&id).is_none_or(|member| *member.node() != old) {
                 self.register(now_ms, link, registration);
             } else if let Some(reason) = self.data_loss_reason(&registration) {

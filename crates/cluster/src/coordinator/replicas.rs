@@ -59,7 +59,12 @@ impl Coordinator {
             domain: member.info.domain.clone(),
         };
         let sharing = self.members.values().filter(|member| member.has_share());
-        let candidates: Vec<ReplicaCandidate> = sharing.map(candidate).collect();
+        let replicas = self.policy().replicas;
+        // A node that has joined with a wrong clock gets replicas only if they have no other place, since a replica may be promoted.
+        let is_preferred = |it: &&Member| !it.clock.is_wrong || self.slots.owned(&it.node().id) > 0;
+        let needs_all = sharing.clone().filter(is_preferred).count() <= replicas;
+        let candidates: Vec<ReplicaCandidate> =
+            sharing.filter(|it| needs_all || is_preferred(it)).map(candidate).collect();
         let returned: Vec<_> = self.returned_nodes().collect();
         let large: SlotSet = self.large_databases().map(|(slot, _)| slot).collect();
         let holders = |slot| {
@@ -73,7 +78,6 @@ impl Coordinator {
             }
             former.map(|(id, _)| *id).chain(present)
         };
-        let replicas = self.policy().replicas;
         let targets = (replicas > 0).then(|| {
             let mut targets = place_replicas(&self.ring, &candidates, replicas, &large, holders);
             self.relieve_replicas(&mut targets);

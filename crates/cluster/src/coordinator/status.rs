@@ -321,6 +321,7 @@ impl Coordinator {
         let mut warnings = Vec::from_iter(self.too_few_nodes_warning());
         warnings.extend(self.disk_warnings());
         warnings.extend(self.health_warnings());
+        warnings.extend(self.clock_warnings());
         warnings.extend(self.refusal_warnings());
         warnings.extend(self.hidden_key_warnings());
         warnings.extend(self.sharding_warnings());

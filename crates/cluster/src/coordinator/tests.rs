@@ -5,6 +5,7 @@
 
 mod absence;
 mod bootstrap;
+mod clocks;
 mod concurrent_resizes;
 mod deltas;
 mod drain;
@@ -45,6 +46,11 @@ const HEARTBEAT_MS: u64 = 200;
 /// A wait of this length ticks only with the heartbeats after its first second. A tick can visit all slots, which is slow.
 const LONG_SPAN_MS: u64 = 10_000;
 
+/// Returns the time of a wall clock that is ahead by `error_ms`.
+fn wall_time(now_ms: u64, error_ms: i64) -> u64 {
+    (1_800_000_000_000 + now_ms).saturating_add_signed(error_ms)
+}
+
 /// A DataNode: one process, which may have a link.
 #[derive(Debug)]
 struct FakeNode {
@@ -62,6 +68,8 @@ struct FakeNode {
     disk: Option<DiskReport>,
     /// What its heartbeats report.
     load: Load,
+    /// By how many milliseconds its wall clock is ahead.
+    clock_error_ms: i64,
 }
 
 impl FakeNode {
@@ -191,6 +199,7 @@ impl TestCluster {
             inbox: Vec::new(),
             disk: None,
             load: Load::default(),
+            clock_error_ms: 0,
         };
         self.processes.insert(name, process);
     }
@@ -222,6 +231,7 @@ impl TestCluster {
             weight: 100,
             domain: FailureDomain::default(),
             pid: 1,
+            unix_ms: Some(wall_time(self.now_ms, process.clock_error_ms)),
             release: "test".to_owned(),
             namenodes: String::new(),
             local_ip: String::new(),
@@ -349,6 +359,7 @@ impl TestCluster {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let mut effects = Vec::new();
+            self.coordinator.record_wall_clock(self.now_ms, wall_time(self.now_ms, 0));
             self.coordinator.step(self.now_ms, event, &mut effects);
             self.check_order(&effects);
             for effect in effects {
@@ -511,7 +522,8 @@ impl TestCluster {
                 process.sequence += 1;
                 let sequence = process.sequence;
                 let version = process.view.version();
-                let load = Load { replicates_synchronously: true, ..process.load.clone() };
+                let unix_ms = Some(wall_time(self.now_ms, process.clock_error_ms));
+                let load = Load { replicates_synchronously: true, unix_ms, ..process.load.clone() };
                 self.send(name, ToNameNode::Heartbeat { sequence, version, load });
             }
         }

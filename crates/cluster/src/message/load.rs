@@ -52,6 +52,9 @@ pub struct Load {
     /// Members that the node cannot reach, or some of them if there are many.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
+    /// The node's wall clock, in milliseconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
     /// The stalls of the node's disk, workers and process.
     pub health: HealthReport,
     /// The unsharded databases that the node serves, empty ones too.

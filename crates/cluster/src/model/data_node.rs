@@ -86,6 +86,7 @@ impl ModelDataNode {
         Registration {
             disk: None,
             large_slots: Vec::new(),
+            unix_ms: None,
             cluster_id: known.then(ModelCluster::cluster_id),
             hash_seed: known.then_some(0),
             epoch_max: self.view.epoch_max(),

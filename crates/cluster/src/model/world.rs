@@ -181,6 +181,7 @@ impl ModelCluster {
         Registration {
             disk: None,
             large_slots: Vec::new(),
+            unix_ms: None,
             protocol: PROTOCOL_VERSION,
             is_reconnect: false,
             is_suspended: false,

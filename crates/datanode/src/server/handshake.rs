@@ -134,12 +134,7 @@ async fn pass_on(
                 if let Ok(socket) = socket.attach() {
                     match greeting.purpose {
                         LinkPurpose::Replication => {
-                            replication::receiver::serve(
-                                &inbound.0,
-                                socket,
-                                greeting.node,
-                            )
-                            .await
+                            replication::receiver::serve(&inbound.0, socket, greeting.node).await
                         }
                         _ => serve_link(&inbound.0, socket, greeting.node, accepted_ms).await,
                     }

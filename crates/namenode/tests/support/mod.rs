@@ -271,6 +271,7 @@ impl Link {
         Registration {
             disk: None,
             large_slots: Vec::new(),
+            unix_ms: None,
             domain: Default::default(),
             protocol: PROTOCOL_VERSION,
             is_reconnect: false,

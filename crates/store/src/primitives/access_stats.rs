@@ -6,7 +6,7 @@
 //! Heat is a logarithm of the number of accesses, in sixteenths of a doubling. It is 0 until the second access and
 //! falls with time: see [`EvictionScorer`](crate::primitives::eviction_scorer::EvictionScorer).
 
-use crate::primitives::{UnixMillis};
+use crate::primitives::UnixMillis;
 
 const HEAT_BITS: u32 = 8;
 const SECONDS_MASK: u32 = u32::MAX >> HEAT_BITS;

@@ -5,7 +5,7 @@ use super::hash_edit::{HashChange, HashEdit, HashRows};
 use super::members::{Members, MembersView};
 use super::row_edit::{NewDeadline, RowEdit};
 use super::rows::Row;
-use crate::primitives::{UnixMillis};
+use crate::primitives::UnixMillis;
 
 /// A hash. Small hashes keep their fields in insertion order.
 ///

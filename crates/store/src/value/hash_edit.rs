@@ -8,8 +8,8 @@
 //! ```
 
 use super::hash::Field;
+use crate::primitives::UnixMillis;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
-use crate::primitives::{UnixMillis};
 
 /// One change of a hash. Deadlines are absolute, on the clock of the node that made the change.
 #[derive(Clone, Copy, Debug)]

@@ -3,8 +3,8 @@
 use annulet_ring::Slot;
 use annulet_store::value::{Set, SetEdit};
 use annulet_store::{
-    Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, ExportProgress,
-    Keyspace, UnixMillis,
+    Db, DbKind, EvictionGoal, EvictionOrder, EvictionRule, Evictor, ExportProgress, Keyspace,
+    UnixMillis,
 };
 
 const COLDEST: EvictionRule =
@@ -239,7 +239,8 @@ fn frequencies_order_keys_by_their_accesses_within_a_second_too_or_are_unknown()
 }
 
 #[test]
-fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_whose_clock_is_corrected_later() {
+fn idle_times_and_frequencies_move_with_values_of_every_size_to_a_node_whose_clock_is_corrected_later()
+ {
     let [source, target] = [(); 2].map(|()| Keyspace::new(1, |_| ()));
     let written = UnixMillis(1_000_000);
     let db = Db::unsharded(0).unwrap();

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use annulet_store::UnixMillis;
 use annulet_store::value::{Collection, Field, Hash, HashEdit, HashRows};
-use annulet_store::{UnixMillis};
 use proptest::prelude::*;
 
 use super::DAWN;

@@ -3,8 +3,7 @@
 use annulet_ring::Slot;
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    Effect, Entries, ExportProgress, Keyspace, LogLimits, LogOverflow, UnixMillis,
-    WatchToken,
+    Effect, Entries, ExportProgress, Keyspace, LogLimits, LogOverflow, UnixMillis, WatchToken,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, sent, slot};

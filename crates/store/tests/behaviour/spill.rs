@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use annulet_store::value::{Hash, HashEdit};
 use annulet_store::{
-    Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder,
-    EvictionRule, Evictor, ExportProgress, Keyspace, MemoryValueStore, ResidentKeys, SpillArea,
-    SpilledEntries, SpilledValue, StoredValue, UnixMillis, ValueStore,
+    Db, DbKind, DumpDecoder, Effect, Entries, EvictionGoal, EvictionOrder, EvictionRule, Evictor,
+    ExportProgress, Keyspace, MemoryValueStore, ResidentKeys, SpillArea, SpilledEntries,
+    SpilledValue, StoredValue, UnixMillis, ValueStore,
 };
 
 use crate::{DAWN, contents, db, key, keyspace, slot};

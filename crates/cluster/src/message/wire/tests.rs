@@ -97,6 +97,7 @@ fn all_to_name_node() -> Vec<ToNameNode> {
         ToNameNode::Register(Registration {
             disk: None,
             large_slots: Vec::new(),
+            unix_ms: None,
             protocol: super::super::PROTOCOL_VERSION,
             is_reconnect: false,
             is_suspended: false,

@@ -14,8 +14,8 @@
 use std::sync::Arc;
 
 use annulet_ring::ShardedDatabases;
+use annulet_store::Db;
 use annulet_store::value::AnyCollection;
-use annulet_store::{Db};
 
 use super::copy::CopyOptions;
 use crate::api::context::OwnedValue;

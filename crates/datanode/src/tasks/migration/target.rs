@@ -65,8 +65,7 @@ pub(crate) async fn start(node: &Arc<Node>, socket: Socket) -> Result<(), Import
 }
 
 async fn serve(node: &Arc<Node>, mut socket: Socket) -> Result<(), ImportError> {
-    let mut learner =
-        Importer { node, batch: None, needs_sync: false };
+    let mut learner = Importer { node, batch: None, needs_sync: false };
     let ended = learner.serve(&mut socket).await;
     learner.forget_unpromised();
     ended

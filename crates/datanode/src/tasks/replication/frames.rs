@@ -82,14 +82,7 @@ impl<'a> RecordsFrame<'a> {
         (args.len() == 3 && args.name() == b"RECORDS").then_some(())?;
         let [stream, offset, topology, sent_ms, pending] = words(args.at(1))?;
         let has_pending_messages = pending != 0;
-        Some(Self {
-            stream,
-            offset,
-            topology,
-            sent_ms,
-            has_pending_messages,
-            bytes: args.at(2),
-        })
+        Some(Self { stream, offset, topology, sent_ms, has_pending_messages, bytes: args.at(2) })
     }
 }
 

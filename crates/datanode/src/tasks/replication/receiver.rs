@@ -38,11 +38,7 @@ const READ_AHEAD_BYTES: usize = 8 * 1024 * 1024;
 const YIELD_AFTER_BYTES: usize = 256 * 1024;
 
 /// Serves the stream of `owner` until its connection ends.
-pub(crate) async fn serve(
-    node: &Arc<Node>,
-    socket: Socket,
-    owner: NodeRef,
-) {
+pub(crate) async fn serve(node: &Arc<Node>, socket: Socket, owner: NodeRef) {
     let me = node.topology.me();
     let mut receiver = Receiver { node, me, owner, socket, last_refusal: None };
     let mut stop = node.lifecycle.stop.subscribe();
@@ -120,8 +116,7 @@ impl Receiver<'_> {
                 if let Some(tail) = TailFrame::decode(parser.args(input)) {
                     // Its sender may have a stream of its own, which must not wait.
                     drop(inbound);
-                    apply_tail(self.node, tail.records)
-                        .await;
+                    apply_tail(self.node, tail.records).await;
                     return Ok(());
                 }
                 let frame =
@@ -159,10 +154,7 @@ impl Receiver<'_> {
     }
 
     /// Applies or skips all whole records that have arrived, and removes them.
-    async fn apply_all(
-        &mut self,
-        inbound: &mut InboundStream,
-    ) -> Result<(), StreamError> {
+    async fn apply_all(&mut self, inbound: &mut InboundStream) -> Result<(), StreamError> {
         let mut _pins = Vec::new();
         while !inbound.unapplied.is_empty() {
             if self.node.topology.me() != self.me {

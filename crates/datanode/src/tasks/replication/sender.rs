@@ -10,7 +10,7 @@ use annulet_cluster::message::ToNameNode;
 use annulet_cluster::replication::{LEASE_MS, LEASE_RENEWAL_MS};
 use annulet_net::{LogRateLimiter, clock};
 use annulet_resp::{Progress, RequestParser};
-use annulet_store::{DbKind};
+use annulet_store::DbKind;
 use bytes::Buf;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;

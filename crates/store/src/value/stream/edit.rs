@@ -11,8 +11,8 @@
 use super::id::put_id;
 use super::page::PageEntries;
 use super::{StreamDeliveries, StreamFields, StreamId, StreamIds};
+use crate::primitives::UnixMillis;
 use crate::primitives::varint::{ByteReader, put_bytes, put_number};
-use crate::primitives::{UnixMillis};
 
 /// One change of a stream. Changes of a missing group do nothing.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -8,8 +8,8 @@
 //! Differences wrap around. Their sign is in the lowest bit.
 
 use super::StreamId;
+use crate::primitives::UnixMillis;
 use crate::primitives::varint::{ByteReader, put_number};
-use crate::primitives::{UnixMillis};
 
 /// A delivery of an entry to a consumer that has not acknowledged it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

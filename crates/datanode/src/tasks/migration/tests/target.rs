@@ -205,11 +205,8 @@ async fn a_node_takes_no_more_than_it_has_memory_for() {
 async fn what_a_source_declares_takes_no_memory() {
     let (_source, target, mut peer) = pair().await;
     let slot = Slot::of_key(b"{a}");
-    peer.learn(
-        ATTEMPT,
-        vec![SlotOffer { keys: u64::MAX, bytes: 1 << 30, ..offer("{a}", 1) }],
-    )
-    .await;
+    peer.learn(ATTEMPT, vec![SlotOffer { keys: u64::MAX, bytes: 1 << 30, ..offer("{a}", 1) }])
+        .await;
     peer.answer_is(&["LEARNING"]).await;
     let table = target.node.slots.keyspace().lock(slot).entries().used_bytes();
     assert!(table < 32 << 20, "{table} bytes of table for keys that may never come");

@@ -121,8 +121,7 @@ impl Change {
                 }
                 let mut bytes = Vec::new();
                 assert_eq!(stream.export_from(0, usize::MAX, &mut bytes), None);
-                let Some(StreamEdit::Several(edits)) = Stream::decode(&bytes)
-                else {
+                let Some(StreamEdit::Several(edits)) = Stream::decode(&bytes) else {
                     panic!("several")
                 };
                 let mut pages = vec![bytes[0]];
