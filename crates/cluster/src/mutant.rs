@@ -74,11 +74,15 @@ pub enum Mutant {
     M37,
     /// The NameNode switches a database back before the keys from the previous switch are deleted. In the model only.
     M38,
+    /// A policy for keys with a time to live evicts the other keys too.
+    M39,
+    /// A replica converts deadlines by the offset that its clock once had, also after the clock was corrected.
+    M40,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 20] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -97,6 +101,8 @@ impl Mutant {
         Self::M31,
         Self::M32,
         Self::M33,
+        Self::M39,
+        Self::M40,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

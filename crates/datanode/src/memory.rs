@@ -29,6 +29,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use annulet_cluster::message::UnevictableMemory;
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::read_lease::READ_LEASE_GRACE_PERIOD_MS;
 use annulet_commands::CommandLimits;
 use annulet_net::{clock, process, random};
@@ -465,7 +466,9 @@ impl Memory {
         }
         let eviction = &self.evictions[kind as usize];
         let Some(rule) = policy.rule() else { return false };
-        let rule = EvictionRule { skips_spilled: spill::is_unwritable(self), ..rule };
+        let volatile_only = rule.volatile_only && !mutant::is(Mutant::M39);
+        let rule =
+            EvictionRule { volatile_only, skips_spilled: spill::is_unwritable(self), ..rule };
         if clock::boot_millis() < eviction.backoff_until_ms.load(Relaxed) {
             return false;
         }

@@ -1,29 +1,33 @@
 //! What the simulator reads of a node: the state of its slots, and every command that runs on them. Only in its build.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Weak;
 use std::time::Duration;
 
 use annulet_cluster::message::AttemptId;
 use annulet_cluster::migration::ImportReceipt;
+use annulet_cluster::mutant::{self, Mutant};
 use annulet_cluster::sharding::Sharding;
 use annulet_cluster::slot::{Assignment, Role, Slot as SlotRole, SlotState};
 use annulet_net::sim;
 use annulet_resp::Args;
 use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::value::{Stream, StreamId};
-use annulet_store::{Db, SlotGuard, UnixMillis, Value};
+use annulet_store::{Db, Effect, SlotGuard, UnixMillis, Value};
 
 use crate::memory::spill;
 use crate::node::Node;
-use crate::state::network::ControlLinkState;
 use crate::state::stats;
 
 thread_local! {
     static RAN: RefCell<Vec<ExecutedCommand>> = const { RefCell::new(Vec::new()) };
     static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
     static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
+    /// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
+    static STALE_OFFSETS: RefCell<BTreeMap<u32, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// A command that a node let run on one of its slots.
@@ -121,6 +125,26 @@ pub(crate) fn ready(promise: &ImportReceipt, slots: &[Slot]) {
     SAID.with_borrow_mut(|all| all.push(said));
 }
 
+/// Returns the effects that a replica applies: those that it has received, unless [`Mutant::M40`] changes their deadlines.
+pub(crate) fn with_stale_clock_offset(effects: &[u8]) -> Cow<'_, [u8]> {
+    if !mutant::is(Mutant::M40) {
+        return effects.into();
+    }
+    let offset_ms = STALE_OFFSETS.with_borrow_mut(|offsets| {
+        let offset_ms = offsets.entry(sim::host()).or_default();
+        *offset_ms = if sim::skew_ms() == 0 { *offset_ms } else { sim::skew_ms() };
+        *offset_ms
+    });
+    let mut converted = Vec::new();
+    for mut effect in Effect::decode(effects).flatten() {
+        if let Effect::Put { expires_at: Some(deadline), .. } = &mut effect {
+            deadline.0 = deadline.0.saturating_add_signed(offset_ms);
+        }
+        effect.encode(&mut converted);
+    }
+    converted.into()
+}
+
 /// A summary of one copy of a slot. It is equal for the owner and a replica that has caught up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SlotContent {
@@ -128,7 +152,7 @@ pub struct SlotContent {
     pub sequence: u64,
     /// The number of entries, including expired ones.
     pub entries: usize,
-    /// Digest of the keys and values, and of which keys expire. Expiry times depend on the node's clock and are left out.
+    /// Digest of the keys, their values and their deadlines.
     pub digest: u64,
 }
 
@@ -174,7 +198,7 @@ fn summarize(guard: &mut SlotGuard<'_, SlotRole>) -> SlotContent {
     for db in Db::all().filter(|&db| entries.len(db) > 0) {
         entries.for_each(UnixMillis(0), db, |key, entry| {
             let mut hasher = DefaultHasher::new();
-            (db.code(), key, entry.expires_at().is_some()).hash(&mut hasher);
+            (db.code(), key, entry.expires_at().map(|it| it.0)).hash(&mut hasher);
             hash_value(entry.value(), &mut hasher);
             digest = digest.wrapping_add(hasher.finish());
         });
@@ -214,10 +238,9 @@ impl NodeInspector {
         self.0.upgrade().is_some_and(|node| node.lifecycle.suspension.is_active())
     }
 
-    /// Returns whether the NameNode refuses the node because it knows another history of the cluster.
-    pub fn has_diverged(&self) -> bool {
-        let state = self.0.upgrade().map(|node| node.network.control_link.borrow().clone());
-        state == Some(ControlLinkState::Diverged)
+    /// Returns the number of keys that the node has evicted.
+    pub fn evicted_keys(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| stats::get(&node.memory.evicted))
     }
 
     /// Returns whether the node has closed a database for a switch of its mode.

@@ -128,6 +128,11 @@ pub fn boot(seed: u64, number: u32, name: &str, boot: u32, skew_ms: i64) {
     });
 }
 
+/// Returns the offset of the running host's wall clock, in milliseconds.
+pub fn skew_ms() -> i64 {
+    with_host(|host| host.skew_ms).unwrap_or(0)
+}
+
 /// Sets the offset of a host's wall clock.
 pub fn set_skew_ms(number: u32, skew_ms: i64) {
     HOSTS.with_borrow_mut(|hosts| {
@@ -228,8 +233,7 @@ pub(crate) fn uptime() -> Duration {
 }
 
 pub(crate) fn unix_micros() -> u64 {
-    let skew_ms = with_host(|host| host.skew_ms).unwrap_or(0);
-    (EPOCH_MICROS + elapsed().as_micros() as u64).saturating_add_signed(skew_ms * 1000)
+    (EPOCH_MICROS + elapsed().as_micros() as u64).saturating_add_signed(skew_ms() * 1000)
 }
 
 pub(crate) fn disk_latency() -> Duration {

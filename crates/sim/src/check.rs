@@ -1,6 +1,7 @@
 //! The invariants, which are checked during a run and at its end.
 
 mod append;
+mod cache;
 mod commit;
 mod counter;
 mod data_loss;
@@ -26,6 +27,7 @@ use annulet_ring::{Epoch, Slot};
 use crate::world::SimCluster;
 
 pub(crate) use append::check as check_appends;
+pub(crate) use cache::check as check_cache;
 pub(crate) use counter::check as check_counters;
 pub(crate) use data_loss::{ExcusedLosses, check as check_resets};
 pub(crate) use durability::{DurabilityChecker, check_start_error, note_outage};
@@ -33,7 +35,7 @@ pub(crate) use expire::check as check_times_to_live;
 pub(crate) use linearizability::check as check_registers;
 pub(crate) use mode_switch::are_switches_complete;
 pub(crate) use objects::check as check_objects;
-pub(crate) use quiescence::{awaits_operator, is_settled, leftovers};
+pub(crate) use quiescence::{is_settled, leftovers};
 pub(crate) use replicas::{check_no_client_errors, replica_differences, watch_leases};
 pub(crate) use stable_keys::check as check_what_stays;
 pub(crate) use takeover::{TakeoverChecker, check_no_failover, takeover_limit};

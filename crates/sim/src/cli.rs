@@ -60,6 +60,9 @@ struct Args {
     /// Whether an administrator keeps switching the mode of database 15; by default the seed chooses, and with --mutants only M33 has switches.
     #[arg(long, value_name = "true|false")]
     switches: Option<bool>,
+    /// Whether the DataNodes have small, unequal memory limits and are full; by default the seed chooses, and with --mutants only M39 has them.
+    #[arg(long, value_name = "true|false")]
+    full: Option<bool>,
     /// Print a line for each seed, not only for those with violations.
     #[arg(long)]
     verbose: bool,
@@ -81,9 +84,19 @@ pub(crate) fn main() -> ExitCode {
     let args = Args::parse();
     let chosen: Vec<Mutant> = args.mutants.concat();
     let faults: Vec<FaultKind> = args.faults.iter().flatten().copied().collect();
-    let Args { replicas, replication, data_dirs, etcd, spill, near_cache, switches, .. } = args;
-    let mut options =
-        RunOptions { faults, replicas, replication, data_dirs, etcd, spill, near_cache, switches };
+    let Args { replicas, replication, data_dirs, etcd, spill, near_cache, switches, full, .. } =
+        args;
+    let mut options = RunOptions {
+        faults,
+        replicas,
+        replication,
+        data_dirs,
+        etcd,
+        spill,
+        near_cache,
+        switches,
+        full,
+    };
     let outcome = match args.seed {
         Some(seed) => {
             let mutant = chosen.first().copied();
@@ -93,6 +106,7 @@ pub(crate) fn main() -> ExitCode {
             options.spill = spill.or(mutant.map(|_| false));
             options.near_cache = near_cache.or(mutant.map(|it| it == Mutant::M32));
             options.switches = switches.or(mutant.map(|it| it == Mutant::M33));
+            options.full = full.or(mutant.map(|it| it == Mutant::M39));
             // M4 shows only if an owner loses the NameNode and still reaches its sync replicas, which is rare among all faults.
             if mutant == Some(Mutant::M4) && options.faults == FaultKind::ALL {
                 options.faults = vec![FaultKind::Partition, FaultKind::Cut];
@@ -205,13 +219,17 @@ fn all(seeds: &SeedRunner, verbose: bool) -> io::Result<bool> {
     if !is_enough {
         println!("I26: these faults never occurred: {}", missing.join(", "));
     }
-    Ok(summary.failed == 0 && is_enough)
+    Ok(summary.failed == 0 && summary.unchecked == 0 && is_enough)
 }
 
 fn print_summary(summary: &Summary, took: Duration) {
     for (fault, count) in &summary.faults {
         println!("{count:>8} {fault}");
     }
+    for (action, count) in &summary.operator_actions {
+        println!("{count:>8} times the operator {action}");
+    }
+    println!("{}", summary.excuses());
     println!("{}", summary.line(took));
 }
 

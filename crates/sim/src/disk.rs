@@ -29,7 +29,12 @@ pub(crate) struct DiskContent {
     /// How often the content was replaced by an earlier state.
     restores: u32,
     /// The decisions that a restored backup lacked.
-    undone: Vec<(Slot, Epoch)>,
+    undone: BTreeSet<(Slot, Epoch)>,
+    /// Whether the content was ever replaced by a backup.
+    pub(crate) has_restored_backup: bool,
+    /// The slots whose histories have *forked*, with the time. A NameNode on a backup has emptied such a slot, or has given it to a node
+    /// that had no in-sync copy by a decision which the backup lacked.
+    pub(crate) forks: BTreeMap<Slot, Duration>,
     /// Whether writes fail.
     pub(crate) full: bool,
     /// Every decision about every slot that was ever durable, including those lost when the disk was rolled back.
@@ -151,28 +156,6 @@ impl DiskContent {
         Some(&self.stored.as_ref()?.slots[slot])
     }
 
-    /// Returns how often a slot has changed its owner by a commit or a failover since an epoch.
-    pub(crate) fn migrations_since(&self, slot: Slot, epoch: Epoch) -> usize {
-        let Some(history) = self.decided.get(&slot) else { return 0 };
-        let attempts: BTreeSet<AttemptId> =
-            history.range(epoch..).filter_map(|(_, decided)| decided.attempt).collect();
-        let failovers = history.range(epoch..).map(|(_, decided)| decided.failover);
-        attempts.len() + failovers.filter(|it| *it > epoch).collect::<BTreeSet<_>>().len()
-    }
-
-    /// Whether the store was rolled back, and the NameNode has found that out. Only an operator ends that state.
-    pub(crate) fn is_known_stale(&self) -> bool {
-        self.restores > 0
-            && self.stored.as_ref().is_some_and(|it| it.store_state == StoreState::Stale)
-    }
-
-    /// Whether the node on a host has received a decision that a restored backup lacked.
-    pub(crate) fn has_heard_undone_decision(&self, host: u32) -> bool {
-        let mut undone =
-            self.undone.iter().filter_map(|(slot, epoch)| self.decided.get(slot)?.get(epoch));
-        undone.any(|it| it.heard_by.contains(&host))
-    }
-
     /// Replaces the content by an earlier state, or by nothing.
     pub(crate) fn restore_backup(&mut self, copy: Option<DurableState>) {
         if let Some(backup) = &copy {
@@ -181,6 +164,7 @@ impl DiskContent {
                 self.undone.extend(later.map(|&epoch| (slot, epoch)));
             }
         }
+        self.has_restored_backup |= copy.is_some();
         self.stored = copy;
         self.restores += 1;
     }
@@ -226,6 +210,16 @@ impl DiskContent {
         let restores = self.restores;
         let replicas = self.replicas();
         let history = self.decided.entry(slot).or_default();
+        // In a store that is being rebuilt, `before` is empty. A rebuild has to find the latest decision.
+        if let Some((&epoch, latest)) = history.last_key_value()
+            && self.undone.contains(&(slot, epoch))
+            && (Epoch(1)..epoch).contains(&before.epoch)
+        {
+            let had_copy = |it| latest.owner.iter().chain(&latest.replicas).any(|node| node == it);
+            if after.began != latest.life || !after.holders().all(had_copy) {
+                self.forks.entry(slot).or_insert(sim::elapsed());
+            }
+        }
         // Decisions that were lost with the store, and that no node had received, do not count.
         history.retain(|&epoch, decided| {
             epoch < after.epoch || !decided.heard_by.is_empty() || decided.restores == restores

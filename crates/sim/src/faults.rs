@@ -25,7 +25,7 @@ use outage::PendingOutage;
 
 use crate::etcd::EtcdBackup;
 use crate::plan::NODES_MAX;
-use crate::world::{Process, SimCluster, TICK, node_host, node_name};
+use crate::world::{Process, SimCluster, node_host, node_name};
 
 /// The stream of random numbers for victims and times.
 const FAULT_STREAM: u64 = 0xfa_0172;
@@ -35,6 +35,10 @@ const LONG_MS_MAX: u64 = 4000;
 /// The least delay of a slow link, and the largest addition to it, in milliseconds.
 const DELAY_MS_MIN: u64 = 20;
 const DELAY_MS_MORE: u64 = 400;
+/// The largest errors of wall clocks in milliseconds: one that the NameNode tolerates, a small one that it does not, and a large one.
+const CLOCK_ERRORS_MS_MAX: [u64; 3] = [1_500, 30_000, 7_200_000];
+/// Percentage of wrong clocks that are never corrected.
+const UNCORRECTED_PERCENT: u64 = 20;
 /// The largest error of the rate of a boot clock, in parts per million.
 pub(crate) const DRIFT_PPM_MAX: u32 = 10_000;
 
@@ -46,8 +50,10 @@ pub(crate) enum FaultTarget {
     Source,
     /// A node that is receiving slots.
     Target,
-    /// The node of the latest fault that needs a data directory.
+    /// The node of the latest outage, fault of a disk, or jump of a clock.
     Previous,
+    /// The node that joins next. Only its clock can be affected.
+    NextToJoin,
 }
 
 /// A planned fault: it begins at the first such moment after `at`.
@@ -57,7 +63,7 @@ pub(crate) struct Fault {
     pub(crate) stage: MigrationStage,
     pub(crate) kind: FaultKind,
     pub(crate) victim: FaultTarget,
-    /// Whether the fault affects the link to the NameNode.
+    /// Whether the fault affects the link to the NameNode, or its clock.
     pub(crate) to_namenode: bool,
     /// The fault's duration; random if `None`.
     pub(crate) lasts: Option<Duration>,
@@ -94,6 +100,7 @@ enum FaultRepair {
     Resume { host: u32 },
     Disk,
     DataDisk { host: u32 },
+    Clock { host: u32 },
     Etcd { kind: FaultKind, host: u32 },
 }
 
@@ -123,7 +130,7 @@ pub(crate) struct FaultInjector {
     outages: Vec<PendingOutage>,
     /// The stuttering processes, with the time of their next stop.
     stutters: Vec<(Duration, Stutter)>,
-    /// The node of the latest outage or fault of a disk.
+    /// The node of [`FaultTarget::Previous`].
     previous_node: Option<usize>,
     busy: BTreeSet<(String, String)>,
     latency_max: Duration,
@@ -190,15 +197,6 @@ impl FaultInjector {
                 }
             }
         }
-    }
-
-    /// Returns the largest delay of a message, except those that were held or lost.
-    pub(crate) fn delay_max(&self) -> Duration {
-        // A stream whose replica could not write resumes with its backlog, in frames that take several round trips.
-        let delays = [FaultKind::Delay, FaultKind::DiskError, FaultKind::DataDiskFull];
-        let is_delayed = self.fired.keys().any(|(kind, _)| delays.contains(kind));
-        let slow = if is_delayed { DELAY_MS_MIN + DELAY_MS_MORE } else { 0 };
-        self.latency_max.max(Duration::from_millis(slow)) + 2 * TICK
     }
 
     /// Ends all faults, and causes no more.
@@ -296,12 +294,9 @@ impl FaultInjector {
                 true
             }
             FaultKind::Clock => {
-                let hour_ms = 3_600_000;
-                world.jumped.set(world.jumped.get().or(Some(sim.elapsed())));
-                sim::set_skew_ms(
-                    node_host(node),
-                    self.random.below(2 * hour_ms) as i64 - hour_ms as i64,
-                );
+                let host = if to_namenode { world.leader().number } else { node_host(node) };
+                self.previous_node = Some(node).filter(|node| nodes.contains(node));
+                self.set_clock_wrong(world, host, until);
                 true
             }
         }
@@ -316,6 +311,7 @@ impl FaultInjector {
     ) -> usize {
         let previous = self.previous_node;
         let victims = match target {
+            FaultTarget::NextToJoin if nodes.len() < NODES_MAX => return nodes.len(),
             FaultTarget::Previous if previous.is_some() => previous.as_slice(),
             FaultTarget::Source if !migrations.sources.is_empty() => &migrations.sources,
             FaultTarget::Target if !migrations.targets.is_empty() => &migrations.targets,
@@ -376,6 +372,31 @@ impl FaultInjector {
         world.hit.borrow_mut().insert(node_name(node));
         self.repairs.push((until, FaultRepair::Resume { host }));
         true
+    }
+
+    /// Lets the wall clock of a host jump forward or back. It is mostly corrected at `until`.
+    fn set_clock_wrong(&mut self, world: &SimCluster, host: u32, until: Duration) {
+        let ms_max = CLOCK_ERRORS_MS_MAX[self.random.below(3) as usize];
+        world.set_clock_error(host, self.random.below(2 * ms_max) as i64 - ms_max as i64);
+        if !self.random.percent(UNCORRECTED_PERCENT) {
+            self.repairs.push((until, FaultRepair::Clock { host }));
+        }
+    }
+
+    /// Stops the NameNodes, deletes their store, and starts them again, as an operator does.
+    pub(crate) fn delete_store(&mut self, sim: &mut Sim<'_>, world: &SimCluster) {
+        for host in world.namenodes() {
+            self.crash(sim, world, host.number, host.name, Duration::ZERO);
+        }
+        StoreBackup::default().restore(world);
+        self.repair_due(sim, world);
+    }
+
+    /// Kills a DataNode, and starts it again without its data, as an operator does.
+    pub(crate) fn restart_empty(&mut self, sim: &mut Sim<'_>, world: &SimCluster, node: usize) {
+        self.crash(sim, world, node_host(node), &node_name(node), Duration::ZERO);
+        with_disk(node_host(node), |disk| disk.replace_files(&BTreeMap::new()));
+        self.repair_due(sim, world);
     }
 
     /// Gives the boot clock of every host a new rate, including the hosts that join later. The extremes are frequent.
@@ -497,6 +518,7 @@ impl FaultInjector {
                 FaultRepair::Firewall(rules) => firewall::remove_rules(&rules),
                 FaultRepair::Start { name } => sim.bounce(name.as_str()),
                 FaultRepair::Resume { host } => sim::resume(host),
+                FaultRepair::Clock { host } => world.set_clock_error(host, 0),
                 FaultRepair::Disk => world.disk.content().full = false,
                 FaultRepair::Etcd { kind, host } => set_etcd_fault(world, kind, host, false),
                 FaultRepair::DataDisk { host } => {

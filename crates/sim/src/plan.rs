@@ -2,6 +2,7 @@
 
 mod etcd;
 mod gray;
+mod machines;
 mod persistence;
 
 use std::time::Duration;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use annulet_cluster::policy::{ClusterPolicy, ReplicationMode};
 use annulet_net::sim::Random;
 
+pub(crate) use self::machines::MemoryPlan;
 pub(crate) use self::persistence::PersistencePlan;
 use crate::faults::{Fault, FaultKind, FaultTarget, MigrationStage};
 
@@ -111,6 +113,8 @@ pub struct RunOptions {
     pub near_cache: Option<bool>,
     /// Whether an administrator keeps switching the mode of a database; `None`: the seed chooses.
     pub switches: Option<bool>,
+    /// Whether the DataNodes are full; `None`: the seed chooses.
+    pub full: Option<bool>,
 }
 
 /// The plan of a run. Times count from the moment at which the clients begin.
@@ -132,6 +136,10 @@ pub(crate) struct RunPlan {
     pub(crate) has_near_cache: bool,
     /// Whether an administrator keeps switching the mode of a database that clients use.
     pub(crate) switches_modes: bool,
+    /// The memory limits of the DataNodes; `None`: they have none.
+    pub(crate) memory: Option<MemoryPlan>,
+    /// The zone of each DataNode; empty if they have none.
+    pub(crate) zones: Vec<String>,
     /// The kind of the fault, if the only event is one fault of a settled cluster. A single crash has synchronous replicas.
     pub(crate) single_fault: Option<FaultKind>,
     /// Joins, and the requests of an administrator.
@@ -171,6 +179,7 @@ impl RunPlan {
             .unwrap_or(Random::new(seed, NEAR_CACHE_STREAM).percent(NEAR_CACHE_PERCENT));
         plan.switches_modes =
             options.switches.unwrap_or(Random::new(seed, SWITCH_STREAM).percent(SWITCH_PERCENT));
+        plan.add_machines(seed, options);
         plan
     }
 
@@ -275,6 +284,8 @@ impl RunPlan {
             spills: false,
             has_near_cache: false,
             switches_modes: false,
+            memory: None,
+            zones: Vec::new(),
             single_fault: None,
             changes,
             faults,

@@ -1,5 +1,7 @@
 //! One seed, from the first registration to the last check.
 
+mod operator;
+
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::panic::{self, AssertUnwindSafe};
@@ -26,9 +28,6 @@ const TCP_SEGMENTS_MAX: usize = 64;
 const RUN_MAX: Duration = Duration::from_secs(900);
 /// The longest time in which a cluster forms without faults.
 const FORMATION_MAX: Duration = Duration::from_secs(20);
-/// The longest time in which a cluster settles after the last fault (I25). The longest pause between two attempts of a
-/// move is 60 s.
-const SETTLE_MAX: Duration = Duration::from_secs(90);
 /// The longest pause between two retransmissions (`TCP_RTO_MAX`).
 const RETRANSMISSION_MAX: Duration = Duration::from_secs(120);
 /// The longest time in which clients end their requests: no call takes longer than 10 s.
@@ -91,6 +90,10 @@ pub(crate) struct Simulation<'a> {
     /// Hosts whose software has ended by itself, with the time of its restart.
     restarts: Vec<(Duration, String)>,
     clients: u32,
+    /// How often the operator has done what.
+    operator_actions: BTreeMap<String, u64>,
+    /// Whether the histories of the clients were checked.
+    is_checked: bool,
 }
 
 impl Simulation<'_> {
@@ -118,6 +121,8 @@ impl Simulation<'_> {
             nodes: Vec::new(),
             restarts: Vec::new(),
             clients: 0,
+            operator_actions: BTreeMap::new(),
+            is_checked: false,
         }
     }
 
@@ -162,6 +167,11 @@ impl Simulation<'_> {
         if let Some(plan) = self.plan.persistence {
             self.client(move |world, host| workload::request_snapshots(world, host, plan));
         }
+        if self.plan.memory.is_some() {
+            self.client(workload::keep_full);
+            self.client(workload::use_cache);
+            self.client(workload::use_cache);
+        }
         if self.plan.has_near_cache {
             self.client(workload::use_hot_keys);
         }
@@ -173,8 +183,7 @@ impl Simulation<'_> {
         self.until(RETRANSMISSION_MAX, "I25: all late bytes have arrived", |_| {
             !firewall::has_late_bytes()
         });
-        self.settle();
-        if !check::awaits_operator(&self.world) {
+        if self.settle() {
             self.check_clients();
         }
     }
@@ -206,20 +215,15 @@ impl Simulation<'_> {
         check::check_registers(checks, world, excused);
         check::check_objects(checks, world, excused);
         check::check_what_stays(checks, world, excused);
-        check::check_times_to_live(checks, world, excused, self.faults.delay_max());
+        check::check_times_to_live(checks, world, excused);
+        check::check_cache(checks, world, excused);
         check::check_resets(checks, world);
         match self.plan.single_fault {
             Some(FaultKind::Crash) => check::check_no_client_errors(checks, world),
             Some(kind) => check::check_no_failover(checks, world, kind),
             None => {}
         }
-    }
-
-    /// Runs until the cluster is settled (I25), or waits for an operator with a stale store. False after a violation.
-    fn settle(&mut self) -> bool {
-        self.until(SETTLE_MAX, "I25: the cluster is settled", |run| {
-            check::is_settled(&run.world) || check::awaits_operator(&run.world)
-        })
+        self.is_checked = true;
     }
 
     /// Checks that all replicas have the content of their owners (I14).
@@ -312,7 +316,7 @@ impl Simulation<'_> {
             if !reason.starts_with(LEFT) {
                 if self.world.persistence.is_some()
                     && node.is_some()
-                    && let Some(violation) = check::check_start_error(host, &reason)
+                    && let Some(violation) = check::check_start_error(&self.world, host, &reason)
                 {
                     self.checks.violated(violation);
                 }
@@ -396,16 +400,19 @@ impl Simulation<'_> {
             .all(|&index| processes.get(&node_host(index)).is_some_and(|process| process.ready))
     }
 
+    /// Returns the host name of a DataNode whose ports are open.
+    fn open_node(&self) -> String {
+        let processes = self.world.processes.borrow();
+        let is_open =
+            |index: &&usize| processes.get(&node_host(**index)).is_some_and(|it| it.ready);
+        self.nodes.iter().find(is_open).map_or_else(String::new, |&index| node_name(index))
+    }
+
     /// Reads the final value of every key.
     fn read(&mut self) -> BTreeMap<String, String> {
         let values = Rc::new(RefCell::new(BTreeMap::new()));
         let found = Rc::clone(&values);
-        let ready = |index: &&usize| {
-            let processes = self.world.processes.borrow();
-            processes.get(&node_host(**index)).is_some_and(|process| process.ready)
-        };
-        let node =
-            self.nodes.iter().find(ready).map_or_else(String::new, |&index| node_name(index));
+        let node = self.open_node();
         self.client(move |world, host| async move {
             world.boot_client(host);
             let mut wire = RawClient::connect(&format!("{node}:7001")).await?;
@@ -440,13 +447,18 @@ impl Simulation<'_> {
         };
         let spill = if self.plan.spills { ", spilling" } else { "" };
         let near_cache = if self.plan.has_near_cache { ", near cache" } else { "" };
+        let full = if self.plan.memory.is_some() { ", full nodes" } else { "" };
         format!(
-            "{replicas}{} {mode} replicas{fsync}{spill}{near_cache}",
+            "{replicas}{} {mode} replicas{fsync}{spill}{near_cache}{full}",
             change.unwrap_or_default()
         )
     }
 
     fn report(&mut self) -> Report {
+        let excused_slots = ExcusedLosses::new(&self.world).slot_count();
+        let processes = self.world.processes.borrow();
+        let inspectors = processes.values().filter_map(|it| it.inspector.as_ref());
+        let evicted_keys = inspectors.map(|it| it.evicted_keys()).sum();
         let history = self.world.history.borrow();
         let mut content = self.world.disk.content();
         for what in std::mem::take(&mut content.violations) {
@@ -468,6 +480,11 @@ impl Simulation<'_> {
             restored: self.world.durability.borrow().restored_count(),
             switches: content.modes.commits.len(),
             resets: content.resets.len(),
+            is_checked: self.is_checked,
+            excused_slots,
+            forked_slots: content.forks.len(),
+            evicted_keys,
+            operator_actions: self.operator_actions.clone(),
             faults: self
                 .faults
                 .fired

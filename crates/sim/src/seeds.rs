@@ -100,6 +100,9 @@ impl SeedRunner {
         if let Some(switches) = self.options.switches {
             command.args(["--switches", &switches.to_string()]);
         }
+        if let Some(full) = self.options.full {
+            command.args(["--full", &full.to_string()]);
+        }
         if let Some(mutant) = self.mutant {
             command.args(["--mutants", &format!("{mutant:?}")]);
         }

@@ -2,6 +2,7 @@
 
 mod admin;
 mod append;
+mod cache;
 mod counter;
 mod expire;
 mod fill;
@@ -21,6 +22,7 @@ use crate::world::SimCluster;
 
 pub(crate) use admin::{drain, forget_failed_nodes, set_replicas, switch_modes};
 pub(crate) use append::{by_library, by_pipeline};
+pub(crate) use cache::{CACHED_PREFIX, keep_full, use_cache};
 pub(crate) use counter::{COUNTERS, REGISTER_PREFIX, by_raw_client, counter_key};
 pub(crate) use expire::{EXPIRING_PREFIX, expire, millis_of};
 pub(crate) use fill::fill;

@@ -22,15 +22,11 @@ use crate::disk::Disk;
 use crate::etcd::{self, SimEtcd};
 use crate::history::History;
 use crate::object::ObjectHistory;
-use crate::plan::{NODES_MAX, PersistencePlan, RunPlan};
+use crate::plan::{MemoryPlan, NODES_MAX, PersistencePlan, RunPlan};
 use crate::raw_client::{RawClient, RawReply};
 
 /// The length of a simulation step.
 pub(crate) const TICK: Duration = Duration::from_millis(1);
-/// The largest error of wall clocks in milliseconds.
-const SKEW_MS_MAX: u64 = 3_600_000;
-/// The stream of random numbers from which errors of wall clocks are drawn.
-const SKEW_STREAM: u64 = 0x5e_c0de;
 /// The hosts of the NameNodes. The second exists only in runs with etcd.
 pub(crate) const NAMENODES: [NameNodeHost; 2] =
     [NameNodeHost { number: 1, name: "n" }, NameNodeHost { number: 2, name: "m" }];
@@ -82,6 +78,11 @@ pub(crate) struct SimCluster {
     /// Whether the DataNodes spill every value after every command.
     spills: bool,
     has_near_cache: bool,
+    /// The memory limits of the DataNodes; `None`: they have none.
+    memory: Option<MemoryPlan>,
+    /// Whether the operator has removed those limits.
+    pub(crate) has_more_memory: Cell<bool>,
+    zones: Vec<String>,
     pub(crate) durability: RefCell<DurabilityChecker>,
     pub(crate) processes: RefCell<BTreeMap<u32, Process>>,
     /// Number of nodes of the new cluster.
@@ -97,8 +98,8 @@ pub(crate) struct SimCluster {
     pub(crate) listings: RefCell<Vec<KeyListing>>,
     /// When the cluster was settled after the last fault.
     pub(crate) settled: Cell<Option<Duration>>,
-    /// When a wall clock first jumped.
-    pub(crate) jumped: Cell<Option<Duration>>,
+    /// For each host, the errors of its wall clock in milliseconds, each with the time from which it holds. A clock is right at first.
+    pub(crate) clock_errors: RefCell<BTreeMap<u32, Vec<(Duration, i64)>>>,
     /// Violations that clients have seen, until the checkers take them.
     pub(crate) client_violations: RefCell<Vec<String>>,
 }
@@ -172,6 +173,9 @@ impl SimCluster {
             persistence,
             spills,
             has_near_cache: plan.has_near_cache,
+            memory: plan.memory,
+            has_more_memory: Cell::new(false),
+            zones: plan.zones.clone(),
             durability: RefCell::default(),
             processes: RefCell::default(),
             initial_nodes,
@@ -181,7 +185,7 @@ impl SimCluster {
             stable_since: RefCell::default(),
             listings: RefCell::default(),
             settled: Cell::new(None),
-            jumped: Cell::new(None),
+            clock_errors: RefCell::default(),
             client_violations: RefCell::default(),
         })
     }
@@ -191,7 +195,8 @@ impl SimCluster {
         let mut processes = self.processes.borrow_mut();
         let process = processes.entry(host).or_default();
         *process = Process { boot: process.boot + 1, runs: true, ..Process::default() };
-        sim::boot(self.seed, host, name, process.boot, self.skew_ms(host));
+        let error_ms = self.clock_errors.borrow().get(&host).and_then(|all| Some(all.last()?.1));
+        sim::boot(self.seed, host, name, process.boot, error_ms.unwrap_or(0));
         with_disk(host, |disk| disk.restart());
         tracing::info!(host, boot = process.boot, "a process starts");
     }
@@ -204,16 +209,22 @@ impl SimCluster {
         }
     }
 
+    /// Returns whether the DataNodes have started with limits at which they are full.
+    pub(crate) fn has_memory_limits(&self) -> bool {
+        self.memory.is_some()
+    }
+
     /// Chooses one of the [entry nodes](Self::entry_nodes).
     pub(crate) fn choose_entry_node(&self, random: &mut Random) -> usize {
         let nodes = self.entry_nodes.borrow();
         nodes[random.below(nodes.len() as u64) as usize]
     }
 
-    /// Returns the error of a host's wall clock, in milliseconds.
-    fn skew_ms(&self, host: u32) -> i64 {
-        Random::new(self.seed ^ SKEW_STREAM, u64::from(host)).below(2 * SKEW_MS_MAX) as i64
-            - SKEW_MS_MAX as i64
+    /// Sets the wall clock of a host to this many milliseconds ahead of the right time. That outlasts its processes.
+    pub(crate) fn set_clock_error(&self, host: u32, error_ms: i64) {
+        tracing::warn!(host, error_ms, "a wall clock jumps");
+        self.clock_errors.borrow_mut().entry(host).or_default().push((sim::elapsed(), error_ms));
+        sim::set_skew_ms(host, error_ms);
     }
 
     /// Adds a violation that a client has seen; `what` begins with the invariant's name and a colon.
@@ -347,6 +358,13 @@ async fn serve(
         config.data_dir = Some("data".into());
         config.fsync = if plan.syncs_always { "always" } else { "everysec" }.to_owned();
         config.compaction_min_size = plan.compaction_min_size;
+    }
+    config.zone = world.zones.get(index).cloned();
+    if let Some(MemoryPlan { limits, policy }) =
+        world.memory.filter(|_| !world.has_more_memory.get())
+    {
+        config.maxmemory = limits[index].to_string();
+        config.maxmemory_policy = policy.to_owned();
     }
     if world.has_near_cache {
         config.near_cache_size = 1 << 20;

@@ -1,5 +1,6 @@
 //! I5: a slot becomes empty only when its last copy is lost. Joins and drains lose nothing, and neither does a failover in
 //! sync mode. With data directories no slot becomes empty, and only a power loss with `everysec` takes acknowledged writes.
+//! A slot whose history has forked after the NameNode's store was restored from a backup may lose any write.
 //!
 //! This is the one place that decides which data loss is excused; all other checkers ask [`ExcusedLosses`].
 
@@ -11,16 +12,17 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 
 use super::Checkers;
 use super::durability::Rollback;
-use crate::disk::SlotReset;
+use crate::disk::{DiskContent, SlotReset};
 use crate::world::{SimCluster, host_name};
 
 /// Whether a slot was allowed to become empty. Without replicas it was, if a fault has affected its owner. With replicas,
-/// every node with a copy must have crashed, or been given up by `FORGET`. With data directories it never was.
-fn is_excused(world: &SimCluster, reset: &SlotReset) -> bool {
+/// every node with a copy must have crashed, or been given up by `FORGET`. With data directories it never was. A fork excuses it in any case.
+fn is_excused(world: &SimCluster, content: &DiskContent, reset: &SlotReset) -> bool {
     let has_crashed =
         |node: &NodeRef| world.crashed.borrow().get(node).is_some_and(|at| *at <= reset.at);
     let is_forgotten = |node: &NodeRef| world.forgotten.borrow().contains(&host_name(node));
     match reset.holders.as_slice() {
+        _ if content.forks.get(&reset.slot).is_some_and(|at| *at <= reset.at) => true,
         _ if world.persistence.is_some() => false,
         [owner] if reset.replicas == 0 => world.hit.borrow().contains(&host_name(owner)),
         holders => holders.iter().all(|node| has_crashed(node) || is_forgotten(node)),
@@ -32,7 +34,7 @@ fn is_excused(world: &SimCluster, reset: &SlotReset) -> bool {
 pub(crate) struct ExcusedLosses {
     /// The time of each slot's first loss.
     first: BTreeMap<Slot, Duration>,
-    /// The slots that may have returned to an earlier state, by a failover in async mode.
+    /// The slots that may have returned to an earlier state, by a failover in async mode or by a fork.
     rolled_back: BTreeSet<Slot>,
     /// The promotions of copies from disk that lack their last writes.
     restored: Vec<Rollback>,
@@ -45,8 +47,9 @@ impl ExcusedLosses {
         let is_async = world.replication.mode == ReplicationMode::Async;
         let is_restart = |it: &_| world.persistence.is_some() && content.restarts.contains(it);
         let rollbacks = content.failovers.iter().copied().filter(|it| is_async && !is_restart(it));
+        let rollbacks = rollbacks.chain(content.forks.iter().map(|(slot, at)| (*slot, *at)));
         let restored = world.durability.borrow().rollbacks.clone();
-        let resets = content.resets.iter().filter(|it| is_excused(world, it));
+        let resets = content.resets.iter().filter(|it| is_excused(world, &content, it));
         let mut first = BTreeMap::new();
         let losses = resets.map(|it| (it.slot, it.at)).chain(rollbacks.clone());
         for (slot, at) in losses.chain(restored.iter().map(|it| (it.slot, it.at))) {
@@ -58,6 +61,11 @@ impl ExcusedLosses {
     /// Returns the time of the first excused loss of a slot.
     pub(crate) fn since(&self, slot: Slot) -> Option<Duration> {
         self.first.get(&slot).copied()
+    }
+
+    /// Returns the number of slots that had an excused loss.
+    pub(crate) fn slot_count(&self) -> usize {
+        self.first.len()
     }
 
     /// Whether a slot had an excused loss.
@@ -84,6 +92,7 @@ impl ExcusedLosses {
         let durability = world.durability.borrow();
         let owner = content.decided.get(&slot).and_then(|all| all.get(&epoch)?.owner.as_ref());
         content.ends_by_failover(slot, epoch)
+            || content.forks.contains_key(&slot)
             || self.next_rollback(slot, epoch).is_some()
             // The source of a migration stays a replica, and may be promoted again before its own log has the write.
             || owner.is_some_and(|owner| durability.is_next_restored_from(slot, epoch, owner))
@@ -106,13 +115,16 @@ impl ExcusedLosses {
     /// Whether a write that ran at an epoch of a slot was removed when the slot became empty.
     pub(crate) fn covers_write(&self, world: &SimCluster, slot: Slot, epoch: Epoch) -> bool {
         let content = world.disk.content();
-        self.covers(slot) && content.life(slot, epoch) != content.present(slot).map(|it| it.began)
+        self.covers(slot)
+            && !content.forks.contains_key(&slot)
+            && content.life(slot, epoch) != content.present(slot).map(|it| it.began)
     }
 }
 
 /// Reports the slots that became empty without an excuse.
 pub(crate) fn check(checks: &mut Checkers, world: &SimCluster) {
-    for reset in world.disk.content().resets.iter().filter(|it| !is_excused(world, it)) {
+    let content = world.disk.content();
+    for reset in content.resets.iter().filter(|it| !is_excused(world, &content, it)) {
         let holders: Vec<String> = reset.holders.iter().map(NodeRef::to_string).collect();
         checks.violated(format!(
             "I5: at {:?} slot {} of {} is reset to empty, and no fault excuses that",

@@ -81,9 +81,10 @@ pub(crate) fn note_outage(world: &SimCluster, host: u32, is_power_loss: bool, at
     state.contents = complete.into_iter().filter_map(|it| Some((it, node.content(it)?))).collect();
 }
 
-/// Returns the violation of a DataNode that has ended with an error. Only a disk that fails at that moment excuses it.
-pub(crate) fn check_start_error(host: u32, reason: &str) -> Option<String> {
-    let is_excused = with_disk(host, |disk| disk.errors > 0) && reason.contains("check the disk");
+/// Returns the violation of a DataNode that has ended with an error. Only a disk that fails at that moment excuses it, or a fork.
+pub(crate) fn check_start_error(world: &SimCluster, host: u32, reason: &str) -> Option<String> {
+    let is_excused = with_disk(host, |disk| disk.errors > 0) && reason.contains("check the disk")
+        || world.disk.content().has_restored_backup && reason.contains("have diverged");
     (!is_excused)
         .then(|| format!("R19: at {:?} host {host} does not start: {reason}", sim::elapsed()))
 }

@@ -46,7 +46,8 @@ pub(crate) fn check(checks: &mut Checkers, world: &SimCluster, excused: &Excused
     }
 }
 
-fn check_key(checks: &mut Checkers, key: &str, ops: &[&Op]) {
+/// Checks the SETs and GETs of one register.
+pub(super) fn check_key(checks: &mut Checkers, key: &str, ops: &[&Op]) {
     // Before the first write the register has no value.
     let none = Zone { first_end: Duration::ZERO, last_begin: Duration::ZERO, written: true };
     let mut zones: BTreeMap<String, Zone> = BTreeMap::from([(String::new(), none)]);

@@ -2,24 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use annulet_cluster::coordinator::StoredMember;
+use annulet_cluster::coordinator::{StoreState, StoredMember};
 use annulet_cluster::message::MemberState;
 use annulet_cluster::slot::SlotState;
 use annulet_ring::{NodeRef, Slot};
 
 use crate::world::SimCluster;
-
-/// Whether only an operator can go on after the NameNode's store was restored from a backup. Either the NameNode has found the store
-/// stale (R10), or it refuses a node without a data directory that knows later decisions (R21).
-pub(crate) fn awaits_operator(world: &SimCluster) -> bool {
-    let content = world.disk.content();
-    content.is_known_stale()
-        || world.processes.borrow().iter().any(|(&host, process)| {
-            world.persistence.is_none()
-                && process.inspector.as_ref().is_some_and(|it| it.has_diverged())
-                && content.has_heard_undone_decision(host)
-        })
-}
 
 /// Whether every slot is at its owner by the ring, that node serves it, it has as many replicas as it should
 /// and can have, and no other node has any of its entries. Every member has to be in service, also one without slots.
@@ -34,7 +22,8 @@ pub(crate) fn is_settled(world: &SimCluster) -> bool {
         return false;
     }
     let content = world.disk.content();
-    let Some(stored) = &content.stored else { return false };
+    let current = content.stored.as_ref().filter(|it| it.store_state == StoreState::Current);
+    let Some(stored) = current else { return false };
     let running = processes.values().filter_map(|process| process.inspector.as_ref()?.me());
     let running: BTreeSet<NodeRef> = running.collect();
     let members: BTreeSet<NodeRef> =

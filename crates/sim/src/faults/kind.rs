@@ -25,7 +25,7 @@ pub enum FaultKind {
     StaleStore,
     /// The NameNode's disk accepts no writes for a while.
     DiskFull,
-    /// The wall clock of a host jumps.
+    /// The wall clock of a host jumps forward or back, and is mostly corrected after a while.
     Clock,
     /// The boot clock of every host runs up to 1 % too fast or too slowly from now on.
     Drift,

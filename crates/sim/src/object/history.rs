@@ -6,10 +6,10 @@ use super::{Command, Object};
 use crate::raw_client::RawReply;
 
 /// The error codes that promise that a command did not run.
-const REFUSALS: [&str; 5] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "MISCONF"];
+const REFUSALS: [&str; 6] = ["TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "MISCONF", "OOM"];
 /// The reasons for `-EXECABORT` that faults cause. The workload checks the errors of queued commands.
-const ABORT_REASONS: [&str; 5] =
-    ["MISCONF", "LOADING", "CLUSTERDOWN", "previous errors", "was switched"];
+const ABORT_REASONS: [&str; 6] =
+    ["OOM", "MISCONF", "LOADING", "CLUSTERDOWN", "previous errors", "was switched"];
 
 /// The outcome of an operation as its client knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -95,6 +95,8 @@ impl ClusterBuilder {
             spills: false,
             has_near_cache: false,
             switches_modes: false,
+            memory: None,
+            zones: Vec::new(),
             single_fault: None,
             changes: Vec::new(),
             faults: Vec::new(),
@@ -133,6 +135,11 @@ pub(super) fn begin_join(settings: &[Setting]) -> Node {
         simulation.start_node(index);
         node
     })
+}
+
+/// Returns the node that joins next. It has no process yet.
+pub(super) fn next_to_join() -> Node {
+    Node::Data(runner::with(|simulation| simulation.nodes.len()))
 }
 
 /// Lets one node join, and then drains another one. Returns the new node.

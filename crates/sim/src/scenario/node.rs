@@ -253,6 +253,11 @@ impl Node {
         self.resume();
     }
 
+    /// Sets the wall clock of the host to this many seconds ahead of the right time.
+    pub(super) fn set_clock_error(self, seconds: i64) {
+        runner::with(|it| it.world.set_clock_error(self.host(), seconds * 1000));
+    }
+
     /// Drops all packets between this host and another one, until [`cluster::heal`].
     pub(super) fn partition_from(self, other: Self) {
         tracing::warn!(one = self.name(), other = other.name(), "the scenario makes a partition");

@@ -3,6 +3,7 @@
 mod acl;
 mod blocking;
 mod client_pause;
+mod clocks;
 mod coalescing;
 mod crash;
 mod cross_db_move;

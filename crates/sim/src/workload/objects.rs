@@ -147,7 +147,7 @@ impl ObjectClient {
             for request in &requests[..requests.len() - 1] {
                 let reply = connection.receive().await?;
                 // A queued command that is refused aborts its transaction.
-                let is_refused = matches!(&reply, RawReply::Error(it) if it.starts_with("LOADING") || it.starts_with("CLUSTERDOWN"))
+                let is_refused = matches!(&reply, RawReply::Error(it) if ["LOADING", "CLUSTERDOWN", "OOM"].iter().any(|code| it.starts_with(code)))
                     && !matches!(request[0].as_str(), "SELECT" | "MULTI");
                 if !matches!(reply, RawReply::Simple(_)) && !is_refused {
                     world.report_violation(format!("I18: {request:?} is answered {reply}"));

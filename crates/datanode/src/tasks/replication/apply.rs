@@ -131,15 +131,18 @@ impl Applier {
             }
             RecordAction::Apply => {}
         }
+        let effects = changes.effects;
+        #[cfg(annulet_sim)]
+        let effects = &*crate::sim_hooks::with_stale_clock_offset(effects);
         let applied = if !are_slow(&changes) {
-            guard.entries().apply(changes.effects, self.now)
+            guard.entries().apply(effects, self.now)
         } else {
             // Topology updates are not blocked meanwhile, and nothing sees a part of the record: a promotion waits for the check-in.
             let call = Arc::new(OffloadedCall::new(None));
             let mut entries =
                 node.slots.busy.check_out(&call, std::slice::from_mut(&mut guard)).remove(0);
             drop(guard);
-            let applied = entries.entries().apply(changes.effects, self.now);
+            let applied = entries.entries().apply(effects, self.now);
             guard = node.slots.keyspace().lock(slot);
             let checked_in = guard.check_in(entries);
             if node.slots.busy.remove(&call) {

@@ -1,7 +1,5 @@
 //! A node answers hot reads for other nodes from its near cache, and no such reply is stale.
 
-use annulet_net::sim;
-
 use super::*;
 
 const HITS: &str = "annulet_near_cache_hits";
@@ -120,7 +118,7 @@ fn a_cached_key_expires_on_time_also_if_the_clock_of_its_owner_jumps() {
     far.call(["SET", &key, "old", "EX", "100"]).ok();
     warm(near, &mut client, &get);
     let jump = || {
-        sim::set_skew_ms(far.host(), 1_000_000);
+        far.set_clock_error(1_000);
         far.call(&*get).is(NIL);
     };
     assert_outlasts_lease(near, &mut client, &get, jump).is(NIL);
