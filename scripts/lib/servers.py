@@ -83,9 +83,9 @@ class Cluster:
         return "\n".join(line for process in self.processes for line in process.output().splitlines() if "panicked" in line)
 
 
-def create_certificates(folder):
-    """Creates ca.crt, node.crt and node.key in a folder, with the commands of docs/tls.md."""
-    run(["bash", "-ec", (ROOT / "docs/tls.md").read_text().split("```")[1]], cwd=folder)
+def create_certificates(folder, wrapper=()):
+    """Creates ca.crt, node.crt and node.key in a folder, with the commands of docs/tls.md. They run behind the command `wrapper`."""
+    run([*wrapper, "bash", "-ec", (ROOT / "docs/tls.md").read_text().split("```")[1]], cwd=folder)
 
 
 def start_etcd(processes, *arguments):

@@ -2,19 +2,21 @@
 
 Each key is checked by itself. A refused operation must not have run. An operation with an unknown outcome may run at any time after
 its start, once at most. Clients write unique values, which makes a search through all possible orders unnecessary.
+
+An expiry time is a fixed Unix time. The owner of the key computes it from its clock, and only the clock of an owner reaches it.
+A wrong clock therefore excuses an early or late expiry only for the keys of its node, and only by as much as it is wrong.
 """
 import bisect
 import collections
 import itertools
 import math
 
+from .conditions import Conditions
 from .history import EXPECTED_CODES, OK, REFUSED, UNKNOWN, error_code
 
 ACCOUNTS = 4
-# A replica ignores a difference of up to 50 ms between its clock and that of the owner (I11 in docs/protocol.md).
-EARLY_EXPIRY_SLACK_S = 0.06
-# A key expires late by the time that its bytes were on their way. A link between nodes gives up well before this time.
-LATE_EXPIRY_SLACK_S = 5
+# A node may run a command with a time that it has read slightly earlier.
+EXPIRY_SLACK_S = 0.06
 # These anomalies fail a run, but are not wrong results.
 INCONCLUSIVE = UNEXPECTED_ERROR, NO_FINAL_READ = "unexpected error", "no final read"
 
@@ -22,17 +24,20 @@ INCONCLUSIVE = UNEXPECTED_ERROR, NO_FINAL_READ = "unexpected error", "no final r
 Anomaly = collections.namedtuple("Anomaly", "name key evidence")
 
 
-def check(history):
-    """Returns the anomalies of a history, which is a list of operations."""
+def check(history, conditions=None):
+    """Returns the anomalies of a history, which is a list of operations. Without `conditions`, no node is full and no clock is wrong."""
+    conditions = conditions or Conditions()
+    expected_codes = EXPECTED_CODES if conditions.policy else EXPECTED_CODES - {"OOM"}
     by_key = collections.defaultdict(list)
     anomalies = []
     for operation in history:
         by_key[operation.workload, operation.key].append(operation)
-        if operation.error and error_code(operation.error) not in EXPECTED_CODES:
+        if operation.error and error_code(operation.error) not in expected_codes:
             anomalies.append(Anomaly(UNEXPECTED_ERROR, operation.key, [operation]))
     for (workload, key), operations in by_key.items():
         if select(operations, "final"):
-            anomalies += [Anomaly(f"{workload}: {name}", key, evidence) for name, *evidence in CHECKERS[workload](operations)]
+            findings = CHECKERS[workload](operations, conditions.of_key(workload, key))
+            anomalies += [Anomaly(f"{workload}: {name}", key, evidence) for name, *evidence in findings]
         else:
             anomalies.append(Anomaly(NO_FINAL_READ, key, operations[-1:]))
     return anomalies
@@ -86,7 +91,7 @@ def all_writes(operations):
     return select(operations, "write", outcomes=(OK, REFUSED, UNKNOWN))
 
 
-def check_append(operations):
+def check_append(operations, _conditions):
     """Checks a list. "write" appends its value and returns the new length. "read" and "final" return the list."""
     yield from check_list(operations, select(operations, "final")[0].result)
 
@@ -116,7 +121,7 @@ def check_list(operations, final):
     yield from check_real_time([(write, positions[write.value]) for write in applied], [(read, len(read.result)) for read in reads])
 
 
-def check_transfer(operations):
+def check_transfer(operations, _conditions):
     """Checks accounts with a ledger.
 
     "write" moves an amount and appends its value "id,source,target,amount" to the ledger. It returns the length of the ledger.
@@ -137,7 +142,7 @@ def check_transfer(operations):
             yield "half a transfer was read", read
 
 
-def check_counter(operations):
+def check_counter(operations, _conditions):
     """Checks a counter. "write" adds 1 and returns the new count. "read" and "final" return the count."""
     increments = select(operations, "write")
     reads = select(operations, "read", "final")
@@ -155,11 +160,12 @@ def check_counter(operations):
     yield from check_real_time([(write, write.result) for write in increments], [(read, read.result) for read in reads])
 
 
-def check_register(operations):
+def check_register(operations, conditions):
     """Checks a string. "write" sets its value. "read" and "final" return the value, or None before the first write.
 
     A write and the reads of its value form a group, and no other write may run within a group. The history is linearizable
     unless two groups each have to precede the other (Gibbons and Korach, "Testing shared memories", 1997).
+    An evictable key may be missing at any time, but its value must not return afterwards.
     """
     reads = select(operations, "read", "final")
     yield from check_origins({read.result for read in reads} - {None}, all_writes(operations))
@@ -176,13 +182,18 @@ def check_register(operations):
         if one_first.latest_effect < other_last.start and other_first.latest_effect < one_last.start:
             evidence = dict.fromkeys([one_first, one_last, other_first, other_last])
             yield "older value after a newer one", *sorted(evidence, key=lambda it: it.start)
+    if conditions.is_evictable:
+        for miss, (first, last) in itertools.product([read for read in reads if read.result is None], bounds):
+            if first.latest_effect < miss.start and miss.end < last.start:
+                yield "evicted value came back", first, miss, last
+        return
     first_with_value = min((first for first, _ in bounds), key=lambda it: it.latest_effect, default=None)
     for read in reads:
         if read.result is None and first_with_value and first_with_value.latest_effect < read.start:
             yield "lost write", first_with_value, read
 
 
-def check_queue(operations):
+def check_queue(operations, _conditions):
     """Checks a queue. "write" pushes its value. "pop" returns a value, or None after its timeout. "final" returns the rest."""
     final = select(operations, "final")[0]
     pops = [pop for pop in select(operations, "pop") if pop.result is not None]
@@ -210,10 +221,11 @@ def check_queue(operations):
                     break
 
 
-def check_lock(operations):
+def check_lock(operations, conditions):
     """Checks a lock that is never released. "acquire" asks for it for `value` seconds, and returns whether it was granted."""
     def can_precede(first, second):
-        return first.start + first.value - EARLY_EXPIRY_SLACK_S < second.end
+        earliest_deadline = conditions.lowest_clock(first.start, first.end) + first.value - EXPIRY_SLACK_S
+        return first.start < second.end and earliest_deadline < conditions.highest_clock(first.start, second.end)
 
     grants = [acquire for acquire in select(operations, "acquire") if acquire.result]
     for one, other in itertools.combinations(grants, 2):
@@ -221,7 +233,7 @@ def check_lock(operations):
             yield "held twice", one, other
 
 
-def check_expiry(operations):
+def check_expiry(operations, conditions):
     """Checks a key that is written once. "write" sets it for `value` seconds. "read" and "final" return whether it exists."""
     reads = select(operations, "read", "final")
     hits = [read for read in reads if read.result]
@@ -232,26 +244,54 @@ def check_expiry(operations):
         return
     write = writes[0]
     first_sighting = min([write.latest_effect, *(hit.end for hit in hits)])
+    earliest_deadline, latest_deadline = deadline_range(write, first_sighting, conditions)
     misses = [read for read in reads if not read.result and read.start > first_sighting]
     for miss in misses:
-        if miss.end < write.start + write.value - EARLY_EXPIRY_SLACK_S:
+        if not conditions.is_evictable and conditions.highest_clock(write.start, miss.end) < earliest_deadline:
             yield "expired early", write, miss
-    first_miss = min(misses, key=lambda miss: miss.end, default=None)
-    expired_by = first_miss.end if first_miss else math.inf
+    # An expired key that is not yet removed exists again if the owner's clock goes back.
+    clock_at_miss, first_miss = min(((conditions.highest_clock(miss.start, miss.end), miss) for miss in misses),
+                                    key=lambda pair: pair[0], default=(math.inf, None))
     for hit in hits:
-        if hit.start > expired_by:
+        clock_at_hit = conditions.lowest_clock(hit.start, hit.end)
+        if clock_at_hit > clock_at_miss:
             yield "expired key came back", write, first_miss, hit
-        elif hit.start > first_sighting + write.value + LATE_EXPIRY_SLACK_S:
+        elif clock_at_hit > latest_deadline:
             yield "expired late", write, hit
 
 
-# Each function takes the operations on one key. For each anomaly it yields a tuple of the name and the evidence.
+def deadline_range(write, written_by, conditions):
+    """Returns the earliest and the latest expiry time that a write can have set, if it has run before the time `written_by`."""
+    return (conditions.lowest_clock(write.start, written_by) + write.value - EXPIRY_SLACK_S,
+            conditions.highest_clock(write.start, written_by) + write.value + EXPIRY_SLACK_S)
+
+
+def check_deadline(operations, conditions):
+    """Checks a key like `check_expiry`, except that "read" and "final" return its expiry time, or None if it does not exist."""
+    yield from check_expiry(operations, conditions)
+    hits = sorted((read for read in select(operations, "read", "final") if read.result), key=lambda hit: hit.end)
+    writes = select(operations, "write", outcomes=(OK, UNKNOWN))
+    if not hits or not writes:
+        return
+    earliest_deadline, latest_deadline = deadline_range(writes[0], min(writes[0].latest_effect, hits[0].end), conditions)
+    if not earliest_deadline <= hits[0].result <= latest_deadline:
+        yield "wrong expiry time", writes[0], hits[0]
+    for earlier, later in itertools.pairwise(hits):
+        if earlier.result != later.result:
+            yield "expiry time has changed", writes[0], earlier, later
+
+
+# Each function takes the operations on one key, and its `KeyConditions`. For each anomaly it yields a tuple of the name and the evidence.
 CHECKERS = {
     "append": check_append,
     "transfer": check_transfer,
     "counter": check_counter,
     "register": check_register,
+    "cache": check_register,
     "queue": check_queue,
     "lock": check_lock,
     "expiry": check_expiry,
+    "deadline": check_deadline,
 }
+# The workloads whose checks allow for eviction. The others use only keys that cannot be evicted.
+EVICTION_TOLERANT = {"register", "cache", "expiry", "deadline"}

@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import pathlib
+import re
 import secrets
 import shutil
 import signal
@@ -16,6 +17,7 @@ from .. import Failed, programs, require
 from ..processes import run
 from ..resp import Connection, slot_of
 from ..servers import CLUSTER_OFFSET, METRICS_OFFSET, create_certificates
+from .clock import OFFSET_MAX_S, Clock, compile_library
 from .disk import Disk
 from .history import SHARDED_DATABASE, Key
 from .network import Network
@@ -30,6 +32,11 @@ ADMIN_TIMEOUT_S = 10
 TLS_SERVER_NAME = "localhost"
 # The smallest value that is allowed, so that snapshots happen within a run.
 COMPACTION_MIN_BYTES = 1 << 20
+# The `maxmemory` of the DataNodes in turn, if they are to be full.
+FULL_NODE_SIZES = ("8mb", "12mb", "6mb", "16mb", "10mb")
+# Parts of the reasons in `annulet status`: of a migration that lacks memory, and of the work that then remains.
+NO_MEMORY_REASON = re.compile("was aborted: .*memory")
+REMAINING_WORK_REASON = re.compile("still to migrate|is joining|is draining|lack a replica")
 # From ptrace(2) and waitpid(2).
 PTRACE_DETACH = 17
 PTRACE_SEIZE = 0x4206
@@ -51,6 +58,10 @@ class Settings:
     tls: bool = False
     near_cache: bool = False
     etcd: bool = False
+    # The eviction policy of the sharded database on nodes that are kept full, or None for nodes with plenty of memory.
+    full: str = None
+    # Whether the wall clocks of the DataNodes and NameNodes can be set.
+    has_clocks: bool = False
     # The number of further DataNodes, which are not started.
     spares: int = 0
     # The zones of the first DataNodes.
@@ -66,6 +77,8 @@ class Service:
         self.folder = folder
         self.data_dir = folder / "data"
         self.disk = None
+        self.clock = None
+        self.zone = None
         self.argv = []
         self.env = {}
         self.process = None
@@ -81,7 +94,8 @@ class Service:
         if self.last_process:
             self.process = self._processes.restart(self.last_process)
         else:
-            self.process = self._processes.start([*self.host.wrapper, *self.argv], env=self.env, cwd=self.folder)
+            wrapper = [*self.host.wrapper, *(self.clock.wrapper if self.clock else ())]
+            self.process = self._processes.start([*wrapper, *self.argv], env=self.env, cwd=self.folder)
         self.last_process = self.process
 
     def is_running(self):
@@ -145,6 +159,7 @@ class Cluster:
         self._processes = processes
         self._annulet = annulet
         self._tls = None
+        self._clock_library = None
         # The data is in memory, so that other work on the machine's disk does not look like a fault.
         self._folder = processes.folder()
         run(["mount", "--types", "tmpfs", "tmpfs", self._folder])
@@ -162,9 +177,13 @@ class Cluster:
         os.environ["ANNULET_SECRET"] = secrets.token_hex()
         os.environ["ANNULET_DATANODE__PROTECTED_MODE"] = "false"
         os.environ["ANNULET_NAMENODE__REPLICATION"] = self.settings.replication
+        self._create_namenodes_and_datanodes()
+        if self.settings.has_clocks:
+            self._clock_library = compile_library(self._processes.folder())
+            for service in self.namenodes + self.nodes:
+                service.clock = Clock(self._clock_library, self._folder / f"{service}.clock")
         if self.settings.tls:
             self._enable_tls()
-        self._create_namenodes_and_datanodes()
         os.environ["ANNULET_NAMENODE"] = ",".join(f"{namenode.host.ip}:{NAMENODE_PORT}" for namenode in self.namenodes)
 
     def start(self):
@@ -183,6 +202,12 @@ class Cluster:
         connection = Connection(port, timeout_s, node.host.ip, self._tls, TLS_SERVER_NAME)
         if database:
             connection.query("SELECT", database)
+        return connection
+
+    def connect_to_namenode(self, namenode, timeout_s):
+        """Returns an authenticated connection to a NameNode."""
+        connection = Connection(NAMENODE_PORT, timeout_s, namenode.host.ip, self._tls, TLS_SERVER_NAME)
+        connection.query("AUTH", os.environ["ANNULET_SECRET"])
         return connection
 
     def admin(self, *words, timeout_s=ADMIN_TIMEOUT_S):
@@ -234,6 +259,14 @@ class Cluster:
             return False
         return len(counts) == len(self.started_nodes()) and all(counts.values())
 
+    def is_stuck_for_memory(self):
+        """Returns whether every started DataNode is a member and every slot is served, and only memory keeps slots from their places."""
+        status = self.status()
+        if not self.settings.full or not status or status["members"] != len(self.started_nodes()):
+            return False
+        others = [reason for reason in status["reasons"] if not REMAINING_WORK_REASON.search(reason)]
+        return bool(others) and all(map(NO_MEMORY_REASON.search, others)) and not status["replication"]["unavailable_slots"]
+
     def keys_of(self, node, count, prefix):
         """Returns `count` keys in slots that a DataNode owns now. Their names begin with `prefix`."""
         with contextlib.closing(self.connect(node, port=CLUSTER_PORT)) as connection:
@@ -256,7 +289,13 @@ class Cluster:
 
     def _enable_tls(self):
         programs.installed("openssl", "openssl")
-        create_certificates(self._folder)
+        wrapper = ()
+        if self.settings.has_clocks:
+            # A process whose clock is behind would refuse a certificate that was issued just now.
+            past = Clock(self._clock_library, self._folder / "certificates.clock")
+            past.set(-2 * OFFSET_MAX_S)
+            wrapper = past.wrapper
+        create_certificates(self._folder, wrapper)
         os.environ["ANNULET_TLS_CERT_FILE"] = str(self._folder / "node.crt")
         os.environ["ANNULET_TLS_KEY_FILE"] = str(self._folder / "node.key")
         os.environ["ANNULET_TLS_CA_CERT_FILE"] = str(self._folder / "ca.crt")
@@ -283,7 +322,8 @@ class Cluster:
         node = self._add_service(f"node-{chr(ord('a') + index)}")
         node.argv = [self._annulet, "datanode", "--id", node.name, "--listen", f"{node.host.ip}:{CLIENT_PORT}",
                      "--metrics-listen", f"{node.host.ip}:{METRICS_PORT}", "--threads", self.settings.threads,
-                     "--maxmemory", "1gb", "--maxmemory-policy", "noeviction"]
+                     "--maxmemory", FULL_NODE_SIZES[index % len(FULL_NODE_SIZES)] if self.settings.full else "1gb",
+                     "--maxmemory-policy", self.settings.full or "noeviction", "--unsharded-maxmemory-policy", "noeviction"]
         if self.settings.near_cache:
             node.argv += ["--near-cache-size", "16mb"]
         if self.settings.storage != "memory":
@@ -291,7 +331,8 @@ class Cluster:
         if self.settings.storage == "disk":
             node.disk = Disk(node.folder)
         if index < len(self.settings.zones):
-            node.argv += ["--zone", self.settings.zones[index]]
+            node.zone = self.settings.zones[index]
+            node.argv += ["--zone", node.zone]
         return node
 
 

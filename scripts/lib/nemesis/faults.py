@@ -1,14 +1,21 @@
 """The random faults. They overlap freely, but never destroy more data than the cluster promises to survive."""
 import collections
+import contextlib
 import signal
 
-from .. import wait_until
+from .. import Failed, require, wait_until
 from ..servers import PEER_OFFSET
+from . import from_unix, now
+from .clock import OFFSET_MAX_S
 from .cluster import CLIENT_PORT, NAMENODE_PORT
 from .network import DROP, RESET, both_ways, lose
 
 # A process that has not ended this long after SIGTERM is killed before it starts again.
 TERMINATION_GRACE_S = 1
+# A clock jumps by between a half and the whole of one of these times, forwards or backwards.
+CLOCK_OFFSETS_S = (3, 20, 600, 3600, OFFSET_MAX_S)
+# The time that a DataNode gets to answer TIME. Other faults may keep it from answering.
+TIME_TIMEOUT_S = 0.3
 
 # `end()` ends the fault. No other fault stops or starts the `services` until then.
 Fault = collections.namedtuple("Fault", "description end services", defaults=[()])
@@ -16,6 +23,10 @@ Fault = collections.namedtuple("Fault", "description end services", defaults=[()
 
 def names(services):
     return ", ".join(map(str, services))
+
+
+def with_right_clocks(services):
+    return [service for service in services if not service.clock.offset_s]
 
 
 class Faults:
@@ -35,6 +46,9 @@ class Faults:
         self._is_rebuilding = False
         # The process of `annulet drain` for each node that may leave.
         self._drains = {}
+        self._reported_drains = set()
+        # How often a DataNode has answered TIME with the wrong time that its clock was set to.
+        self.confirmed_clocks = 0
 
     def kinds(self):
         """Returns the kinds of faults that this cluster's settings allow."""
@@ -45,13 +59,15 @@ class Faults:
             impossible |= {"hang-disk", "lose-power"}
         if self._cluster.settings.etcd:
             impossible.add("lose-namenode-directory")
+        if not self._cluster.settings.zones:
+            impossible.add("isolate-zone")
         return [kind for kind in KINDS if kind not in impossible]
 
     def destructive_kinds(self):
         """Returns the kinds of faults that destroy a copy of some data. They need `is_intact`."""
         kinds = {"lose-directory", "lose-namenode-directory"}
         if not self._has_directories:
-            kinds |= {"kill", "kill-machine"}
+            kinds |= {"kill", "kill-machine", "boot-with-wrong-clock"}
         if not self._syncs_every_write:
             kinds.add("lose-power")
         return kinds
@@ -77,6 +93,12 @@ class Faults:
 
     def is_draining(self):
         return any(not command.has_exited() for command in self._drains.values())
+
+    def take_failed_drains(self):
+        """Returns the node and the last line of each `annulet drain` that has failed since the previous call."""
+        failed = {node: command for node, command in self._drains.items() if command.poll() and command not in self._reported_drains}
+        self._reported_drains.update(failed.values())
+        return [(node, command.tail().rpartition("\n")[2]) for node, command in failed.items()]
 
     def has_drained(self, service):
         """Returns whether a service that has exited did so because of a drain."""
@@ -161,14 +183,37 @@ class Faults:
         self._is_rebuilding = True
         return Fault(f"kill {namenode} and erase its directory", namenode.start, [namenode])
 
-    def join(self, _random):
-        spares = [node for node in self._cluster.nodes if not node.process and node not in self.reserved]
-        # A new node and a NameNode without a store form a second cluster if the other nodes are cut off for long.
-        if not spares or self._is_rebuilding:
+    def jump_clock(self, random):
+        """Sets the clock of a DataNode, which may be stopped or have another fault."""
+        candidates = with_right_clocks(node for node in self._cluster.nodes if node in self._started_services())
+        return self._set_clock(random.choice(candidates), "set the clock of", random) if candidates else None
+
+    def jump_namenode_clock(self, random):
+        candidates = with_right_clocks(self._cluster.namenodes)
+        return self._set_clock(random.choice(candidates), "set the clock of", random) if candidates else None
+
+    def boot_with_wrong_clock(self, random):
+        """Kills a DataNode, and starts it again before its clock is synchronized."""
+        if not (candidates := with_right_clocks(self._free_nodes())):
             return None
-        node = spares[0]
-        self._drains.pop(node, None)
-        node.erase_data()
+        node = random.choice(candidates)
+        node.kill()
+        fault = self._set_clock(node, "restart, with a wrong clock,", random)
+        node.start()
+        return fault
+
+    def join_with_wrong_clock(self, random):
+        node = self._take_spare()
+        if not node:
+            return None
+        fault = self._set_clock(node, "join, with a wrong clock,", random)
+        node.start()
+        return fault
+
+    def join(self, _random):
+        node = self._take_spare()
+        if not node:
+            return None
         node.start()
         return Fault(f"join {node}", lambda: None)
 
@@ -185,6 +230,11 @@ class Faults:
     def isolate(self, random):
         node = random.choice(self._free_nodes())
         return self._cut(f"isolate {node}", self._network.around(node.host))
+
+    def isolate_zone(self, random):
+        zone = random.choice(self._free_nodes()).zone
+        side = [node for node in self._cluster.nodes if node.zone == zone]
+        return self._cut(f"isolate {zone} with {names(side)}", self._network.around(*(node.host for node in side)))
 
     def split(self, random):
         """Separates one or two services of any kind from the others."""
@@ -221,6 +271,44 @@ class Faults:
         percent = random.choice((5, 20, 40))
         return self._cut(f"lose {percent} % of the packets of {node}", self._network.around(node.host), lose(percent))
 
+    def _take_spare(self):
+        """Returns a DataNode that can join now, with an empty directory. Returns None if there is none."""
+        spares = with_right_clocks(node for node in self._cluster.nodes if not node.process and node not in self.reserved)
+        # A new node and a NameNode without a store form a second cluster if the other nodes are cut off for long.
+        if not spares or self._is_rebuilding:
+            return None
+        node = spares[0]
+        self._drains.pop(node, None)
+        node.erase_data()
+        return node
+
+    def _set_clock(self, service, action, random):
+        offset_s = round(random.choice((-1, 1)) * random.choice(CLOCK_OFFSETS_S) * random.uniform(0.5, 1), 1)
+        service.clock.set(offset_s)
+
+        def correct():
+            try:
+                self._confirm_clock(service)
+            finally:
+                service.clock.set(0)
+
+        return Fault(f"{action} {service}: {abs(offset_s)} s {'ahead' if offset_s > 0 else 'behind'}", correct)
+
+    def _confirm_clock(self, service):
+        """Raises `Failed` if a DataNode answers TIME with another time than its clock was set to."""
+        if service not in self._free_nodes():
+            return
+        try:
+            with contextlib.closing(self._cluster.connect(service, timeout_s=TIME_TIMEOUT_S)) as connection:
+                start = now()
+                seconds, microseconds = map(int, connection.query("TIME"))
+        except (Failed, OSError):
+            return
+        shown_offset_s = from_unix(seconds + microseconds / 1e6) - start
+        require(-0.1 < shown_offset_s - service.clock.offset_s < now() - start + 0.1,
+                f"the clock of {service} was set off by {service.clock.offset_s} s, but TIME is off by {shown_offset_s:.1f} s")
+        self.confirmed_clocks += 1
+
     def _switch_off(self, node, description, damage):
         repair = self._network.cut(self._network.around(node.host))
         node.kill()
@@ -256,6 +344,7 @@ KINDS = {method.__name__.replace("_", "-"): method for method in (
     Faults.kill, Faults.kill_machine, Faults.terminate, Faults.kill_many, Faults.pause, Faults.stutter,
     Faults.hang_disk, Faults.lose_power, Faults.lose_directory,
     Faults.kill_namenode, Faults.pause_namenode, Faults.lose_namenode_directory,
+    Faults.jump_clock, Faults.jump_namenode_clock, Faults.boot_with_wrong_clock, Faults.join_with_wrong_clock,
     Faults.join, Faults.drain,
-    Faults.isolate, Faults.split, Faults.cut_link, Faults.cut_from_peers, Faults.cut_from_namenode, Faults.cut_one_way,
-    Faults.reset, Faults.lose_packets)}
+    Faults.isolate, Faults.isolate_zone, Faults.split, Faults.cut_link, Faults.cut_from_peers, Faults.cut_from_namenode,
+    Faults.cut_one_way, Faults.reset, Faults.lose_packets)}

@@ -17,7 +17,7 @@ REFUSED = "refused"
 UNKNOWN = "unknown"
 
 # The error codes that promise that a command has not run. EXECABORT also stands for the null reply to EXEC.
-REFUSAL_CODES = {"TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "NOREPLICAS", "MISCONF", "EXECABORT"}
+REFUSAL_CODES = {"TRYAGAIN", "CLUSTERDOWN", "MOVED", "LOADING", "NOREPLICAS", "MISCONF", "OOM", "EXECABORT"}
 # These stand in for an error code when no reply has come.
 TIMEOUT = "(timeout)"
 DISCONNECTED = "(disconnected)"

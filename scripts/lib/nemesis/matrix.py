@@ -13,7 +13,7 @@ POLL_INTERVAL_S = 0.2
 # The time that an interrupted run gets to thaw its disks and to stop its processes.
 CLEAN_UP_TIMEOUT_S = 30
 
-# The options of each run. Its number, from 1, is also its seed.
+# The options of each run. Its number, from 1, is also its seed, and so chooses --full and --zones where they are not given.
 MATRIX = dict(enumerate((
     "",
     "--storage memory",
@@ -35,6 +35,10 @@ MATRIX = dict(enumerate((
     "--replicas 2 --nodes 4 --storage disk --fsync always",
     "--etcd --tls --storage memory",
     "--etcd --tls --threads 2 --delay-ms 2 --storage disk",
+    "--full no --faults jump-clock,jump-namenode-clock,boot-with-wrong-clock,join-with-wrong-clock,drain,terminate,kill-many",
+    "--full volatile-lru --storage memory --faults jump-clock,boot-with-wrong-clock,join-with-wrong-clock,drain,isolate,pause",
+    "--full allkeys-lru --nodes 5 --zones 3 --faults isolate-zone,jump-clock,kill,lose-directory,join,drain",
+    "--full noeviction --etcd --zones 2 --faults jump-clock,jump-namenode-clock,kill-namenode,isolate-zone,kill,join,drain",
 ), 1))
 
 

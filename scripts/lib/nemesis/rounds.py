@@ -18,11 +18,17 @@ DURATIONS_S = (0.1, 0.7, 1.5, 2.5, 2.5, 4, 4, 7, 14)
 GAPS_S = (0, 0.3, 0.6, 1.2, 2, 3)
 # The share of rounds in an intact cluster that begin by destroying a copy of the data.
 DESTRUCTIVE_SHARE = 0.5
+# This share of the other faults sets the clock of a DataNode, in addition to the share that every kind of fault has.
+CLOCK_SHARE = 0.15
 # After this time the next round begins, even if replicas are still being rebuilt.
 PATIENCE_S = 6
+# After the last round, the cluster gets this time to place its slots, even if a full node refuses some of them.
+STUCK_PATIENCE_S = 20
 # No fault begins this shortly before the end of the run.
 CALM_END_S = 3
 TICK_S = 0.05
+# Other faults can keep a node from showing its wrong clock, but not this often.
+UNCONFIRMED_JUMPS_MAX = 5
 
 
 class Rounds:
@@ -39,7 +45,7 @@ class Rounds:
         self._active = []
         self._begun = 0
         impossible = set(self._kinds) - set(self._faults.kinds())
-        require(not impossible, f"these faults need another --storage, or do not work with --etcd: {', '.join(sorted(impossible))}")
+        require(not impossible, f"these faults do not fit --storage, --zones or --etcd: {', '.join(sorted(impossible))}")
 
     def run(self):
         """Plays all rounds. Raises `Failed` if the cluster does not heal."""
@@ -52,13 +58,20 @@ class Rounds:
             finally:
                 self._end_faults(self._active)
             self._wait_until_served()
-            if self._wait_after_drains(self._cluster.has_all_replicas, PATIENCE_S):
+            if self._poll(lambda: not self._faults.is_draining() and self._cluster.has_all_replicas(), PATIENCE_S):
                 self._faults.note_intact()
         require(self._begun, "no fault has begun")
-        is_whole = self._wait_after_drains(self._cluster.is_whole, WHOLE_TIMEOUT_S)
-        require(is_whole, f"the cluster has not healed within {WHOLE_TIMEOUT_S} s")
+        jumps = sum(len(node.clock.periods) for node in self._cluster.nodes)
+        require(self._faults.confirmed_clocks or jumps < UNCONFIRMED_JUMPS_MAX, f"TIME has shown none of {jumps} wrong clocks")
+        patience_ends = now() + STUCK_PATIENCE_S
+        is_healed = self._poll(lambda: self._is_whole() or (now() > patience_ends and self._cluster.is_stuck_for_memory()), WHOLE_TIMEOUT_S)
+        require(is_healed, f"the cluster has not healed within {WHOLE_TIMEOUT_S} s")
         time.sleep(max(0, self._end - now()))
-        self._experiment.say(f"{self._begun} faults in {number - 1} rounds")
+        self._experiment.say(f"{self._begun} faults in {number - 1} rounds; TIME has confirmed {self._faults.confirmed_clocks} "
+                             f"of {jumps} wrong clocks of DataNodes")
+
+    def _is_whole(self):
+        return not self._faults.is_draining() and self._cluster.is_whole()
 
     def _play_round(self, number):
         last_begin = min(now() + ROUND_S, self._end - CALM_END_S)
@@ -78,7 +91,8 @@ class Rounds:
         """Returns whether the chosen fault fits and has begun."""
         destructive = [kind for kind in self._kinds if kind in self._faults.destructive_kinds()]
         prefers_destructive = generator.random() < DESTRUCTIVE_SHARE and destructive and self._faults.is_intact
-        kind = generator.choice(destructive if prefers_destructive else self._kinds)
+        prefers_clock = generator.random() < CLOCK_SHARE and "jump-clock" in self._kinds
+        kind = generator.choice(destructive if prefers_destructive else ["jump-clock"] if prefers_clock else self._kinds)
         # TCP doubles its pauses, so it retransmits at most twice the duration after the beginning. That has to be within the run.
         duration_s = min(generator.choice(DURATIONS_S) * generator.uniform(0.8, 1.2), (self._end - now()) / 2)
         fault = self._faults.begin(kind, generator)
@@ -96,6 +110,8 @@ class Rounds:
 
     def _supervise(self):
         """Turns a drained node into a spare. Reports any other process that has ended by itself, and starts it again."""
+        for node, output in self._faults.take_failed_drains():
+            self._experiment.say(f"the drain of {node} has failed: {output}")
         for service in self._cluster.services:
             if not service.process or service.is_running() or service in self._faults.reserved:
                 continue
@@ -114,10 +130,6 @@ class Rounds:
         is_served = self._poll(self._experiment.is_served, SERVED_TIMEOUT_S)
         require(is_served, f"some keys are not served {SERVED_TIMEOUT_S} s after the end of all faults")
         self._experiment.say(f"all keys are served after {now() - began:.1f} s")
-
-    def _wait_after_drains(self, condition, timeout_s):
-        """Returns whether a condition becomes true in time, while no `annulet drain` runs."""
-        return self._poll(lambda: not self._faults.is_draining() and condition(), timeout_s)
 
     def _poll(self, condition, timeout_s):
         def supervised_condition():

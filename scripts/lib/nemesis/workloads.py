@@ -3,14 +3,16 @@ import collections
 import contextlib
 import functools
 import itertools
+import math
 import random
 import threading
 import traceback
 
 from .. import Failed, require
-from . import now
-from .checker import ACCOUNTS
+from . import from_unix, now
+from .checker import ACCOUNTS, EVICTION_TOLERANT
 from .cluster import CLIENT_PORT, CLUSTER_PORT
+from .conditions import is_evictable
 from .history import DISCONNECTED, OK, REFUSED, SHARDED_DATABASE, TIMEOUT, UNKNOWN, Key, Operation, Reply, parse_reply
 
 MEAN_PAUSE_S = 0.12
@@ -29,6 +31,12 @@ FINAL_READ_ATTEMPTS = 3
 HOT_BURST = 15
 HOT_PAUSE_S = 0.015
 HOT_WRITE_SHARE = 0.01
+# The cache has so many keys that a full node evicts the unpopular ones. No wrong clock reaches their expiry time.
+CACHE_KEYS = 300
+CACHE_VALUE_BYTES = 4000
+CACHE_TIME_TO_LIVE_S = 30 * 24 * 3600
+# The shortest and the longest life of a key whose expiry time is read. They lie around the offsets of wrong clocks.
+DEADLINE_RANGE_S = (3, 24 * 3600)
 
 APPEND_SCRIPT = "return redis.call('RPUSH', KEYS[1], ARGV[1])"
 TRANSFER_SCRIPT = """
@@ -52,6 +60,15 @@ def as_balances(values):
     return [as_count(value) for value in values]
 
 
+def as_deadline(unix_ms):
+    """Converts a reply to PEXPIRETIME."""
+    return {-2: None, -1: math.inf}.get(unix_ms, from_unix(unix_ms / 1000))
+
+
+def without_padding(value):
+    return value and value.rstrip()
+
+
 def unchanged(result):
     return result
 
@@ -62,7 +79,9 @@ def read_command(workload, key):
         return ["LRANGE", key.name, 0, -1], unchanged
     if workload == "transfer":
         return ["EVAL", READ_LEDGER_SCRIPT, 1 + ACCOUNTS, key.name, *accounts_of(key)], lambda it: [it[0], as_balances(it[1])]
-    return ["GET", key.name], {"counter": as_count, "register": unchanged, "lock": bool, "expiry": bool}[workload]
+    if workload == "deadline":
+        return ["PEXPIRETIME", key.name], as_deadline
+    return ["GET", key.name], {"counter": as_count, "register": unchanged, "cache": without_padding, "lock": bool, "expiry": bool}[workload]
 
 
 class Client:
@@ -169,6 +188,26 @@ class Client:
         else:
             self._read("expiry", key)
 
+    def use_deadline(self):
+        """Sets a new key that lives for seconds to hours, or reads the expiry time of any such key."""
+        keys = self._load.deadline_keys
+        if keys and self._random.random() < 0.6:
+            self._read("deadline", self._random.choice(keys))
+            return
+        key = Key(self._random.choice(DATABASES), f"deadline:{self._load.unique_value()}")
+        duration_s = round(math.exp(self._random.uniform(*map(math.log, DEADLINE_RANGE_S))))
+        self._run("deadline", key, "write", ["SET", key.name, 1, "EX", duration_s], duration_s)
+        keys.append(key)
+
+    def use_cache(self):
+        """Sets or reads a register with a large value. A few keys are popular, and most are seldom used."""
+        key = Key(SHARDED_DATABASE, f"cache:{int(CACHE_KEYS ** self._random.random())}")
+        if self._random.random() < 0.6:
+            self._read("cache", key)
+            return
+        value = self._load.unique_value()
+        self._run("cache", key, "write", ["SET", key.name, value.ljust(CACHE_VALUE_BYTES), "EX", CACHE_TIME_TO_LIVE_S], value)
+
     def read(self):
         """Reads a list, a counter and a register. A client that only reads never waits behind a write of its own."""
         for workload in ("append", "counter", "register"):
@@ -187,11 +226,19 @@ class Client:
                 self._read("register", key)
 
     def _choose_key(self, workload):
-        databases = KEY_DATABASES if self._port == CLIENT_PORT else KEY_DATABASES[:KEY_DATABASES.count(SHARDED_DATABASE)]
-        index = self._random.randrange(len(databases))
+        """Returns one of the present keys of a workload. Raises `NotSent` if the workload can use no database on this port."""
+        def is_usable(database):
+            if self._port == CLUSTER_PORT and database != SHARDED_DATABASE:
+                return False
+            return workload in EVICTION_TOLERANT or not is_evictable(self._load.cluster.settings.full, workload, database)
+
+        indexes = [index for index, database in enumerate(KEY_DATABASES) if is_usable(database)]
+        if not indexes:
+            raise NotSent
+        index = self._random.choice(indexes)
         # The keys of a workload are replaced one after the other.
         generation = int(now() / KEY_LIFETIME_S + index / len(KEY_DATABASES))
-        return Key(databases[index], f"{{{workload}:{index}:{generation}}}")
+        return Key(KEY_DATABASES[index], f"{{{workload}:{index}:{generation}}}")
 
     def _read(self, workload, key):
         command, convert = read_command(workload, key)
@@ -237,7 +284,7 @@ class Client:
 
 
 class NotSent(Exception):
-    """A request was not sent, because no connection could be opened."""
+    """A request was not sent, because no connection could be opened or no key fits."""
 
 
 # A `Reply`, with the times at which its request was sent and at which it arrived.
@@ -264,8 +311,8 @@ def exchange_with(connection, commands):
 # What the clients of each DataNode repeat, by port.
 STEPS = {
     CLIENT_PORT: (Client.append, Client.append, Client.transfer, Client.increment, Client.overwrite, Client.push, Client.pop,
-                   Client.acquire, Client.expire, Client.read),
-    CLUSTER_PORT: (Client.append, Client.acquire, Client.read),
+                   Client.acquire, Client.expire, Client.use_deadline, Client.use_cache, Client.read),
+    CLUSTER_PORT: (Client.append, Client.acquire, Client.use_cache, Client.read),
 }
 # Further clients of the client port, if the near cache is on. Each has one key at a time.
 HOT_STEPS = tuple(functools.partial(Client.use_hot_key, index=index) for index in range(3))
@@ -277,6 +324,7 @@ class Load:
     def __init__(self, cluster, seed):
         self.cluster = cluster
         self.history = []
+        self.deadline_keys = []
         self.stopped = threading.Event()
         self._values = itertools.count(1)
         self._claimed = set()
