@@ -1,7 +1,7 @@
 //! The port for clients that are configured for Redis Sentinel (docs/sentinel.md, docs/decisions/0081).
 //!
 //! A client asks for the address of "the master", and gets that of a live node. Nothing is elected here. The answers follow
-//! from what the NameNode has published, and only a node without a NameNode probes the others itself.
+//! from what the NameNode has published.
 //!
 //! | module | what it does |
 //! |---|---|

@@ -10,7 +10,6 @@ use rustix::process::Signal;
 use crate::support::cluster::{
     Cluster, DATA_DIRS, ONE_REPLICA, SENTINEL, SENTINEL_PORTS, address, text,
 };
-use crate::support::proxy::Proxy;
 use crate::support::tls::TLS;
 use crate::support::{Client, Value, wait};
 
@@ -154,13 +153,26 @@ fn a_dead_node_is_not_named_while_its_slots_wait_for_it() {
 }
 
 #[test]
-fn without_a_namenode_silent_nodes_are_left_out_and_half_of_a_cluster_does_not_answer() {
+fn the_ports_of_a_new_cluster_agree_from_their_first_answer() {
+    let cluster = Cluster::start_with(3, &[SENTINEL_PORTS]);
+    let ports = cluster.ports();
+    for client in clients() {
+        let named: BTreeSet<_> = ports.iter().map(|it| master(*it, client, "mymaster")).collect();
+        assert!(named.len() == 1 && !named.contains(&None), "{client}: {named:?}");
+    }
+}
+
+#[test]
+fn without_a_namenode_the_answers_stay_and_half_of_a_cluster_does_not_answer() {
     let mut cluster = Cluster::start_with(4, &[SENTINEL_PORTS]);
     let all = cluster.ports();
-    agreed_masters(&all, &all);
+    let before = agreed_masters(&all, &all);
     cluster.namenode().kill();
-    cluster.node(all[0]).pause();
-    agreed_masters(&all[1..], &all[1..]);
+    cluster.take_node(all[0]).kill();
+    wait::until("the loss is noticed", TIMEOUT, || {
+        cluster.node(all[1]).log().contains("another node cannot be reached from here")
+    });
+    assert_eq!(agreed_masters(&all[1..], &all), before);
     let quorum = Client::connect(all[1] + SENTINEL).call(&["SENTINEL", "CKQUORUM", "mymaster"]);
     assert!(quorum.text().starts_with("NOQUORUM "), "{quorum:?}");
 
@@ -245,27 +257,4 @@ fn connections_without_the_password_do_not_displace_those_with_it() {
     let mut strangers: Vec<Client> = (0..300).map(connect).collect();
     assert!(strangers[0].try_call(&["PING"]).is_err(), "the oldest one is closed");
     assert_eq!(client.call(&["PING"]).text(), "PONG");
-}
-
-#[test]
-fn a_node_that_has_lost_only_the_namenode_stops_answering_when_the_others_go_on() {
-    let mut cluster = Cluster::start_with(2, &[SENTINEL_PORTS]);
-    let others = cluster.ports();
-    let proxy = Proxy::start(cluster.namenode_port());
-    let port = cluster.next_port();
-    let sentinel = address(port + SENTINEL);
-    cluster.start_node_by(
-        port,
-        &proxy.address(),
-        &[("ANNULET_DATANODE__SENTINEL_LISTEN", &sentinel)],
-    );
-    cluster.settle();
-    agreed_masters(&[port], &cluster.ports());
-
-    proxy.close();
-    // Any change of the topology will do.
-    assert_eq!(Client::connect(others[0]).call(&["CONFIG", "SET", "timeout", "600"]), Value::ok());
-    wait::until("the node closes connections", TIMEOUT, || {
-        master(port, Ipv4Addr::LOCALHOST, "mymaster").is_none()
-    });
 }

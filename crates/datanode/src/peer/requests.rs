@@ -23,7 +23,7 @@ pub(crate) use self::keyspace::{CountDatabases, Gather, GatherPart, Scan};
 pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
 pub(crate) use self::read_leases::{AcquireLeases, LeasedRead, RecallLeases, RenewLeases};
 pub(crate) use self::request::PeerRequest;
-pub(crate) use self::status::{AppliedVersion, CountReplicas, LinkedVersion};
+pub(crate) use self::status::{AppliedVersion, CountReplicas};
 
 #[cfg(test)]
 mod tests;

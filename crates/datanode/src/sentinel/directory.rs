@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use annulet_cluster::message::{MemberInfo, MemberState};
 use annulet_cluster::settings::SENTINEL_CLIENTS;
+use annulet_net::ConnectionLimiter;
 use annulet_net::tls::TlsAcceptor;
-use annulet_net::{ConnectionLimiter, clock};
 use annulet_ring::{DATABASES, Slot};
 use annulet_store::Db;
 use parking_lot::Mutex;
@@ -17,17 +17,12 @@ use tokio::time::{sleep, timeout};
 use super::assignments::{Assignments, IncarnationTag};
 use super::masters::{Masters, Service, is_staying};
 use crate::node::Node;
-use crate::peer::requests::{LinkedVersion, Peers};
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 
 /// How often the state is read if the topology does not change. The reachability of other nodes is not part of the topology.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a probe of a silent node takes to fail, with a margin, in milliseconds.
-const PROBE_MS: u64 = 2_500;
-/// How often a node without a NameNode compares its topology with that of the others, in milliseconds.
-const VERSION_CHECK_MS: u64 = 250;
-/// How long a NameNode that has returned or taken over may need to find a failed node, in milliseconds.
-const FAILURE_DETECTION_MS: u64 = 10_000;
+/// How long a new port waits for the other members to open their ports too.
+const START_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often new assignments are stored while the members do not change. It limits the writes that clients can cause at the NameNode.
 const STORE_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause before assignments are sent again, after a conflict with another node or an error.
@@ -54,6 +49,13 @@ pub(crate) struct Sentinel {
 impl Sentinel {
     /// Creates the state of the port, and starts its tasks on a worker. They end when the node stops.
     pub(crate) async fn start(node: &Arc<Node>) -> Arc<Self> {
+        // The nodes of a new cluster open their ports together, but each hears of the others at a different time.
+        let all_serve = async {
+            while node.network.unavailable.lock().as_ref().is_none_or(|it| !it.is_empty()) {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = timeout(START_TIMEOUT, all_serve).await;
         // The connections of this port do not count towards `maxclients`, so they may use only the files that it leaves.
         let files = node.clients.ceiling().saturating_sub(node.clients.max());
         let connections_max =
@@ -66,14 +68,14 @@ impl Sentinel {
             masters: watch::Sender::default(),
             unstored: Mutex::default(),
         });
-        sentinel.refresh(false, false);
+        sentinel.refresh();
         let running = Arc::clone(&sentinel);
-        let tasks = async move |worker| {
+        let tasks = async move |_| {
             let mut stop = running.node.lifecycle.stop.subscribe();
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => {}
-                () = running.follow_cluster(Peers::new(&running.node, &worker)) => {}
+                () = running.follow_cluster() => {}
                 () = running.store_assignments() => {}
             }
         };
@@ -105,78 +107,35 @@ impl Sentinel {
     }
 
     /// Keeps [`Self::masters`] current.
-    ///
-    /// Normally only the NameNode says which nodes have failed, so that all nodes agree. While there is no NameNode, this node probes
-    /// the others itself.
-    async fn follow_cluster(&self, peers: Peers<'_>) {
-        let Node { slots, network, .. } = &*self.node;
+    async fn follow_cluster(&self) {
+        let Node { slots, network, topology, .. } = &*self.node;
         let mut changes = slots.state_changes();
-        // The time span in which this node's own probes count.
-        let mut probed_ms = 0..0;
-        // When this node first found another one with a later topology.
-        let mut behind_since_ms = None;
         loop {
             let _ = timeout(POLL_INTERVAL, changes.changed()).await;
-            let now_ms = clock::boot_millis();
-            if network.has_namenode() {
-                behind_since_ms = None;
-            } else {
-                if now_ms >= probed_ms.end {
-                    // Until every probe has had its time, this node cannot tell whether it is the one that is cut off.
-                    probed_ms.start = now_ms + PROBE_MS;
-                }
-                probed_ms.end = now_ms + FAILURE_DETECTION_MS;
-                // The next answer to a heartbeat replaces this list.
-                network
-                    .unreachable
-                    .set_suspects(peers.others().into_iter().map(|it| it.node.id).collect());
-                if behind_since_ms.is_none() && self.is_behind(peers).await {
-                    behind_since_ms = Some(now_ms);
-                }
+            if !network.has_namenode() {
+                // The node has to find out whether it is cut off. The next answer to a heartbeat replaces this list.
+                let me = topology.me();
+                let view = topology.view();
+                let others = view.members_in_service().filter(|it| it.node != me);
+                network.unreachable.set_suspects(others.map(|it| it.node.id.clone()).collect());
             }
-            // After a takeover, each node finds the new leader at a slightly different time.
-            let is_stale = behind_since_ms.is_some_and(|since_ms| now_ms >= since_ms + PROBE_MS);
-            self.refresh(probed_ms.contains(&now_ms), is_stale);
+            self.refresh();
         }
     }
 
-    /// Returns whether another node has a NameNode and a later topology. It always takes [`VERSION_CHECK_MS`].
-    async fn is_behind(&self, peers: Peers<'_>) -> bool {
-        let others = peers.others();
-        let others = Vec::from_iter(&others);
-        let (versions, ()) = tokio::join!(
-            peers.ask_members(&others, LinkedVersion, clock::boot_millis() + VERSION_CHECK_MS),
-            sleep(Duration::from_millis(VERSION_CHECK_MS)),
-        );
-        versions
-            .into_iter()
-            .flatten()
-            .flatten()
-            .any(|version| version > self.node.topology.view().version())
-    }
-
-    /// Reads the state of the cluster. With `trusts_probes`, the members that this node cannot reach are left out. With
-    /// `is_stale`, all are left out, because other nodes have a topology that this one cannot get.
-    fn refresh(&self, trusts_probes: bool, is_stale: bool) {
+    /// Reads what the NameNode has last published. A node that may have been left behind by the others lists no members.
+    fn refresh(&self) {
         let Node { topology, network, lifecycle, .. } = &*self.node;
         let view = topology.view();
-        let (unreachable, mut members): (Vec<MemberInfo>, Vec<MemberInfo>) = view
-            .members_in_service()
-            .cloned()
-            .partition(|it| trusts_probes && network.unreachable.reason(&it.node).is_some());
-        // A NameNode that reaches half of the members goes on without the others, which may include this node.
-        // Its clients should then ask another Sentinel port.
-        let lacks_majority = !unreachable.is_empty() && members.len() <= unreachable.len();
-        let is_isolated = is_stale || (!network.has_namenode() && lacks_majority);
+        let is_reached = |it: &&MemberInfo| network.unreachable.reason(&it.node).is_none();
+        let is_isolated = !network.has_namenode()
+            && view.members_in_service().filter(is_reached).count() * 2
+                <= view.members_in_service().count();
         let is_refused = lifecycle.suspension.is_refused();
-        let mut unavailable = network.unavailable.lock().clone();
-        if members.iter().all(|it| unavailable.contains(&it.node.id)) {
-            // When a cluster starts, the NameNode learns only with the next heartbeat that this node has opened its ports.
-            unavailable.retain(|id| *id != topology.me().id);
-        }
-        members.retain(|it| !is_isolated && !is_refused && !unavailable.contains(&it.node.id));
-        let unreachable: Vec<_> =
-            unreachable.iter().map(|it| IncarnationTag::of(&it.node)).collect();
+        let unavailable = network.unavailable.lock().clone().unwrap_or_default();
+        let serves =
+            |it: &&MemberInfo| !is_isolated && !is_refused && !unavailable.contains(&it.node.id);
+        let members: Vec<_> = view.members_in_service().filter(serves).cloned().collect();
         let is_finishing = |it: &&MemberInfo| {
             (it.state == MemberState::Draining || it.is_restarting)
                 && Slot::all().all(|slot| view.owner(slot) != Some(&it.node))
@@ -190,7 +149,6 @@ impl Sentinel {
 
         let before = Arc::clone(&self.masters.borrow());
         let has_changed = before.members != members
-            || before.unreachable != unreachable
             || before.finishing != finishing
             || before.database_owners != database_owners;
         if !has_changed && before.stored_version == stored_version {
@@ -211,14 +169,8 @@ impl Sentinel {
             false => Assignments::decode(view.settings().get(SENTINEL_CLIENTS).unwrap_or_default()),
         };
         self.masters.send_if_modified(|masters| {
-            *masters = Arc::new(Masters {
-                members,
-                unreachable,
-                finishing,
-                database_owners,
-                stored,
-                stored_version,
-            });
+            *masters =
+                Arc::new(Masters { members, finishing, database_owners, stored, stored_version });
             has_changed
         });
     }
@@ -250,12 +202,8 @@ impl Sentinel {
         let is_stored =
             |client| masters.stored.get(client).is_some_and(|it| masters.keeps_clients(it));
         unstored.retain(|client, master| !is_stored(client) && masters.keeps_clients(master));
-        let mut new = unstored.clone();
+        let new = unstored.clone();
         drop(unstored);
-        // A master that only this node cannot reach keeps its clients in the table.
-        new.retain(|client, _| {
-            masters.stored.get(client).is_none_or(|it| !masters.unreachable.contains(&it))
-        });
         if new.is_empty() {
             return None;
         }

@@ -58,8 +58,6 @@ pub(super) struct NamedMaster<'a> {
 pub(super) struct Masters {
     /// The members that serve clients now, also those that are leaving. It is empty while this node is cut off from its cluster.
     pub(super) members: Vec<MemberInfo>,
-    /// The nodes that are missing from `members` because this node cannot reach them, although no NameNode has found them dead.
-    pub(super) unreachable: Vec<IncarnationTag>,
     /// The members that drain or restart and own no slot any more. They are about to close their clients and to leave.
     pub(super) finishing: Vec<NodeRef>,
     /// The owner of each unsharded database, by its number.

@@ -37,8 +37,8 @@ pub(crate) struct Network {
     pub(crate) peers_inbound: AtomicUsize,
     /// Other nodes that this one cannot reach.
     pub(crate) unreachable: UnreachablePeers,
-    /// The members to which no client should be sent, by the NameNode's latest answer to a heartbeat.
-    pub(crate) unavailable: Mutex<Vec<NodeId>>,
+    /// The members to which no client should be sent, by the NameNode's latest answer to a heartbeat. `None` before the first answer.
+    pub(crate) unavailable: Mutex<Option<Vec<NodeId>>>,
     /// The replies that other nodes have leased to this one.
     pub(crate) near_cache: NearCache,
 }

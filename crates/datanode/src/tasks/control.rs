@@ -574,7 +574,7 @@ impl ControlLink<'_> {
             ToNode::Grant { sequence: 1.., problem, suspects, unavailable } => {
                 *self.node.lifecycle.health.verdict.lock() = problem;
                 self.node.network.unreachable.set_suspects(suspects);
-                *self.node.network.unavailable.lock() = unavailable;
+                *self.node.network.unavailable.lock() = Some(unavailable);
             }
             ToNode::Config(_)
             | ToNode::ListRestored

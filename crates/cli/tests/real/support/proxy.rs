@@ -53,7 +53,6 @@ struct FaultTrigger {
 struct ProxyState {
     trap: Mutex<Option<FaultTrigger>>,
     fired: AtomicU32,
-    is_closed: AtomicBool,
     /// The bytes of both directions; `None`: they are not captured.
     capture: Mutex<Option<Vec<u8>>>,
 }
@@ -89,11 +88,6 @@ impl Proxy {
         });
         wait_for_port(port);
         Self { port, state }
-    }
-
-    /// Forwards nothing from now on, and ends each connection at its next bytes.
-    pub(crate) fn close(&self) {
-        self.state.is_closed.store(true, Ordering::Release);
     }
 
     /// Captures all bytes from now on.
@@ -193,7 +187,7 @@ fn pump(
         // The end of the forwarded bytes, in which a frame may have begun.
         let mut tail = Vec::new();
         while let Ok(count) = from.read(&mut bytes) {
-            if count == 0 || state.is_closed.load(Ordering::Acquire) {
+            if count == 0 {
                 break;
             }
             if let Some(capture) = &mut *state.capture.lock().expect("not poisoned") {

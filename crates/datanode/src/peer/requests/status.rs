@@ -47,16 +47,3 @@ impl PeerRequest for AppliedVersion {
         Ok(assignment::applied_version(node, self.includes_pause))
     }
 }
-
-/// Asks a node for the version of its topology. The response is `None` while that node has no link to a NameNode.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct LinkedVersion;
-
-impl PeerRequest for LinkedVersion {
-    const NAME: &'static str = "LinkedVersion";
-    type Response = Option<u64>;
-
-    async fn handle(self, node: &Node, _: impl FnMut(Option<u64>)) -> Result<Option<u64>, Error> {
-        Ok(node.network.has_namenode().then(|| node.topology.view().version()))
-    }
-}

@@ -12,8 +12,8 @@ use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
 use crate::peer::requests::{
-    AcquireLeases, AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather,
-    LinkedVersion, PeerRequest, RecallLeases, RenewLeases, Scan, codec,
+    AcquireLeases, AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather, PeerRequest,
+    RecallLeases, RenewLeases, Scan, codec,
 };
 
 /// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
@@ -28,7 +28,6 @@ pub(super) fn serve(
     deferred: &Rc<DeferredReplies>,
 ) -> Option<()> {
     let serve = match call.name {
-        LinkedVersion::NAME => serve_as::<LinkedVersion>,
         AcquireLeases::NAME => serve_as::<AcquireLeases>,
         AppliedVersion::NAME => serve_as::<AppliedVersion>,
         CountDatabases::NAME => serve_as::<CountDatabases>,
