@@ -404,7 +404,7 @@ pub enum ToNode {
         /// The members to which the node should try to connect, because some node has a broken connection with them.
         suspects: Vec<NodeId>,
         /// The members to which no client should be sent, because they have failed, cannot serve or are still loading.
-        /// The list is empty for a node without a Sentinel port.
+        /// The list is empty for a node without a Sentinel port, until the cluster has had a Sentinel client.
         unavailable: Vec<NodeId>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.

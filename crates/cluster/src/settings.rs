@@ -39,7 +39,7 @@ pub const ACL_WATCHERS: &str = "acl-watchers";
 pub const FUNCTIONS: &str = "functions";
 /// The setting with the [`ConfiguredValues`] of the DataNodes.
 pub const CONFIGURED: &str = "configured";
-/// The setting that says which node the Sentinel ports name as the master for each client address.
+/// The setting that says which node the Sentinel ports name for each client address and master name.
 pub const SENTINEL_CLIENTS: &str = "sentinel-clients";
 /// The settings whose new value is derived from the old one. A change of one of them has to start from its latest version.
 pub const VERSIONED: [&str; 4] = [ACL, FUNCTIONS, CONFIGURED, SENTINEL_CLIENTS];

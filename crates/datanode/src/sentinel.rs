@@ -7,10 +7,11 @@
 //! |---|---|
 //! | `connection` | one connection: authentication, subscriptions and the commands beside SENTINEL |
 //! | `subcommands` | the replies to SENTINEL and INFO |
-//! | `events` | what a subscriber is told when its master leaves |
+//! | `events` | what a subscriber is told when its master changes |
 //! | `directory` | the state of the cluster that all connections share, and the tasks that keep it current |
+//! | `switch` | how a node stops its clients and gives them new masters in a planned change |
 //! | `masters` | which node is the master of a client |
-//! | `assignments` | the stored table that keeps a client with its master when other nodes join |
+//! | `assignments` | the stored table that keeps a client with its master |
 
 mod assignments;
 mod connection;
@@ -18,6 +19,8 @@ mod directory;
 mod events;
 mod masters;
 mod subcommands;
+mod switch;
 
 pub(crate) use self::connection::serve;
 pub(crate) use self::directory::Sentinel;
+pub(crate) use self::switch::switch_clients;

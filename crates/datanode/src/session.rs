@@ -60,6 +60,7 @@ use self::dispatch::RequestDispatcher;
 use self::parking::ParkedConnection;
 use self::routing::start;
 use crate::state::clients::BufferUsage;
+use crate::state::clients::graceful_close::CloseProgress;
 use crate::state::stats::{self, ConnectionCounters};
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget};
@@ -194,7 +195,7 @@ impl ConnectionLoop {
             let has_room = self.has_room();
             let ending = self.connection.session.closing
                 || (self.connection.shared.has_hung_up() && !self.must_wait && has_room);
-            if ending && self.has_sent_all() {
+            if ending && self.may_close() {
                 break;
             }
             if ending
@@ -275,11 +276,28 @@ impl ConnectionLoop {
             && (self.connection.has_written || !self.connection.socket.input.is_empty())
     }
 
-    /// Returns whether all replies and all pub/sub messages have been sent to the client.
-    fn has_sent_all(&self) -> bool {
-        self.connection.shared.is_idle()
-            && self.connection.socket.unsent_bytes() == 0
-            && !self.dispatcher.subscriber.has_messages(&self.connection)
+    /// Returns whether a connection that starts no more requests may close now: it has sent all replies and all pub/sub messages, and it
+    /// is not held open. Reports its progress to the registry of clients.
+    #[cold]
+    fn may_close(&self) -> bool {
+        let Connection { shared, record, socket, .. } = &self.connection;
+        if !shared.is_idle() {
+            return false;
+        }
+        record.note_close_progress(CloseProgress::Finished);
+        if socket.unsent_bytes() > 0 || self.dispatcher.subscriber.has_messages(&self.connection) {
+            return false;
+        }
+        record.note_close_progress(CloseProgress::Answered);
+        !record.is_held() || shared.has_hung_up()
+    }
+
+    /// Returns whether the connection has finished all requests that it has received, or waits in a blocking command. The caller has
+    /// found no further bytes in the socket.
+    #[cold]
+    fn is_between_pipelines(&self) -> bool {
+        let Connection { shared, socket, .. } = &self.connection;
+        shared.blocking.is_blocked.get() || shared.is_idle() && socket.input.is_empty()
     }
 
     /// Closes the connection after its last reply has been sent.
@@ -351,6 +369,10 @@ impl ConnectionLoop {
             self.connection.session.closing = true;
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
+        if self.connection.session.closing && self.may_close() {
+            // A hold has ended.
+            return Poll::Ready(Ok(IoOutcome::Progress));
+        }
         let timeout_s = self
             .connection
             .shared
@@ -385,6 +407,10 @@ impl ConnectionLoop {
         if turn.is_pending() {
             self.batches = 0;
             self.connection.socket.return_to(&mut buffers.pool);
+            if self.connection.record.should_stop() && self.is_between_pipelines() {
+                self.connection.record.close_lingering();
+                return Poll::Ready(Ok(IoOutcome::Progress));
+            }
             if self.connection.record.may_park() && self.can_park() {
                 self.is_parking = true;
                 return Poll::Ready(Ok(IoOutcome::Progress));

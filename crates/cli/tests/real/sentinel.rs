@@ -1,15 +1,18 @@
 //! The Sentinel port. `scripts/apps --sentinel` tries it with real client libraries.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::io::Read;
+use std::net::{Ipv4Addr, Shutdown};
+use std::thread;
 use std::time::Duration;
 
 use annulet_ring::Slot;
 use rustix::process::Signal;
 
 use crate::support::cluster::{
-    Cluster, DATA_DIRS, ONE_REPLICA, SENTINEL, SENTINEL_PORTS, address, text,
+    CLUSTER, Cluster, DATA_DIRS, ONE_REPLICA, SENTINEL, SENTINEL_PORTS, address, info, text,
 };
+use crate::support::resp::request;
 use crate::support::tls::TLS;
 use crate::support::{Client, Value, wait};
 
@@ -84,6 +87,164 @@ fn owner_of_database(cluster: &Cluster, number: u8) -> u16 {
     cluster.owners()[Slot::of_database(number).expect("a database").index()].expect("an owner")
 }
 
+/// The address of the Sentinel clients in the tests of planned changes.
+const APPLICATION: Ipv4Addr = Ipv4Addr::new(127, 0, 2, 1);
+
+/// How a client learns of its new master.
+#[derive(Clone, Copy)]
+enum Discovery {
+    Event,
+    Poll,
+}
+
+/// Runs pipelines of INCR in database 3 while `change` takes the clients of `name` away from their master, whose port it gets.
+///
+/// The clients behave like go-redis. When they learn of the new master, they close their connections. They would then repeat each
+/// pipeline that lacks a reply, so no command of such a pipeline may have run.
+fn assert_no_write_is_repeated(
+    cluster: &mut Cluster,
+    name: &str,
+    discovery: Discovery,
+    change: impl FnOnce(&mut Cluster, u16),
+) {
+    let old = master(cluster.ports()[0], APPLICATION, name).expect("a master");
+    let other = cluster.ports().into_iter().find(|it| *it != old).expect("another node");
+    wait_until_stored(cluster);
+    let mut subscriber = subscribe(other, APPLICATION);
+    let mut reader = Client::connect(other);
+    reader.select(3);
+    reader.call(&["FLUSHDB"]);
+    let lengths = [1, 1, 1, 1, 10, 10, 100, 100];
+    let clients = lengths.map(|_| Client::connect_from(APPLICATION, old).expect("connected"));
+    let sockets = clients.each_ref().map(|it| it.socket().try_clone().expect("a socket"));
+    let count = |(mut client, length): (Client, usize)| {
+        client.select(3);
+        let pipeline = request(&["INCR", "count"]).repeat(length);
+        let mut acknowledged = 0;
+        while client.send(&pipeline).is_ok()
+            && (0..length).all(|_| client.read().map(|it| it.integer()).is_ok())
+        {
+            acknowledged += length;
+        }
+        acknowledged
+    };
+    let counters: Vec<_> =
+        clients.into_iter().zip(lengths).map(|it| thread::spawn(move || count(it))).collect();
+    let name = name.to_owned();
+    let follower = thread::spawn(move || {
+        match discovery {
+            Discovery::Event => assert_eq!(next_switch(&mut subscriber, &name)[0], old),
+            Discovery::Poll => wait::until("the answer changes", TIMEOUT, || {
+                master(other, APPLICATION, &name).is_some_and(|it| it != old)
+            }),
+        }
+        sockets.iter().for_each(|socket| _ = socket.shutdown(Shutdown::Both));
+    });
+    wait::until("the clients count", TIMEOUT, || {
+        reader.call(&["INCRBY", "count", "0"]).integer() > 5000
+    });
+    change(cluster, old);
+    follower.join().expect("the switch is announced");
+    let acknowledged: usize = counters.into_iter().map(|it| it.join().expect("no error")).sum();
+    assert_eq!(reader.call(&["GET", "count"]).text(), acknowledged.to_string());
+}
+
+#[test]
+fn a_drain_repeats_no_write() {
+    let mut cluster = Cluster::start_with(3, &[SENTINEL_PORTS]);
+    assert_no_write_is_repeated(&mut cluster, "mymaster", Discovery::Event, |cluster, old| {
+        let drain = cluster.annulet(&["drain", &address(old)]);
+        assert!(drain.status.success(), "{}", text(&drain));
+        cluster.take_node(old).wait_for_exit(TIMEOUT);
+    });
+    assert_no_write_is_repeated(&mut cluster, "mymaster-db3", Discovery::Poll, |cluster, old| {
+        cluster.node(old).signal(Signal::TERM);
+    });
+}
+
+#[test]
+fn a_restart_repeats_no_write() {
+    for (replicas, name) in [(Some(ONE_REPLICA), "mymaster-db3"), (None, "mymaster")] {
+        let variables: Vec<_> = [SENTINEL_PORTS, DATA_DIRS].into_iter().chain(replicas).collect();
+        let mut cluster = Cluster::start_with(3, &variables);
+        assert_no_write_is_repeated(&mut cluster, name, Discovery::Event, |cluster, old| {
+            let mut process = cluster.take_node(old);
+            process.signal(Signal::TERM);
+            process.wait_for_exit(TIMEOUT);
+            // Without replicas, nothing is handed over, and the clients learn of a failure.
+            wait::until("the node is not named", TIMEOUT, || {
+                master(cluster.ports()[0], APPLICATION, name) != Some(old)
+            });
+            cluster.start_node(old);
+            cluster.wait_until_loaded();
+        });
+    }
+}
+
+#[test]
+fn the_move_of_a_database_repeats_no_write_and_leaves_other_sentinel_clients_alone() {
+    let mut cluster = Cluster::start_with(2, &[SENTINEL_PORTS]);
+    let owner = owner_of_database(&cluster, 3);
+    let neighbour = clients().find(|it| master(owner, *it, "mymaster") == Some(owner));
+    let mut neighbour =
+        Client::connect_from(neighbour.expect("a client"), owner).expect("connected");
+    neighbour.select(3);
+    assert_no_write_is_repeated(&mut cluster, "mymaster-db3", Discovery::Event, |cluster, old| {
+        let other = cluster.ports().into_iter().find(|it| *it != old).expect("another node");
+        let weights = [format!("{}=1", address(old)), format!("{}=10000", address(other))];
+        let moved =
+            cluster.annulet(&["rebalance", "--weight", &weights[0], "--weight", &weights[1]]);
+        assert!(moved.status.success(), "{}", text(&moved));
+    });
+    assert_eq!(neighbour.call(&["EXISTS", "count"]).integer(), 1);
+}
+
+#[test]
+fn the_switch_waits_for_a_pipeline_and_closes_the_connections_that_ignore_it() {
+    let cluster = Cluster::start_with(2, &[SENTINEL_PORTS]);
+    let old = master(cluster.ports()[0], APPLICATION, "mymaster").expect("a master");
+    let other = cluster.ports().into_iter().find(|it| *it != old).expect("another node");
+    wait_until_stored(&cluster);
+    let mut events = subscribe(other, APPLICATION);
+    let connect = |port| Client::connect_from(APPLICATION, port).expect("connected");
+    let [mut blocked, mut transaction, mut listener, mut slow] = [old; 4].map(connect);
+    let mut cluster_client = connect(old + CLUSTER);
+    let push = request(&["RPUSH", "queue", "job"]);
+    blocked.send(&[request(&["BLPOP", "queue", "0"]), push].concat()).expect("it is sent");
+    transaction.pipeline(&[vec!["MULTI"], vec!["RPUSH", "queue", "job"]]);
+    listener.call(&["SUBSCRIBE", "news"]);
+    let mut observer = Client::connect(other);
+    wait::until("the client waits", TIMEOUT, || info(old, "blocked_clients") == 1);
+    let increment = request(&["INCR", "count"]);
+    let (head, tail) = increment.split_at(10);
+    slow.send(&[&increment[..], head].concat()).expect("it is sent");
+    assert_eq!(slow.read().expect("a reply").integer(), 1);
+
+    let mut drain = cluster.start_subcommand(&["drain", &address(old), "--stay"]);
+    // A connection that is opened during the switch gets no reply, and so shows that the switch has begun.
+    wait::until("new connections are held", TIMEOUT, || {
+        let mut probe = connect(old);
+        probe.socket().set_read_timeout(Some(Duration::from_millis(100))).expect("a timeout");
+        probe.try_call(&["PING"]).is_err() && info(old, "blocked_clients") == 0
+    });
+    slow.send(tail).expect("it is sent");
+    assert_eq!(slow.read().expect("the rest of the pipeline").integer(), 2);
+    assert_eq!(next_switch(&mut events, "mymaster"), [old, other]);
+    // The connections may be closed already.
+    let _ = transaction.send(&request(&["EXEC"]));
+    let _ = slow.send(&increment);
+    for client in [blocked, transaction, listener, slow] {
+        let mut replies = Vec::new();
+        let ended = client.socket().read_to_end(&mut replies).map_err(|error| error.kind());
+        assert!(matches!(ended, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
+    }
+    assert!(drain.wait_for_exit(TIMEOUT).success(), "{}", drain.log());
+    assert_eq!(observer.call(&["LLEN", "queue"]).integer(), 0);
+    assert_eq!(observer.call(&["GET", "count"]).text(), "2");
+    assert_eq!(cluster_client.call(&["PING"]).text(), "PONG");
+    assert_eq!(connect(old).call(&["PING"]).text(), "PONG", "a new connection is served again");
+}
+
 #[test]
 fn clients_are_spread_and_keep_their_master_through_joins_until_it_drains() {
     let mut cluster = Cluster::start_with(2, &[SENTINEL_PORTS]);
@@ -111,7 +272,7 @@ fn clients_are_spread_and_keep_their_master_through_joins_until_it_drains() {
     for subscriber in &mut subscribers {
         assert_eq!(next_switch(subscriber, "mymaster"), [drained, after[&client]]);
     }
-    assert_eq!(connection.call(&["SET", "the event comes before", "the close"]), Value::ok());
+    assert_eq!(connection.call(&["SET", "another address", "is not disturbed"]), Value::ok());
     assert!(before.iter().all(|(client, master)| *master == drained || after[client] == *master));
 }
 

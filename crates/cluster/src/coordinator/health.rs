@@ -16,6 +16,7 @@ use annulet_ring::NodeId;
 
 use super::{Coordinator, Member};
 use crate::message::{HealthProblem, HealthReport, ToNode};
+use crate::settings::SENTINEL_CLIENTS;
 
 /// How long a stall is remembered, in milliseconds.
 const STALL_WINDOW_MS: u64 = 20_000;
@@ -251,8 +252,10 @@ impl Coordinator {
                 || member.load.is_loading
                 || member.health.has_outage() && has_alternative()
         };
-        // Only a node with a Sentinel port gets this list, because no other node needs it and it can name every member.
-        let unavailable = match member.is_some_and(|it| !it.info.addresses.sentinel.is_empty()) {
+        // The list can name every member, and only nodes that choose masters for Sentinel clients need it.
+        let chooses_masters = member.is_some_and(|it| !it.info.addresses.sentinel.is_empty())
+            || self.settings.get(SENTINEL_CLIENTS).is_some();
+        let unavailable = match chooses_masters {
             true => self
                 .members
                 .values()

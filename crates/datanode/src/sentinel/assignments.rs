@@ -1,17 +1,49 @@
-//! The table of the node that each client address was given as its master. It is the value of the cluster setting `sentinel-clients`.
+//! The table of the node that each client address was given for each master name.
+//! It is the value of the cluster setting `sentinel-clients`.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use annulet_cluster::settings::SENTINEL_CLIENTS_BYTES_MAX;
-use annulet_ring::NodeRef;
+use annulet_ring::{DATABASES, NodeRef};
 use indexmap::IndexMap;
 
-/// The largest number of addresses in a table.
+/// The largest number of entries in a table.
 const CLIENTS_MAX: usize = 2048;
-/// The longest line of the setting: an IPv6 address, a space, an [`IncarnationTag`] and a line feed.
-const LINE_BYTES_MAX: usize = 39 + 1 + 16 + 1;
+/// The longest line of the setting: an IPv6 address, an [`IncarnationTag`] and a database number, each with a separator.
+const LINE_BYTES_MAX: usize = 39 + 1 + 16 + 1 + 2 + 1;
 const _: () = assert!(CLIENTS_MAX * LINE_BYTES_MAX <= SENTINEL_CLIENTS_BYTES_MAX);
+
+/// What a master name stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(super) enum Service {
+    /// Any node.
+    AnyNode,
+    /// The node that owns the database with this number, or any node if that database is sharded.
+    Database(u8),
+}
+
+impl Service {
+    /// Returns all services, [`Self::AnyNode`] first.
+    pub(super) fn all() -> impl Iterator<Item = Self> {
+        [Self::AnyNode].into_iter().chain((0..DATABASES).map(Self::Database))
+    }
+
+    /// Returns the master name of this service. `base` is the setting `sentinel_master_name`.
+    pub(super) fn name(self, base: &str) -> String {
+        match self {
+            Self::AnyNode => base.to_owned(),
+            Self::Database(number) => format!("{base}-db{number}"),
+        }
+    }
+}
+
+/// The clients at one IP address that use one master name. They all have the same master.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct ClientGroup {
+    pub(super) address: IpAddr,
+    pub(super) service: Service,
+}
 
 /// A short name of one incarnation of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,30 +56,39 @@ impl IncarnationTag {
     }
 }
 
-/// The master of each client address, the oldest entry first.
+/// The master of each group of clients, the oldest assignment first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Assignments(IndexMap<IpAddr, IncarnationTag>);
+pub(super) struct Assignments(IndexMap<ClientGroup, IncarnationTag>);
 
 impl Assignments {
-    /// Reads the value of the setting. A line that cannot be read is skipped, so that its client is assigned anew.
+    /// Reads the value of the setting. A line that cannot be read is skipped, so that its clients are assigned anew.
     pub(super) fn decode(text: &str) -> Self {
         let entry = |line: &str| {
-            let (client, master) = line.split_once(' ')?;
-            Some((client.parse().ok()?, IncarnationTag(u64::from_str_radix(master, 16).ok()?)))
+            let mut words = line.split(' ');
+            let address = words.next()?.parse().ok()?;
+            let master = IncarnationTag(u64::from_str_radix(words.next()?, 16).ok()?);
+            let service = match words.next() {
+                None => Service::AnyNode,
+                Some(number) => Service::Database(number.parse().ok()?),
+            };
+            Some((ClientGroup { address, service }, master))
         };
         Self(text.lines().filter_map(entry).collect())
     }
 
-    /// Returns the value of the setting, with one line for each address.
+    /// Returns the value of the setting, with one line for each group.
     pub(super) fn encode(&self) -> String {
-        self.0.iter().fold(String::new(), |mut text, (client, master)| {
-            let _ = writeln!(text, "{client} {:x}", master.0);
+        self.iter().fold(String::new(), |mut text, (ClientGroup { address, service }, master)| {
+            let _ = match service {
+                Service::AnyNode => writeln!(text, "{address} {:x}", master.0),
+                Service::Database(number) => writeln!(text, "{address} {:x} {number}", master.0),
+            };
             text
         })
     }
 
-    pub(super) fn get(&self, client: IpAddr) -> Option<IncarnationTag> {
-        self.0.get(&client).copied()
+    pub(super) fn get(&self, group: ClientGroup) -> Option<IncarnationTag> {
+        self.0.get(&group).copied()
     }
 
     pub(super) fn len(&self) -> usize {
@@ -58,20 +99,21 @@ impl Assignments {
         self.0.is_empty()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = (IpAddr, IncarnationTag)> {
-        self.0.iter().map(|(client, master)| (*client, *master))
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ClientGroup, IncarnationTag)> {
+        self.0.iter().map(|(group, master)| (*group, *master))
     }
 
-    /// Assigns a master to a client. A full table forgets its oldest address.
-    pub(super) fn insert(&mut self, client: IpAddr, master: IncarnationTag) {
-        self.0.insert(client, master);
+    /// Assigns a master to a group. A full table forgets its oldest assignment.
+    pub(super) fn insert(&mut self, group: ClientGroup, master: IncarnationTag) {
+        self.0.shift_remove(&group);
+        self.0.insert(group, master);
         if self.0.len() > CLIENTS_MAX {
             self.0.shift_remove_index(0);
         }
     }
 
-    pub(super) fn retain(&mut self, mut keeps: impl FnMut(IpAddr, IncarnationTag) -> bool) {
-        self.0.retain(|client, master| keeps(*client, *master));
+    pub(super) fn retain(&mut self, mut keeps: impl FnMut(ClientGroup, IncarnationTag) -> bool) {
+        self.0.retain(|group, master| keeps(*group, *master));
     }
 }
 
@@ -82,16 +124,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_table_fits_its_setting_and_forgets_the_oldest_addresses() {
-        let client = |number: usize| IpAddr::from(Ipv6Addr::from_bits(u128::MAX - number as u128));
+    fn a_full_table_fits_its_setting_and_forgets_the_oldest_assignments() {
+        let group = |number: usize| ClientGroup {
+            address: Ipv6Addr::from_bits(u128::MAX - number as u128).into(),
+            service: Service::Database(15),
+        };
         let master = IncarnationTag(u64::MAX);
         let mut table = Assignments::default();
-        (0..CLIENTS_MAX).for_each(|number| table.insert(client(number), master));
+        (0..CLIENTS_MAX).for_each(|number| table.insert(group(number), master));
         assert_eq!(table.encode().len(), CLIENTS_MAX * LINE_BYTES_MAX);
-        assert_eq!(Assignments::decode(&table.encode()), table);
 
-        table.insert(client(CLIENTS_MAX), master);
-        assert_eq!(table.get(client(0)), None);
-        assert_eq!(table.get(client(1)), Some(master));
+        table.insert(group(0), master);
+        table.insert(ClientGroup { service: Service::AnyNode, ..group(0) }, master);
+        assert_eq!([0, 1, 2].map(|it| table.get(group(it))), [Some(master), None, Some(master)]);
+        assert_eq!(Assignments::decode(&table.encode()), table);
     }
 }

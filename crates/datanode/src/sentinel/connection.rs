@@ -1,6 +1,6 @@
 //! One connection to the Sentinel port: authentication, subscriptions, and the few commands that Redis Sentinel has beside SENTINEL.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::assignments::IncarnationTag;
+use super::assignments::{IncarnationTag, Service};
 use super::directory::Sentinel;
 use super::events::{Event, Subscriber};
 use super::masters::Masters;
@@ -150,8 +150,8 @@ enum SubscriptionKind {
 struct Connection<'a> {
     sentinel: &'a Sentinel,
     client: IpAddr,
-    /// The master that was last named for the plain master name on this connection.
-    master: Option<IncarnationTag>,
+    /// The masters that were last named on this connection, for the services that its address has asked for.
+    assigned: BTreeMap<Service, IncarnationTag>,
     id: u64,
     name: Vec<u8>,
     version: Version,
@@ -167,7 +167,7 @@ impl<'a> Connection<'a> {
         Self {
             sentinel,
             client,
-            master: None,
+            assigned: BTreeMap::new(),
             id: sentinel.node.clients.next_id(),
             name: Vec::new(),
             version: Version::Resp2,
@@ -212,9 +212,9 @@ impl<'a> Connection<'a> {
                 let text = "ERR only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / QUIT are allowed in this context";
                 return Err(Error::Other(text.to_owned()));
             }
-            b"sentinel" => self.view(masters).sentinel(args, reply)?,
-            b"role" => self.view(masters).role(reply),
-            b"info" => self.view(masters).info(self.sentinel.unstored_clients(), reply),
+            b"sentinel" => self.view(masters, Some(self.service(args))).sentinel(args, reply)?,
+            b"role" => self.view(masters, None).role(reply),
+            b"info" => self.view(masters, None).info(self.sentinel.unstored_clients(), reply),
             b"client" => self.client(args, reply)?,
             b"publish" => {
                 let text = "ERR PUBLISH is not supported on the Sentinel port, because its messages send clients to other addresses";
@@ -225,17 +225,19 @@ impl<'a> Connection<'a> {
         Ok(())
     }
 
-    /// Returns what the client is told now, and assigns it a master if it has none.
-    fn view<'m>(&mut self, masters: &'m Masters) -> ClientView<'m> {
+    /// Returns the service that a SENTINEL request names. A request without a name, such as MASTERS, counts for the plain master name.
+    fn service(&self, args: Args<'_>) -> Service {
+        let base = &self.sentinel.node.settings.initial.sentinel_master_name;
+        let is_named = |service: &Service| args.get(2) == Some(service.name(base).as_bytes());
+        Service::all().find(is_named).unwrap_or(Service::AnyNode)
+    }
+
+    /// Returns what the client is told now, and assigns it a master for the service that it has `asked` for.
+    fn view<'m>(&mut self, masters: &'m Masters, asked: Option<Service>) -> ClientView<'m> {
         let node = &self.sentinel.node;
-        self.master = self.sentinel.assign(masters, self.client, self.master);
         ClientView {
             masters,
-            named: masters.named(
-                &node.settings.initial.sentinel_master_name,
-                self.client,
-                self.master,
-            ),
+            named: self.sentinel.assign(masters, self.client, asked, &mut self.assigned),
             me: node.topology.me(),
             has_namenode: node.network.has_namenode(),
         }
@@ -381,7 +383,7 @@ impl<'a> Connection<'a> {
 
     /// Returns the events since the last call.
     fn events(&mut self, masters: &Masters) -> Vec<Event> {
-        let named = self.view(masters).named;
+        let named = self.view(masters, Some(Service::AnyNode)).named;
         self.subscriber.update(masters, &named)
     }
 

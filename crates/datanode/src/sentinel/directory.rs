@@ -1,21 +1,19 @@
 //! The state that all connections of the Sentinel port share, and the two tasks that keep it current.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use annulet_cluster::message::{MemberInfo, MemberState};
-use annulet_cluster::settings::SENTINEL_CLIENTS;
+use annulet_cluster::message::MemberInfo;
 use annulet_net::ConnectionLimiter;
 use annulet_net::tls::TlsAcceptor;
-use annulet_ring::{DATABASES, Slot};
-use annulet_store::Db;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::assignments::{Assignments, IncarnationTag};
-use super::masters::{Masters, Service, is_staying};
+use super::assignments::{Assignments, ClientGroup, IncarnationTag, Service};
+use super::masters::{Masters, NamedMaster};
 use crate::node::Node;
 use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
 
@@ -23,8 +21,8 @@ use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_clust
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a new port waits for the other members to open their ports too.
 const START_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often new assignments are stored while the members do not change. It limits the writes that clients can cause at the NameNode.
-const STORE_INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after new assignments were stored. It limits the writes that clients can cause at the NameNode.
+const STORE_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause before assignments are sent again, after a conflict with another node or an error.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// About the most memory that a connection takes, in bytes.
@@ -40,10 +38,12 @@ pub(crate) struct Sentinel {
     pub(super) pending: ConnectionLimiter,
     /// Limits all other connections.
     pub(super) admitted: ConnectionLimiter,
-    /// The present state. Receivers are woken when members or owners change, but not when only the stored assignments do.
+    /// The present state.
     pub(super) masters: watch::Sender<Arc<Masters>>,
     /// The masters that this node has named to clients, and that the NameNode has not stored yet.
     unstored: Mutex<Assignments>,
+    /// Notified when `unstored` gets an entry.
+    assigned: Notify,
 }
 
 impl Sentinel {
@@ -67,6 +67,7 @@ impl Sentinel {
             admitted: ConnectionLimiter::new(connections_max / 4 * 3),
             masters: watch::Sender::default(),
             unstored: Mutex::default(),
+            assigned: Notify::new(),
         });
         sentinel.refresh();
         let running = Arc::clone(&sentinel);
@@ -83,25 +84,45 @@ impl Sentinel {
         sentinel
     }
 
-    /// Returns the master of a client under the plain master name, and sees to it that the client keeps that master.
+    /// Returns the masters of a client for all services, and sees to it that the client keeps those that it has asked for.
     ///
-    /// `previous` is the result of the last call for the same connection. It counts if the table has forgotten the client.
-    pub(super) fn assign(
+    /// `previous` has the assignments of the client's connection, and is updated. They count if the table has forgotten the client.
+    pub(super) fn assign<'m>(
         &self,
-        masters: &Masters,
-        client: IpAddr,
-        previous: Option<IncarnationTag>,
-    ) -> Option<IncarnationTag> {
+        masters: &'m Masters,
+        address: IpAddr,
+        asked: Option<Service>,
+        previous: &mut BTreeMap<Service, IncarnationTag>,
+    ) -> Vec<NamedMaster<'m>> {
         let mut unstored = self.unstored.lock();
-        let master = masters.choose(Service::AnyNode, client, unstored.get(client).or(previous))?;
-        let tag = IncarnationTag::of(&master.node);
-        if is_staying(master) && masters.stored.get(client) != Some(tag) {
-            unstored.insert(client, tag);
-        }
-        Some(tag)
+        // The name of a sharded database leads to the same node as the plain master name.
+        let mut plain_master = None;
+        let name = |service| {
+            let group = ClientGroup { address, service };
+            let stored = masters.stored.get(group);
+            let named = previous.get(&service).copied();
+            let local = unstored.get(group).or(named);
+            let member =
+                masters.assigned(group, local).or_else(|| masters.best(group, plain_master))?;
+            let tag = IncarnationTag::of(&member.node);
+            plain_master.get_or_insert(tag);
+            let is_assigned = asked == Some(service) || stored.or(local).is_some();
+            if is_assigned {
+                previous.insert(service, tag);
+                // A forgotten client is stored again only when it has to move, or a full table would never come to rest.
+                let stays = named == Some(tag) && masters.successor(group, tag).is_none();
+                if stored != Some(tag) && !stays {
+                    unstored.insert(group, tag);
+                    self.assigned.notify_one();
+                }
+            }
+            let name = service.name(&self.node.settings.initial.sentinel_master_name);
+            Some(NamedMaster { name, member, is_assigned })
+        };
+        Service::all().filter_map(name).collect()
     }
 
-    /// Returns the number of client addresses whose master the NameNode has not stored yet.
+    /// Returns the number of assignments that the NameNode has not stored yet.
     pub(super) fn unstored_clients(&self) -> usize {
         self.unstored.lock().len()
     }
@@ -132,29 +153,12 @@ impl Sentinel {
             && view.members_in_service().filter(is_reached).count() * 2
                 <= view.members_in_service().count();
         let is_refused = lifecycle.suspension.is_refused();
-        let unavailable = network.unavailable.lock().clone().unwrap_or_default();
-        let serves =
-            |it: &&MemberInfo| !is_isolated && !is_refused && !unavailable.contains(&it.node.id);
-        let members: Vec<_> = view.members_in_service().filter(serves).cloned().collect();
-        let is_finishing = |it: &&MemberInfo| {
-            (it.state == MemberState::Draining || it.is_restarting)
-                && Slot::all().all(|slot| view.owner(slot) != Some(&it.node))
-        };
-        let finishing: Vec<_> =
-            members.iter().filter(is_finishing).map(|it| it.node.clone()).collect();
-        let sharded = view.settings().sharded_databases();
-        let owner = |number| view.owner(Db::select(number, sharded)?.slot()?).cloned();
-        let database_owners: Vec<_> = (0..DATABASES).map(owner).collect();
-        let stored_version = view.settings().version_of(SENTINEL_CLIENTS);
-
         let before = Arc::clone(&self.masters.borrow());
-        let has_changed = before.members != members
-            || before.finishing != finishing
-            || before.database_owners != database_owners;
-        if !has_changed && before.stored_version == stored_version {
-            return;
+        let mut masters = Masters::read(&self.node, &before);
+        if is_isolated || is_refused {
+            masters.members.clear();
         }
-        if members.is_empty() && !before.members.is_empty() {
+        if masters.members.is_empty() && !before.members.is_empty() {
             let reason = match (is_refused, is_isolated) {
                 (true, _) => "the NameNode refuses this node",
                 (false, true) => {
@@ -164,55 +168,40 @@ impl Sentinel {
             };
             tracing::warn!("the Sentinel port closes its connections for now: {reason}");
         }
-        let stored = match before.stored_version == stored_version {
-            true => before.stored.clone(),
-            false => Assignments::decode(view.settings().get(SENTINEL_CLIENTS).unwrap_or_default()),
-        };
-        self.masters.send_if_modified(|masters| {
-            *masters =
-                Arc::new(Masters { members, finishing, database_owners, stored, stored_version });
-            has_changed
-        });
+        if masters != *before {
+            self.masters.send_replace(Arc::new(masters));
+        }
     }
 
     /// Sends new assignments to the NameNode, which publishes them to all nodes.
     ///
-    /// No client waits for that. While the members stay the same, all nodes compute the same master for a new client anyway. So the
-    /// assignments are sent at once only when the members change.
+    /// No client waits for that. While the members stay the same, all nodes compute the same master for a new client anyway.
     async fn store_assignments(&self) {
-        let mut changes = self.masters.subscribe();
         loop {
-            let masters = Arc::clone(&changes.borrow_and_update());
-            if let Some(table) = self.next_table(&masters) {
-                let change =
-                    ConfigChange::of_sentinel_clients(table.encode(), masters.stored_version);
-                if !matches!(change_cluster(&self.node, change).await, Ok(ChangeOutcome::Applied)) {
-                    sleep(RETRY_INTERVAL).await;
-                    continue;
-                }
-            }
-            let _ = timeout(STORE_INTERVAL, changes.changed()).await;
+            let masters = Arc::clone(&self.masters.borrow());
+            let Some(table) = self.next_table(&masters) else {
+                self.assigned.notified().await;
+                continue;
+            };
+            let change = ConfigChange::of_sentinel_clients(table.encode(), masters.stored_version);
+            let outcome = change_cluster(&self.node, change).await;
+            let is_stored = matches!(outcome, Ok(ChangeOutcome::Applied));
+            sleep(if is_stored { STORE_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     }
 
     /// Returns the stored table with this node's new assignments, or `None` if there are none.
     fn next_table(&self, masters: &Masters) -> Option<Assignments> {
         let mut unstored = self.unstored.lock();
-        // If another node has stored a master for the same client, that master counts.
-        let is_stored =
-            |client| masters.stored.get(client).is_some_and(|it| masters.keeps_clients(it));
-        unstored.retain(|client, master| !is_stored(client) && masters.keeps_clients(master));
-        let new = unstored.clone();
-        drop(unstored);
-        if new.is_empty() {
+        // If another node has stored a master for the same clients, that master counts.
+        unstored.retain(|group, master| {
+            masters.assigned(group, None).is_none() && masters.serving(master).is_some()
+        });
+        if unstored.is_empty() {
             return None;
         }
-        let mut table = masters.stored.clone();
-        let view = self.node.topology.view();
-        table.retain(|_, master| {
-            view.members().iter().any(|it| IncarnationTag::of(&it.node) == master)
-        });
-        new.iter().for_each(|(client, master)| table.insert(client, master));
+        let mut table = Assignments::clone(&masters.stored);
+        unstored.iter().for_each(|(group, master)| table.insert(group, master));
         Some(table)
     }
 }

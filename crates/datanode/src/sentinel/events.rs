@@ -1,12 +1,12 @@
 //! The events for one subscriber, in the formats of Redis Sentinel.
 //!
-//! Some clients close their connections at an event, with commands in flight. So events are sent only when a node that the client may
-//! use is leaving or has failed. None is sent when a database merely moves to another owner, because the old owner forwards commands.
+//! Some clients close their connections at an event, with commands in flight. So an event is sent only if the old master has failed,
+//! or has [stopped the client's connections](super::switch).
 
 use annulet_cluster::message::MemberInfo;
 
 use super::assignments::IncarnationTag;
-use super::masters::{Masters, NamedMaster, Service, host_and_port};
+use super::masters::{Masters, NamedMaster, host_and_port};
 
 /// A message on one of Sentinel's channels.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,106 +15,59 @@ pub(super) struct Event {
     pub(super) message: String,
 }
 
-/// The nodes that a subscriber may be connected to.
+/// The masters that a subscriber had at its last update.
 #[derive(Default)]
 pub(super) struct Subscriber {
-    used: Vec<UsedNode>,
-}
-
-/// A node that has been the master of a service, and still serves.
-struct UsedNode {
-    service: Service,
-    member: MemberInfo,
-    /// Whether the subscriber was told to leave the node. Some clients ignore that, and stay.
-    is_switched: bool,
-    /// Whether the node was [about to leave](Masters::finishing) when it was last seen.
-    is_finishing: bool,
+    /// For each service, the master and whether it was [assigned](NamedMaster::is_assigned).
+    previous: Vec<(MemberInfo, bool)>,
 }
 
 impl Subscriber {
-    /// Takes note of the subscriber's present masters, and returns the events since the last call.
+    /// Takes note of the subscriber's present masters, one for each service, and returns the events since the last call.
     pub(super) fn update(&mut self, masters: &Masters, named: &[NamedMaster<'_>]) -> Vec<Event> {
         let mut events = Vec::new();
-        let serves = |used: &UsedNode| masters.members.iter().any(|it| it.node == used.member.node);
-        for NamedMaster { service, name, member } in named {
-            self.used.retain(|it| it.service != *service || it.member.node != member.node);
+        for ((old, was_assigned), NamedMaster { name, member, .. }) in
+            self.previous.iter().zip(named)
+        {
+            let (host, port) = host_and_port(&old.addresses.client);
             let (new_host, new_port) = host_and_port(&member.addresses.client);
-            for old in self.used.iter_mut().filter(|it| it.service == *service) {
-                let (host, port) = host_and_port(&old.member.addresses.client);
-                // node-redis listens only for this event. It needs none in a drain, which ends with the close of its connection.
-                if !serves(old) && !old.is_finishing {
-                    events.push(Event {
-                        channel: "+sdown",
-                        message: format!("master {name} {host} {port}"),
-                    });
-                }
-                let has_to_leave = !masters.keeps_clients(IncarnationTag::of(&old.member.node));
-                if has_to_leave && !std::mem::replace(&mut old.is_switched, true) {
-                    let message = format!("{name} {host} {port} {new_host} {new_port}");
-                    events.push(Event { channel: "+switch-master", message });
-                }
+            let is_down = masters.serving(IncarnationTag::of(&old.node)).is_none();
+            // node-redis listens only for this event. It needs none in a planned change, which ends with the close of its connection.
+            if is_down {
+                let message = format!("master {name} {host} {port}");
+                events.push(Event { channel: "+sdown", message });
             }
-            let member = (*member).clone();
-            self.used.push(UsedNode {
-                service: *service,
-                member,
-                is_switched: false,
-                is_finishing: false,
-            });
+            if is_down || *was_assigned && old.node != member.node {
+                let message = format!("{name} {host} {port} {new_host} {new_port}");
+                events.push(Event { channel: "+switch-master", message });
+            }
         }
-        self.used.retain(serves);
-        for used in &mut self.used {
-            used.is_finishing = masters.finishing.contains(&used.member.node);
-        }
+        self.previous = named.iter().map(|it| (it.member.clone(), it.is_assigned)).collect();
         events
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use annulet_cluster::message::MemberState;
-
     use super::*;
     use crate::sentinel::masters::tests::{cluster, member};
 
     #[test]
-    fn a_client_is_told_to_leave_a_former_owner_only_when_that_drains_or_fails() {
+    fn a_subscriber_hears_of_failures_and_of_changes_of_its_assignments() {
         let mut subscriber = Subscriber::default();
-        let mut events = |masters: &Masters, owner| -> Vec<String> {
-            let owner = member(owner);
-            let named =
-                [NamedMaster { service: Service::Database(0), name: "q".into(), member: &owner }];
-            subscriber
-                .update(masters, &named)
-                .iter()
-                .map(|it| format!("{} {}", it.channel, it.message))
-                .collect()
+        let mut events = |nodes, master, is_assigned| -> Vec<String> {
+            let master = member(master);
+            let named = [NamedMaster { name: "q".into(), member: &master, is_assigned }];
+            let events = subscriber.update(&cluster(nodes), &named);
+            events.iter().map(|it| format!("{} {}", it.channel, it.message)).collect()
         };
-        let mut masters = cluster(3);
-        assert!(events(&masters, 2).is_empty());
-        assert!(events(&masters, 3).is_empty(), "node 2 forwards to the new owner");
-
-        masters.members[1].state = MemberState::Draining;
-        assert_eq!(events(&masters, 3), ["+switch-master q 10.0.0.2 7001 10.0.0.3 7001"]);
-        assert!(events(&masters, 3).is_empty());
-
-        masters.members.remove(1);
+        assert!(events(3, 1, false).is_empty());
+        assert!(events(3, 2, true).is_empty(), "node 1 has stopped no connection");
+        assert!(events(3, 2, true).is_empty());
+        assert_eq!(events(3, 3, true), ["+switch-master q 10.0.0.2 7001 10.0.0.3 7001"]);
         assert_eq!(
-            events(&masters, 3),
-            ["+sdown master q 10.0.0.2 7001"],
-            "it failed in its drain"
-        );
-
-        assert_eq!(
-            events(&cluster(1), 1),
+            events(1, 1, true),
             ["+sdown master q 10.0.0.3 7001", "+switch-master q 10.0.0.3 7001 10.0.0.1 7001"]
         );
-
-        let mut masters = cluster(2);
-        masters.members[0].state = MemberState::Draining;
-        masters.finishing.push(member(1).node);
-        assert_eq!(events(&masters, 2), ["+switch-master q 10.0.0.1 7001 10.0.0.2 7001"]);
-        masters.members.remove(0);
-        assert!(events(&masters, 2).is_empty(), "it has finished its drain");
     }
 }

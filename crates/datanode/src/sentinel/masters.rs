@@ -1,34 +1,15 @@
 //! Chooses the node that a client gets as its master.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use annulet_cluster::message::{MemberInfo, MemberState};
+use annulet_cluster::settings::SENTINEL_CLIENTS;
 use annulet_ring::{DATABASES, NodeRef};
+use annulet_store::Db;
 
-use super::assignments::{Assignments, IncarnationTag};
-
-/// What a master name stands for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Service {
-    /// Any node.
-    AnyNode,
-    /// The node that owns the database with this number, or any node if that database is sharded.
-    Database(u8),
-}
-
-impl Service {
-    fn all() -> impl Iterator<Item = Self> {
-        [Self::AnyNode].into_iter().chain((0..DATABASES).map(Self::Database))
-    }
-
-    /// Returns the master name of this service. `base` is the setting `sentinel_master_name`.
-    fn name(self, base: &str) -> String {
-        match self {
-            Self::AnyNode => base.to_owned(),
-            Self::Database(number) => format!("{base}-db{number}"),
-        }
-    }
-}
+use super::assignments::{Assignments, ClientGroup, IncarnationTag, Service};
+use crate::node::Node;
 
 /// Returns the host and the port of an announced address. Sentinel writes an IPv6 address without brackets.
 pub(super) fn host_and_port(address: &str) -> (&str, &str) {
@@ -42,82 +23,103 @@ pub(super) fn run_id(node: &NodeRef) -> String {
 }
 
 /// Returns whether a member neither drains nor is about to restart.
-pub(super) fn is_staying(member: &MemberInfo) -> bool {
+fn is_staying(member: &MemberInfo) -> bool {
     matches!(member.state, MemberState::Joining | MemberState::Active) && !member.is_restarting
 }
 
 /// The present master of a client for one service.
 pub(super) struct NamedMaster<'a> {
-    pub(super) service: Service,
     pub(super) name: String,
     pub(super) member: &'a MemberInfo,
+    /// Whether a client at this address has asked for the name, so that the master is an assignment.
+    pub(super) is_assigned: bool,
 }
 
-/// The cluster as the Sentinel port sees it at one moment.
+/// What the NameNode has published, as far as it matters to Sentinel clients.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Masters {
     /// The members that serve clients now, also those that are leaving. It is empty while this node is cut off from its cluster.
     pub(super) members: Vec<MemberInfo>,
-    /// The members that drain or restart and own no slot any more. They are about to close their clients and to leave.
-    pub(super) finishing: Vec<NodeRef>,
     /// The owner of each unsharded database, by its number.
-    pub(super) database_owners: Vec<Option<NodeRef>>,
+    database_owners: Vec<Option<NodeRef>>,
     /// The assignments that the NameNode has stored.
-    pub(super) stored: Assignments,
+    pub(super) stored: Arc<Assignments>,
     /// The version of the setting with `stored`.
     pub(super) stored_version: u64,
 }
 
 impl Masters {
-    /// Returns the master of a client, or `None` if no member serves clients. `unstored` is the master that this node has
-    /// already named to the client, if the NameNode has not stored that yet.
-    pub(super) fn choose(
+    /// Reads the latest state that a node knows. The table of `before` is reused if it is still current.
+    pub(super) fn read(node: &Node, before: &Self) -> Self {
+        let view = node.topology.view();
+        let settings = view.settings();
+        let unavailable = node.network.unavailable.lock().clone().unwrap_or_default();
+        let members = view.members_in_service().filter(|it| !unavailable.contains(&it.node.id));
+        let sharded = settings.sharded_databases();
+        let owner = |number| view.owner(Db::select(number, sharded)?.slot()?).cloned();
+        let stored_version = settings.version_of(SENTINEL_CLIENTS);
+        let stored = match before.stored_version == stored_version {
+            true => Arc::clone(&before.stored),
+            false => {
+                Arc::new(Assignments::decode(settings.get(SENTINEL_CLIENTS).unwrap_or_default()))
+            }
+        };
+        Self {
+            members: members.cloned().collect(),
+            database_owners: (0..DATABASES).map(owner).collect(),
+            stored,
+            stored_version,
+        }
+    }
+
+    /// Returns the member with this tag, if it serves clients.
+    pub(super) fn serving(&self, tag: IncarnationTag) -> Option<&MemberInfo> {
+        self.members.iter().find(|it| IncarnationTag::of(&it.node) == tag)
+    }
+
+    /// Returns the master that a group was assigned, if that still serves. `unstored` is the master that this node has named to the
+    /// group. It counts only if the NameNode has stored no other.
+    pub(super) fn assigned(
         &self,
-        service: Service,
-        client: IpAddr,
+        group: ClientGroup,
         unstored: Option<IncarnationTag>,
     ) -> Option<&MemberInfo> {
-        let owner = match service {
+        [self.stored.get(group), unstored].into_iter().flatten().find_map(|tag| self.serving(tag))
+    }
+
+    /// Returns the best master for a group, or `None` if no member serves clients. Among equally good members, `favourite` wins.
+    pub(super) fn best(
+        &self,
+        group: ClientGroup,
+        favourite: Option<IncarnationTag>,
+    ) -> Option<&MemberInfo> {
+        let owner = match group.service {
             Service::AnyNode => None,
             Service::Database(number) => self.database_owners.get(usize::from(number))?.as_ref(),
         };
-        let stored = self.stored.get(client);
-        let candidates = self.members.iter();
-        // An owner that drains is named until the database has moved, so that its clients move only once.
-        if let Some(owner) = candidates.clone().find(|it| owner == Some(&it.node)) {
-            return Some(owner);
-        }
         // The criteria are in order of priority.
-        candidates.max_by_key(|member| {
-            let tag = Some(IncarnationTag::of(&member.node));
+        self.members.iter().max_by_key(|member| {
             (
+                // An owner that drains is named until the database has moved, so that its clients move only once.
+                owner == Some(&member.node),
                 is_staying(member),
-                tag == stored,
-                tag == unstored,
+                favourite == Some(IncarnationTag::of(&member.node)),
                 // A node that joins may not have opened its ports yet.
                 member.state == MemberState::Active,
-                rendezvous_score(client, member),
+                rendezvous_score(group.address, member),
             )
         })
     }
 
-    /// Returns the masters of a client for all services. `base` is the setting `sentinel_master_name`.
-    pub(super) fn named(
+    /// Returns the node to which `master` has to pass a group on. Returns `None` if the group can stay, or if `master` does not serve.
+    pub(super) fn successor(
         &self,
-        base: &str,
-        client: IpAddr,
-        unstored: Option<IncarnationTag>,
-    ) -> Vec<NamedMaster<'_>> {
-        let named = |service: Service| {
-            let member = self.choose(service, client, unstored)?;
-            Some(NamedMaster { service, name: service.name(base), member })
-        };
-        Service::all().filter_map(named).collect()
-    }
-
-    /// Returns whether the clients of an incarnation can stay with it.
-    pub(super) fn keeps_clients(&self, master: IncarnationTag) -> bool {
-        self.members.iter().any(|it| IncarnationTag::of(&it.node) == master && is_staying(it))
+        group: ClientGroup,
+        master: IncarnationTag,
+    ) -> Option<IncarnationTag> {
+        self.serving(master)?;
+        let best = IncarnationTag::of(&self.best(group, Some(master))?.node);
+        (best != master).then_some(best)
     }
 }
 
@@ -179,8 +181,12 @@ pub(super) mod tests {
         (0..100_u32).map(|number| IpAddr::from((0x0a01_0000 + number).to_be_bytes()))
     }
 
-    fn chosen(masters: &Masters, service: Service, client: IpAddr) -> u128 {
-        masters.choose(service, client, None).expect("a master").node.inc.0
+    fn tag(number: u8) -> IncarnationTag {
+        IncarnationTag::of(&member(number).node)
+    }
+
+    fn chosen(masters: &Masters, service: Service, address: IpAddr) -> u128 {
+        masters.best(ClientGroup { address, service }, None).expect("a master").node.inc.0
     }
 
     #[test]
@@ -198,26 +204,35 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn an_assigned_client_moves_only_when_its_master_leaves() {
+    fn an_assignment_holds_for_as_long_as_its_master_serves() {
         let mut masters = cluster(3);
-        let client = clients().find(|it| chosen(&masters, Service::AnyNode, *it) == 3).unwrap();
-        let [first, second] = [1, 2].map(|number| IncarnationTag::of(&member(number).node));
-        let with_unstored =
-            |masters: &Masters| masters.choose(Service::AnyNode, client, Some(second)).cloned();
-        assert_eq!(with_unstored(&masters), Some(member(2)));
-        masters.stored.insert(client, first);
-        assert_eq!(with_unstored(&masters), Some(member(1)), "the stored master wins a race");
+        let group = ClientGroup { address: [10, 1, 0, 1].into(), service: Service::AnyNode };
+        assert_eq!(masters.assigned(group, Some(tag(2))), Some(&member(2)));
+        Arc::make_mut(&mut masters.stored).insert(group, tag(1));
+        assert_eq!(masters.assigned(group, Some(tag(2))), Some(&member(1)), "the stored one wins");
+
+        masters.members[0].state = MemberState::Draining;
+        assert_eq!(masters.assigned(group, None), Some(&masters.members[0]));
+        masters.members.remove(0);
+        assert_eq!(masters.assigned(group, None), None);
+    }
+
+    #[test]
+    fn a_master_passes_clients_on_only_when_it_leaves_or_their_database_has_moved() {
+        let mut masters = cluster(3);
+        let address = clients().find(|it| chosen(&masters, Service::AnyNode, *it) == 3).unwrap();
+        let [plain, database] = [Service::AnyNode, Service::Database(5)]
+            .map(|service| ClientGroup { address, service });
+        assert_eq!(masters.successor(plain, tag(1)), None);
+        assert_eq!(masters.successor(database, tag(2)), Some(tag(1)));
 
         masters.members[0].is_restarting = true;
-        assert_eq!(chosen(&masters, Service::AnyNode, client), 3);
+        assert_eq!(masters.successor(plain, tag(1)), Some(tag(3)));
+        assert_eq!(masters.successor(database, tag(1)), None);
         masters.members[2].state = MemberState::Joining;
-        assert_eq!(chosen(&masters, Service::AnyNode, client), 2);
+        assert_eq!(masters.successor(plain, tag(1)), Some(tag(2)));
         masters.members.truncate(1);
-        assert_eq!(
-            chosen(&masters, Service::AnyNode, client),
-            1,
-            "the last node is named to its end"
-        );
+        assert_eq!(masters.successor(plain, tag(1)), None, "the last node is named to its end");
     }
 
     #[test]

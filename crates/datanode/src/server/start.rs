@@ -196,6 +196,7 @@ impl DataNode {
             })?;
         }
         tokio::spawn(watchdog::run(Arc::clone(&node)));
+        tokio::spawn(sentinel::switch_clients(Arc::clone(&node)));
         tokio::spawn(peer::retry_unreachable(Arc::clone(&node)));
         tokio::spawn(open(Arc::clone(&node), clients, drain, sentinel, control_link, opened));
         let (ended, ended_seen) = watch::channel(false);
@@ -310,7 +311,7 @@ impl DataNode {
         drain::final_message(&self.node)
     }
 
-    /// Closes the connections of clients after the replies that are under way, within 1.25 s.
+    /// Closes the connections of clients after the replies that are under way, within 1.5 s.
     pub async fn close_clients(&self) {
         shutdown::close_clients(&self.node, CLOSE_TIMEOUT).await;
     }

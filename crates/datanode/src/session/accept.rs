@@ -90,6 +90,10 @@ impl ClientAcceptor {
         session.authenticated = !needs_password;
         // Tells the registry whether the connection is authenticated now.
         node.clients.measured(&record, BufferUsage::default(), needs_password);
+        if self.mode != Mode::Cluster {
+            // The Sentinel port never names the port for Redis Cluster clients.
+            node.clients.make_holdable(&record);
+        }
         Some(AcceptedClient { session, record, stream })
     }
 

@@ -1,12 +1,14 @@
 //! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
 
+pub(crate) mod graceful_close;
 mod output_limit_exemptions;
 mod parking;
 pub(crate) mod pause;
 pub(crate) mod request_admission;
 mod unblock;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
@@ -16,6 +18,7 @@ use annulet_net::{LogRateLimiter, clock, random};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use self::graceful_close::GracefulClose;
 pub(crate) use self::output_limit_exemptions::BufferUsage;
 use self::request_admission::RequestAdmission;
 use self::unblock::BlockState;
@@ -46,6 +49,7 @@ pub(crate) struct Client {
     closing: AtomicBool,
     /// See [`Client::lingers`]. Set before `closing`, which publishes it.
     lingers: AtomicBool,
+    graceful_close: GracefulClose,
     /// Whether the connection has ever sent a blocking command.
     has_blocked: AtomicBool,
     /// Whether the broker has invalidations for the client. Written under its lock.
@@ -129,7 +133,7 @@ impl Client {
     }
 
     /// Ends the connection like [`Self::close`], with a [lingering close](Self::lingers).
-    fn close_lingering(&self) {
+    pub(crate) fn close_lingering(&self) {
         self.lingers.store(true, Ordering::Relaxed);
         self.close();
     }
@@ -231,6 +235,8 @@ struct OpenClients {
     clients: BTreeMap<u64, Arc<Client>>,
     /// The node stops: new connections end at once.
     closing: bool,
+    /// New connections from these addresses are [held](graceful_close::ClientHold).
+    held_addresses: BTreeSet<IpAddr>,
 }
 
 impl Clients {
@@ -500,6 +506,7 @@ impl Clients {
             session: Mutex::new(session.clone()),
             closing: AtomicBool::new(open.closing),
             lingers: AtomicBool::new(open.closing),
+            graceful_close: GracefulClose::default(),
             has_blocked: AtomicBool::new(false),
             has_invalidations: AtomicBool::new(false),
             parks_left: AtomicU8::new(parking::FIRST_PARKS),

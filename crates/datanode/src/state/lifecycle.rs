@@ -3,7 +3,7 @@
 pub(crate) mod health;
 
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use annulet_cluster::message::ToNameNode::{self, Leave};
 use annulet_net::{clock, random};
@@ -53,6 +53,8 @@ pub(crate) struct Lifecycle {
     pub(crate) is_stopping: AtomicBool,
     /// Whether the node hands its slots to their replicas, because its process ends and its data directory stays.
     pub(crate) is_restarting: AtomicBool,
+    /// The latest version of the topology by which no Sentinel client has to leave this node any more.
+    pub(crate) sentinel_switched_version: AtomicU64,
     /// Set once, when the node stops. All tasks then end.
     pub(crate) stop: watch::Sender<bool>,
 }

@@ -34,7 +34,10 @@ pub(crate) async fn run(node: &Node, close_timeout: Duration) {
     node.network.heartbeat_requested.notify_one();
     let handover = async {
         let is_announced = |view: &View| view.member(&me.id).is_none_or(|it| it.is_restarting);
-        let switchovers = until(node, |view| is_announced(view) && !has_successor(view, &me));
+        let switchovers = async {
+            until(node, |view| is_announced(view) && !has_successor(view, &me)).await;
+            shutdown::until_sentinel_clients_switched(node).await;
+        };
         let _ = tokio::time::timeout(SWITCHOVER_TIMEOUT, switchovers).await;
         shutdown::close_clients(node, close_timeout).await;
         node.network.heartbeat_requested.notify_one();

@@ -73,13 +73,14 @@ impl Clients {
         self.begin_wait(client, false)
     }
 
-    /// Closes the connections that have ever sent a blocking command, and those that send one later. Returns whether there were any.
+    /// [Stops](Client::stop) the connections that have ever sent a blocking command, and closes those that send one later.
+    /// Returns whether there were any.
     pub(crate) fn close_consumers(&self) -> bool {
         self.closes_consumers.store(true, Ordering::SeqCst);
         let open = self.open.lock();
         let mut has_closed = false;
         for client in open.clients.values().filter(|it| it.has_blocked.load(Ordering::SeqCst)) {
-            client.close_lingering();
+            client.stop();
             has_closed = true;
         }
         has_closed

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use annulet_cluster::settings::SENTINEL_CLIENTS;
 use annulet_net::clock;
 use tokio::sync::watch;
 use tracing::Instrument as _;
@@ -19,7 +20,11 @@ const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
 const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// How long other connections stay open after those with blocking commands were closed.
-const CONSUMER_GRACE: Duration = Duration::from_secs(1);
+pub(crate) const CONSUMER_GRACE: Duration = Duration::from_secs(1);
+/// How long a connection may take to reach the end of a pipeline before it is closed in the middle of one.
+pub(crate) const PIPELINE_GRACE: Duration = Duration::from_secs(1);
+/// How long a node without slots waits until its Sentinel clients have new masters.
+const SENTINEL_SWITCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the conditions of a shutdown are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// A client that has sent a request within this time may be about to send the next one, in microseconds.
@@ -77,6 +82,8 @@ fn is_leaving(state: &DrainState) -> bool {
 /// Closes the clients of a node without slots, and waits until its peers no longer need it.
 async fn disconnect(node: &Node) {
     tracing::info!(clients = node.clients.count(), "all slots migrated; closing clients");
+    let _ =
+        tokio::time::timeout(SENTINEL_SWITCH_TIMEOUT, until_sentinel_clients_switched(node)).await;
     // Clients that follow the topology go elsewhere by themselves. One whose connection is closed just after it has
     // sent a command cannot know that the command did not run.
     let since = || clock::unix_micros().saturating_sub(ACTIVE_WITHIN_MICROS);
@@ -130,16 +137,29 @@ async fn until_empty(node: &Node) -> bool {
     }
 }
 
-/// Closes the client ports, and each connection after the replies to its commands in progress. Connections with blocking commands
+/// Waits until the Sentinel clients that have to leave by the present topology have new masters, or the NameNode is unreachable.
+pub(crate) async fn until_sentinel_clients_switched(node: &Node) {
+    let view = node.topology.view();
+    while view.settings().get(SENTINEL_CLIENTS).is_some()
+        && node.network.has_namenode()
+        && node.lifecycle.sentinel_switched_version.load(Ordering::Relaxed) < view.version()
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Closes the client ports, and each connection after the replies to its present pipeline. Connections with blocking commands
 /// are closed first, and these commands are cancelled without a reply. Then delivers the queued messages.
 ///
-/// The last replies and the messages may each take `timeout`. Blocking commands add up to half of `timeout`.
+/// The last replies and the messages may each take `timeout`. Blocking commands and pipelines each add up to half of `timeout`.
 pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
     node.lifecycle.client_ports.send_replace(ClientPortState::Closing);
     // A Celery worker records a job that it has popped on a second connection, and loses the job if that connection is closed.
     if node.clients.close_consumers() {
         tokio::time::sleep(CONSUMER_GRACE.min(timeout / 2)).await;
     }
+    node.clients.stop_all();
+    until_none(PIPELINE_GRACE.min(timeout / 2), || node.clients.count_serving()).await;
     node.clients.close_all();
     until_none(timeout, || node.clients.count()).await;
     let _ = tokio::time::timeout(timeout, node.pubsub.broker.flushed()).await;
@@ -147,7 +167,7 @@ pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
 }
 
 /// Waits until the count is zero, for `timeout` at most.
-async fn until_none(timeout: Duration, count: impl Fn() -> usize) {
+pub(crate) async fn until_none(timeout: Duration, count: impl Fn() -> usize) {
     let gone = async {
         while count() > 0 {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,0 +1,115 @@
+//! The planned switch of Sentinel clients to another master: in a drain, before a restart, and after the move of their database.
+//!
+//! Clients such as go-redis close their busy connections when they learn of a new master, and send the commands again. So only the
+//! old master changes an assignment while it serves, and it takes these steps:
+//!
+//! 1. It stops the connections from the clients' addresses, and answers the commands that have started.
+//! 2. It stores the new masters. All Sentinel ports then change their answers, and send `+switch-master`.
+//! 3. It closes the stopped connections. They never run a command again, because a client may learn of the switch at any later time.
+//!
+//! This runs on every node, because a master needs no Sentinel port of its own.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use annulet_cluster::settings::SENTINEL_CLIENTS;
+use annulet_resp::Error;
+use tokio::time::{sleep, timeout};
+
+use super::assignments::{Assignments, ClientGroup, IncarnationTag};
+use super::masters::Masters;
+use crate::node::Node;
+use crate::reconfiguration::settings::{ChangeOutcome, ConfigChange, change_cluster};
+use crate::state::clients::graceful_close::{ClientHold, CloseProgress};
+use crate::tasks::drain::shutdown::{CONSUMER_GRACE, PIPELINE_GRACE, until_none};
+
+/// How long the switch waits for commands that have started.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long clients get to read their last replies before the switch, and to act on the switch before their connections are closed.
+const CLIENT_GRACE: Duration = Duration::from_millis(250);
+/// The shortest time between two checks. A migration changes the topology very often.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// The longest time between two checks. Whether a member is available is not part of the topology.
+const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(500);
+/// The pause after a switch that the NameNode did not store. Each attempt disconnects the clients.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Switches the clients that have to leave this node, until the node stops.
+pub(crate) async fn switch_clients(node: Arc<Node>) {
+    let mut stop = node.lifecycle.stop.subscribe();
+    tokio::select! {
+        biased;
+        _ = stop.wait_for(|stop| *stop) => {}
+        () = follow_topology(&node) => {}
+    }
+}
+
+async fn follow_topology(node: &Node) {
+    let mut changes = node.slots.state_changes();
+    let has_clients = || node.topology.view().settings().get(SENTINEL_CLIENTS).is_some();
+    while !has_clients() && changes.changed().await.is_ok() {}
+    let mut masters = Masters::default();
+    loop {
+        let version = node.topology.view().version();
+        masters = Masters::read(node, &masters);
+        let addresses: BTreeSet<_> = leaving(node, &masters).map(|(it, _)| it.address).collect();
+        if addresses.is_empty() {
+            node.lifecycle.sentinel_switched_version.store(version, Relaxed);
+        } else if node.network.has_namenode() {
+            if let Err(error) = switch(node, &addresses).await {
+                tracing::warn!(%error, "Sentinel clients could not be switched to other nodes; this node tries again");
+                sleep(RETRY_INTERVAL).await;
+            }
+            continue;
+        }
+        sleep(CHECK_INTERVAL_MIN).await;
+        let _ = timeout(CHECK_INTERVAL_MAX, changes.changed()).await;
+    }
+}
+
+/// Returns the groups that have to leave this node, each with its next master.
+fn leaving(node: &Node, masters: &Masters) -> impl Iterator<Item = (ClientGroup, IncarnationTag)> {
+    let me = IncarnationTag::of(&node.topology.me());
+    let own = masters.stored.iter().filter(move |(_, master)| *master == me);
+    own.filter_map(move |(group, _)| Some((group, masters.successor(group, me)?)))
+}
+
+/// Takes the three steps for the clients at these addresses.
+async fn switch(node: &Node, addresses: &BTreeSet<IpAddr>) -> Result<(), Error> {
+    let hold = ClientHold::new(&node.clients, addresses);
+    // A Celery worker records a job that it has popped on a second connection. A restart has little time for that.
+    if hold.stop_consumers() {
+        let is_restarting = node.lifecycle.is_restarting.load(Relaxed);
+        sleep(if is_restarting { CLIENT_GRACE } else { CONSUMER_GRACE }).await;
+    }
+    hold.stop_all();
+    until_none(PIPELINE_GRACE, || hold.count_before(CloseProgress::Answered)).await;
+    hold.interrupt_pipelines();
+    until_none(COMMAND_TIMEOUT, || hold.count_before(CloseProgress::Finished)).await;
+    sleep(CLIENT_GRACE).await;
+    store_successors(node, addresses).await?;
+    tracing::info!(addresses = addresses.len(), "switched Sentinel clients to other nodes");
+    sleep(CLIENT_GRACE).await;
+    Ok(())
+}
+
+/// Stores the next masters of the groups at these addresses that have to leave this node.
+async fn store_successors(node: &Node, addresses: &BTreeSet<IpAddr>) -> Result<(), Error> {
+    loop {
+        let masters = Masters::read(node, &Masters::default());
+        let mut table = Assignments::clone(&masters.stored);
+        for (group, successor) in leaving(node, &masters) {
+            if addresses.contains(&group.address) {
+                table.insert(group, successor);
+            }
+        }
+        let change = ConfigChange::of_sentinel_clients(table.encode(), masters.stored_version);
+        match change_cluster(node, change).await? {
+            ChangeOutcome::Applied => return Ok(()),
+            ChangeOutcome::Conflict => {}
+        }
+    }
+}
