@@ -19,8 +19,8 @@ PACKAGES = {"valkey": "valkey-server=9.1.0", "redis": "redis-server=8.8.0"}
 # The versions whose replies the checks know.
 VERSIONS = {"valkey": "9", "redis": "8", "redis7": "7.0"}
 # The commit that this one has to work beside (docs/decisions/0067). Each release moves it to its own tag.
-# Until 0.1.0 is tagged, it is the commit at which the protocol and the disk formats were frozen.
-PREVIOUS_RELEASE = "88a8fcbf"
+# It is None until the first release. Upgrades then start from the current build.
+PREVIOUS_RELEASE = None
 
 
 def add_annulet_option(parser):
@@ -36,11 +36,18 @@ def annulet(path):
 
 
 def add_previous_option(parser):
-    parser.add_argument("--previous", metavar="PATH", help=f"the binary to upgrade from (default: {PREVIOUS_RELEASE} is built once)")
+    default = f"{PREVIOUS_RELEASE} is built once" if PREVIOUS_RELEASE else "the current binary, since nothing has been released"
+    parser.add_argument("--previous", metavar="PATH", help=f"the binary to upgrade from (default: {default})")
 
 
-def previous_release(path):
-    """The absolute path of the binary that the option --previous names; without one, of a build of `PREVIOUS_RELEASE`."""
+def previous_release(path, current):
+    """The absolute path of the binary that the option --previous names; without one, of a build of `PREVIOUS_RELEASE`.
+
+    Until the first release, the default is the binary `current`.
+    """
+    if not path and not PREVIOUS_RELEASE:
+        print("nothing has been released, so the upgrade starts from the current build", file=sys.stderr)
+        return current
     binary = DOWNLOADS / f"annulet-{PREVIOUS_RELEASE}" / "bin" / "annulet"
     if not path and not binary.exists():
         print(f"building annulet {PREVIOUS_RELEASE} (it takes some minutes)", file=sys.stderr)

@@ -92,7 +92,11 @@ fn a_directory_in_use_of_another_cluster_or_format_or_outdated_stops_the_start()
     let other_port = cluster.next_port();
     let [foreign, older, empty] =
         ["foreign", "older", "empty"].map(|name| cluster.directory.path().join(name));
-    copy_directory(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-4"), &foreign);
+    let mut other_cluster = Cluster::start_with(1, &[DATA_DIRS]);
+    let its_port = other_cluster.ports()[0];
+    stop(&mut other_cluster, its_port);
+    copy_directory(&other_cluster.data_dir(its_port), &foreign);
+    drop(other_cluster);
     assert_refused(
         &cluster,
         other_port,

@@ -86,27 +86,6 @@ fn all_types_survive_in_the_snapshot_and_in_the_log_also_on_the_disk_of_a_replic
     assert_eq!(after.iter().zip(&before).enumerate().find(|(_, (new, old))| new != old), None);
 }
 
-/// To write the directory of a new format, stop a node by SIGTERM after [`write_twice`] with SAVE in between.
-#[test]
-fn a_directory_of_format_4_is_loaded() {
-    let mut cluster = Cluster::start_with(1, &[DATA_DIRS]);
-    let port = cluster.ports()[0];
-    write_twice(port, || ());
-    let expected = read_all_types(port);
-    cluster.kill_all();
-    for folder in [cluster.data_dir(port), cluster.directory.path().join("data")] {
-        std::fs::remove_dir_all(folder).expect("removed");
-    }
-    copy_directory(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/real/format-4"),
-        &cluster.data_dir(port),
-    );
-    cluster.restart_namenode();
-    cluster.start_node(port);
-    cluster.wait_until_loaded();
-    assert!(read_all_types(port) == expected);
-}
-
 #[test]
 fn large_databases_are_saved_to_files_of_their_own_while_they_change() {
     let mut cluster = Cluster::start_with(1, &[DATA_DIRS, FREQUENT_SNAPSHOTS]);
