@@ -63,9 +63,6 @@ impl Refusal {
             Self::OutOfMemory => Error::OutOfMemory,
             Self::BusyScript if call.spec.group == Group::Transactions => exec_abort(&busy_error()),
             Self::BusyScript => busy_error(),
-            Self::NoReplicas if call.spec.group == Group::Transactions => {
-                exec_abort(&no_replicas())
-            }
             Self::NoReplicas => no_replicas(),
             Self::Disk(fault) => disk_error(call, fault),
             Self::ModeSwitched => switched_error(call),
@@ -180,8 +177,15 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             Err(refusal)
         }
         Access::Run if is_write && node.durability.replication.lacks_replicas(slot) => {
-            // A client that is blocked already goes on waiting.
-            Err(if call.is_blocked { stalled(Stall::TooFewReplicas) } else { Refusal::NoReplicas })
+            if call.is_blocked {
+                // A client that is blocked already goes on waiting.
+                Err(stalled(Stall::TooFewReplicas))
+            } else if call.spec.runs_other_commands() {
+                // It may only read. Its supervisor refuses the writes.
+                Ok(())
+            } else {
+                Err(Refusal::NoReplicas)
+            }
         }
         Access::Run => Ok(()),
     }

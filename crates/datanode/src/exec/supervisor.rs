@@ -13,7 +13,7 @@ use annulet_resp::{Args, Error, Reply};
 use annulet_ring::Slot;
 use annulet_store::{Db, Entries};
 
-use super::admission::disk_error;
+use super::admission::{disk_error, no_replicas};
 use super::call::Call;
 use super::invoke::Invocation;
 use crate::durability::log_queue::LogQueue;
@@ -176,6 +176,11 @@ impl Supervisor for NodeSupervisor<'_> {
 
     fn is_out_of_memory(&self) -> bool {
         self.is_out_of_memory
+    }
+
+    fn write_refusal(&self, slots: &[Entries<'_>]) -> Option<Error> {
+        let replication = &self.node.durability.replication;
+        slots.iter().any(|it| replication.lacks_replicas(it.slot())).then(no_replicas)
     }
 
     fn is_persistent(&self) -> bool {

@@ -44,6 +44,36 @@ async fn refused_at_exec(member: &Member, client: &mut Wire, commands: &[&[&str]
 }
 
 #[tokio::test]
+async fn below_min_replicas_to_write_scripts_and_transactions_read_but_do_not_write() {
+    const REFUSAL: &str = "NOREPLICAS Not enough good replicas to write.";
+    const READ: &str = "return redis.call('STRLEN', KEYS[1])";
+    const WRITE: &str = "return redis.call('DEL', KEYS[1])";
+    let member = Member::with(Config::default());
+    let client = &mut Wire::to(&member.client).await;
+    call(client, &["SET", "b", "1"], "+OK").await;
+    member.node.durability.replication.min_replicas_to_write.store(1, std::sync::atomic::Ordering::SeqCst);
+
+    let caught = format!("redis.pcall('DEL', KEYS[1]) {READ}");
+    let read_only = format!("#!lua flags=no-writes\n{READ}");
+    for script in [READ, &caught, &read_only] {
+        call(client, &["EVAL", script, "1", "b"], ":1").await;
+        call(client, &["WATCH", "b"], "+OK").await;
+        transaction(client, &[&["STRLEN", "b"], &["EVAL", script, "1", "b"]], "*2\r\n:1\r\n:1\r\n").await;
+    }
+
+    let declared = format!("#!lua\n{READ}");
+    let slow = format!("for i = 1, 1e7 do end {WRITE}");
+    for script in [WRITE, &declared, &slow] {
+        call(client, &["EVAL", script, "1", "b"], &format!("-{REFUSAL}")).await;
+    }
+    let aborted = format!("-EXECABORT Transaction discarded because of: {REFUSAL}\r\n");
+    for write in [&["DEL", "b"][..], &["EVAL", &declared, "1", "b"]] {
+        transaction(client, &[&["STRLEN", "b"], write], &aborted).await;
+    }
+    call(client, &["EXISTS", "b"], ":1").await;
+}
+
+#[tokio::test]
 async fn a_full_node_refuses_to_queue_a_command_that_needs_memory() {
     let (member, mut client) = full_node().await;
     for command in

@@ -34,6 +34,11 @@ pub trait Supervisor {
         false
     }
 
+    /// Returns the error for all writes to `slots`, if they lack replicas. Called once, at the start.
+    fn write_refusal(&self, _slots: &[Entries<'_>]) -> Option<Error> {
+        None
+    }
+
     /// Returns whether the node has a data directory.
     fn is_persistent(&self) -> bool {
         false
@@ -153,6 +158,8 @@ pub(crate) struct NestedState<'a> {
     restriction: Option<Error>,
     /// Whether a message has been published.
     pub(crate) has_published: bool,
+    /// The error that each write command gets instead of running.
+    pub(crate) write_refusal: Option<Error>,
 }
 
 impl NestedState<'_> {
@@ -213,6 +220,7 @@ impl<'a> Context<'a> {
             abort: None,
             restriction: None,
             has_published: false,
+            write_refusal: supervisor.write_refusal(&self.locked),
         };
         let earlier = self.events.as_ref().map(|events| (events.list.len(), events.changes.len()));
         let mut nested = Context {

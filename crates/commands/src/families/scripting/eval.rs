@@ -251,7 +251,12 @@ pub(super) fn run_script(
     if needs_memory(script) && cx.nested()?.is_out_of_memory() {
         return Err(Error::OutOfMemory);
     }
-    if is_read_only && flags.are_declared && !flags.no_writes {
+    if declares_writes(script)
+        && let Some(refusal) = &cx.nested()?.write_refusal
+    {
+        return Err(refusal.clone());
+    }
+    if is_read_only && declares_writes(script) {
         return Err(other("ERR Can not execute a script with write flag using *_ro command."));
     }
     if script.may_take_long() {
@@ -296,8 +301,13 @@ pub(super) fn run_script(
 /// Returns whether a full node refuses the script before it begins. A script without a line of flags begins, and is refused
 /// only if its first write needs memory.
 pub(crate) fn needs_memory(script: &Script) -> bool {
+    declares_writes(script) && !script.flags().allow_oom
+}
+
+/// Returns whether the script has a line of flags without `no-writes`. Such a script counts as a write, whatever it does.
+pub(crate) fn declares_writes(script: &Script) -> bool {
     let flags = script.flags();
-    flags.are_declared && !flags.no_writes && !flags.allow_oom
+    flags.are_declared && !flags.no_writes
 }
 
 /// The host of a script: commands run on the slots that its request has locked.
@@ -360,6 +370,12 @@ impl Host for ScriptHost<'_, '_> {
                 self.supervisor.record(spec, args, None, b"-ERR");
                 self.supervisor.record_denial(denial);
                 return Err(error);
+            }
+            if spec.flags.contains(Flags::WRITE)
+                && let Some(refusal) = self.cx.nested()?.write_refusal.clone()
+            {
+                self.supervisor.record(spec, args, None, format!("-{refusal}").as_bytes());
+                return Err(refusal);
             }
             let grows = spec.flags.contains(Flags::DENY_OOM) && !self.allows_oom;
             if grows && self.cx.nested()?.is_out_of_memory() {

@@ -14,7 +14,7 @@ use crate::api::script_cache::ScriptCache;
 use crate::families::scripting::{ScriptSource, eval, fcall};
 
 /// Runs all parts and returns a reply for each. Runs none and returns null if a watched key has changed, or `-EXECABORT` if the
-/// node is full and a part needs memory.
+/// node is full and a part needs memory, or if replicas are lacking and a part writes.
 pub const EXEC_PARTS: Spec = Spec {
     name: "*exec",
     summary: "Runs the parts of a transaction on one node.",
@@ -117,9 +117,10 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 /// Checks one request before the transaction begins, and changes nothing. Returns the cached script that it names by SHA1.
 ///
 /// # Errors
-/// When it needs memory on a full node, or when the transaction has to be offloaded.
+/// When it needs memory on a full node, when it writes while writes are refused, or when the transaction has to be offloaded.
 fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Error> {
-    if !cx.nested()?.is_out_of_memory() && !names_script(request) {
+    let nested = cx.nested()?;
+    if !nested.is_out_of_memory() && nested.write_refusal.is_none() && !names_script(request) {
         return Ok(None);
     }
     let args = parse(request);
@@ -131,6 +132,11 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
     let grows = grows(spec, script.as_deref());
     if grows && cx.nested()?.is_out_of_memory() {
         return Err(exec_abort(&Error::OutOfMemory));
+    }
+    if let Some(refusal) = &cx.nested()?.write_refusal
+        && (spec.flags.contains(Flags::WRITE) || script.as_deref().is_some_and(eval::declares_writes))
+    {
+        return Err(exec_abort(refusal));
     }
     if script.as_deref().map_or(source.is_some(), Script::may_take_long) {
         cx.budget(Cost::Unknown)?;
