@@ -30,7 +30,7 @@ const CONTROL_THREADS: usize = 2;
 fn main() -> ExitCode {
     annulet_net::process::set_allocator_stats_hook(allocator::stats);
     annulet_net::process::set_release_hook(allocator::release);
-    let cli = Cli::try_parse().unwrap_or_else(|error| with_config_tip(error).exit());
+    let cli = Cli::try_parse().unwrap_or_else(|error| with_config_tip(without_urls(error)).exit());
     match logging::start(&cli.log_level).and_then(|()| run(cli.command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -41,6 +41,18 @@ fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Hides a rejected argument that may have a password: a URL, or an address with a login.
+fn without_urls(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        let rejected = error.get(kind).map(ToString::to_string).unwrap_or_default();
+        if rejected.contains("://") || rejected.contains('@') {
+            error.insert(kind, ContextValue::String("<URL>".to_owned()));
+            error.remove(ContextKind::Suggested);
+        }
+    }
+    error
 }
 
 /// Adds a tip to the error for a `redis.conf` that is given without `--config`, as `redis-server` takes it.

@@ -42,7 +42,7 @@ impl Client {
     /// DataNode is asked for its NameNode, which then reports every change. Must be called inside a tokio runtime.
     ///
     /// # Errors
-    /// [`Error::NoCluster`] when no address belongs to a cluster.
+    /// [`Error::NoCluster`] when no address belongs to a cluster, or when an address is not "host:port".
     ///
     /// # Examples
     /// ```no_run

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use annulet_net::Stream;
+use annulet_net::leader::is_host_and_port;
 use annulet_net::secret::{CLIENT_IDENTITY, ClientHandshake, HandshakeError, Secret};
 use annulet_net::tls::TlsContext;
 use annulet_resp::write_request;
@@ -26,6 +27,8 @@ const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 const PENDING_PUSHES_MAX: usize = 1024;
 /// The default timeout of a call.
 const CALL_TIMEOUT_MS: u64 = 10_000;
+/// The reason for refusing an address. No error repeats that address, because it may be a URL with a password.
+pub(crate) const NOT_AN_ADDRESS: &str = "expected host:port, without a scheme, user or password";
 
 /// A connection to any server that speaks RESP: a DataNode, the NameNode, Redis itself.
 ///
@@ -59,6 +62,9 @@ impl Connection {
         tls: &TlsContext,
         timeout: Duration,
     ) -> io::Result<Self> {
+        if !is_host_and_port(address) {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, NOT_AN_ADDRESS));
+        }
         tls.connect(address, timeout).await.map(Self::over)
     }
 }
@@ -122,8 +128,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         };
         let receive = async {
             let mut replies = Vec::with_capacity(requests.len());
-            while replies.len() < requests.len() {
-                replies.push(read_value(&mut reader, &mut self.decoder, &mut self.input).await?);
+            for args in requests {
+                replies.push(match read_value(&mut reader, &mut self.decoder, &mut self.input).await? {
+                    Value::Error(error) => Value::Error(without_password(error, args)),
+                    value => value,
+                });
             }
             Ok(replies)
         };
@@ -203,7 +212,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let answer = answer.await.map_err(|_| CallError::TimedOut(timeout))??;
         self.usable = true;
         match answer {
-            Value::Error(error) => Err(CallError::Server(error)),
+            Value::Error(error) => Err(CallError::Server(without_password(error, args))),
             value => Ok(value),
         }
     }
@@ -242,6 +251,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn read_value(&mut self) -> Result<Value, CallError> {
         read_value(&mut self.stream, &mut self.decoder, &mut self.input).await
     }
+}
+
+/// Replaces the text of an error reply to AUTH or HELLO if it may repeat the password. For example, a server quotes the arguments
+/// of a command that it does not know.
+fn without_password<A: AsRef<[u8]>>(mut error: ServerError, request: &[A]) -> ServerError {
+    let is = |word: &A, name: &str| word.as_ref().eq_ignore_ascii_case(name.as_bytes());
+    let password = match request {
+        [name, .., password] if is(name, "AUTH") => Some(password),
+        [name, rest @ ..] if is(name, "HELLO") => {
+            rest.windows(3).find(|words| is(&words[0], "AUTH")).map(|words| &words[2])
+        }
+        _ => None,
+    };
+    let Some(password) = password else { return error };
+    // A quoted password may be shortened or escaped, so any quotation counts.
+    if error.message.contains(['\'', '"', '`'])
+        || error.message.contains(&*String::from_utf8_lossy(password.as_ref()))
+    {
+        error.message = match error.is_unknown_command() {
+            true => format!("unknown command '{}'", request[0].as_ref().escape_ascii()),
+            false => "the server refused the credentials".to_owned(),
+        };
+    }
+    error
 }
 
 /// Reads from `stream` until `input` holds a reply, and takes it out.

@@ -9,11 +9,12 @@ use std::sync::Arc;
 use annulet_net::leader;
 use futures_util::future::join_all;
 
+use crate::connection::NOT_AN_ADDRESS;
 use crate::options::Options;
 use crate::router::Router;
 use crate::state::ClientState;
 use crate::topology::Topology;
-use crate::{CallError, Connection, Error, ServerError, node};
+use crate::{CallError, Connection, Error, node};
 
 pub(crate) use poll::poll_when_stale;
 pub(crate) use subscription::listen;
@@ -60,11 +61,15 @@ pub(crate) struct SeedAddresses {
 /// Asks each address until one belongs to a cluster; the others are kept for later.
 ///
 /// # Errors
-/// [`Error::NoCluster`] with the reason for each address.
+/// [`Error::NoCluster`] with the reason for each address, or with the position of the first malformed address.
 pub(crate) async fn find(
     shared: &Arc<ClientState>,
     addresses: Vec<String>,
 ) -> Result<SeedAddresses, Error> {
+    if let Some(index) = addresses.iter().position(|it| leader::parse_addresses(it).is_err()) {
+        let tried = vec![(format!("address {}", index + 1), NOT_AN_ADDRESS.to_owned())];
+        return Err(Error::NoCluster { tried });
+    }
     let mut tried = Vec::new();
     let mut sources = SeedAddresses::default();
     let mut untried = VecDeque::from(addresses);
@@ -182,15 +187,11 @@ async fn authenticate(connection: Connection, options: &Options) -> Result<Conne
         match connection.prove(secret).await {
             Ok(()) => {}
             // DataNodes have no cluster secret: they do not know the request.
-            Err(CallError::Server(error)) if is_unknown(&error) => {}
+            Err(CallError::Server(error)) if error.is_unknown_command() => {}
             Err(error) => return Err(error),
         }
     }
     node::handshake(connection, options).await
-}
-
-fn is_unknown(error: &ServerError) -> bool {
-    error.message.to_ascii_lowercase().starts_with("unknown command")
 }
 
 /// Applies the NameNode's topology: first to the routes, then to the watchers.

@@ -91,7 +91,7 @@ pub(crate) async fn handshake(
 
 /// Whether this is the answer to HELLO of a server that supports only RESP2.
 fn is_resp2_only(error: &ServerError) -> bool {
-    error.code == "NOPROTO" || error.message.to_ascii_lowercase().starts_with("unknown command")
+    error.code == "NOPROTO" || error.is_unknown_command()
 }
 
 /// Returns the reason for the end of a connection, for people.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use annulet_client::{CallError, Connection, Value};
 use annulet_net::Stream;
+use annulet_net::leader::is_host_and_port;
 use annulet_net::tls::{TlsContext, TlsOptions};
 use percent_encoding::percent_decode_str;
 
@@ -62,11 +63,11 @@ impl Source {
                 "remove /{db} to import all databases, and add --db {db} to import only that one"
             )));
         }
-        if host.is_empty() || host.contains(['/', '?']) {
-            return Err(wrong("it must end with HOST:PORT"));
-        }
         let has_port = host.contains(':') && !host.ends_with(']');
         let address = if has_port { host.to_owned() } else { format!("{host}:6379") };
+        if host.contains('?') || !is_host_and_port(&address) {
+            return Err(wrong("it must end with HOST:PORT"));
+        }
         // As in redis-cli, a single word is the password, unless another one is given.
         let (user, password) = match (login.split_once(':'), password) {
             (Some((user, password)), _) => (user, percent_decode_str(password).collect()),

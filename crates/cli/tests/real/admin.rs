@@ -123,6 +123,27 @@ fn a_redis_conf_without_its_flag_gets_a_tip() {
 }
 
 #[test]
+fn no_error_repeats_the_password_of_a_url() {
+    let url = "redis://ali:sesame@127.0.0.1:1";
+    for arguments in [
+        &[url][..],
+        &["status", url],
+        &["status", "--namenode", url],
+        &["status", "--namenode", "ali:sesame@127.0.0.1:1"],
+        &["datanode", "--namenode", url],
+        &["namenode", "--etcd", url],
+        &["restore", url],
+        &["import", url, url],
+        &["import", "redis://ali:sesame"],
+        &["import", "redis://127.0.0.1:1,password=sesame"],
+    ] {
+        let output = run(arguments);
+        let printed = text(&output);
+        assert!(!output.status.success() && !printed.contains("sesame"), "{arguments:?}: {printed}");
+    }
+}
+
+#[test]
 fn a_wrong_setting_is_told_with_its_place_and_the_right_one() {
     let cluster = Cluster::start(1);
     let file = cluster.directory.path().join("datanode.toml");

@@ -39,6 +39,30 @@ async fn hold(stream: DuplexStream) {
 }
 
 #[test]
+fn an_error_reply_does_not_repeat_the_password() {
+    let hello = &["HELLO", "3", "AUTH", "ali", "open sesame"][..];
+    let auth = &["auth", "open sesame"][..];
+    let refused = "ERR the server refused the credentials";
+    for (request, reply, expected) in [
+        (hello, "ERR unknown command 'HELLO', with args: '3' 'AUTH' 'ali' 'open ses'", "ERR unknown command 'HELLO'"),
+        (hello, "ERR Syntax error in HELLO option 'open sesame'", refused),
+        (auth, "ERR open sesame is wrong", refused),
+        (auth, "WRONGPASS invalid password", "WRONGPASS invalid password"),
+        (&["GET", "k"], "ERR no 'k'", "ERR no 'k'"),
+    ] {
+        let peer = |mut stream: DuplexStream| async move {
+            write(&mut stream, format!("-{reply}\r\n").repeat(2).as_bytes()).await;
+            hold(stream).await;
+        };
+        with_peer(peer, |mut connection| async move {
+            assert_eq!(connection.call(request).await.expect_err(reply).to_string(), expected);
+            let replies = connection.pipeline(&[request.to_vec()]).await.expect("a reply");
+            assert_eq!(replies, [Value::Error(ServerError::new(expected))]);
+        });
+    }
+}
+
+#[test]
 fn a_reply_in_many_chunks_is_one_reply() {
     let peer = |mut stream: DuplexStream| async move {
         for byte in b"*2\r\n$4\r\nPONG\r\n:7\r\n" {

@@ -17,6 +17,11 @@ impl ServerError {
         let (code, message) = line.split_once(' ').unwrap_or((line, ""));
         Self { code: code.to_owned(), message: message.to_owned() }
     }
+
+    /// Returns whether the server does not know the command.
+    pub(crate) fn is_unknown_command(&self) -> bool {
+        self.message.to_ascii_lowercase().starts_with("unknown command")
+    }
 }
 
 impl fmt::Display for ServerError {

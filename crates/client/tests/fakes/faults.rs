@@ -257,3 +257,24 @@ async fn nobody_at_any_address_is_said_for_each() {
     assert!(tried[0].1.contains("refused"), "{error}");
     assert!(error.to_string().contains("nowhere.invalid:7000: "), "{error}");
 }
+
+#[tokio::test]
+async fn an_address_with_a_password_is_refused_and_not_repeated() {
+    let node = FakeNode::start(storing()).await;
+    let (namenode, _client) = cluster_of(&[&node], options()).await;
+    for address in [
+        "redis://ali:sesame@127.0.0.1:1/0",
+        "ali:sesame@127.0.0.1:1",
+        "redis://:sesame,sesame@127.0.0.1:1",
+        "redis://127.0.0.1:1?password=sesame",
+        "127.0.0.1:1,password=sesame",
+    ] {
+        // The client would keep an address that it has not tried, and log it later.
+        let error = options().connect([&namenode.address, address]).await.expect_err(address);
+        let printed = format!("{error} {error:?}");
+        assert!(printed.contains("address 2") && !printed.contains("sesame"), "{printed}");
+        let error = annulet_client::Connection::connect(address, HANG_GUARD).await.expect_err(address);
+        assert_eq!(error.kind(), std::io::ErrorKind::InvalidInput);
+        assert!(!format!("{error:?}").contains("sesame"), "{error:?}");
+    }
+}
