@@ -26,12 +26,17 @@ impl fmt::Display for CliError {
     /// Leaves out the user and the password of a URL, which may have been given in place of a file, a node or a setting.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Usage(text) | Self::Failed(text) => text.split_inclusive('\n').try_for_each(|line| {
-                match line.split_once("://").and_then(|(start, rest)| Some((start, rest.rsplit_once('@')?.1))) {
-                    Some((start, end)) => write!(f, "{start}://***@{end}"),
-                    None => f.write_str(line),
-                }
-            }),
+            Self::Usage(text) | Self::Failed(text) => {
+                text.split_inclusive('\n').try_for_each(|line| {
+                    match line
+                        .split_once("://")
+                        .and_then(|(start, rest)| Some((start, rest.rsplit_once('@')?.1)))
+                    {
+                        Some((start, end)) => write!(f, "{start}://***@{end}"),
+                        None => f.write_str(line),
+                    }
+                })
+            }
             Self::OutputClosed => f.write_str("the output was closed"),
         }
     }

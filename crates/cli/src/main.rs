@@ -45,7 +45,8 @@ fn main() -> ExitCode {
 
 /// Hides a rejected argument that may have a password: a URL, or an address with a login.
 fn without_urls(mut error: clap::Error) -> clap::Error {
-    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+    for kind in [ContextKind::InvalidValue, ContextKind::InvalidArg, ContextKind::InvalidSubcommand]
+    {
         let rejected = error.get(kind).map(ToString::to_string).unwrap_or_default();
         if rejected.contains("://") || rejected.contains('@') {
             error.insert(kind, ContextValue::String("<URL>".to_owned()));

@@ -129,10 +129,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let receive = async {
             let mut replies = Vec::with_capacity(requests.len());
             for args in requests {
-                replies.push(match read_value(&mut reader, &mut self.decoder, &mut self.input).await? {
-                    Value::Error(error) => Value::Error(without_password(error, args)),
-                    value => value,
-                });
+                replies.push(
+                    match read_value(&mut reader, &mut self.decoder, &mut self.input).await? {
+                        Value::Error(error) => Value::Error(without_password(error, args)),
+                        value => value,
+                    },
+                );
             }
             Ok(replies)
         };

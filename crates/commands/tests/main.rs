@@ -5,6 +5,7 @@ mod catalogue;
 mod cluster;
 mod costs;
 mod events;
+mod fuzz_targets;
 mod harness;
 mod hashes;
 mod keys;

@@ -25,6 +25,10 @@ mod spill_file;
 #[cfg(test)]
 mod tests;
 
+// The tests include the fuzz target, which uses this crate by its name.
+#[cfg(test)]
+extern crate self as annulet_disk;
+
 pub use directory::{ClusterIdentity, DataDirectory, DiskUsage, Identity};
 pub use error::DiskError;
 pub use load::{LoadProgress, LogEnd, TornTail};

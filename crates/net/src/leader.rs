@@ -45,7 +45,9 @@ pub fn parse_addresses(text: &str) -> Result<String, ValueError> {
 /// Returns whether an address has the form `host:port`, with a port other than 0. A URL, or an address with a login, does not.
 pub fn is_host_and_port(address: &str) -> bool {
     address.rsplit_once(':').is_some_and(|(host, port)| {
-        !host.is_empty() && !host.contains(['/', '@', '=']) && port.parse::<u16>().is_ok_and(|port| port > 0)
+        !host.is_empty()
+            && !host.contains(['/', '@', '='])
+            && port.parse::<u16>().is_ok_and(|port| port > 0)
     })
 }
 

@@ -139,7 +139,10 @@ fn no_error_repeats_the_password_of_a_url() {
     ] {
         let output = run(arguments);
         let printed = text(&output);
-        assert!(!output.status.success() && !printed.contains("sesame"), "{arguments:?}: {printed}");
+        assert!(
+            !output.status.success() && !printed.contains("sesame"),
+            "{arguments:?}: {printed}"
+        );
     }
 }
 

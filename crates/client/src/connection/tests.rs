@@ -44,7 +44,11 @@ fn an_error_reply_does_not_repeat_the_password() {
     let auth = &["auth", "open sesame"][..];
     let refused = "ERR the server refused the credentials";
     for (request, reply, expected) in [
-        (hello, "ERR unknown command 'HELLO', with args: '3' 'AUTH' 'ali' 'open ses'", "ERR unknown command 'HELLO'"),
+        (
+            hello,
+            "ERR unknown command 'HELLO', with args: '3' 'AUTH' 'ali' 'open ses'",
+            "ERR unknown command 'HELLO'",
+        ),
         (hello, "ERR Syntax error in HELLO option 'open sesame'", refused),
         (auth, "ERR open sesame is wrong", refused),
         (auth, "WRONGPASS invalid password", "WRONGPASS invalid password"),

@@ -273,7 +273,8 @@ async fn an_address_with_a_password_is_refused_and_not_repeated() {
         let error = options().connect([&namenode.address, address]).await.expect_err(address);
         let printed = format!("{error} {error:?}");
         assert!(printed.contains("address 2") && !printed.contains("sesame"), "{printed}");
-        let error = annulet_client::Connection::connect(address, HANG_GUARD).await.expect_err(address);
+        let error =
+            annulet_client::Connection::connect(address, HANG_GUARD).await.expect_err(address);
         assert_eq!(error.kind(), std::io::ErrorKind::InvalidInput);
         assert!(!format!("{error:?}").contains("sesame"), "{error:?}");
     }

@@ -1,6 +1,6 @@
 //! Gives the input to `driver.lua`, under a small memory limit. Afterwards the engine must be small, and run other scripts.
 
-#![no_main]
+#![cfg_attr(not(test), no_main)]
 
 use std::cell::RefCell;
 
@@ -42,10 +42,18 @@ fn run(engine: &mut Engine, input: &[u8]) -> BytesMut {
     out
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fn fuzz(input: &[u8]) {
     ENGINE.with_borrow_mut(|engine| {
         assert!(run(engine, input).ends_with(b"\r\n"));
         assert_eq!(run(engine, b"=return cjson.decode('7')"), b":7\r\n"[..]);
         assert!(engine.used_bytes() < 4 << 20);
     });
-});
+}
+
+#[cfg(not(test))]
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz(input));
+
+#[test]
+fn a_script_passes() {
+    fuzz(b"=return {1, 'two'}");
+}

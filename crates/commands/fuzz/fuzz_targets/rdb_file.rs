@@ -1,10 +1,10 @@
 //! Reads the input as an RDB file, as `annulet restore` does. Each key must take no more bytes than the file has for it.
 
-#![no_main]
+#![cfg_attr(not(test), no_main)]
 
 use annulet_commands::{RdbReader, RdbRecord, RestorePlan};
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fn fuzz(input: &[u8]) {
     let Ok(mut reader) = RdbReader::new(input) else { return };
     let mut before = reader.position();
     while let Ok(Some(record)) = reader.next_record() {
@@ -19,4 +19,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
             assert!(plan.commands(&key.key, key.expires_at).all(|words| words[1] == key.key));
         }
     }
-});
+}
+
+#[cfg(not(test))]
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz(input));
+
+#[test]
+fn a_file_of_valkey_passes() {
+    fuzz(include_bytes!("../../tests/rdb_files/valkey.rdb"));
+}

@@ -1,6 +1,6 @@
 //! Restores the input with a valid checksum. A value that is accepted must survive DUMP and RESTORE, and commands of its type.
 
-#![no_main]
+#![cfg_attr(not(test), no_main)]
 
 use annulet_commands::{Context, resolve};
 use annulet_resp::{OwnedArgs, Reply, Version};
@@ -37,7 +37,7 @@ fn restore(payload: &[u8]) -> bool {
     run([&b"RESTORE"[..], b"k", b"0", payload, b"REPLACE"]).starts_with(b"+OK")
 }
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fn fuzz(input: &[u8]) {
     if !restore(&[input, &CHECKSUM.checksum(input).to_le_bytes()].concat()) {
         return;
     }
@@ -50,4 +50,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     if let Some(payload) = dumped.get(start..dumped.len() - 2) {
         assert!(restore(payload), "our own payload is refused");
     }
-});
+}
+
+#[cfg(not(test))]
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz(input));
+
+#[test]
+fn a_string_passes() {
+    fuzz(b"\x00\x01v\x09\x00");
+}

@@ -51,14 +51,20 @@ async fn below_min_replicas_to_write_scripts_and_transactions_read_but_do_not_wr
     let member = Member::with(Config::default());
     let client = &mut Wire::to(&member.client).await;
     call(client, &["SET", "b", "1"], "+OK").await;
-    member.node.durability.replication.min_replicas_to_write.store(1, std::sync::atomic::Ordering::SeqCst);
+    member
+        .node
+        .durability
+        .replication
+        .min_replicas_to_write
+        .store(1, std::sync::atomic::Ordering::SeqCst);
 
     let caught = format!("redis.pcall('DEL', KEYS[1]) {READ}");
     let read_only = format!("#!lua flags=no-writes\n{READ}");
     for script in [READ, &caught, &read_only] {
         call(client, &["EVAL", script, "1", "b"], ":1").await;
         call(client, &["WATCH", "b"], "+OK").await;
-        transaction(client, &[&["STRLEN", "b"], &["EVAL", script, "1", "b"]], "*2\r\n:1\r\n:1\r\n").await;
+        transaction(client, &[&["STRLEN", "b"], &["EVAL", script, "1", "b"]], "*2\r\n:1\r\n:1\r\n")
+            .await;
     }
 
     let declared = format!("#!lua\n{READ}");

@@ -2,17 +2,19 @@
 //!
 //! The first byte chooses the file and whether it is cut, the next three say where and how it is damaged.
 
-#![no_main]
+#![cfg_attr(not(test), no_main)]
 
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use annulet_disk::{DataDirectory, LoadProgress, LogEnd, LogWriter, Record, SnapshotWriter, slots_of_snapshot};
-use annulet_store::{UnixMillis, Keyspace};
+use annulet_disk::{
+    DataDirectory, LoadProgress, LogEnd, LogWriter, Record, SnapshotWriter, slots_of_snapshot,
+};
+use annulet_store::{Keyspace, UnixMillis};
 
 static KEYSPACE: LazyLock<Keyspace<()>> = LazyLock::new(|| Keyspace::new(7, |_| ()));
 
-libfuzzer_sys::fuzz_target!(|input: &[u8]| {
+fn fuzz(input: &[u8]) {
     let Some((&[kind, low, high, flipped], records)) = input.split_first_chunk() else { return };
     // In memory, where a sync takes no time.
     let path = PathBuf::from(format!("/dev/shm/annulet-fuzz-{}", std::process::id()));
@@ -27,7 +29,8 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     } else {
         let mut snapshot = SnapshotWriter::create(&directory, 0, 1).unwrap();
         let mut checkpoints = Vec::new();
-        slots_of_snapshot(0).for_each(|slot| Record::Checkpoint { slot, position: 0 }.encode(&mut checkpoints));
+        slots_of_snapshot(0)
+            .for_each(|slot| Record::Checkpoint { slot, position: 0 }.encode(&mut checkpoints));
         snapshot.write(records).unwrap();
         snapshot.write(&checkpoints).unwrap();
         snapshot.commit().unwrap();
@@ -53,4 +56,12 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         guard.entries().export_all(&mut Vec::new(), &mut Default::default());
         drop(guard.detach());
     }
-});
+}
+
+#[cfg(not(test))]
+libfuzzer_sys::fuzz_target!(|input: &[u8]| fuzz(input));
+
+#[test]
+fn a_truncated_snapshot_passes() {
+    fuzz(&[3, 100, 0, 0]);
+}

@@ -134,7 +134,8 @@ fn admit(cx: &mut Context<'_>, request: &[u8]) -> Result<Option<Arc<Script>>, Er
         return Err(exec_abort(&Error::OutOfMemory));
     }
     if let Some(refusal) = &cx.nested()?.write_refusal
-        && (spec.flags.contains(Flags::WRITE) || script.as_deref().is_some_and(eval::declares_writes))
+        && (spec.flags.contains(Flags::WRITE)
+            || script.as_deref().is_some_and(eval::declares_writes))
     {
         return Err(exec_abort(refusal));
     }
