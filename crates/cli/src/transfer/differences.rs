@@ -61,10 +61,11 @@ pub(crate) async fn report(source: &Source, target: &mut Target) -> CliResult<St
         Ok((theirs, ours)) => differing_settings(&pairs(&theirs), &pairs(&ours), &policies),
         Err(reason) => vec![format!("The settings were not compared, because {reason}")],
     });
+    let scope = "This check covers one node, and cannot see renamed commands.";
     Ok(match lines.is_empty() {
-        true => "The users and settings of the source match those of annulet. This check covers one node, and cannot see renamed commands.".to_owned(),
+        true => format!("The users and settings of the source match those of annulet. {scope}"),
         false => format!(
-            "Users and settings are not imported. Check these before you switch over (docs/migrating.md):\n  {}",
+            "Users and settings are not imported. Check these before you switch over (docs/migrating.md):\n  {}\n{scope}",
             lines.join("\n  ")
         ),
     })
