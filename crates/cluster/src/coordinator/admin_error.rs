@@ -19,7 +19,7 @@ pub enum AdminError {
     #[error("{0} is the last DataNode: its keys would have nowhere to go; start another one first")]
     LastNode(NodeId),
     /// This node cannot be forgotten, because it is running.
-    #[error("{0} has not failed; \"annulet drain {0}\" removes it without a loss")]
+    #[error("{0} has not failed; remove it with \"annulet drain {0}\"")]
     NotFailed(NodeId),
     /// Forgetting a node now could make another node erase the last copy of some slots.
     #[error(

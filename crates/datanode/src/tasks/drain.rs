@@ -141,8 +141,8 @@ async fn report_progress(node: &Node, stream: &mut TcpStream) -> std::io::Result
     }
     if *node.network.control_link.borrow() != ControlLinkState::Linked {
         let namenode = &node.settings.initial.namenode;
-        let reason = "and only it can place this node's slots; try again when it is back";
-        write_line(stream, &format!("refused: the NameNode at {namenode} is down, {reason}"))
+        let reason = "or does not accept this node, and only it can place this node's slots; try again when \"annulet status\" shows this node";
+        write_line(stream, &format!("refused: the NameNode at {namenode} is down {reason}"))
             .await?;
         return Ok(false);
     }
