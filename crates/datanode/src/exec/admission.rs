@@ -2,7 +2,9 @@
 
 use annulet_cluster::slot::Access;
 use annulet_cluster::slot::SlotState;
-use annulet_commands::{DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, exec_abort};
+use annulet_commands::{
+    DatabaseAccess, EventClass, Flags, Group, UNWATCH_KEYS, WATCH_KEYS, exec_abort,
+};
 use annulet_resp::{Error, Reply};
 use annulet_ring::Slot;
 
@@ -180,8 +182,11 @@ fn check_slot(node: &Node, call: &Call<'_>, guard: &SlotLock<'_>) -> Result<(), 
             if call.is_blocked {
                 // A client that is blocked already goes on waiting.
                 Err(stalled(Stall::TooFewReplicas))
-            } else if call.spec.runs_other_commands() {
-                // It may only read. Its supervisor refuses the writes.
+            } else if call.spec.runs_other_commands()
+                || std::ptr::eq(call.spec, &WATCH_KEYS)
+                || std::ptr::eq(call.spec, &UNWATCH_KEYS)
+            {
+                // Watching changes no key. A script or a transaction may only read, and its supervisor refuses the writes.
                 Ok(())
             } else {
                 Err(Refusal::NoReplicas)
