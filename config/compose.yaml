@@ -64,6 +64,8 @@ x-datanode: &datanode
     ANNULET_DATANODE__DATA_DIR: /var/lib/annulet
     # With "auto", each container would claim 70 % of the machine.
     ANNULET_DATANODE__MAXMEMORY: ${ANNULET_MAXMEMORY:-512mb}
+    # Keeps job queues from being evicted, even if you add a MAXMEMORY_POLICY for the cache.
+    ANNULET_DATANODE__UNSHARDED_MAXMEMORY_POLICY: noeviction
 
 services:
   etcd-1:

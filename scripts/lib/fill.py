@@ -6,7 +6,8 @@ from . import require
 BATCH_BYTES = 2 << 20
 TIME_TO_LIVE_S = 3600
 # The settings of such nodes. 70 % is what "auto" means for a node that has its container to itself.
-FULL_NODE_ENV = {"ANNULET_DATANODE__MAXMEMORY": "70%", "ANNULET_DATANODE__MAXMEMORY_POLICY": "volatile-lru"}
+FULL_NODE_ENV = {"ANNULET_DATANODE__MAXMEMORY": "70%", "ANNULET_DATANODE__MAXMEMORY_POLICY": "volatile-lru",
+                 "ANNULET_DATANODE__UNSHARDED_MAXMEMORY_POLICY": "noeviction"}
 _numbers = itertools.count()
 
 

@@ -63,6 +63,8 @@ datanode:
     threads: 2
     # How long a pod that is removed may take to migrate its keys.
     drain_timeout_s: 600
+    # Keeps job queues from being evicted, even if you add a `maxmemory_policy` for the cache.
+    unsharded_maxmemory_policy: noeviction
   # Default: spread over zones where that is possible.
   topologySpreadConstraints: []
   # Default: spread over hosts where that is possible.
