@@ -1,11 +1,11 @@
 //! The command line: every command with its options and their help.
 
+mod redis_flags;
 mod setting_flags;
 
 use std::path::PathBuf;
 
 use annulet_net::leader::parse_addresses;
-use annulet_net::settings::boolean;
 use annulet_ring::DATABASES;
 use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 
@@ -23,10 +23,10 @@ pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
 
-    /// What to log to stderr: error, warn, info, debug, trace, or a filter as in RUST_LOG
-    #[arg(long, global = true, env = "RUST_LOG", value_name = "LEVEL", default_value = "info")]
+    /// What to log to stderr: error, warn, info, debug, trace, or a filter as in RUST_LOG [default: info]
+    #[arg(long, global = true, env = "RUST_LOG", value_name = "LEVEL")]
     #[arg(display_order = 900)]
-    pub(crate) log_level: String,
+    pub(crate) log_level: Option<String>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -35,10 +35,12 @@ pub(crate) enum Command {
     ///
     /// The settings apply to every DataNode. The first DataNode gets --port, the others get the ports after it, and the NameNode gets
     /// the port before it.
+    #[command(args_override_self = true)]
     Dev(DevArgs),
     /// Run the NameNode: it decides which node has which keys
     Namenode(NamenodeArgs),
     /// Run a DataNode: it keeps keys and serves clients
+    #[command(args_override_self = true)]
     Datanode(DatanodeArgs),
     /// Show the cluster, or wait until it is settled
     Status(StatusArgs),
@@ -203,25 +205,46 @@ pub(crate) struct NodeSettingsArgs {
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port, conflicts_with_all = ["port", "bind"])]
     pub(crate) listen: Option<String>,
     /// Port for clients [default: 7001, or 6379 with a redis.conf]
-    #[arg(long, value_parser = clap::value_parser!(u16).range(2..))]
-    pub(crate) port: Option<u16>,
+    #[arg(long)]
+    port: Option<String>,
     /// IP address on which clients connect [default: 127.0.0.1]
-    #[arg(long, num_args = 1..)]
-    pub(crate) bind: Option<Vec<String>>,
+    #[arg(long)]
+    bind: Option<String>,
     /// The data directory; keys are kept there unless both --save and --appendonly are off
     #[arg(long, value_name = "DIR", conflicts_with = "data-dir", help_heading = REDIS_PERSISTENCE)]
     pub(crate) dir: Option<PathBuf>,
     /// With yes, keys are kept on disk: in --dir, or else in the working directory
-    #[arg(long, value_name = "yes|no", value_parser = boolean, help_heading = REDIS_PERSISTENCE)]
-    pub(crate) appendonly: Option<bool>,
+    #[arg(long, value_name = "yes|no", help_heading = REDIS_PERSISTENCE)]
+    appendonly: Option<String>,
     /// Any save points act like --appendonly yes; "" turns them off
-    #[arg(long, value_name = "POINTS", num_args = 1.., help_heading = REDIS_PERSISTENCE)]
-    pub(crate) save: Option<Vec<String>>,
+    #[arg(long, value_name = "POINTS", help_heading = REDIS_PERSISTENCE)]
+    save: Option<String>,
     #[command(flatten)]
     pub(crate) tls: TlsArgs,
     /// File with the cluster secret, needed to serve other machines; ANNULET_SECRET may have the secret itself
     #[arg(long, value_name = "FILE", env = "ANNULET_SECRET_FILE")]
     pub(crate) secret_file: Option<PathBuf>,
+    /// The flags of Redis that the help does not list, such as `--loglevel`, each with its values.
+    #[arg(skip)]
+    pub(crate) redis_flags: Vec<(String, Vec<String>)>,
+}
+
+impl NodeSettingsArgs {
+    /// Returns the flags that have one text as their value, by the names of their directives.
+    pub(crate) fn directives(&self) -> Vec<(&'static str, Option<String>)> {
+        let flags = [
+            ("listen", &self.listen),
+            ("port", &self.port),
+            ("bind", &self.bind),
+            ("appendonly", &self.appendonly),
+            ("save", &self.save),
+        ];
+        flags
+            .map(|(name, text)| (name, text.clone()))
+            .into_iter()
+            .chain(self.tls.settings())
+            .collect()
+    }
 }
 
 const REDIS_PERSISTENCE: &str = "Persistence, with the flags of Redis";
@@ -423,7 +446,6 @@ mod tests {
             "annulet",
             "annulet fly",
             "annulet dev --nodes 0",
-            "annulet dev --port 1",
             "annulet status --timeout 5",
             "annulet drain",
             "annulet rebalance --weight 127.0.0.1:7001",
@@ -441,6 +463,6 @@ mod tests {
     fn the_log_level_may_stand_behind_the_command() {
         let cli =
             Cli::try_parse_from(["annulet", "dev", "--log-level", "debug"]).expect("accepted");
-        assert_eq!(cli.log_level, "debug");
+        assert_eq!(cli.log_level.as_deref(), Some("debug"));
     }
 }

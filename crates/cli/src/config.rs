@@ -17,8 +17,8 @@ use std::path::Path;
 
 use annulet_net::settings::SettingsTable;
 
-pub(crate) use self::datanode::load_datanode;
-pub(crate) use self::redis_conf::has_no_effect;
+pub(crate) use self::datanode::{DataNodeSettings, load_datanode};
+pub(crate) use self::redis_conf::{has_no_effect, is_directive};
 use crate::error::{CliError, CliResult};
 
 /// The largest edit distance between an unknown key and the one that is suggested.

@@ -7,11 +7,12 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use crate::error::{CliError, CliResult};
 use crate::output::Style;
 
-/// Starts logging; `filter` is a level, or a list as in RUST_LOG.
+/// Starts logging; `filter` is a level, or a list as in RUST_LOG. The default is `info`.
 ///
 /// # Errors
 /// When `filter` is not valid.
-pub(crate) fn start(filter: &str) -> CliResult {
+pub(crate) fn start(filter: Option<&str>) -> CliResult {
+    let filter = filter.unwrap_or("info");
     let wrong = |reason: &dyn std::fmt::Display| {
         CliError::Usage(format!(
             "--log-level (or RUST_LOG) {filter}: {reason}; try error, warn, info, debug or trace"

@@ -18,7 +18,6 @@ use std::future::Future;
 use std::io::Write;
 use std::process::ExitCode;
 
-use clap::Parser;
 use clap::error::{ContextKind, ContextValue};
 
 use args::{Cli, Command};
@@ -30,8 +29,9 @@ const CONTROL_THREADS: usize = 2;
 fn main() -> ExitCode {
     annulet_net::process::set_allocator_stats_hook(allocator::stats);
     annulet_net::process::set_release_hook(allocator::release);
-    let cli = Cli::try_parse().unwrap_or_else(|error| with_config_tip(without_urls(error)).exit());
-    match logging::start(&cli.log_level).and_then(|()| run(cli.command)) {
+    let cli = Cli::from_words(std::env::args_os())
+        .unwrap_or_else(|error| with_config_tip(without_urls(error)).exit());
+    match run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             if error != CliError::OutputClosed {
@@ -66,11 +66,16 @@ fn with_config_tip(mut error: clap::Error) -> clap::Error {
     error
 }
 
-fn run(command: Command) -> CliResult {
+fn run(Cli { command, log_level }: Cli) -> CliResult {
+    let log_level = log_level.as_deref();
+    // A DataNode starts to log when it has read its settings, which may have a `loglevel`.
+    if !matches!(command, Command::Dev(_) | Command::Datanode(_)) {
+        logging::start(log_level)?;
+    }
     match command {
-        Command::Dev(args) => on_runtime(commands::dev::run(&args)),
+        Command::Dev(args) => on_runtime(commands::dev::run(&args, log_level)),
         Command::Namenode(args) => on_runtime(commands::namenode::run(&args)),
-        Command::Datanode(args) => on_runtime(commands::datanode::run(&args)),
+        Command::Datanode(args) => on_runtime(commands::datanode::run(&args, log_level)),
         Command::Status(args) => on_runtime(commands::status::run(&args)),
         Command::Nodes(args) => on_runtime(commands::nodes::run(&args)),
         Command::Ring(args) => on_runtime(commands::ring::run(&args)),

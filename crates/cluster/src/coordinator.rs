@@ -170,6 +170,10 @@ pub struct Options {
     pub heartbeat_ms: u64,
     /// The number of replicas and their mode, unless CONFIG SET has changed them.
     pub replication: ClusterPolicy,
+    /// The names of those [`ClusterPolicy::SETTINGS`] that a file, a variable or a flag has given.
+    pub explicit_settings: Vec<String>,
+    /// The version of the store when this process started as a stand-by; `u64::MAX` if it leads from its start.
+    pub start_version: u64,
     /// The sharded databases of a new cluster. An existing cluster keeps its own.
     pub sharded_databases: ShardedDatabases,
     /// Whether other machines can reach the NameNode. Then an empty store may be that of a machine that was set up again.
@@ -187,6 +191,8 @@ impl Default for Options {
             bootstrap_nodes: 0,
             heartbeat_ms: 200,
             replication: ClusterPolicy::default(),
+            explicit_settings: Vec::new(),
+            start_version: u64::MAX,
             sharded_databases: ShardedDatabases::default(),
             is_on_network: false,
             store_deletion_step: "delete the NameNode's store".to_owned(),
@@ -279,7 +285,10 @@ impl Coordinator {
         let member = |stored| Member::new(stored, now_ms + GRACE_MS);
         let absence = |(id, absence)| (id, TimedAbsence { absence, since_ms: now_ms });
         let mut coordinator = Self {
-            options,
+            options: Options {
+                start_version: options.start_version.min(stored.version),
+                ..options
+            },
             identity: Identity {
                 cluster_id: stored.cluster_id,
                 generation: stored.generation,

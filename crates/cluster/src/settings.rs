@@ -3,14 +3,10 @@
 //! Each value has the topology version at which it was decided, so that the later one of two values is known. Only the
 //! nodes know the meaning of names and values.
 
-mod configured;
-
 use std::collections::BTreeMap;
 
 use annulet_ring::ShardedDatabases;
 use serde::{Deserialize, Serialize};
-
-pub use self::configured::{ConfiguredValues, OverriddenSetting, SourceChange, UserSource};
 
 /// The largest number of settings.
 pub const SETTINGS_MAX: usize = 256;
@@ -37,21 +33,19 @@ pub const ACL: &str = "acl";
 pub const ACL_WATCHERS: &str = "acl-watchers";
 /// The setting with all function libraries, which only DataNodes can read. JSON escapes only the ends of its lines.
 pub const FUNCTIONS: &str = "functions";
-/// The setting with the [`ConfiguredValues`] of the DataNodes.
-pub const CONFIGURED: &str = "configured";
+/// The setting with the fingerprints of the ACL files and passwords that the cluster has seen, which only DataNodes can read.
+pub const SEEN_CREDENTIALS: &str = "seen-credentials";
 /// The setting that says which node the Sentinel ports name for each client address and master name.
 pub const SENTINEL_CLIENTS: &str = "sentinel-clients";
 /// The settings whose new value is derived from the old one. A change of one of them has to start from its latest version.
-pub const VERSIONED: [&str; 4] = [ACL, FUNCTIONS, CONFIGURED, SENTINEL_CLIENTS];
+pub const VERSIONED: [&str; 4] = [ACL, FUNCTIONS, SEEN_CREDENTIALS, SENTINEL_CLIENTS];
 /// The reason for refusing a change of a [`VERSIONED`] setting that does not start from its latest version.
 pub const VERSION_CONFLICT: &str = "the setting has changed meanwhile";
 
-/// Returns whether a setting is internal: users, functions, configured values or Sentinel clients. It may have password hashes or code,
+/// Returns whether a setting is internal: users, their fingerprints, functions or Sentinel clients. It may have password hashes or code,
 /// so logs and the status must not show its value.
 pub fn is_sensitive(name: &str) -> bool {
-    // The NameNode keeps its own configured values under names with this prefix.
-    matches!(name, ACL | ACL_WATCHERS | FUNCTIONS | SENTINEL_CLIENTS)
-        || name.starts_with(CONFIGURED)
+    matches!(name, ACL | ACL_WATCHERS | SEEN_CREDENTIALS | FUNCTIONS | SENTINEL_CLIENTS)
 }
 
 /// Returns a line of [`ACL_WATCHERS`]. `hash` is the SHA-256 of a password, in hexadecimal.
@@ -111,6 +105,15 @@ pub struct Setting {
     pub value: String,
     /// The topology version at which the setting was decided.
     pub version: u64,
+    /// Whether `version` is that of a rebuild of the store, so that the time of the command is unknown.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_recovered: bool,
+}
+
+impl Setting {
+    fn new(value: String, version: u64) -> Self {
+        Self { value, version, is_recovered: false }
+    }
 }
 
 /// Settings by name.
@@ -139,9 +142,10 @@ impl Settings {
         self.0.get(name).map_or(0, |setting| setting.version)
     }
 
-    /// Returns the topology version at which any setting was last decided; 0 if there is none.
-    pub fn latest_version(&self) -> u64 {
-        self.0.values().map(|setting| setting.version).max().unwrap_or(0)
+    /// Returns whether a command is known to have changed a setting after this topology version. Only such a value overrides the
+    /// explicit value of a process that has started at that version (docs/decisions/0079).
+    pub fn is_set_after(&self, name: &str, version: u64) -> bool {
+        self.0.get(name).is_some_and(|setting| setting.version > version && !setting.is_recovered)
     }
 
     /// Returns whether nodes may have granted [read leases](crate::read_lease).
@@ -190,7 +194,7 @@ impl Settings {
         version: u64,
     ) -> Result<(), SettingsLimitError> {
         let mut next = self.clone();
-        next.0.extend(values.into_iter().map(|(name, value)| (name, Setting { value, version })));
+        next.0.extend(values.into_iter().map(|(name, value)| (name, Setting::new(value, version))));
         if next.get(FUNCTIONS).is_some_and(|text| text.len() > FUNCTIONS_BYTES_MAX) {
             return Err(SettingsLimitError::Functions);
         }
@@ -214,7 +218,7 @@ impl Settings {
 
     /// Changes one of the NameNode's own short settings. The limits do not apply, so that no other setting can prevent the change.
     pub(crate) fn set_reserved(&mut self, name: &str, value: impl std::fmt::Display, version: u64) {
-        self.0.insert(name.to_owned(), Setting { value: value.to_string(), version });
+        self.0.insert(name.to_owned(), Setting::new(value.to_string(), version));
     }
 
     fn users_bytes(&self) -> usize {
@@ -256,9 +260,11 @@ impl Settings {
     /// Marks all settings as decided at `version`, after the rebuild of a store.
     pub fn decide_anew(&mut self, version: u64) {
         if self.0.contains_key(ACL) {
-            self.0.insert(ACL_RECOVERED.to_owned(), Setting { value: DEFAULT.to_owned(), version });
+            self.0.insert(ACL_RECOVERED.to_owned(), Setting::new(DEFAULT.to_owned(), version));
         }
-        self.0.values_mut().for_each(|setting| setting.version = version);
+        for setting in self.0.values_mut() {
+            (setting.version, setting.is_recovered) = (version, true);
+        }
     }
 }
 

@@ -151,6 +151,11 @@ pub enum ConfigError {
         /// The address of the peer port.
         listen: String,
     },
+    /// Clients have to log in, but the ports between the nodes would be open to every local process.
+    #[error(
+        "aclfile protects only the client ports, and there is no cluster secret: any user of this machine could read and delete all keys; make a secret with \"openssl rand -hex 32\", and give it to all processes of the cluster as secret_file (or ANNULET_SECRET)"
+    )]
+    AclFileWithoutSecret,
     /// The drain port could be reached by other machines, and `drain_allow_remote` is not set.
     #[error(
         "drain_listen = {listen:?} is not loopback: any machine that reaches it can drain this node without a password; use 127.0.0.1 (\"annulet drain\" works from anywhere), or set drain_allow_remote = true on a network that you trust"

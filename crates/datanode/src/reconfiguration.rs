@@ -3,5 +3,5 @@
 //! One such change touches many parts in a fixed order, so this code is above [`Node`](crate::node::Node).
 
 pub(crate) mod assignment;
-pub(crate) mod configured;
+pub(crate) mod credentials;
 pub(crate) mod settings;

@@ -3,7 +3,7 @@
 //! | task | thread | work |
 //! |---|---|---|
 //! | [`control`] | control | heartbeats and commits to the NameNode; applies its configurations on a job thread |
-//! | [`configured`] | control | reports the node's own settings, so that later edits of them are noticed |
+//! | [`credentials`] | control | loads an edited `aclfile` or `requirepass` for the whole cluster |
 //! | [`migration`] | migration threads, low priority | exports and imports slots, as the NameNode asks |
 //! | [`replication`] | workers | sends changes to replicas, and applies those of owners |
 //! | [`near_cache`] | one worker | acquires, renews and recalls read leases |
@@ -16,8 +16,8 @@
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 
-pub(crate) mod configured;
 pub(crate) mod control;
+pub(crate) mod credentials;
 pub(crate) mod drain;
 pub(crate) mod handover;
 pub(crate) mod housekeeping;

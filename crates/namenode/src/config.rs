@@ -219,6 +219,11 @@ impl Config {
                 rebuild_delay_ms: self.replica_rebuild_delay,
                 load_rebalance_interval_ms: self.load_rebalance_interval,
             },
+            explicit_settings: ClusterPolicy::SETTINGS
+                .map(str::to_owned)
+                .into_iter()
+                .filter(|name| self.explicit.contains(name))
+                .collect(),
             sharded_databases: self.sharded_databases.parse().unwrap_or_default(),
             is_on_network: !tcp::is_loopback(&self.listen).unwrap_or(false),
             ..Options::default()

@@ -68,6 +68,8 @@ pub(crate) struct ElectionState {
     pub(crate) lease_until_ms: u64,
     /// Why the last poll has failed.
     pub(crate) error: Option<RemoteError>,
+    /// The topology version that the store had when this process first read it.
+    pub(crate) start_version: Option<u64>,
     store_options: LogOptions,
 }
 
@@ -249,6 +251,9 @@ impl Candidate {
             state.is_own_address_first = namenodes.first() == Some(&self.address);
             state.namenodes = namenodes;
             state.elected = elected;
+            // Without a version so far, the shared store is empty.
+            let import = state.store_options.import.as_ref();
+            state.start_version.get_or_insert(import.map_or(0, |it| it.version));
         });
     }
 
@@ -311,6 +316,7 @@ impl Candidate {
         self.state.send_modify(|state| {
             state.store_options.import = None;
             state.store_options.had_state = true;
+            state.start_version.get_or_insert(stored.version);
         });
         Ok(())
     }

@@ -314,9 +314,11 @@ async fn lead_when_elected(
 ) -> StoreError {
     loop {
         let term = election.won().await;
+        let start_version = election.state.borrow().start_version.unwrap_or_default();
+        let options = Options { start_version, ..options.clone() };
         let lead = async {
             let mut leader =
-                Leader::start(options.clone(), election.store(term), shared.tls.clone()).await?;
+                Leader::start(options, election.store(term), shared.tls.clone()).await?;
             shared.set_leader(Some(&leader));
             Ok::<_, StartError>(leader.run().await?)
         };

@@ -52,7 +52,7 @@ pub struct Setting<C> {
     pub description: &'static str,
     /// Returns the value as CONFIG GET shows it; empty if the setting has none.
     pub get: fn(&C) -> String,
-    /// Parses and stores a value. After an error the struct is unchanged.
+    /// Parses and stores a value, and marks the setting as explicit. After an error the struct is unchanged.
     pub set: fn(&mut C, &str) -> Result<(), ParserError>,
 }
 
@@ -83,11 +83,13 @@ macro_rules! settings {
         $visibility struct $config {
             $($(#[doc = $row_doc])* pub $name: $type,)*
             $($(#[$field_doc])* pub $field: $field_type,)*
+            /// The names of the settings that a file, a variable or a flag has given, even with their default values.
+            pub explicit: std::collections::BTreeSet<String>,
         }
 
         impl Default for $config {
             fn default() -> Self {
-                Self { $($name: $default,)* $($field: Default::default(),)* }
+                Self { $($name: $default,)* $($field: Default::default(),)* explicit: Default::default() }
             }
         }
 
@@ -100,7 +102,11 @@ macro_rules! settings {
                         names: [stringify!($name) $(, stringify!($alias))*].map(|name| name.replace('_', "-")).into(),
                         description: concat!($($row_doc),*).trim_start(),
                         get: |config| config.$name.to_text(),
-                        set: |config, text| $parse(text).map(|value| config.$name = value.into()).map_err(Into::into),
+                        set: |config, text| {
+                            config.$name = $parse(text)?.into();
+                            config.explicit.insert(stringify!($name).replace('_', "-"));
+                            Ok(())
+                        },
                     }),*]
                 });
                 &TABLE

@@ -9,7 +9,7 @@ use annulet_net::tls::ClientAuth;
 use annulet_ring::{DATABASES, ShardedDatabases};
 
 use crate::args::DatanodeArgs;
-use crate::config;
+use crate::config::{self, DataNodeSettings};
 use crate::error::{CliError, CliResult};
 use crate::kubernetes::StatefulSetPod;
 use crate::output::announce;
@@ -18,8 +18,10 @@ use crate::signals::{HangupAction, StopSignals};
 /// How long a drained node waits for the links of other nodes to close.
 const PEER_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) async fn run(args: &DatanodeArgs) -> CliResult {
-    let config: Config = settings(args)?;
+pub(crate) async fn run(args: &DatanodeArgs, log_level: Option<&str>) -> CliResult {
+    let settings = settings(args)?;
+    settings.start_logging(log_level)?;
+    let config = settings.config;
     let drain_timeout = Duration::from_secs(config.drain_timeout_s);
     let cannot_start = |error| CliError::Failed(format!("cannot start: {error}"));
     let mut signals = StopSignals::listen(HangupAction::Ignore).map_err(cannot_start)?;
@@ -118,10 +120,10 @@ pub(super) fn unsynced_error(error: annulet_datanode::CloseError) -> CliError {
 }
 
 /// Reads the settings: the defaults, overridden by file, environment and flags.
-fn settings(args: &DatanodeArgs) -> CliResult<Config> {
+fn settings(args: &DatanodeArgs) -> CliResult<DataNodeSettings> {
     let mut flags = args.other.settings();
     flags.push(("namenode", args.namenode.clone()));
-    Ok(config::load_datanode(&args.node, &flags, false)?.config)
+    config::load_datanode(&args.node, &flags, false)
 }
 
 fn start_error(error: StartError) -> CliError {
@@ -220,7 +222,7 @@ mod tests {
     fn settings_of(flags: &str) -> CliResult<Config> {
         let cli = Cli::try_parse_from(format!("annulet datanode {flags}").split(' '));
         let Command::Datanode(args) = cli.expect(flags).command else { panic!("another command") };
-        settings(&args)
+        settings(&args).map(|it| it.config)
     }
 
     #[test]

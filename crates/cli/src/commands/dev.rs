@@ -50,12 +50,10 @@ struct DevCluster {
     port: u16,
     /// The settings as they were given. Their addresses are those of the first node, and each node has a folder in their directories.
     common: Config,
-    /// The `redis.conf`, if it gives all databases one eviction policy. No flag does that for a further node.
-    redis_conf: Option<PathBuf>,
 }
 
 impl DevCluster {
-    fn new(nodes: u16, common: Config, file: Option<PathBuf>) -> CliResult<Self> {
+    fn new(nodes: u16, common: Config) -> CliResult<Self> {
         let highest = u16::MAX - PORT_OFFSET_MAX - (nodes - 1);
         let port = common.listen.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
         let Some(port) = port.filter(|port| (2..=highest).contains(port)) else {
@@ -64,8 +62,7 @@ impl DevCluster {
                 common.listen
             )));
         };
-        let redis_conf = file.filter(|_| common.has_single_policy);
-        let cluster = Self { nodes, port, common, redis_conf };
+        let cluster = Self { nodes, port, common };
         // Checked first, so that a wrong setting leaves nothing on disk.
         cluster.node_settings(0).resolve().map_err(|error| CliError::Usage(error.to_string()))?;
         Ok(cluster)
@@ -140,10 +137,11 @@ impl DevCluster {
     }
 }
 
-pub(crate) async fn run(args: &DevArgs) -> CliResult {
+pub(crate) async fn run(args: &DevArgs, log_level: Option<&str>) -> CliResult {
     let mut signals =
         StopSignals::listen(HangupAction::Terminate).map_err(|error| cannot_start(&error))?;
     let settings = config::load_datanode(&args.node, &args.other.settings(), true)?;
+    settings.start_logging(log_level)?;
     let mut common = settings.config;
     let namenode = settings.namenode.unwrap_or_default();
     warn_if_set(&common, "DataNode", FIXED_DATANODE_SETTINGS);
@@ -151,7 +149,7 @@ pub(crate) async fn run(args: &DevArgs) -> CliResult {
     if let (Some(port), Some((host, _))) = (args.sentinel_port, common.listen.rsplit_once(':')) {
         common.sentinel_listen = Some(format!("{host}:{port}"));
     }
-    let cluster = DevCluster::new(args.nodes, common, args.node.config.clone())?;
+    let cluster = DevCluster::new(args.nodes, common)?;
     let (mut namenode, nodes, dashboard_url) = start(&cluster, namenode).await?;
     let reason = tokio::select! {
         signal = signals.next() => signal.to_string(),
@@ -308,12 +306,12 @@ fn banner(
     let tls = flags(&["tls-ca-cert-file", "tls-cert-file", "tls-key-file", "tls-server-name"]);
     // A further node must protect its keys as these nodes do.
     let mut rules = flags(&["tls-auth-clients", "aclfile", "maxmemory", "fsync"]);
-    rules += &match &cluster.redis_conf {
-        Some(file) => {
-            format!(" --config {} --maxmemory-policy {}", file.display(), common.maxmemory_policy)
-        }
-        None => flags(&["maxmemory-policy", "unsharded-maxmemory-policy"]),
-    };
+    let Config { maxmemory_policy: policy, unsharded_maxmemory_policy: unsharded, .. } = common;
+    if policy == unsharded {
+        rules += &format!(" --maxmemory-policy {policy}");
+    } else if !flags(&["maxmemory-policy", "unsharded-maxmemory-policy"]).is_empty() {
+        rules += &format!(" --maxmemory-policy {policy} --unsharded-maxmemory-policy {unsharded}");
+    }
     if let Some(directory) = &common.data_dir {
         rules += &format!(" --data-dir {}", directory.join(format!("added-{another}")).display());
     }
@@ -356,7 +354,7 @@ mod tests {
     fn the_banner_names_the_ports_that_were_chosen_and_what_they_suit() {
         let config = Config { listen: "127.0.0.1:8001".to_owned(), ..Config::default() };
         let addresses = config.resolve().expect("usable").announce;
-        let cluster = DevCluster::new(3, config, None).expect("usable");
+        let cluster = DevCluster::new(3, config).expect("usable");
         let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
         for part in [
             "DataNodes on ports 8001 to 8003",
@@ -373,14 +371,14 @@ mod tests {
     fn the_node_that_the_banner_suggests_keeps_its_keys_as_the_others_do() {
         let config = Config {
             data_dir: Some("d".into()),
-            maxmemory_policy: "noeviction".into(),
+            maxmemory_policy: "allkeys-lfu".into(),
             ..Config::default()
         };
         let addresses = config.resolve().expect("usable").announce;
-        let cluster = DevCluster::new(1, config, None).expect("usable");
+        let cluster = DevCluster::new(1, config).expect("usable");
         let text = banner(&cluster, &addresses, ShardedDatabases::default(), "annulet");
         assert!(
-            text.contains(" --maxmemory-policy noeviction --data-dir d/added-7002\n"),
+            text.contains(" --maxmemory-policy allkeys-lfu --unsharded-maxmemory-policy noeviction --data-dir d/added-7002\n"),
             "{text}"
         );
     }

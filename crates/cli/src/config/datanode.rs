@@ -1,15 +1,17 @@
 //! Loads the settings of a DataNode, which may also come from a `redis.conf` and from flags with Redis's names.
 
+use std::path::Path;
+
 use annulet_datanode::Config;
 use annulet_namenode::Config as NameNodeConfig;
 use annulet_net::settings::SettingsTable;
 
-use super::persistence::{RedisPersistence, has_dev_data, has_node_data, has_save_points};
+use super::persistence::{RedisPersistence, has_dev_data, has_node_data};
 use super::redis_conf::{self, RedisConf};
 use super::{ConfigSource, apply_environment, given_flags, parse_toml, read_file};
 use crate::args::NodeSettingsArgs;
 use crate::error::{CliError, CliResult};
-use crate::secret;
+use crate::{logging, secret};
 
 /// The settings of `annulet datanode` or `annulet dev`.
 #[derive(Debug)]
@@ -19,9 +21,11 @@ pub(crate) struct DataNodeSettings {
     pub(crate) namenode: Option<NameNodeConfig>,
     /// Warnings about settings and files that have no effect.
     pub(super) notes: Vec<String>,
+    /// The level that Redis's directive `loglevel` asks for, as `--log-level` names it.
+    pub(super) log_level: Option<&'static str>,
 }
 
-/// Reads the defaults, the file, the environment and the flags, in this order, and logs what has no effect.
+/// Reads the defaults, the file, the environment and the flags, in this order.
 /// `flags` has the other flags, by the names of their settings. `has_namenode` says whether the process runs a NameNode too.
 ///
 /// # Errors
@@ -34,21 +38,7 @@ pub(crate) fn load_datanode(
     let variables: Vec<_> = std::env::vars().collect();
     let mut settings = load_from(args, &variables, flags, has_namenode).map_err(CliError::Usage)?;
     settings.config.secret = secret::load(args.secret_file.as_deref())?;
-    settings.notes.extend(missing_secret_note(&settings.config).map(str::to_owned));
-    for note in &settings.notes {
-        tracing::warn!("{note}");
-    }
     Ok(settings)
-}
-
-/// Returns a warning if clients have to log in, but the ports between the nodes are open to every local process.
-pub(super) fn missing_secret_note(config: &Config) -> Option<&'static str> {
-    // Without a secret of its own, a node derives one from `requirepass`.
-    let has_secret =
-        config.secret.is_some() || config.secret_file.is_some() || config.requirepass.is_some();
-    (config.aclfile.is_some() && !has_secret).then_some(
-        "`aclfile` protects only the client ports. Without a cluster secret, every user of this machine can read and delete all keys. Set --secret-file (docs/users.md).",
-    )
 }
 
 pub(super) fn load_from(
@@ -58,19 +48,17 @@ pub(super) fn load_from(
     has_namenode: bool,
 ) -> Result<DataNodeSettings, String> {
     let namenode = has_namenode.then(NameNodeConfig::default);
-    let mut settings = DataNodeSettings { config: Config::default(), namenode, notes: Vec::new() };
-    let mut persistence = RedisPersistence::default();
-    let mut redis_conf = None;
+    let mut settings = DataNodeSettings {
+        config: Config::default(),
+        namenode,
+        notes: Vec::new(),
+        log_level: None,
+    };
+    let mut redis = RedisConf::default();
     if let Some(path) = &args.config {
         let content = read_file(path)?;
         if redis_conf::is_redis_format(path, &content) {
-            redis_conf = Some(RedisConf::apply(
-                path,
-                &content,
-                args.dir.as_deref(),
-                &mut settings,
-                &mut persistence,
-            )?);
+            redis.apply_file(path, &content, args.dir.as_deref(), &mut settings)?;
         } else {
             let name = path.display().to_string();
             settings.apply(ConfigSource::File(&name), parse_toml(&name, &content)?)?;
@@ -82,27 +70,25 @@ pub(super) fn load_from(
         apply_environment(namenode, "NAMENODE", variables)?;
     }
 
-    let flags = [flags, &args.tls.settings(), &[("listen", args.listen.clone())]].concat();
-    settings.apply(ConfigSource::Flags, given_flags(&flags))?;
-    settings.apply_address_flags(args)?;
-    settings.apply_persistence_flags(args, &mut persistence)?;
-
-    if let Some(redis_conf) = redis_conf {
-        redis_conf.finish(&mut settings)?;
-    } else if persistence.data_dir().is_some()
-        && settings.config.maxmemory_policy == Config::default().maxmemory_policy
-        && flags.iter().all(|(name, _)| *name != "maxmemory-policy")
-    {
-        // A user of Redis's flags for persistence may expect Redis's policy too.
-        let note = "a full node evicts keys from sharded databases. To keep all keys, add --maxmemory-policy noeviction.";
-        settings.notes.push(note.to_owned());
-    }
+    redis.apply_flags(args, given_flags(&[flags, &args.directives()].concat()), &mut settings)?;
+    settings.choose_data_dir(args.dir.as_deref(), &redis.persistence);
+    redis.finish(&mut settings)?;
     settings.check_layout()?;
-    settings.notes.extend(persistence.unloaded_files(settings.config.data_dir.as_deref()));
+    settings.notes.extend(redis.persistence.unloaded_files(settings.config.data_dir.as_deref()));
     Ok(settings)
 }
 
 impl DataNodeSettings {
+    /// Starts logging, and logs what has no effect. `flag` is the value of `--log-level`, which wins over `loglevel`.
+    ///
+    /// # Errors
+    /// When `flag` is not valid.
+    pub(crate) fn start_logging(&self, flag: Option<&str>) -> CliResult {
+        logging::start(flag.or(self.log_level))?;
+        self.notes.iter().for_each(|note| tracing::warn!("{note}"));
+        Ok(())
+    }
+
     /// Returns whether the key goes to a NameNode in this process.
     pub(super) fn is_for_namenode(&self, key: &str) -> bool {
         self.namenode.is_some()
@@ -139,30 +125,8 @@ impl DataNodeSettings {
         ))
     }
 
-    /// Lets `--bind` and `--port` each replace their part of `listen`.
-    fn apply_address_flags(&mut self, args: &NodeSettingsArgs) -> Result<(), String> {
-        // The node reports an address without a port.
-        let Some((host, port)) = self.config.listen.rsplit_once(':') else { return Ok(()) };
-        let host = match &args.bind {
-            Some(words) => redis_conf::bind_host(words, &mut self.notes)
-                .map_err(|it| format!("--bind: {it}"))?,
-            None => host.to_owned(),
-        };
-        let port = args.port.map_or(port.to_owned(), |port| port.to_string());
-        self.config.listen = format!("{host}:{port}");
-        Ok(())
-    }
-
-    /// Applies `--dir`, `--save` and `--appendonly`, and chooses the data directory.
-    fn apply_persistence_flags(
-        &mut self,
-        args: &NodeSettingsArgs,
-        persistence: &mut RedisPersistence,
-    ) -> Result<(), String> {
-        let save = args.save.as_deref().map(has_save_points).transpose();
-        persistence.save = save.map_err(|reason| format!("--save: {reason}"))?.or(persistence.save);
-        persistence.appendonly = args.appendonly.or(persistence.appendonly);
-        persistence.dir = args.dir.clone().or(persistence.dir.take());
+    /// Chooses the data directory. `dir_flag` is the value of `--dir`.
+    fn choose_data_dir(&mut self, dir_flag: Option<&Path>, persistence: &RedisPersistence) {
         // `save` and `appendonly` decide only about `dir`. The setting `data_dir` always turns persistence on.
         if self.config.data_dir.is_some() && persistence.is_off() {
             self.notes.push(
@@ -171,7 +135,7 @@ impl DataNodeSettings {
             );
         }
         self.config.data_dir = match self.config.data_dir.take() {
-            Some(directory) => Some(args.dir.clone().unwrap_or(directory)),
+            Some(directory) => Some(dir_flag.map_or(directory, Path::to_owned)),
             None => persistence.data_dir(),
         };
         match (&persistence.dir, &self.config.data_dir) {
@@ -189,6 +153,5 @@ impl DataNodeSettings {
             }
             _ => {}
         }
-        Ok(())
     }
 }

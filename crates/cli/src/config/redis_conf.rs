@@ -1,4 +1,4 @@
-//! Translates a configuration file of Redis or Valkey into the settings of a DataNode (docs/decisions/0093).
+//! Translates the configuration file and the flags of Redis or Valkey into the settings of a DataNode (docs/decisions/0093).
 //!
 //! No directive is dropped silently. It takes effect, or it is listed as having no effect, or it stops the start.
 
@@ -11,7 +11,7 @@ use std::path::Path;
 
 use annulet_commands::{CommandTable, Users};
 use annulet_datanode::Config;
-use annulet_net::settings::{SettingsTable, boolean, integer};
+use annulet_net::settings::{SettingsTable, ValueError, boolean, integer};
 use annulet_net::tcp;
 use annulet_net::tls::ClientAuth;
 
@@ -20,6 +20,7 @@ use self::unsupported::{ENCODINGS, IGNORED, REFUSED};
 use super::ConfigSource;
 use super::datanode::DataNodeSettings;
 use super::persistence::{RedisPersistence, has_save_points};
+use crate::args::NodeSettingsArgs;
 
 const REDIS_PORT: u16 = 6379;
 
@@ -32,6 +33,15 @@ const RENAMED: [(&str, &str); 3] = [
 
 /// Directives whose value is the path of a file.
 const PATHS: [&str; 4] = ["aclfile", "tls-cert-file", "tls-key-file", "tls-ca-cert-file"];
+
+/// The values of `loglevel`, each with the same level as `--log-level` names it.
+const LOG_LEVELS: [(&str, &str); 5] = [
+    ("debug", "debug"),
+    ("verbose", "info"),
+    ("notice", "info"),
+    ("warning", "warn"),
+    ("nothing", "off"),
+];
 
 /// Returns whether a file has Redis's format and is not TOML. The first setting decides, unless the name ends with `.toml`.
 pub(super) fn is_redis_format(path: &Path, content: &[u8]) -> bool {
@@ -51,102 +61,181 @@ pub(crate) fn has_no_effect(name: &str) -> bool {
     unsupported::advice(&[ENCODINGS], name).is_some()
 }
 
-/// The directives of a file that can be judged only after the environment and the flags have been applied.
+/// Returns whether this is the name of a directive, other than those for the address and for persistence that `--help` lists.
+pub(crate) fn is_directive(name: &str) -> bool {
+    Config::setting(name).is_some()
+        || matches!(name, "include" | "loglevel" | "tls-port")
+        || RENAMED.iter().any(|(renamed, _)| *renamed == name)
+        || unsupported::advice(REFUSED, name).or(unsupported::advice(IGNORED, name)).is_some()
+}
+
+/// Applies the directives of a file and of the flags, and keeps those that can be judged only after all sources have been applied.
+#[derive(Default)]
 pub(super) struct RedisConf {
-    name: String,
+    pub(super) persistence: RedisPersistence,
+    /// The name of the `redis.conf`, if there is one.
+    file_name: Option<String>,
+    /// The name of a flag that only Redis has, other than `--port` and `--bind`.
+    redis_flag: Option<String>,
     has_bind: bool,
-    /// A directive that turns TLS on.
+    /// The directive `port 0`.
+    closed_port: Option<Directive>,
+    /// The directive `tls-port`, unless it is 0.
+    tls_port: Option<Directive>,
+    /// Another directive that turns TLS on.
     tls_request: Option<Directive>,
+    /// The `tls-cert-file` of the file. Unlike the flag, it does not turn TLS on.
+    certificate: Option<Directive>,
+    /// The directive `tls-auth-clients`. A file may have it without TLS, as in Redis, but the flag needs TLS.
+    tls_auth_clients: Option<Directive>,
     /// A directive that saves the keys when the server stops.
     save_on_stop: Option<Directive>,
-    /// The values of `appendfsync` and `tls-auth-clients` in the file. Redis accepts them without a log and without TLS.
-    fsync: String,
-    tls_auth_clients: ClientAuth,
+    /// The directive `appendfsync`. Redis accepts it without a log.
+    appendfsync: Option<Directive>,
 }
 
 impl RedisConf {
-    /// Applies the `content` of the file at `path` to `settings` and `persistence`. The caller must call [`Self::finish`] later.
+    /// Applies the `content` of the file at `path`.
     ///
     /// # Errors
     /// Names each directive that is unknown or invalid, or that cannot be ignored safely.
-    pub(super) fn apply(
+    pub(super) fn apply_file(
+        &mut self,
         path: &Path,
         content: &[u8],
         dir_flag: Option<&Path>,
         settings: &mut DataNodeSettings,
-        persistence: &mut RedisPersistence,
-    ) -> Result<Self, String> {
+    ) -> Result<(), String> {
         let name = path.display().to_string();
-        let mut file = ParsedFile::parse(path, content, dir_flag)?;
-        settings.config.maxmemory_policy = "noeviction".to_owned();
-        // An empty policy means that it is not set. `finish` then copies `maxmemory-policy`.
-        settings.config.unsharded_maxmemory_policy.clear();
+        let file = ParsedFile::parse(path, content, dir_flag)?;
+        let certificate = last(&file, "tls-cert-file").cloned();
+        settings.config.listen = format!("127.0.0.1:{REDIS_PORT}");
+        self.apply(&name, file, settings)?;
+        self.certificate = certificate.filter(|_| settings.config.tls_cert_file.is_some());
+        self.persistence.has_redis_conf = true;
+        self.file_name = Some(name);
+        Ok(())
+    }
 
-        let has_bind = last(&file, "bind").or(last(&file, "listen")).is_some();
-        let tls_port = apply_address(&mut file, settings)?;
-        if tls_port.is_some() {
-            settings.config.tls_auth_clients = ClientAuth::Required;
+    /// Applies the flags as further directives. `listed` has the names and values of the flags that the help lists.
+    ///
+    /// # Errors
+    /// Names each flag that is invalid, or that cannot be ignored safely.
+    pub(super) fn apply_flags(
+        &mut self,
+        args: &NodeSettingsArgs,
+        listed: Vec<(String, String)>,
+        settings: &mut DataNodeSettings,
+    ) -> Result<(), String> {
+        let persistence = listed.iter().map(|(name, _)| name.as_str());
+        let persistence = persistence.filter(|name| matches!(*name, "appendonly" | "save"));
+        let mut of_redis = (persistence.chain(args.dir.as_ref().map(|_| "dir")))
+            .chain(args.redis_flags.iter().map(|(name, _)| name.as_str()));
+        self.redis_flag = of_redis.next().map(str::to_owned);
+
+        let listed = listed.into_iter().map(|(name, text)| (name, vec![text]));
+        let dir = args.dir.as_deref().or(self.persistence.dir.as_deref());
+        let mut flags = ParsedFile::of_flags(args.redis_flags.iter().cloned().chain(listed), dir)?;
+        flags.dir = flags.dir.filter(|_| args.dir.is_none());
+        self.persistence.dir = args.dir.clone().or(self.persistence.dir.take());
+        self.apply("command line", flags, settings)
+    }
+
+    /// Applies the directives of the source with this name.
+    fn apply(
+        &mut self,
+        name: &str,
+        mut file: ParsedFile,
+        settings: &mut DataNodeSettings,
+    ) -> Result<(), String> {
+        self.apply_address(&mut file, settings)?;
+        read_persistence(&mut file, &mut self.persistence, &mut settings.notes)?;
+        if let Some(directive) = file.take("loglevel") {
+            settings.log_level = Some(directive.parse(log_level)?);
         }
-        read_persistence(&mut file, persistence, &mut settings.notes)?;
-        apply_others(&name, &file, settings)?;
-        if let (None, Some(_), Some(directive)) =
-            (&tls_port, &settings.config.tls_cert_file, last(&file, "tls-cert-file"))
-        {
-            return Err(directive.error(
-                "without tls-port, Redis serves clients in plaintext; add tls-port to use TLS, or remove the TLS files",
-            ));
-        }
+        apply_others(name, &file, settings)?;
         let mut with_word = |names: [&str; 2], word: &str| {
             let mut directives = names.into_iter().filter_map(|name| file.take(name));
             directives.find(|it| {
                 it.arguments.join(" ").split(' ').any(|it| it.eq_ignore_ascii_case(word))
             })
         };
-        Ok(Self {
-            name,
-            has_bind,
-            tls_request: tls_port.or_else(|| with_word(["tls-replication", "tls-cluster"], "yes")),
-            save_on_stop: with_word(["shutdown-on-sigterm", "shutdown-on-sigint"], "save"),
-            fsync: settings.config.fsync.clone(),
-            tls_auth_clients: settings.config.tls_auth_clients,
-        })
+        self.tls_request =
+            with_word(["tls-replication", "tls-cluster"], "yes").or(self.tls_request.take());
+        self.save_on_stop = with_word(["shutdown-on-sigterm", "shutdown-on-sigint"], "save")
+            .or(self.save_on_stop.take());
+        self.appendfsync = file.take("appendfsync").or(self.appendfsync.take());
+        self.tls_auth_clients = file.take("tls-auth-clients").or(self.tls_auth_clients.take());
+        Ok(())
+    }
+
+    /// Takes `bind`, `port` and `tls-port` from the directives. Each of them replaces its part of `listen`.
+    fn apply_address(
+        &mut self,
+        file: &mut ParsedFile,
+        settings: &mut DataNodeSettings,
+    ) -> Result<(), String> {
+        let [bind, port, tls_port] = ["bind", "port", "tls-port"].map(|name| file.take(name));
+        let number = |directive: &Option<Directive>| {
+            let number = directive.as_ref().map(|it| it.parse(integer::<u16>(0..=u16::MAX.into())));
+            number.transpose().map(|number| number.filter(|it| *it != 0))
+        };
+        let (plain_number, tls_number) = (number(&port)?, number(&tls_port)?);
+        let listen = last(file, "listen");
+        if let Some(listen) = listen.filter(|_| bind.is_some() || plain_number.is_some()) {
+            return Err(listen.error("this setting replaces bind and port; remove those lines"));
+        }
+        self.has_bind |= bind.is_some() || listen.is_some();
+        if let Some(port) = port {
+            self.closed_port = plain_number.is_none().then_some(port);
+        }
+        if let Some(tls_port) = tls_port {
+            if tls_number.is_some() && self.closed_port.is_none() {
+                settings.notes.push(tls_port.error(
+                    "`port` has no effect, because a node has one client port. With `tls-allow-plaintext yes` it accepts plaintext too.",
+                ));
+            }
+            self.tls_port = tls_number.map(|_| tls_port);
+        }
+        // The node reports an address without a port.
+        let Some((host, number)) = settings.config.listen.rsplit_once(':') else { return Ok(()) };
+        let host = match bind {
+            Some(bind) => {
+                bind_host(&bind.arguments, &mut settings.notes).map_err(|it| bind.error(it))?
+            }
+            None => host.to_owned(),
+        };
+        let number = tls_number.or(plain_number).map_or(number.to_owned(), |it| it.to_string());
+        settings.config.listen = format!("{host}:{number}");
+        Ok(())
     }
 
     /// Completes the settings, after all sources have been applied.
     ///
     /// # Errors
-    /// If the file asks for TLS or for persistence, and the node would not have it.
-    pub(super) fn finish(self, settings: &mut DataNodeSettings) -> Result<(), String> {
+    /// If a directive asks for TLS or for persistence, and the node would not have it.
+    pub(super) fn finish(&self, settings: &mut DataNodeSettings) -> Result<(), String> {
         let DataNodeSettings { config, notes, .. } = settings;
-        let mut note = |text: &str| notes.push(format!("{}: {text}", self.name));
+        self.finish_eviction(config, notes);
+        self.finish_tls(config, notes)?;
         let defaults = Config::default();
-        if config.unsharded_maxmemory_policy.is_empty() {
-            config.unsharded_maxmemory_policy = config.maxmemory_policy.clone();
-            config.has_single_policy = true;
-        }
-        if config.tls_cert_file.is_none() {
-            if let Some(directive) = self.tls_request {
-                return Err(directive.error(
-                    "TLS needs tls-port, tls-cert-file, tls-key-file and tls-ca-cert-file",
-                ));
-            }
-            if self.tls_auth_clients != ClientAuth::No
-                && config.tls_auth_clients == self.tls_auth_clients
-            {
-                config.tls_auth_clients = ClientAuth::No;
-                note("no effect: tls-auth-clients. TLS is off, because `tls-port` is not set.");
-            }
-        }
         if config.data_dir.is_none() {
-            if let Some(directive) = self.save_on_stop {
+            if let Some(directive) = &self.save_on_stop {
                 return Err(directive.error(
                     "only a node with persistence can save its keys; add \"appendonly yes\"",
                 ));
             }
-            if self.fsync != defaults.fsync && config.fsync == self.fsync {
+            if let Some(directive) = &self.appendfsync
+                && config.fsync != defaults.fsync
+                && directive.value()?.eq_ignore_ascii_case(&config.fsync)
+            {
                 config.fsync = defaults.fsync;
-                note("no effect: appendfsync. Persistence is off.");
+                notes.push(directive.error("this has no effect, because persistence is off."));
             }
+        }
+        let Some(name) = &self.file_name else { return Ok(()) };
+        let mut note = |text: &str| notes.push(format!("{name}: {text}"));
+        if config.data_dir.is_none() {
             note(
                 "keys are kept in memory only. To keep them on disk, set `dir` and `appendonly yes`.",
             );
@@ -164,6 +253,58 @@ impl RedisConf {
         }
         Ok(())
     }
+
+    /// Gives `maxmemory-policy` the scope that it has in Redis, and also Redis's default if the node was configured like a Redis.
+    fn finish_eviction(&self, config: &mut Config, notes: &mut Vec<String>) {
+        const UNSHARDED: &str = "unsharded-maxmemory-policy";
+        let has_policy = config.explicit.contains("maxmemory-policy");
+        if !has_policy && (self.file_name.is_some() || self.redis_flag.is_some()) {
+            "noeviction".clone_into(&mut config.maxmemory_policy);
+            notes.extend(self.redis_flag.iter().filter(|_| self.file_name.is_none()).map(|flag| {
+                format!(
+                    "--{flag} is a flag of Redis, so a full node refuses writes, as Redis does. For a cache, set --maxmemory-policy."
+                )
+            }));
+        }
+        if (has_policy || self.file_name.is_some()) && !config.explicit.contains(UNSHARDED) {
+            config.unsharded_maxmemory_policy.clone_from(&config.maxmemory_policy);
+            config.explicit.extend(has_policy.then(|| UNSHARDED.to_owned()));
+            config.has_single_policy = true;
+        }
+    }
+
+    /// Checks that TLS is on exactly if it would be in Redis, and applies Redis's default for client certificates.
+    fn finish_tls(&self, config: &mut Config, notes: &mut Vec<String>) -> Result<(), String> {
+        if self.tls_port.is_none() {
+            if let Some(directive) = &self.closed_port {
+                return Err(directive.error(
+                    "0 turns TCP off, but annulet has no Unix socket; choose a port, and set requirepass",
+                ));
+            }
+            if let Some(directive) = &self.certificate {
+                return Err(directive.error(
+                    "without tls-port, Redis serves clients in plaintext; add tls-port to use TLS, or remove the TLS files",
+                ));
+            }
+        } else if !config.explicit.contains("tls-auth-clients") {
+            config.tls_auth_clients = ClientAuth::Required;
+        }
+        if config.tls_cert_file.is_some() {
+            return Ok(());
+        }
+        if let Some(directive) = self.tls_port.as_ref().or(self.tls_request.as_ref()) {
+            return Err(directive
+                .error("TLS needs tls-port, tls-cert-file, tls-key-file and tls-ca-cert-file"));
+        }
+        if let Some(directive) = &self.tls_auth_clients
+            && matches!(directive.source(), ConfigSource::File(_))
+            && config.tls_auth_clients != ClientAuth::No
+        {
+            config.tls_auth_clients = ClientAuth::No;
+            notes.push(directive.error("this has no effect, because TLS is off."));
+        }
+        Ok(())
+    }
 }
 
 /// Returns the last directive with this name, which is the one that counts.
@@ -171,48 +312,16 @@ fn last<'a>(file: &'a ParsedFile, name: &str) -> Option<&'a Directive> {
     file.directives.iter().rfind(|directive| directive.name == name)
 }
 
-/// Takes `bind`, `port` and `tls-port` from the file, and sets `listen`. Returns `tls-port` if it turns TLS on.
-fn apply_address(
-    file: &mut ParsedFile,
-    settings: &mut DataNodeSettings,
-) -> Result<Option<Directive>, String> {
-    let [bind, port, tls_port] = ["bind", "port", "tls-port"].map(|name| file.take(name));
-    let number = |directive: &Option<Directive>, default| {
-        directive.as_ref().map_or(Ok(default), |it| it.parse(integer::<u16>(0..=u16::MAX.into())))
-    };
-    let plain_number = number(&port, REDIS_PORT)?;
-    let tls_number = number(&tls_port, 0)?;
-    let tls_port = tls_port.filter(|_| tls_number != 0);
-    if let Some(listen) = last(file, "listen")
-        && (bind.is_some() || port.is_some() && plain_number != 0)
-    {
-        return Err(listen.error("this setting replaces bind and port; remove those lines"));
-    }
-    match (&tls_port, &port, plain_number) {
-        (None, Some(port), 0) => {
-            return Err(port.error("0 turns TCP off, but annulet has no Unix socket; choose a port, and set requirepass"));
-        }
-        (Some(tls_port), _, 1..) => settings.notes.push(format!(
-            "{}: no effect: port. A node has one client port, which is `tls-port`. With `tls-allow-plaintext yes` it accepts plaintext too.",
-            tls_port.location
-        )),
-        _ => {}
-    }
-    let host = match bind {
-        Some(bind) => {
-            bind_host(&bind.arguments, &mut settings.notes).map_err(|it| bind.error(it))?
-        }
-        None => "127.0.0.1".to_owned(),
-    };
-    let number = if tls_port.is_some() { tls_number } else { plain_number };
-    settings.config.listen = format!("{host}:{number}");
-    Ok(tls_port)
+fn log_level(text: &str) -> Result<&'static str, ValueError> {
+    let level = LOG_LEVELS.iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
+    let names = || ValueError::NotOneOf(LOG_LEVELS.map(|(name, _)| name).join(", "));
+    level.map(|(_, ours)| *ours).ok_or_else(names)
 }
 
 /// Chooses the host of `listen` among the addresses of `bind`, and adds a note if that leaves some out.
 ///
 /// It prefers an address that other machines reach. An address with a leading `-` may not exist, so it is the last choice.
-pub(super) fn bind_host(words: &[String], notes: &mut Vec<String>) -> Result<String, &'static str> {
+fn bind_host(words: &[String], notes: &mut Vec<String>) -> Result<String, &'static str> {
     let host = |word: &str| match word.trim_start_matches('-') {
         "*" => "0.0.0.0".to_owned(),
         "::*" => "[::]".to_owned(),
@@ -251,15 +360,15 @@ fn read_persistence(
     persistence: &mut RedisPersistence,
     notes: &mut Vec<String>,
 ) -> Result<(), String> {
-    persistence.has_redis_conf = true;
-    persistence.dir = file.dir.clone();
-    persistence.appendonly = file.take("appendonly").map(|it| it.parse(boolean)).transpose()?;
+    persistence.dir = file.dir.clone().or(persistence.dir.take());
+    let appendonly = file.take("appendonly").map(|it| it.parse(boolean)).transpose()?;
+    persistence.appendonly = appendonly.or(persistence.appendonly);
     // Save points add up, and `save ""` removes the earlier ones. So the last line says whether there are any.
     if let Some(save) = file.take("save") {
         let is_on = has_save_points(&save.arguments).map_err(|reason| save.error(reason))?;
         persistence.save = Some(is_on);
         notes.extend(is_on.then(|| {
-            format!("{}: the times of `save` have no effect. With persistence, a node logs every write.", save.location)
+            save.error("the times have no effect. With persistence, a node logs every write.")
         }));
     }
     for (name, file_name) in [
@@ -274,7 +383,7 @@ fn read_persistence(
     Ok(())
 }
 
-/// Applies the remaining directives, and adds notes on those without effect. `name` is the name of the file.
+/// Applies the remaining directives, and adds notes on those without effect. `name` is the name of their source.
 fn apply_others(
     name: &str,
     file: &ParsedFile,
@@ -313,27 +422,39 @@ fn apply_directive(
     if let Some(advice) = unsupported::advice(REFUSED, name) {
         return match unsupported::is_harmless(directive) {
             true if name == "rename-command" => Ok(Some("annulet does not have that command.")),
+            true if name.ends_with("databases") => Ok(Some("There are always 16 databases.")),
             true => Ok(Some(advice)),
             false => Err(directive
                 .error(&format!("this is not supported, and it is not safe to ignore. {advice}"))),
         };
     }
     if Config::setting(name).is_none() && !settings.is_for_namenode(name) {
-        let unknown = || ConfigSource::File(&directive.location).unknown_key::<Config>(name);
+        let unknown = || directive.source().unknown_key::<Config>(name);
         return unsupported::advice(IGNORED, name).map(Some).ok_or_else(unknown);
     }
-    // In Redis an empty value unsets these settings. Our parsers cannot unset a value, so only the last line is looked at.
-    let may_be_unset = PATHS.contains(&name) || matches!(name, "requirepass" | "zone");
-    let directive = last(file, &directive.name).filter(|_| may_be_unset).unwrap_or(directive);
-    if may_be_unset && directive.value()?.is_empty() {
+    if directive.value()?.is_empty() && unset(&mut settings.config, name) {
         return Ok(None);
     }
     let value = match PATHS.contains(&name) {
         true => file.locate(directive.value()?).display().to_string(),
         false => directive.value()?.to_owned(),
     };
-    settings.apply(ConfigSource::File(&directive.location), vec![(name.to_owned(), value)])?;
+    settings.apply(directive.source(), vec![(name.to_owned(), value)])?;
     Ok(unsupported::advice(&[ENCODINGS], name))
+}
+
+/// Removes the value of a setting, if an empty value does that in Redis. Returns whether it has done so.
+fn unset(config: &mut Config, name: &str) -> bool {
+    match name {
+        "requirepass" => config.requirepass = None,
+        "zone" => config.zone = None,
+        "aclfile" => config.aclfile = None,
+        "tls-cert-file" => config.tls_cert_file = None,
+        "tls-key-file" => config.tls_key_file = None,
+        "tls-ca-cert-file" => config.tls_ca_cert_file = None,
+        _ => return false,
+    }
+    true
 }
 
 /// Returns whether a `user` line describes the user `default` as `requirepass` makes it. CONFIG REWRITE writes such a line.

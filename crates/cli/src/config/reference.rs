@@ -27,7 +27,7 @@ In a TOML file, `-` and `_` are interchangeable, so `data-dir` and `data_dir` ar
 A size is a number of bytes, or has a unit such as `mb` or `gb`.
 
 The column *CONFIG SET* says whether you can change a setting while the cluster runs. Send CONFIG SET to the client port of any DataNode.
-The new value then applies to the whole cluster, and it survives restarts.
+The new value then applies to the whole cluster. [A restart brings back a value that a file, variable or flag sets.](operations.md#change-settings)
 
 `annulet dev` runs a NameNode and several DataNodes on your machine, so it accepts the settings of both.
 If DataNodes and the NameNode have a flag with the same name, such as `--maxclients`, `annulet dev` applies it to the DataNodes.
@@ -109,13 +109,13 @@ The column *in Redis* names the directive of Redis or Valkey that comes closest.
 ## Redis directives that stop the start
 
 annulet does not support the directives below, and ignoring them could weaken security or durability.
-A node therefore refuses to start if your `redis.conf` contains one of them.
-The node does start if the line is safe to ignore, such as `replicaof no one`.
+A node therefore refuses to start if your `redis.conf` or its flags contain one of them.
+The node does start if the line is safe to ignore, such as `replicaof no one` or `databases 16`.
 
 {refused}
 ## Redis directives that have no effect
 
-If your `redis.conf` contains the directives below, the node ignores them and logs a warning at startup.
+If your `redis.conf` or a flag has one of the directives below, the node ignores it and logs a warning at startup.
 In the table, `*` is a wildcard, so `syslog-*` includes `syslog-enabled`.
 
 {ignored}"

@@ -1,11 +1,9 @@
 //! Tests the precedence of sources, the tables of both servers, and the errors for wrong settings.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use annulet_datanode::Config;
 use annulet_namenode::Config as NameNodeConfig;
-
-use clap::Parser;
 
 use super::datanode::DataNodeSettings;
 use super::*;
@@ -31,7 +29,7 @@ pub(super) fn load_command(
         let path = path.to_str().expect("UTF-8");
         let words =
             ["annulet"].into_iter().chain(line.split_whitespace()).chain(["--config", path]);
-        match Cli::try_parse_from(words).expect(line).command {
+        match Cli::from_words(words).expect(line).command {
             Command::Datanode(it) => {
                 datanode::load_from(&it.node, &variables, &it.other.settings(), false)
             }
@@ -44,11 +42,13 @@ pub(super) fn load_command(
 }
 
 fn load(text: &str, variables: &[(&str, &str)], flags: &str) -> Result<Config, String> {
-    load_command(&format!("datanode {flags}"), text, variables).map(|settings| settings.config)
+    let config = load_command(&format!("datanode {flags}"), text, variables)?.config;
+    Ok(Config { explicit: BTreeSet::new(), ..config })
 }
 
 fn namenode(text: &str) -> Result<NameNodeConfig, String> {
-    with_file(text, |path| load_namenode_from(Some(path), &[], &[]))
+    let config = with_file(text, |path| load_namenode_from(Some(path), &[], &[]))?;
+    Ok(NameNodeConfig { explicit: BTreeSet::new(), ..config })
 }
 
 fn error_of(text: &str) -> String {
@@ -166,21 +166,24 @@ fn a_setting_of_the_other_server_is_named_as_such() {
 fn dev_takes_the_settings_of_both_servers() {
     for text in ["replicas = 2\nreplication = 'async'", "replicas 2\nreplication async"] {
         let settings = load_command("dev --replicas 1 --maxclients 7", text, &[]).expect(text);
-        let expected =
-            NameNodeConfig { replicas: 1, replication: "async".into(), ..Default::default() };
-        assert_eq!((settings.config.maxclients, settings.namenode), (7, Some(expected)));
+        let NameNodeConfig { replicas, replication, .. } = settings.namenode.expect(text);
+        assert_eq!((settings.config.maxclients, replicas, &*replication), (7, 1, "async"));
     }
 }
 
 #[test]
-fn an_acl_file_without_a_cluster_secret_gets_a_warning() {
-    for (text, warns) in [
-        ("aclfile u", true),
-        ("aclfile u\nrequirepass p", false),
-        ("aclfile u\nsecret-file s", false),
-        ("port 1", false),
+fn the_files_that_we_ship_keep_queues_unevictable_when_a_policy_is_added() {
+    let policy = [("__MAXMEMORY_POLICY", "allkeys-lfu")];
+    for text in [
+        include_str!("../../../../config/datanode.toml"),
+        include_str!("../../../../config/debian/datanode.toml"),
     ] {
-        let config = load_command("datanode", text, &[]).expect(text).config;
-        assert_eq!(datanode::missing_secret_note(&config).is_some(), warns, "{text}");
+        assert_eq!(load(text, &policy, "").expect(text).unsharded_maxmemory_policy, "noeviction");
+    }
+    for text in [
+        include_str!("../../../../config/compose.yaml"),
+        include_str!("../../../../config/helm/annulet/values.yaml"),
+    ] {
+        assert!(text.to_ascii_lowercase().contains("unsharded_maxmemory_policy: noeviction\n"));
     }
 }

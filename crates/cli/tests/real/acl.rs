@@ -9,6 +9,7 @@ use crate::support::process::{Process, annulet};
 use crate::support::{Client, Cluster, Endpoint, Value, unsharded, wait};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
+const SECRET: (&str, &str) = ("ANNULET_SECRET", "0123456789abcdef0123456789abcdef");
 
 #[track_caller]
 fn call(client: &mut Client, line: &str) -> Value {
@@ -107,7 +108,7 @@ fn the_password_rotates_while_running_and_appears_in_no_log_and_no_file() {
 
 #[test]
 fn an_acl_file_is_loaded_into_the_cluster_completely_or_not_at_all() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start_with(1, &[SECRET]);
     let other = cluster.ports()[0];
     let port = cluster.next_port();
     let path = cluster.directory.path().join("users.acl");
@@ -150,7 +151,7 @@ fn start_with(cluster: &mut Cluster, port: u16, variables: &[(&str, &str)]) {
 
 #[test]
 fn an_edited_acl_file_counts_at_the_next_start_and_an_unchanged_one_does_not() {
-    let mut cluster = Cluster::start(1);
+    let mut cluster = Cluster::start_with(1, &[SECRET]);
     let observer = cluster.ports()[0];
     let [old, new] = ["old", "new"].map(|name| {
         let path = cluster.directory.path().join(format!("{name}.acl"));
@@ -175,16 +176,16 @@ fn an_edited_acl_file_counts_at_the_next_start_and_an_unchanged_one_does_not() {
     run(first, "ACL SAVE");
     run(observer, "ACL SETUSER unsaved");
     start(Some(second), &new, &["default", "later", "new", "unsaved"]);
-    start(Some(first), &old, &["default", "old"]);
+    start(Some(first), &old, &["default", "later", "new", "unsaved"]);
     run(first, "ACL LOAD");
+    start(Some(second), &new, &["default", "old"]);
     std::fs::write(&old, "user edited on >pw\n").unwrap();
     start(Some(first), &old, &["default", "edited"]);
 }
 
 #[test]
 fn an_edited_password_counts_at_the_next_start_and_an_unchanged_one_does_not() {
-    let secret = ("ANNULET_SECRET", "0123456789abcdef0123456789abcdef");
-    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, secret]);
+    let mut cluster = Cluster::start_with(1, &[DATA_DIRS, SECRET]);
     let port = cluster.ports()[0];
     let directory = format!("node-{port}");
     let data_dir = ("ANNULET_DATANODE__DATA_DIR", &*directory);
@@ -214,8 +215,7 @@ fn an_edited_password_counts_at_the_next_start_and_an_unchanged_one_does_not() {
 
 #[test]
 fn requirepass_counts_again_when_the_line_for_the_default_user_is_deleted() {
-    let secret = ("ANNULET_SECRET", "0123456789abcdef0123456789abcdef");
-    let mut cluster = Cluster::start_with(1, &[secret]);
+    let mut cluster = Cluster::start_with(1, &[SECRET]);
     let port = cluster.next_port();
     let path = cluster.directory.path().join("users.acl").display().to_string();
     let variables =
@@ -232,6 +232,48 @@ fn requirepass_counts_again_when_the_line_for_the_default_user_is_deleted() {
     let mut client = start("user one on\n", "setting");
     assert_eq!(call(&mut client, "CONFIG SET requirepass command"), Value::ok());
     start("user two on\n", "command");
+}
+
+#[test]
+fn no_start_removes_the_password_or_deletes_all_users() {
+    let mut cluster = Cluster::start_with(1, &[SECRET]);
+    let observer = cluster.ports()[0];
+    let [protected, other] = [(); 2].map(|()| cluster.next_port());
+    start_with(&mut cluster, protected, &[("ANNULET_DATANODE__REQUIREPASS", "pw")]);
+    let path = cluster.directory.path().join("users.acl").display().to_string();
+    let start = |cluster: &mut Cluster, file: &str| {
+        std::fs::write(&path, file).unwrap();
+        start_with(cluster, other, &[("ANNULET_DATANODE__ACLFILE", &*path)]);
+        // A change of users is answered when all nodes have the earlier changes too.
+        assert_eq!(call(&mut log_in(protected, "default"), "ACL SETUSER app"), Value::ok());
+        assert_error(&mut Client::connect(protected), "GET k", "NOAUTH");
+        texts(call(&mut log_in(protected, "default"), "ACL USERS"))
+    };
+    let open = "user default on nopass ~* &* +@all\n";
+    assert_eq!(start(&mut cluster, &format!("{open}user one on\n")), ["app", "default", "one"]);
+    assert_eq!(start(&mut cluster, ""), ["app", "default", "one"]);
+    assert_eq!(start(&mut cluster, open), ["app", "default", "one"]);
+    for port in [observer, other] {
+        assert_error(&mut Client::connect(port), "GET k", "NOAUTH");
+    }
+    assert!(cluster.annulet(&["reset-users"]).status.success());
+    assert_eq!(start(&mut cluster, &format!("{open}user two on\n")), ["app", "default", "two"]);
+}
+
+#[test]
+fn an_acl_file_that_protects_anything_needs_a_cluster_secret() {
+    let mut cluster = Cluster::start(1);
+    let port = cluster.next_port();
+    let start = |file: &str| {
+        std::fs::write(cluster.directory.path().join("users.acl"), file).unwrap();
+        cluster.start_process(port, &["--aclfile", "users.acl"])
+    };
+    for file in ["user default off", "user default on nopass ~* +get", "user app on >pw", ""] {
+        let node = start(file);
+        wait::until("the node refuses", TIMEOUT, || node.log().contains("no cluster secret"));
+    }
+    let _node = start("user default on nopass ~* &* +@all");
+    wait_for_port(port);
 }
 
 #[test]

@@ -101,6 +101,25 @@ fn join_with(fault: Fault, variables: &[Variable]) -> Duration {
 }
 
 #[test]
+fn a_takeover_undoes_config_set_only_if_the_standby_has_started_after_it() {
+    let explicit = ("ANNULET_NAMENODE__REPLICA_REBUILD_DELAY", "1000");
+    let mut cluster = EtcdCluster::start(1, 1, &[explicit]);
+    let mut client = Client::connect(cluster.nodes[0]);
+    assert_eq!(client.call(&["CONFIG", "SET", "replica-rebuild-delay", "2000"]), Value::ok());
+    for expected in ["2000", "1000"] {
+        let leader = cluster.leader();
+        cluster.take(leader).kill();
+        cluster.settle();
+        // The node has all earlier decisions when this one is answered.
+        assert_eq!(client.call(&["CONFIG", "SET", "timeout", "0"]), Value::ok());
+        let shown = client.call(&["CONFIG", "GET", "replica-rebuild-delay"]).items();
+        assert_eq!(shown[1].text(), expected);
+        cluster.start_namenode(leader, &[]);
+        cluster.wait_for_standby();
+    }
+}
+
+#[test]
 fn clients_do_not_notice_that_the_leader_is_killed_during_a_join() {
     join_with(Fault::LeaderKilled, &[LONG_FORWARD_TIMEOUT, DATA_DIRS]);
 }

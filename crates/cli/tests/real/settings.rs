@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::cluster::{CLUSTER, Cluster, key_of_each};
+use crate::support::cluster::{CLUSTER, Cluster, address, key_of_each};
 use crate::support::{Client, Value, wait};
 
 fn set(port: u16, name: &str, value: &str) -> Value {
@@ -190,28 +190,56 @@ fn the_environment_and_config_share_names_and_aliases() {
 }
 
 #[test]
-fn a_setting_that_was_edited_after_config_set_counts_on_its_node() {
+fn an_explicit_value_holds_from_each_start_until_the_next_config_set() {
     let mut cluster = Cluster::start(2);
     let ports = cluster.ports();
-    let restart = |cluster: &mut Cluster, port, maxclients| {
-        cluster.node(port).kill();
-        let variables = [("ANNULET_DATANODE__MAXCLIENTS", maxclients)];
-        cluster.start_node_by(port, &cluster.namenode_address(), &variables);
+    let policies =
+        |port| ["maxmemory-policy", "unsharded-maxmemory-policy"].map(|it| get(port, it));
+    let restart = |cluster: &mut Cluster, variables: &[(&str, &str)]| {
+        cluster.node(ports[0]).kill();
+        cluster.start_node_by(ports[0], &cluster.namenode_address(), variables);
         cluster.settle();
-        get(port, "maxclients")
     };
+    let warnings = |cluster: &Cluster| cluster.ask("STATUS")["warnings"].to_string();
+    assert_eq!(set(ports[0], "maxmemory-policy", "allkeys-lfu"), Value::ok());
+    assert_eq!(policies(ports[0]), ["allkeys-lfu", "noeviction"]);
+    assert_eq!(set(ports[0], "unsharded-maxmemory-policy", "allkeys-lfu"), Value::ok());
     assert_eq!(set(ports[0], "maxclients", "500"), Value::ok());
-    wait::until("both nodes have reported their own values", Duration::from_secs(10), || {
-        cluster.namenode().log().matches("changed: configured").count() == 2
+
+    // A value counts even if it is the default.
+    let explicit = [
+        ("ANNULET_DATANODE__MAXMEMORY_POLICY", "noeviction"),
+        ("ANNULET_DATANODE__MAXCLIENTS", "10000"),
+    ];
+    restart(&mut cluster, &explicit);
+    assert_eq!(policies(ports[0]), ["noeviction"; 2]);
+    assert_eq!(policies(ports[1]), ["allkeys-lfu"; 2]);
+    assert_ne!(get(ports[0], "maxclients"), "500");
+    let difference = format!("noeviction on {}", address(ports[0]));
+    assert!(warnings(&cluster).contains(&difference), "{}", warnings(&cluster));
+
+    cluster.namenode().kill();
+    std::fs::remove_dir_all(cluster.directory.path().join("data")).expect("the store");
+    cluster.restart_namenode();
+    cluster.settle();
+    assert_eq!(set(ports[0], "timeout", "1000"), Value::ok());
+    assert_eq!(policies(ports[0]), ["noeviction"; 2], "a rebuild of the store is no CONFIG SET");
+
+    assert_eq!(set(ports[0], "maxmemory-policy", "volatile-ttl"), Value::ok());
+    assert_eq!(policies(ports[0]), ["volatile-ttl"; 2]);
+    wait::until("the nodes agree", Duration::from_secs(10), || {
+        !warnings(&cluster).contains("maxmemory-policy")
     });
-    assert_eq!(restart(&mut cluster, ports[0], "600"), "600");
-    assert_eq!(restart(&mut cluster, ports[0], "600"), "600", "also after a second restart");
-    assert_eq!(get(ports[1], "maxclients"), "500");
-    assert_eq!(set(ports[1], "maxclients", "500"), Value::ok());
-    wait_for(&ports, "maxclients", "500");
-    assert_eq!(restart(&mut cluster, ports[0], "600"), "500", "the command is later now");
-    wait::until("the node has warned of the override", Duration::from_secs(10), || {
-        cluster.node(ports[0]).log().contains("CONFIG SET maxclients default")
-    });
-    assert_eq!(restart(&mut cluster, ports[0], "700"), "700");
+    restart(&mut cluster, &explicit[..1]);
+    assert_eq!(policies(ports[0]), ["noeviction"; 2]);
+    assert_eq!(get(ports[0], "maxclients"), "500", "the stored value fills in");
+}
+
+#[test]
+fn loglevel_chooses_what_a_node_logs() {
+    let mut cluster = Cluster::start(1);
+    let port = cluster.next_port();
+    let node = cluster.start_process(port, &["--loglevel", "warning", "--daemonize", "no"]);
+    wait::until("the node is open", Duration::from_secs(20), || node.output().contains("is open"));
+    assert!(node.log().contains("no effect: daemonize") && !node.log().contains("INFO"));
 }

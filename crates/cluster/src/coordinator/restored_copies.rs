@@ -385,8 +385,6 @@ impl Coordinator {
     /// Returns warnings about members that cannot write to their disks, or keep their keys less durably than others do.
     pub(super) fn disk_warnings(&self) -> Vec<String> {
         let has_disks = self.members.values().any(|member| member.info.is_persistent);
-        let has_always = self.slots.has_replicas()
-            && self.members.values().any(|member| member.load.syncs_always);
         let warning = |(id, member): (&NodeId, &Member)| match &member.load.disk_error {
             Some(error) => {
                 Some(format!("{id} refuses writes with -MISCONF: {}", error.escape_debug()))
@@ -394,11 +392,6 @@ impl Coordinator {
             None if has_disks && !member.info.is_persistent => Some(format!(
                 "{id} has no --data-dir, unlike other nodes: its keys do not survive a restart"
             )),
-            None if has_always && !member.load.syncs_always && member.acknowledged > 0 => {
-                Some(format!(
-                    "{id} does not have fsync always, unlike other nodes: its replicas may lose their writes in a power loss"
-                ))
-            }
             None => None,
         };
         self.members.iter().filter_map(warning).collect()

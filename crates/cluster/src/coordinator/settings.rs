@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use super::{AdminError, AdminReply, Coordinator, Effect, LinkId, RequestId};
 use crate::message::ToNode;
-use crate::policy::ClusterPolicy;
 use crate::settings::{
-    ACL, ACL_WATCHERS, CLIENT_PAUSE, CONFIGURED, DEFAULT, FUNCTIONS, SENTINEL_CLIENTS, Settings,
+    ACL, ACL_WATCHERS, CLIENT_PAUSE, DEFAULT, FUNCTIONS, SENTINEL_CLIENTS, Settings,
     VERSION_CONFLICT, VERSIONED, is_sensitive,
 };
 
@@ -17,11 +16,8 @@ const PENDING_SETTINGS_MAX: usize = 256;
 const SETTINGS_BYTES_PER_MS: u64 = 500;
 /// Settings up to this size may change at any rate.
 const SMALL_SETTINGS_BYTES_MAX: usize = 16 << 10;
-
-/// Returns the name of the setting with the value that an option of the NameNode had when CONFIG SET last changed it.
-fn configured_name(option: &str) -> String {
-    format!("{CONFIGURED}-{option}")
-}
+/// A warning lists the nodes with the most common value of a setting only if they are at most this many.
+const LISTED_MAJORITY_MAX: usize = 3;
 
 /// A requested change of settings.
 #[derive(Debug, Clone, Hash)]
@@ -57,7 +53,7 @@ impl Coordinator {
     /// Decides about requested changes. After a start they wait until it is known whether the store is stale.
     /// During a rebuild they are refused.
     pub(super) fn apply_pending_settings(&mut self, now_ms: u64) {
-        self.undo_superseded_settings();
+        self.restore_explicit_settings();
         let pause_reason = self.pause_reason();
         // A pause ends at a fixed time, so it cannot wait. The changes before it keep their order.
         let is_urgent =
@@ -100,17 +96,18 @@ impl Coordinator {
         }
     }
 
-    /// Undoes each CONFIG SET of an option of the NameNode that has been edited since.
-    fn undo_superseded_settings(&mut self) {
-        let is_set = |name| self.settings.get(name).is_some_and(|it| it != DEFAULT);
-        if self.are_decisions_paused() || !ClusterPolicy::SETTINGS.into_iter().any(is_set) {
+    /// Undoes each CONFIG SET from before the start of this process, if the setting is explicit in the NameNode's options.
+    fn restore_explicit_settings(&mut self) {
+        if self.are_decisions_paused() {
             return;
         }
-        let edited = self.options.replication.values().filter(|(name, option)| {
-            self.settings.get(&configured_name(name)).is_some_and(|before| before != option)
-        });
+        let is_outdated = |name: &&String| {
+            self.settings.get(name).is_some_and(|value| value != DEFAULT)
+                && !self.settings.is_set_after(name, self.options.start_version)
+        };
+        let outdated = self.options.explicit_settings.iter().filter(is_outdated);
         let undone: BTreeMap<_, _> =
-            edited.map(|(name, _)| (name.to_owned(), DEFAULT.to_owned())).collect();
+            outdated.map(|name| (name.clone(), DEFAULT.to_owned())).collect();
         if !undone.is_empty() {
             // This fails only if the settings are at their size limit. The stored values then stay.
             let _ = self.change(undone);
@@ -132,7 +129,7 @@ impl Coordinator {
         self.then(Effect::AdminReply { request, answer: AdminReply::ResetUsers(result) });
     }
 
-    fn change(&mut self, mut settings: BTreeMap<String, String>) -> Result<(), AdminError> {
+    fn change(&mut self, settings: BTreeMap<String, String>) -> Result<(), AdminError> {
         let text: Vec<_> = settings
             .iter()
             .map(|(name, value)| match is_sensitive(name) {
@@ -142,11 +139,6 @@ impl Coordinator {
             .collect();
         let before = self.policy();
         settings.iter().try_for_each(|(name, value)| before.with(name, value).map(drop))?;
-        for (name, option) in self.options.replication.values() {
-            if settings.contains_key(name) {
-                settings.insert(configured_name(name), option);
-            }
-        }
         self.settings.set(settings, self.version + 1)?;
         self.publish_settings();
         // Each new address of a client changes that setting, which is no news to an operator.
@@ -157,6 +149,31 @@ impl Coordinator {
             self.replan();
         }
         Ok(())
+    }
+
+    /// Returns a warning for each setting of eviction or durability that differs between the running members.
+    pub(super) fn settings_warnings(&self) -> Vec<String> {
+        let mut nodes = BTreeMap::<&str, BTreeMap<&str, Vec<&str>>>::new();
+        for (id, member) in self.members.iter().filter(|(_, member)| member.link.is_some()) {
+            for (name, value) in &member.load.settings {
+                nodes.entry(name).or_default().entry(value).or_default().push(id.as_str());
+            }
+        }
+        let warning = |(name, by_value): (&str, BTreeMap<&str, Vec<&str>>)| {
+            let mut groups = Vec::from_iter(by_value);
+            groups.sort_by_key(|(_, ids)| ids.len());
+            let (common, majority) = groups.pop().filter(|_| !groups.is_empty())?;
+            let rare = groups.iter().map(|(value, ids)| format!("{value} on {}", ids.join(", ")));
+            let majority = match majority.len() {
+                ..=LISTED_MAJORITY_MAX => majority.join(", "),
+                count => format!("the other {count} nodes"),
+            };
+            Some(format!(
+                "{name} is {}, but {common} on {majority}; give all nodes the same value in their files and flags, and with CONFIG SET",
+                Vec::from_iter(rare).join(" and ")
+            ))
+        };
+        nodes.into_iter().filter_map(warning).collect()
     }
 
     /// Adopts the settings that the nodes have reported in a rebuild (R10). All settings count as decided now,

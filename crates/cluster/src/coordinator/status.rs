@@ -320,6 +320,7 @@ impl Coordinator {
         };
         let mut warnings = Vec::from_iter(self.too_few_nodes_warning());
         warnings.extend(self.disk_warnings());
+        warnings.extend(self.settings_warnings());
         warnings.extend(self.health_warnings());
         warnings.extend(self.clock_warnings());
         warnings.extend(self.refusal_warnings());

@@ -1,5 +1,7 @@
 //! The figures that a node sends with each heartbeat.
 
+use std::collections::BTreeMap;
+
 use annulet_ring::{NodeId, Slot};
 use serde::{Deserialize, Serialize};
 
@@ -90,9 +92,9 @@ pub struct Load {
     pub disk_error: Option<String>,
     /// The position up to which the node's log is durable.
     pub synced_position: u64,
-    /// Whether the node has a log and `fsync always`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub syncs_always: bool,
+    /// The values of the settings for eviction and durability that should be the same on all nodes, by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub settings: BTreeMap<String, String>,
     /// Whether the node has a log in which the topology of this heartbeat is not durable yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_unsynced_topology: bool,

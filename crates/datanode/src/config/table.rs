@@ -95,7 +95,7 @@ annulet_net::settings! {
         /// The password of the user `default`. Set it in the configuration file or the environment, because a flag is visible in `ps`.
         requirepass: Option<Password> = None, Password::parse;
         /// A file with ACL users, in the format of Redis. If you edit the file and restart one node, the users in the file replace the
-        /// users on all nodes.
+        /// users on all nodes. The node also needs a cluster secret.
         aclfile: Option<PathBuf> = None, path;
         /// The number of entries that ACL LOG keeps. An entry takes up to 2 KiB.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);
@@ -149,10 +149,10 @@ annulet_net::settings! {
         /// This node's memory limit for keys and values, such as "2gb" or "70%". "0" means no limit. With "auto", the limit is 70% of the
         /// machine's memory, divided by the number of DataNodes on the machine.
         maxmemory: String = AUTO.into(), maxmemory;
-        /// The eviction policy for sharded databases, which applies when the node reaches `maxmemory`. The policies have the same names
-        /// as in Redis.
+        /// What a node evicts when it reaches `maxmemory`, by the names of Redis. If you set this policy, it applies to all databases,
+        /// unless you also set `unsharded-maxmemory-policy`. The default applies only to sharded databases.
         maxmemory_policy: String = "allkeys-lru".into(), policy;
-        /// The eviction policy for unsharded databases, which applies when the node reaches `maxmemory`. Keep "noeviction" for job
+        /// The eviction policy for unsharded databases. If you set only `maxmemory-policy`, they use that policy. Set "noeviction" for job
         /// queues, so that no job is evicted.
         unsharded_maxmemory_policy: String = "noeviction".into(), policy;
         /// How many keys a node compares to choose a key to evict. A higher number is more exact, but slower.
@@ -204,7 +204,7 @@ annulet_net::settings! {
         secret: Option<Secret>;
         /// The process has other nodes (`annulet dev`), so that no message may advise to stop it.
         shares_process: bool;
-        /// CONFIG SET `maxmemory-policy` applies to the databases of both modes, because the node was started from a `redis.conf`.
+        /// CONFIG SET `maxmemory-policy` applies to the databases of both modes, because the node was started with one policy for them.
         has_single_policy: bool;
     }
 }

@@ -17,7 +17,6 @@ use annulet_store::{DATABASES, Db, DbKind, UnixMillis};
 use super::metrics;
 use super::metrics::MetricsSnapshot;
 use crate::node::Node;
-use crate::reconfiguration::configured::ConfiguredChange;
 use crate::reconfiguration::settings;
 use crate::reconfiguration::settings::ConfigChange;
 
@@ -162,12 +161,10 @@ impl Server for ServerView<'_> {
     }
 
     fn set_config(&self, settings: &[(&str, &[u8])]) -> Outcome {
-        let configured = ConfiguredChange::new(self.node);
         let change = ConfigChange::check(self.node, self.mode, self.db.kind(), settings)?;
         match self.mode {
             Mode::Cluster if !change.sets(ACL) => change.apply(self.node),
             Mode::Cluster | Mode::Standalone => {
-                let change = configured.with_config_set(change);
                 self.deferred_action.set(Some(DeferredAction::ChangeSettings(change)))
             }
         }

@@ -17,7 +17,7 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 use annulet_store::Keyspace;
 
-use super::{configured, settings};
+use super::settings;
 use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
@@ -267,10 +267,15 @@ pub(crate) fn configure(
     changed.retain(|(name, _)| {
         !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)
     });
-    configured::remove_superseded(node, view.settings(), &mut changed);
+    // An explicit value holds until a CONFIG SET that follows the node's first configuration.
+    let start_version = *node.settings.start_version.get_or_init(|| view.version());
+    changed.retain(|(name, _)| {
+        !node.settings.initial.explicit.contains(*name)
+            || view.settings().is_set_after(name, start_version)
+    });
     let (eviction_settings, other_settings): (Vec<_>, Vec<_>) =
         changed.into_iter().partition(|(name, _)| settings::controls_eviction(name));
-    // A node that has restarted must not evict keys from the slots that open below by the limit in its own settings file.
+    // A node that has restarted must not evict keys from the slots that open below by a default that CONFIG SET has replaced.
     settings::apply(node, &eviction_settings);
     let mut effects = Vec::new();
     let mut dropped = Vec::new();

@@ -3,8 +3,8 @@
 //!
 //! A change on the client port holds for the whole cluster: this node checks it and sends it to the
 //! NameNode, which stores it and distributes it to every node, also to those that start later. A change on a cluster port
-//! holds for this node only, until it stops. The latest change wins. An edit of the settings file is a change too: see
-//! [`configured`](super::configured). The value `default` undoes a change.
+//! holds for this node only, until it stops. The latest change wins, and the start of a node counts as a change of its
+//! [explicit](Config::explicit) settings. The value `default` undoes a change.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -164,6 +164,40 @@ pub(crate) fn current_values(node: &Node, kind: DbKind) -> Vec<(&'static str, St
         setting.names.iter().map(|name| (name.as_str(), (setting.get)(&effective)))
     };
     Config::settings().iter().flat_map(rows).chain(node.topology.view().policy().values()).collect()
+}
+
+/// Returns the values in effect of those settings for which `annulet status` names the nodes that differ.
+pub(crate) fn compared_values(node: &Node) -> BTreeMap<String, String> {
+    let policy = |kind| node.memory.policy(kind).name().to_owned();
+    let replicas = node.durability.replication.min_replicas_to_write.load(Relaxed);
+    let fsync = node.durability.log().map(|log| ("fsync", log.policy().name().to_owned()));
+    let values = [
+        ("maxmemory-policy", policy(DbKind::Sharded)),
+        ("unsharded-maxmemory-policy", policy(DbKind::Unsharded)),
+        ("min-replicas-to-write", replicas.to_string()),
+    ];
+    values.into_iter().chain(fsync).map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// Logs a warning for each setting in which the node's start and an earlier CONFIG SET disagree, and says which value counts.
+pub(crate) fn warn_of_overrides(node: &Node) {
+    let current = node.settings.current.lock().clone();
+    for (name, stored) in node.topology.view().settings().overrides() {
+        let Some(setting) = Config::setting(&name) else { continue };
+        let own = (setting.get)(&node.settings.initial);
+        let effective = (setting.get)(&current);
+        let mut commanded = current.clone();
+        if effective != own {
+            tracing::warn!(
+                "{name} is {effective:?} because of an earlier CONFIG SET, instead of {own:?}; to undo that, run \"CONFIG SET {name} default\""
+            );
+        } else if (setting.set)(&mut commanded, &stored).is_ok() && (setting.get)(&commanded) != own
+        {
+            tracing::warn!(
+                "{name} is {own:?} as in this node's own settings, although an earlier CONFIG SET chose {stored:?}"
+            );
+        }
+    }
 }
 
 /// The checked values of one CONFIG SET, or new users or functions.

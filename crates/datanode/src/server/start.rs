@@ -21,7 +21,7 @@ use crate::info::metrics;
 use crate::memory::spill::{self};
 use crate::node::{Node, NodeResources};
 use crate::peer::scripts;
-use crate::reconfiguration::assignment;
+use crate::reconfiguration::{assignment, settings};
 use crate::sentinel::{self, Sentinel};
 use crate::session::ClientAcceptor;
 use crate::state::acl::Acl;
@@ -32,7 +32,7 @@ use crate::state::network::ControlLinkState;
 use crate::state::workers::Workers;
 use crate::tasks::drain::shutdown;
 use crate::tasks::{
-    configured, control, drain, handover, housekeeping, mode_switch, near_cache, replication,
+    control, credentials, drain, handover, housekeeping, mode_switch, near_cache, replication,
     watchdog,
 };
 use crate::util::job_thread::JobThread;
@@ -139,6 +139,14 @@ impl DataNode {
         }
         let tls = config.load_tls(&resolved.announce.peer).map_err(ConfigError::from)?;
         let acl = Acl::load(&config)?;
+        if config.aclfile.is_some() && secret.is_none() {
+            if !acl.is_declared_open() {
+                return Err(ConfigError::AclFileWithoutSecret.into());
+            }
+            tracing::warn!(
+                "aclfile lets anybody run any command; before you restrict the user default, set a cluster secret with --secret-file"
+            );
+        }
         let BoundPorts { clients, peer, drain, metrics, sentinel } = BoundPorts::bind(ports)?;
         let directory = config.data_dir.as_deref().map(DataDirectory::open).transpose();
         let directory = directory.map_err(|error| StartError::Disk(error.to_string()))?;
@@ -437,7 +445,8 @@ async fn open(
             }
         }
         node.memory.set_limit(&node.settings.current.lock());
-        configured::start(&node).await;
+        settings::warn_of_overrides(&node);
+        credentials::start(&node).await;
         let syncing = Arc::clone(&node);
         node.workers.spawn(move |worker| scripts::sync(syncing, worker)).await;
         node.pubsub.broker.snapshots_received().await;

@@ -58,6 +58,14 @@ impl Acl {
         }
     }
 
+    /// Returns whether the node's ACL file has a line that lets anybody run any command without a password. Such a file protects nothing.
+    pub(crate) fn is_declared_open(&self) -> bool {
+        let default = self.configured.default_user();
+        self.configured.is_default_stored()
+            && default.needs_no_password()
+            && default.is_unrestricted()
+    }
+
     pub(crate) fn users(&self) -> Arc<Users> {
         self.users.load_full()
     }

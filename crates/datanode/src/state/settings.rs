@@ -1,5 +1,6 @@
 //! The values of a node's settings. The layer `reconfiguration` changes them.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 
 use annulet_ring::FailureDomain;
@@ -11,6 +12,8 @@ use crate::config::{Config, ResolvedAddresses};
 pub(crate) struct NodeSettings {
     /// The settings with which the node was started.
     pub(crate) initial: Config,
+    /// The topology version of the first configuration that this process has applied.
+    pub(crate) start_version: OnceLock<u64>,
     /// The id and the addresses that follow from the initial settings.
     pub(crate) resolved: ResolvedAddresses,
     /// The settings with the changes of CONFIG SET. Most requests read copies in atomics instead. Eviction takes this lock,
@@ -29,6 +32,7 @@ pub(crate) struct NodeSettings {
 impl NodeSettings {
     pub(crate) fn new(config: Config, resolved: ResolvedAddresses) -> Self {
         Self {
+            start_version: OnceLock::new(),
             resolved,
             current: Mutex::new(config.clone()),
             is_protected: AtomicBool::new(config.protected_mode),

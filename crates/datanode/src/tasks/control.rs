@@ -28,11 +28,10 @@ use self::wire::{prove, receive, send};
 use super::drain::shutdown;
 use super::migration::source;
 use super::persistence;
-use crate::config::fsync_policy::FsyncPolicy;
 use crate::durability::log_queue::LogQueue;
 use crate::memory::{self, database_sizes};
 use crate::node::Node;
-use crate::reconfiguration::assignment;
+use crate::reconfiguration::{assignment, settings};
 use crate::state::lifecycle::{DrainState, SuspensionCause};
 use crate::state::network::ControlLinkState;
 use crate::state::stats;
@@ -487,10 +486,7 @@ impl ControlLink<'_> {
             replicates_synchronously: node.durability.replication.is_synchronous(),
             disk_error: node.durability.log().and_then(LogQueue::error),
             synced_position: node.durability.log().map_or(0, LogQueue::synced),
-            syncs_always: node
-                .durability
-                .log()
-                .is_some_and(|log| log.policy() == FsyncPolicy::Always),
+            settings: settings::compared_values(node),
             has_unsynced_topology: node
                 .durability
                 .persistence

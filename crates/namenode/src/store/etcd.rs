@@ -78,6 +78,8 @@ pub struct LogHead {
     pub cluster_id: ClusterId,
     /// The generation of the latest leader.
     pub generation: Generation,
+    /// The topology version.
+    version: u64,
     /// The number of the chunk with which the checkpoint begins.
     pub first: u64,
     /// The number after the last chunk. Chunks from there on are left over from a group that was not committed.
@@ -96,7 +98,11 @@ impl LogHead {
     }
 
     pub(crate) fn state_id(&self) -> StateId {
-        StateId { cluster_id: self.cluster_id.clone(), generation: self.generation }
+        StateId {
+            cluster_id: self.cluster_id.clone(),
+            generation: self.generation,
+            version: self.version,
+        }
     }
 }
 
@@ -226,6 +232,7 @@ impl LogStorage for EtcdLog {
             format: FORMAT,
             cluster_id: append.after.cluster_id.clone(),
             generation: append.after.generation,
+            version: append.after.version,
             first,
             end,
             writer: self.fence.clone(),

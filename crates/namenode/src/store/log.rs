@@ -21,11 +21,17 @@ pub(crate) struct StateId {
     pub(crate) cluster_id: ClusterId,
     /// The generation of the latest leader.
     pub(crate) generation: Generation,
+    /// The topology version.
+    pub(crate) version: u64,
 }
 
 impl StateId {
     pub(crate) fn of(state: &DurableState) -> Self {
-        Self { cluster_id: state.cluster_id.clone(), generation: state.generation }
+        Self {
+            cluster_id: state.cluster_id.clone(),
+            generation: state.generation,
+            version: state.version,
+        }
     }
 }
 

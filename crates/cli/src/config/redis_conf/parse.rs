@@ -1,16 +1,19 @@
-//! Splits a `redis.conf`, and the files that it includes, into directives.
+//! Splits a `redis.conf` or a command line, and the files that it includes, into directives.
 
 use std::path::{Path, PathBuf};
 
 use annulet_commands::split_line;
 
+use crate::config::ConfigSource;
+
 /// How deep includes may be nested. This ends a file that includes itself.
 const INCLUDE_DEPTH_MAX: usize = 16;
 
-/// One line of a `redis.conf`.
+/// One line of a `redis.conf`, or one flag.
+#[derive(Clone)]
 pub(super) struct Directive {
-    /// The file and the number of the line, as in `redis.conf:12`.
-    pub(super) location: String,
+    /// The file and the number of the line, as in `redis.conf:12`; `None` for a flag.
+    location: Option<String>,
     /// The first word, in lower case and with `-` for `_`.
     pub(super) name: String,
     /// The other words, without their quotes. There is at least one.
@@ -36,9 +39,13 @@ impl Directive {
         parser(self.value()?).map_err(|error| self.error(&error.to_string()))
     }
 
-    /// Returns an error that names this line. It shows no argument, which might be a password.
+    /// Returns a message that names this line or flag. It shows no argument, which might be a password.
     pub(super) fn error(&self, reason: &str) -> String {
-        format!("{}: {}: {reason}", self.location, self.name)
+        self.source().error(&self.name, reason)
+    }
+
+    pub(super) fn source(&self) -> ConfigSource<'_> {
+        self.location.as_deref().map_or(ConfigSource::Flags, ConfigSource::File)
     }
 }
 
@@ -62,6 +69,22 @@ impl ParsedFile {
     ) -> Result<Self, String> {
         let mut file = Self { dir_flag: dir_flag.map(Path::to_owned), ..Self::default() };
         file.append(path, content, 0)?;
+        Ok(file)
+    }
+
+    /// Takes each flag, with its values, as a directive. `dir` is the directory that `--dir` or the `redis.conf` names.
+    pub(super) fn of_flags(
+        flags: impl Iterator<Item = (String, Vec<String>)>,
+        dir: Option<&Path>,
+    ) -> Result<Self, String> {
+        let mut file = Self { dir_flag: dir.map(Path::to_owned), ..Self::default() };
+        for (name, arguments) in flags {
+            let directive = Directive { location: None, name, arguments };
+            if directive.arguments.is_empty() {
+                return Err(directive.error("expected a value"));
+            }
+            file.push(directive, 0)?;
+        }
         Ok(file)
     }
 
@@ -98,15 +121,20 @@ impl ParsedFile {
                 }
                 [name, arguments @ ..] => (name.to_ascii_lowercase().replace('_', "-"), arguments),
             };
-            let directive = Directive { location, name, arguments: arguments.to_vec() };
-            match &*directive.name {
-                "dir" if directive.value()?.is_empty() => {
-                    return Err(directive.error("the path is empty"));
-                }
-                "dir" => self.dir = Some(self.resolve(directive.value()?)),
-                "include" => self.include(&directive, depth + 1)?,
-                _ => self.directives.push(directive),
+            let location = Some(location);
+            self.push(Directive { location, name, arguments: arguments.to_vec() }, depth)?;
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, directive: Directive, depth: usize) -> Result<(), String> {
+        match &*directive.name {
+            "dir" if directive.value()?.is_empty() => {
+                return Err(directive.error("the path is empty"));
             }
+            "dir" => self.dir = Some(self.resolve(directive.value()?)),
+            "include" => self.include(&directive, depth + 1)?,
+            _ => self.directives.push(directive),
         }
         Ok(())
     }

@@ -3,6 +3,8 @@
 use std::fs;
 
 use super::*;
+use crate::args::{Cli, Command};
+use crate::config::datanode::load_from;
 use crate::config::reference::REDIS_DEFAULTS;
 use crate::config::tests::load_command;
 
@@ -24,7 +26,8 @@ fn every_default_of_redis_and_valkey_takes_effect_or_is_listed() {
         let name = &*line.split(' ').next().expect("a name").replace('_', "-");
         let takes_effect = Config::setting(name).is_some() && !has_no_effect(name)
             || RENAMED.iter().any(|(renamed, _)| *renamed == name)
-            || ["bind", "port", "tls-port", "dir", "save", "appendonly"].contains(&name);
+            || ["bind", "port", "tls-port", "dir", "save", "appendonly", "loglevel"]
+                .contains(&name);
         let is_listed = [',', '.'].iter().any(|end| notes.contains(&format!(" {name}{end}")));
         assert!(takes_effect || is_listed, "{name}: {notes}");
     }
@@ -56,7 +59,19 @@ fn one_eviction_policy_applies_to_all_databases() {
             "",
             ["allkeys-lfu", "noeviction"],
         ),
-        ("weight = 1", "", ["allkeys-lru", "noeviction"]),
+        ("weight = 1", "--port 9 --bind ::1 --data-dir /d", ["allkeys-lru", "noeviction"]),
+        ("maxmemory_policy = 'allkeys-lru'", "", ["allkeys-lru", "allkeys-lru"]),
+        ("", "--maxmemory-policy volatile-lru", ["volatile-lru", "volatile-lru"]),
+        (
+            "unsharded_maxmemory_policy = 'noeviction'",
+            "--maxmemory-policy allkeys-lfu",
+            ["allkeys-lfu", "noeviction"],
+        ),
+        ("", "--appendonly yes", ["noeviction", "noeviction"]),
+        ("", "--save 60 1", ["noeviction", "noeviction"]),
+        ("", "--dir /d", ["noeviction", "noeviction"]),
+        ("", "--daemonize no", ["noeviction", "noeviction"]),
+        ("", "--appendonly yes --maxmemory-policy allkeys-lru", ["allkeys-lru", "allkeys-lru"]),
     ] {
         let config = load(text, flags).config;
         assert_eq!(
@@ -64,6 +79,89 @@ fn one_eviction_policy_applies_to_all_databases() {
             expected,
             "{text}"
         );
+    }
+}
+
+#[test]
+fn only_a_given_policy_is_explicit_and_decides_the_scope_of_config_set() {
+    for (text, flags, is_explicit, has_single_policy) in [
+        ("", "", false, false),
+        ("", "--appendonly yes", false, false),
+        ("port 1", "", false, true),
+        ("maxmemory-policy noeviction", "", true, true),
+        ("", "--maxmemory-policy allkeys-lru", true, true),
+        ("unsharded-maxmemory-policy noeviction", "--maxmemory-policy allkeys-lru", true, false),
+    ] {
+        let config = load(text, flags).config;
+        let names = ["maxmemory-policy", "unsharded-maxmemory-policy"];
+        assert_eq!(
+            names.map(|it| config.explicit.contains(it)),
+            [is_explicit; 2],
+            "{text} {flags}"
+        );
+        assert_eq!(config.has_single_policy, has_single_policy, "{text} {flags}");
+    }
+}
+
+/// Loads a command line whose words are separated by `|`.
+fn load_flags(words: &str) -> Result<DataNodeSettings, String> {
+    let cli = Cli::from_words(["annulet", "datanode"].into_iter().chain(words.split('|')));
+    let Command::Datanode(args) = cli.map_err(|it| it.to_string())?.command else { panic!() };
+    load_from(&args.node, &[], &args.other.settings(), false)
+}
+
+#[test]
+fn a_flag_means_the_same_as_its_directive() {
+    // Without certificates, the flag for client certificates is refused.
+    let is_same = |line: &&str| !line.starts_with('#') && *line != "tls-auth-clients yes";
+    let lines = REDIS_DEFAULTS.lines().filter(is_same);
+    let others = [
+        "loglevel warning",
+        "databases 64",
+        "save 900 1\nsave 300 10",
+        "maxmemory 1gb\nMaxMemory 2gb",
+        "requirepass -a\nrequirepass ''",
+        "bind 127.0.0.1 -::1",
+        "appendfsync always",
+        "rename-command FLUSHALL ''",
+        "replicaof 10.0.0.1 6379",
+        "include /nowhere.conf",
+        "port 0",
+        "tls-port 6380",
+        "port 0\ntls-port 6380\ntls-cert-file c\ntls-key-file k\ntls-ca-cert-file /ca",
+    ];
+    for text in lines.chain(others) {
+        let text = format!("port 7\nmaxmemory-policy noeviction\n{text}");
+        let outcome = |settings: DataNodeSettings| {
+            (Config { explicit: [].into(), ..settings.config }, settings.log_level)
+        };
+        let expected = load_command("datanode", &text, &[]).map(outcome).ok();
+        let words = text.lines().map(|line| {
+            let words = annulet_commands::split_line(line.as_bytes()).expect(line);
+            format!("--{}", String::from_utf8_lossy(&words.join(&b'|')))
+        });
+        // Compose files also have a flag and its values in one word.
+        let whole_lines = text.lines().map(|line| format!("--{line}"));
+        for words in [Vec::from_iter(words), Vec::from_iter(whole_lines)].map(|it| it.join("|")) {
+            assert_eq!(load_flags(&words).map(outcome).ok(), expected, "{words}");
+        }
+    }
+}
+
+#[test]
+fn flags_complete_and_override_the_file() {
+    assert_eq!(load("requirepass a", "--requirepass=").config.requirepass, None);
+    assert_eq!(load("loglevel debug", "--loglevel warning").log_level, Some("warn"));
+    assert_eq!(load("save 60 1", "--save --port 9").config.data_dir, None);
+    let certificates = TLS.replace("tls-port 6380", "port 0");
+    assert_eq!(load(&certificates, "--tls-port 9").config.listen, "127.0.0.1:9");
+    for (words, error) in [
+        ("--databases|17", "--databases: this is not supported"),
+        ("--sentinel", "--sentinel: expected a value"),
+        ("--colour|blue", "error: unexpected argument '--colour'"),
+    ] {
+        let refused = load_flags(words).expect_err(words);
+        assert!(refused.starts_with(error), "{refused}");
     }
 }
 
@@ -142,6 +240,9 @@ fn a_directive_that_is_not_safe_to_ignore_stops_the_start() {
         "tls-key-file-pass secret",
         "shutdown-on-sigterm save now",
         "port 0",
+        "databases 17",
+        "databases 1000",
+        "loglevel loud",
         "bind ::",
         "include /nowhere.conf",
         "requirepas secret",
@@ -164,6 +265,8 @@ fn harmless_values_of_those_directives_are_accepted() {
         "rename-command DEBUG ''",
         "rename-command MODULE ''",
         "replicaof no one",
+        "databases 16",
+        "databases 1",
         "loadmodule /usr/lib/redis/modules/rejson.so",
         "tls-protocols 'TLSv1.2 TLSv1.3'",
         "user default on nopass ~* &* +@all",

@@ -39,6 +39,11 @@ pub(in crate::config) const REFUSED: &[DirectiveGroup] = &[
          annulet, set `replicas` on the NameNode.",
     ),
     group(
+        "databases cluster-databases",
+        "There are always 16 databases, and a client that ignores the error of SELECT would use database 0. Move your applications to \
+         the databases 0 to 15 or to key prefixes, and remove the line.",
+    ),
+    group(
         "sentinel",
         "annulet needs no Sentinel processes. Set `sentinel-listen` on the DataNodes to serve Sentinel clients.",
     ),
@@ -75,6 +80,9 @@ pub(super) fn is_harmless(directive: &Directive) -> bool {
         "rename-command" => {
             first_word == "module" || annulet_commands::unsupported_reason(first_word).is_some()
         }
+        "databases" | "cluster-databases" => {
+            text.parse().is_ok_and(|count: u8| count <= annulet_ring::DATABASES)
+        }
         "replicaof" | "slaveof" => text == "no one",
         // The packages of Redis 8 and Valkey load these modules, which only add commands. Each of those commands gets an error.
         "loadmodule" => {
@@ -102,15 +110,14 @@ pub(in crate::config) const IGNORED: &[DirectiveGroup] = &[
         "annulet stays in the foreground. Run it with a service manager such as systemd.",
     ),
     group(
-        "loglevel logfile log-format log-timestamp-format syslog-* crash-* always-show-logo ignore-warnings hide-user-data-from-log",
-        "annulet logs to standard error. Choose the level with `--log-level`.",
+        "logfile log-format log-timestamp-format syslog-* crash-* always-show-logo ignore-warnings hide-user-data-from-log",
+        "annulet logs to standard error.",
     ),
     group("unixsocket* rdma-* mptcp", "Clients connect over TCP, to the address in `listen`."),
     group(
         "tcp-backlog tcp-keepalive bind-source-addr socket-mark-id max-new-*",
         "You cannot change the socket options. To disconnect idle clients, set `timeout`.",
     ),
-    group("databases cluster-databases", "There are always 16 databases."),
     group(
         "dbfilename rdb*",
         "A node saves its keys in annulet's own format instead of RDB. `annulet backup` writes an RDB file, and `annulet restore` loads \

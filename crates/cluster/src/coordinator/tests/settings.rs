@@ -87,16 +87,48 @@ fn what_nodes_obey_counts_and_not_a_backup_of_the_store() {
 }
 
 #[test]
-fn an_option_that_was_edited_after_config_set_counts_at_the_next_start() {
-    let mut world = TestCluster::of(&["a"]);
-    change(&mut world, "a", &[("cluster-node-timeout", "5000"), ("replication", "async")]);
-    for (option, expected) in [(1500, 5000), (3000, 3000), (1500, 1500)] {
-        world.options.replication.node_timeout_ms = option;
+fn an_explicit_option_holds_from_each_start_until_the_next_config_set() {
+    let explicit_settings = vec!["cluster-node-timeout".to_owned()];
+    let mut world = TestCluster::with(Options { explicit_settings, ..Options::default() });
+    world.start("a");
+    world.settle();
+    let restart = |world: &mut TestCluster, start_version| {
+        world.options.start_version = start_version;
         world.restart_name_node();
         world.connect("a");
-        assert_eq!(world.coordinator.policy().node_timeout_ms, expected);
-        assert_obeyed(&world, "replication", "async");
-    }
+        assert_obeyed(world, "replication", "async");
+        world.coordinator.policy().node_timeout_ms
+    };
+    let before_command = world.stored.version;
+    change(&mut world, "a", &[("cluster-node-timeout", "5000"), ("replication", "async")]);
+    assert_eq!(restart(&mut world, before_command), 5000, "a stand-by has taken over");
+    assert_eq!(restart(&mut world, u64::MAX), 1500);
+
+    change(&mut world, "a", &[("cluster-node-timeout", "4000")]);
+    world.run(1000);
+    assert_eq!(world.coordinator.policy().node_timeout_ms, 4000);
+    world.lose_store();
+    world.connect("a");
+    world.settle();
+    assert_eq!(world.coordinator.policy().node_timeout_ms, 1500, "a rebuild is no command");
+}
+
+#[test]
+fn status_names_the_nodes_whose_settings_differ() {
+    let mut world = TestCluster::of(&["a", "b", "c", "d", "e"]);
+    let mut warnings_with = |policy_of_c: &str| {
+        for name in ["a", "b", "c", "d", "e"] {
+            let policy = if name == "c" { policy_of_c } else { "noeviction" };
+            world.process(name).load.settings =
+                [("maxmemory-policy".to_owned(), policy.to_owned())].into();
+        }
+        world.run(400);
+        world.status().warnings.concat()
+    };
+    let warnings = warnings_with("allkeys-lru");
+    let expected = "maxmemory-policy is allkeys-lru on c, but noeviction on the other 4 nodes;";
+    assert!(warnings.contains(expected), "{warnings}");
+    assert!(!warnings_with("noeviction").contains("maxmemory-policy"));
 }
 
 #[test]

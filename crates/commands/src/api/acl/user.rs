@@ -76,6 +76,11 @@ impl User {
         self.is_enabled && self.is_passwordless
     }
 
+    /// Returns whether the user may run all commands on all keys and channels.
+    pub fn is_unrestricted(&self) -> bool {
+        self.permissions.is_empty()
+    }
+
     /// Returns whether the user is `on`.
     pub fn is_enabled(&self) -> bool {
         self.is_enabled

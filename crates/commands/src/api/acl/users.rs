@@ -99,17 +99,16 @@ impl Users {
         Self { is_default_stored: true, ..self.clone() }
     }
 
+    /// Returns these users without `default` among the [stored](Self::stored) ones, as if their file had no line for it.
+    #[must_use]
+    pub fn without_stored_default(&self) -> Self {
+        Self { is_default_stored: false, ..self.clone() }
+    }
+
     /// Returns a digest of the [stored](Self::stored) users. The comments and the order of the lines in their file do not count.
     pub fn fingerprint(&self) -> u64 {
         let lines: String = self.stored().map(|user| user.describe() + "\n").collect();
-        let hash =
-            Sha256::digest(lines).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        hash << 1 | u64::from(self.is_default_stored)
-    }
-
-    /// Returns whether `default` was among the stored users that had this [fingerprint](Self::fingerprint).
-    pub fn had_stored_default(fingerprint: u64) -> bool {
-        fingerprint & 1 == 1
+        Sha256::digest(lines).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
 
     /// Returns the [stored](Self::stored) users of `file`, which replace these. If `default` is not among them, it stays as it is.

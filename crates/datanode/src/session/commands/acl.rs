@@ -5,7 +5,7 @@ use annulet_net::task;
 use annulet_resp::{Args, Error};
 
 use crate::node::Node;
-use crate::reconfiguration::configured::ConfiguredChange;
+use crate::reconfiguration::credentials::CredentialsChange;
 use crate::reconfiguration::settings::{ConfigChange, namenode_unreachable};
 use crate::session::connection::Connection;
 use crate::state::acl;
@@ -40,7 +40,7 @@ pub(crate) async fn access_file(node: &Node, action: AclFileAction) -> Result<Co
     if !node.network.has_namenode() {
         return Err(namenode_unreachable(node));
     }
-    let mut change = ConfiguredChange::new(node);
+    let mut change = CredentialsChange::new(node);
     let users = node.acl.users();
     let done = task::spawn_on_disk(move || match action {
         AclFileAction::Load => acl::read_file(&path)
@@ -51,8 +51,8 @@ pub(crate) async fn access_file(node: &Node, action: AclFileAction) -> Result<Co
         }
     });
     let (fingerprint, users) = done.await.map_err(file_error)??;
-    change.note_acl_file(fingerprint, users.as_ref());
-    Ok(change.finish())
+    change.insert(fingerprint);
+    Ok(change.finish(users.as_ref()))
 }
 
 /// Returns the reply to an ACL LOAD or ACL SAVE that has failed.
