@@ -95,7 +95,7 @@ impl Simulation<'_> {
         let says =
             |parts: &[&str]| sentences.iter().any(|it| parts.iter().all(|part| it.contains(part)));
         if self.world.disk.content().has_restored_backup {
-            if says(&["store is stale", "delete"]) {
+            if says(&["store is stale"]) {
                 return Some(OperatorAction::DeleteStore);
             }
             for &node in &self.nodes {
