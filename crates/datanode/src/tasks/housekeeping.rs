@@ -83,6 +83,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             node.pubsub.broker.has_trackers()
                 || node.pubsub.key_events.classes().publishes_class(EventClass::Expired),
         );
+        node.clients.pause.end_if_overdue(&node.clients);
         let now_ms = clock::unix_millis();
         if !node.clients.pause.is_on(now_ms)
             && node.slots.keyspace().due(UnixMillis(now_ms), Slot::FIRST).is_some()

@@ -18,16 +18,21 @@ pub(crate) struct StoredPause {
 }
 
 impl StoredPause {
-    /// Parses the value of the setting. An invalid one is no pause.
+    /// Parses the value of the setting. An invalid one is no pause. The pause lasts no longer than it was meant to, even if the clock of
+    /// the node that has stored it was ahead.
     pub(crate) fn decode(text: &str) -> Self {
         let mut numbers = text.split(' ').map(|word| word.parse().unwrap_or(0));
-        let [unpauses, until_ms, reads] = std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        let [unpauses, until_ms, reads, duration_ms] =
+            std::array::from_fn(|_| numbers.next().unwrap_or(0));
+        let until_ms = until_ms.min(clock::unix_millis().saturating_add(duration_ms));
         Self { unpauses, pause: ClientPause { until_ms, includes_reads: reads > 0 } }
     }
 
     /// Returns the value of the setting.
     pub(crate) fn encode(self) -> String {
-        format!("{} {} {}", self.unpauses, self.pause.until_ms, u8::from(self.pause.includes_reads))
+        let ClientPause { until_ms, includes_reads } = self.pause;
+        let duration_ms = until_ms.saturating_sub(clock::unix_millis());
+        format!("{} {until_ms} {} {duration_ms}", self.unpauses, u8::from(includes_reads))
     }
 }
 
@@ -48,6 +53,8 @@ pub(crate) struct PauseState {
     pub(crate) current: watch::Sender<ClientPause>,
     /// A copy of the end in `current`, which is read without a lock.
     until_ms: AtomicU64,
+    /// The end in `current` on the boot clock, which is never set back.
+    until_boot_ms: AtomicU64,
     /// Rises after each change.
     generation: AtomicU32,
     /// The last [`StoredPause::unpauses`] that was applied.
@@ -79,6 +86,15 @@ impl PauseState {
         self.change(clients, |old| if has_ended { pause } else { extended(old, pause) });
     }
 
+    /// Ends a pause that has had its time, and goes on only because the wall clock was set back.
+    pub(crate) fn end_if_overdue(&self, clients: &Clients) {
+        let is_overdue = || clock::boot_millis() > self.until_boot_ms.load(SeqCst);
+        if self.is_on(clock::unix_millis()) && is_overdue() {
+            // Checked again under the lock of `current`, since a new pause may have begun.
+            self.change(clients, |old| if is_overdue() { ClientPause::default() } else { old });
+        }
+    }
+
     /// Changes the pause, and wakes the connections so that they confirm it.
     pub(crate) fn change(
         &self,
@@ -88,6 +104,8 @@ impl PauseState {
         self.current.send_modify(|pause| {
             *pause = change(*pause);
             self.until_ms.store(pause.until_ms, SeqCst);
+            let left_ms = pause.until_ms.saturating_sub(clock::unix_millis());
+            self.until_boot_ms.store(clock::boot_millis().saturating_add(left_ms), SeqCst);
         });
         self.generation.fetch_add(1, SeqCst);
         clients.wake_all();

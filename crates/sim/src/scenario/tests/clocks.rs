@@ -114,3 +114,14 @@ fn a_key_that_is_copied_to_a_node_whose_clock_is_behind_keeps_its_deadline() {
     client.call("SELECT 1").ok();
     client.call("PEXPIRETIME copy").is(deadline);
 }
+
+#[test]
+fn a_client_pause_from_a_node_whose_clock_is_ahead_lasts_no_longer_than_requested() {
+    let [a, b] = cluster::start();
+    a.set_clock_error(HOUR_S);
+    a.call("CLIENT PAUSE 1000 WRITE").ok();
+    a.set_clock_error(0);
+    let began = now();
+    [a, b].iter().for_each(|node| node.call("SET k 1").ok());
+    assert!((500..2000).contains(&(now() - began).as_millis()));
+}
