@@ -39,6 +39,15 @@ pub(crate) async fn run(args: &RestoreArgs) -> CliResult {
     output::print(&(text + &load::skipped_note(report.unsupported)))
 }
 
+/// Returns the earlier of this machine's time and the target's, in milliseconds since 1970. So a clock that is ahead costs no key.
+async fn earliest_time(target: &mut Target) -> i64 {
+    // The user may lack the permission for TIME. A broken connection fails the next request.
+    let reply = target.call_words(&[b"TIME"]).await.ok();
+    let seconds = || reply.as_ref()?.as_elements()?.first()?.as_str()?.parse().ok();
+    let theirs = seconds().map_or(i64::MAX, |it: i64| it.saturating_add(1).saturating_mul(1000));
+    theirs.min(clock::unix_millis().cast_signed())
+}
+
 /// Loads the files, and checks that the target has all their keys.
 async fn fill(
     target: &mut Target,
@@ -53,7 +62,8 @@ async fn fill(
     let counters = LossCounters::read(&args.node, target).await?;
     let mut loaded = LoadedKeys::default();
     for file in files {
-        file.load(target, clock::unix_millis().cast_signed(), &mut loaded, stop).await?;
+        let now_ms = earliest_time(target).await;
+        file.load(target, now_ms, &mut loaded, stop).await?;
     }
     let evicting = counters.evicting_node(&args.node, target).await?;
     match &evicting {
