@@ -307,7 +307,7 @@ fn banner(
     // A further node must protect its keys as these nodes do.
     let mut rules = flags(&["tls-auth-clients", "aclfile", "maxmemory", "fsync"]);
     let Config { maxmemory_policy: policy, unsharded_maxmemory_policy: unsharded, .. } = common;
-    if policy == unsharded {
+    if common.has_single_policy {
         rules += &format!(" --maxmemory-policy {policy}");
     } else if !flags(&["maxmemory-policy", "unsharded-maxmemory-policy"]).is_empty() {
         rules += &format!(" --maxmemory-policy {policy} --unsharded-maxmemory-policy {unsharded}");

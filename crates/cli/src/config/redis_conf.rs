@@ -183,7 +183,7 @@ impl RedisConf {
         let (plain_number, tls_number) = (number(&port)?, number(&tls_port)?);
         let listen = last(file, "listen");
         if let Some(listen) = listen.filter(|_| bind.is_some() || plain_number.is_some()) {
-            return Err(listen.error("this setting replaces bind and port; remove those lines"));
+            return Err(listen.error("this setting replaces bind and port; remove them"));
         }
         self.has_bind |= bind.is_some() || listen.is_some();
         if let Some(port) = port {
@@ -205,6 +205,8 @@ impl RedisConf {
             }
             None => host.to_owned(),
         };
+        // A `port` in a flag does not move the TLS port of a file either.
+        let plain_number = plain_number.filter(|_| self.tls_port.is_none());
         let number = tls_number.or(plain_number).map_or(number.to_owned(), |it| it.to_string());
         settings.config.listen = format!("{host}:{number}");
         Ok(())

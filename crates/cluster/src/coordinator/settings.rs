@@ -169,7 +169,7 @@ impl Coordinator {
                 count => format!("the other {count} nodes"),
             };
             Some(format!(
-                "{name} is {}, but {common} on {majority}; give all nodes the same value in their files and flags, and with CONFIG SET",
+                "{name} is {}, but {common} on {majority}; run CONFIG SET, and put the same value into the file or flags of every node",
                 Vec::from_iter(rare).join(" and ")
             ))
         };

@@ -95,7 +95,7 @@ annulet_net::settings! {
         /// The password of the user `default`. Set it in the configuration file or the environment, because a flag is visible in `ps`.
         requirepass: Option<Password> = None, Password::parse;
         /// A file with ACL users, in the format of Redis. If you edit the file and restart one node, the users in the file replace the
-        /// users on all nodes. The node also needs a cluster secret.
+        /// users on all nodes. To go back to an earlier file, run ACL LOAD. The node also needs a cluster secret.
         aclfile: Option<PathBuf> = None, path;
         /// The number of entries that ACL LOG keeps. An entry takes up to 2 KiB.
         acllog_max_len: usize = 128, integer::<usize>(0..=100_000);

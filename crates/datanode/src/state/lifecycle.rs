@@ -53,7 +53,7 @@ pub(crate) struct Lifecycle {
     pub(crate) is_stopping: AtomicBool,
     /// Whether the node hands its slots to their replicas, because its process ends and its data directory stays.
     pub(crate) is_restarting: AtomicBool,
-    /// The latest version of the topology by which no Sentinel client has to leave this node any more.
+    /// The latest topology version for which this node has switched all Sentinel clients that have to leave it.
     pub(crate) sentinel_switched_version: AtomicU64,
     /// Set once, when the node stops. All tasks then end.
     pub(crate) stop: watch::Sender<bool>,

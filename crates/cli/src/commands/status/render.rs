@@ -86,7 +86,7 @@ pub(super) fn render(status: &Status, nodes: &[NodeRow], style: Style) -> String
         text += &format!("\n{}", databases(&status.databases, style));
     }
     if !status.settings.is_empty() {
-        text += "\ncluster settings (to undo one: CONFIG SET name default; a node that restarts prefers its own file and flags)\n";
+        text += "\ncluster settings (to undo one: CONFIG SET name default; after a restart, a node's own file and flags override these)\n";
         for (name, value) in &status.settings {
             text += &format!("  {name} = {value:?}\n");
         }

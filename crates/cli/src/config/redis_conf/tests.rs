@@ -155,6 +155,7 @@ fn flags_complete_and_override_the_file() {
     assert_eq!(load("save 60 1", "--save --port 9").config.data_dir, None);
     let certificates = TLS.replace("tls-port 6380", "port 0");
     assert_eq!(load(&certificates, "--tls-port 9").config.listen, "127.0.0.1:9");
+    assert_eq!(load(TLS, "--port 9").config.listen, "127.0.0.1:6380");
     for (words, error) in [
         ("--databases|17", "--databases: this is not supported"),
         ("--sentinel", "--sentinel: expected a value"),
