@@ -217,7 +217,8 @@ impl Coordinator {
             former.or_else(planned).or_else(holder).or_else(|| balanced.owner(slot)).cloned()
         });
         let shares = ring.shares();
-        let mut sharing = self.members.iter().filter(|(_, member)| member.has_share());
+        let mut sharing =
+            self.members.iter().filter(|(_, it)| it.has_share() && !it.clock.is_wrong);
         sharing.all(|(id, _)| shares.contains_key(id)).then_some(ring)
     }
 

@@ -9,7 +9,7 @@ use annulet_ring::{NodeId, Ring, balance};
 use super::{Coordinator, Member};
 use crate::message::MigrationKind;
 
-/// A clock is wrong if it is further than this from the median, in milliseconds. It is right again at half of that.
+/// A clock is wrong if it is further than this from the median, in milliseconds. It counts as right again within half that distance.
 const OFFSET_MS_MAX: u64 = 2_000;
 /// A reading that is lower than the last one by more than this may have been delayed on its way, in milliseconds.
 const DELAY_MS_MIN: i64 = 200;
@@ -81,8 +81,8 @@ impl Coordinator {
         has_changed
     }
 
-    /// Returns `ring` without the moves to and from members with wrong clocks. A slot that has to leave its owner, or has none, goes to
-    /// such a member only if there is no other.
+    /// Returns `ring` without the moves to and from members with wrong clocks. A slot that needs a new owner goes to such a
+    /// member only if no member with a right clock can take it.
     pub(super) fn with_right_clocks(&self, ring: Ring) -> Ring {
         if !self.members.values().any(|member| member.clock.is_wrong) {
             return ring;

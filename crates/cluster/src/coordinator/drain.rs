@@ -75,8 +75,8 @@ impl Coordinator {
     /// Returns the members that should get the slots of draining ones: if possible, none that cannot store them.
     pub(super) fn drain_targets(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
         let sharing = self.members.iter().filter(|(_, member)| member.has_share());
-        let are_all_impaired = sharing.clone().all(|(_, member)| member.is_impaired());
-        sharing.filter(move |(_, member)| are_all_impaired || !member.is_impaired())
+        let are_all_poor = sharing.clone().all(|(_, member)| member.is_poor_target());
+        sharing.filter(move |(_, member)| are_all_poor || !member.is_poor_target())
     }
 
     /// Returns approximately how many bytes of keys will be evicted when the slots of a member move to the others in

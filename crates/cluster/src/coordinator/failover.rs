@@ -143,7 +143,8 @@ impl Coordinator {
                     .is_some_and(|it| it.node() == *node && it.is_live_holder(slot))
             };
             let SlotRecord { replicas, .. } = self.slots.get(slot);
-            if let Some(replica) = replicas.iter().find(is_up).cloned() {
+            let best = replicas.iter().filter(is_up).min_by_key(|it| self.has_wrong_clock(&it.id));
+            if let Some(replica) = best.cloned() {
                 self.promote(slot, replica);
                 promoted += 1;
             }
@@ -209,11 +210,12 @@ impl Coordinator {
         let text = format!("{node}: dead: {reason}");
         self.record_death(text, &member, &lost, last_copies - lost.len());
         let successors = without_crashed(&self.ring, id);
-        self.set_ring(Ring::of_owners(|slot| {
+        let ring = Ring::of_owners(|slot| {
             let promoted = self.slots.get(slot).holders().map(|it| &it.id).find(|it| *it != id);
             let promoted = promoted.filter(|_| self.ring.owner(slot) == Some(id));
             promoted.or_else(|| successors.owner(slot)).cloned()
-        }));
+        });
+        self.set_ring(self.with_right_clocks(ring));
         self.assign(&lost);
         self.replan();
         last_copies

@@ -50,7 +50,7 @@ impl Coordinator {
                 return ring.owner(slot).cloned();
             };
             let staying = record.replicas.iter().filter_map(member).filter(|it| it.has_share());
-            let successor = staying.min_by_key(|it| it.is_impaired()).map(Member::node);
+            let successor = staying.min_by_key(|it| it.is_poor_target()).map(Member::node);
             Some(successor.unwrap_or(owner).id.clone())
         })
     }

@@ -109,10 +109,14 @@ impl Member {
         self.load.spill.as_ref().is_some_and(|spill| spill.is_unwritable)
     }
 
-    /// Returns whether the node is a poor target for the slots of a drain: its disk does not work, its clock is wrong, or it cannot serve.
+    /// Returns whether the node should take over slots only if no other node can: it is impaired, or its clock is wrong.
+    pub(super) fn is_poor_target(&self) -> bool {
+        self.is_impaired() || self.clock.is_wrong
+    }
+
+    /// Returns whether the node's disk does not work, or the node cannot serve.
     pub(super) fn is_impaired(&self) -> bool {
         self.is_spill_unwritable()
-            || self.clock.is_wrong
             || self.load.disk_error.is_some()
             || self.health.problem().is_some_and(|it| it != HealthProblem::Stalling)
     }

@@ -38,6 +38,16 @@ pub struct ReplicationStatus {
     pub is_catching_up: bool,
 }
 
+/// Returns over how many zones, machines and nodes these members can spread `copies` copies of a slot.
+fn independence<'a>(
+    members: impl Iterator<Item = &'a Member> + Clone,
+    copies: usize,
+) -> [usize; 3] {
+    let domains: BTreeSet<_> = members.clone().map(|it| &it.info.domain).collect();
+    let zones: BTreeSet<_> = domains.iter().map(|it| &it.zone).collect();
+    [zones.len(), domains.len(), members.count()].map(|count| count.min(copies))
+}
+
 impl Coordinator {
     /// Returns the cluster's policy: the NameNode's options, with the changes of CONFIG SET.
     pub fn policy(&self) -> ClusterPolicy {
@@ -60,9 +70,10 @@ impl Coordinator {
         };
         let sharing = self.members.values().filter(|member| member.has_share());
         let replicas = self.policy().replicas;
-        // A node that has joined with a wrong clock gets replicas only if they have no other place, since a replica may be promoted.
+        // A node that has joined with a wrong clock gets replicas only if they have no equally safe place, since a replica may be promoted.
         let is_preferred = |it: &&Member| !it.clock.is_wrong || self.slots.owned(&it.node().id) > 0;
-        let needs_all = sharing.clone().filter(is_preferred).count() <= replicas;
+        let needs_all = independence(sharing.clone().filter(is_preferred), replicas + 1)
+            < independence(sharing.clone(), replicas + 1);
         let candidates: Vec<ReplicaCandidate> =
             sharing.filter(|it| needs_all || is_preferred(it)).map(candidate).collect();
         let returned: Vec<_> = self.returned_nodes().collect();

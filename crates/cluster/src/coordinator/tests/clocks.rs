@@ -72,3 +72,15 @@ fn heartbeats_that_were_delayed_do_not_make_a_clock_wrong() {
     world.run(2_000);
     assert_eq!(world.clock_warnings().len(), 1);
 }
+
+#[test]
+fn the_slots_that_a_dead_node_has_lost_do_not_go_to_a_wrong_clock() {
+    let mut world = TestCluster::of(&["a", "b", "c"]);
+    let before = world.owned("a");
+    world.process("a").clock_error_ms = HOUR_MS;
+    world.run(1_000);
+    world.kill("b");
+    world.run(3_000);
+    world.settle();
+    assert_eq!((world.state("b"), world.owned("a")), (None, before));
+}
