@@ -121,7 +121,7 @@ impl Summary {
             format!("{} slots in {} seeds", slots.iter().sum::<usize>(), slots.len())
         };
         format!(
-            "losses were excused in {}, and {} had forked",
+            "excused losses: {}; forks among them: {}",
             count(&self.excused_slots),
             count(&self.forked_slots)
         )

@@ -11,7 +11,7 @@ use super::hash::Field;
 use crate::primitives::UnixMillis;
 use crate::primitives::varint::{ByteReader, put_bytes, put_deadline};
 
-/// One change of a hash. Deadlines are absolute, on the clock of the node that made the change.
+/// One change of a hash. Deadlines are Unix times.
 #[derive(Clone, Copy, Debug)]
 pub enum HashEdit<'a> {
     /// Sets the value of a field.

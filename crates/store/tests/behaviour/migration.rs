@@ -275,7 +275,7 @@ fn slots_that_are_copied_together_share_what_may_wait() {
 }
 
 #[test]
-fn remaining_time_travels_and_the_target_is_due_by_its_own_clock() {
+fn deadlines_travel_unchanged_and_the_target_is_due_by_its_own_clock() {
     let source = keyspace();
     let target = keyspace();
     let mut guard = source.lock(slot());
