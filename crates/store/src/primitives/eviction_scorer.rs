@@ -101,9 +101,11 @@ impl EvictionScorer {
     /// Returns the access bytes after one more access at `now`.
     #[inline]
     pub(crate) fn accessed(&self, access: AccessStats, now: UnixMillis) -> AccessStats {
-        match access.idle_seconds(now) {
-            0 if access.heat() > 0 && !self.tracks_frequency.load(Relaxed) => access,
-            _ => self.warmed(access, now),
+        // An access that lies ahead is replaced too, since the clock was set back.
+        let is_same_second = access == AccessStats::new(now, access.heat());
+        match is_same_second && access.heat() > 0 && !self.tracks_frequency.load(Relaxed) {
+            true => access,
+            false => self.warmed(access, now),
         }
     }
 

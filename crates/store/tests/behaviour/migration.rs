@@ -290,10 +290,10 @@ fn deadlines_travel_unchanged_and_the_target_is_due_by_its_own_clock() {
     let mut entries = guard.entries();
     entries.apply(&stream, TARGET_NOW).unwrap();
     let deadlines: Vec<_> = contents(&entries).into_values().map(|(_, at)| at).collect();
-    assert_eq!(deadlines, [Some(UnixMillis(70_500)), Some(UnixMillis(70_300))]);
+    assert_eq!(deadlines, [Some(UnixMillis(10_500)), Some(UnixMillis(10_300))]);
     let first = annulet_ring::Slot::new(0).unwrap();
-    assert_eq!(target.due(UnixMillis(70_299), first), None);
-    assert_eq!(target.due(UnixMillis(70_300), first), Some(slot()));
+    assert_eq!(target.due(UnixMillis(10_299), first), None);
+    assert_eq!(target.due(UnixMillis(10_300), first), Some(slot()));
 }
 
 #[test]
