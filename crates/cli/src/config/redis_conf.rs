@@ -180,7 +180,8 @@ impl RedisConf {
             let number = directive.as_ref().map(|it| it.parse(integer::<u16>(0..=u16::MAX.into())));
             number.transpose().map(|number| number.filter(|it| *it != 0))
         };
-        let (plain_number, tls_number) = (number(&port)?, number(&tls_port)?);
+        let plain_number = number(&port)?;
+        let tls_number = number(&tls_port)?;
         let listen = last(file, "listen");
         if let Some(listen) = listen.filter(|_| bind.is_some() || plain_number.is_some()) {
             return Err(listen.error("this setting replaces bind and port; remove them"));
