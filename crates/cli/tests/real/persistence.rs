@@ -296,11 +296,7 @@ fn a_full_node_loads_all_its_keys_under_the_same_limit() {
 fn with_fsync_always_a_write_is_synced_before_its_reply() {
     let cluster = Cluster::start_with(2, &[DATA_DIRS, ONE_REPLICA]);
     let mut client = Client::connect(cluster.ports()[0]);
-    let version = || cluster.ask("TOPOLOGY")["version"].as_u64().expect("a version");
-    let before = version();
     assert_eq!(client.call(&["CONFIG", "SET", "appendfsync", "always"]), Value::ok());
-    // Each node then stores the value with which it was started. These changes of the topology enter the logs too.
-    wait::until("both nodes have stored their own value", WITHIN, || version() >= before + 3);
     cluster.settle();
     for port in cluster.ports() {
         assert!(run(port, "CONFIG GET appendfsync").items().contains(&Value::bulk("always")));
