@@ -7,6 +7,8 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use annulet_cluster::coordinator::StoreState;
+use annulet_net::sim;
 use serde_json::Value as Json;
 
 use super::{CLIENTS_END_MAX, Simulation};
@@ -116,7 +118,7 @@ impl Simulation<'_> {
 
     fn carry_out(&mut self, action: OperatorAction) {
         match action {
-            OperatorAction::DeleteStore => self.faults.delete_store(&mut self.sim, &self.world),
+            OperatorAction::DeleteStore => self.delete_store(),
             OperatorAction::RestartEmpty(node) => {
                 self.faults.restart_empty(&mut self.sim, &self.world, node);
             }
@@ -133,6 +135,27 @@ impl Simulation<'_> {
                 }
             }
         }
+    }
+
+    /// Deletes the NameNode's store. The simulated NameNode does not wait for the nodes of its earlier cluster, so the empty nodes are
+    /// held back until one with data has registered (docs/recovery.md).
+    fn delete_store(&mut self) {
+        let is_empty = |host: &u32| match self.world.persistence {
+            Some(_) => !self.world.joined.borrow().contains(host),
+            None => !self.world.processes.borrow()[host].ready,
+        };
+        let empty: Vec<u32> = self.nodes.iter().copied().map(node_host).filter(is_empty).collect();
+        empty.iter().copied().for_each(sim::pause);
+        self.faults.delete_store(&mut self.sim, &self.world);
+        self.until(SETTLE_MAX, "I25: the NameNode has found its cluster", |run| {
+            let content = run.world.disk.content();
+            empty.is_empty()
+                || content
+                    .stored
+                    .as_ref()
+                    .is_some_and(|it| it.store_state == StoreState::Rebuilding)
+        });
+        empty.into_iter().for_each(sim::resume);
     }
 
     /// Sends one request from a new client, and runs until it has ended. Returns `None` if there is no reply.
