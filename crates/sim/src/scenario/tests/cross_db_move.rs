@@ -253,7 +253,7 @@ fn a_move_within_one_node_keeps_its_key_although_the_node_of_its_client_knows_no
     run_for(Duration::from_millis(100));
     owner.kill();
     topology.release();
-    mover.read();
+    let _ = mover.read();
     cluster::settle();
     let copies = [source, target].map(|db| entry.connect().select(db).call("EXISTS k").integer());
     assert_ne!(copies, [0, 0], "the key is lost");

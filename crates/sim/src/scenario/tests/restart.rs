@@ -107,7 +107,8 @@ fn a_partial_sync_repeats_flushes_and_changes_of_collections_in_async_mode() {
     client.call("HDEL hash deleted").is(1);
     b.restart();
     cluster::settle();
-    assert!(bytes_received() < 100_000, "{}", bytes_received());
+    // The access report takes 13 bytes for each key, since all were used in the last second. The values would take 640,000 bytes.
+    assert!(bytes_received() < 150_000, "{}", bytes_received());
     a.kill();
     let mut client = b.connect();
     client.call("LINDEX list 0").is("b");
