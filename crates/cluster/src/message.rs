@@ -272,7 +272,9 @@ pub struct SlotsAtEpoch {
 }
 
 /// What the target of a migration receives, and becomes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationKind {
     /// The target receives the entries and becomes the owner.

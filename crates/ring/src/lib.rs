@@ -19,7 +19,7 @@ mod text;
 pub use database::{DATABASES, ParseDatabasesError, ShardedDatabases};
 pub use epoch::{Epoch, Generation};
 pub use node::{Incarnation, InvalidIncarnation, InvalidNodeId, NodeId, NodeRef};
-pub use plan::{Member, SlotMigration, balance, migrations, without_crashed};
+pub use plan::{Member, SlotMigration, balance, balance_except, migrations, without_crashed};
 pub use replica_placement::{FailureDomain, Isolation, ReplicaCandidate, place_replicas};
 pub use ring::{Ring, RingSegment};
 pub use slot::{InvalidSlot, SLOT_COUNT, Slot};

@@ -1,6 +1,6 @@
 //! The planner: computes the ring for a set of members, and the slots that have to move.
 
-use crate::{NodeId, Ring, RingSegment, SLOT_COUNT, Slot};
+use crate::{NodeId, Ring, RingSegment, Slot};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -21,6 +21,12 @@ pub struct Member {
 /// target, takes slots from every node that has too many. The result does not depend on the order of the members;
 /// without members it is the empty ring.
 pub fn balance(ring: &Ring, members: &[Member]) -> Ring {
+    balance_except(ring, members, &[])
+}
+
+/// Returns a ring as [`balance`] does, except that the `pinned` nodes keep their slots, and the members share only the other slots.
+/// A pinned node must not be among the members.
+pub fn balance_except(ring: &Ring, members: &[Member], pinned: &[NodeId]) -> Ring {
     let weights: BTreeMap<NodeId, u64> =
         members.iter().map(|member| (member.id.clone(), member.weight.max(1).into())).collect();
     let Some((last_member, _)) = weights.last_key_value() else { return Ring::new() };
@@ -29,7 +35,8 @@ pub fn balance(ring: &Ring, members: &[Member]) -> Ring {
         return balance(&Ring::from_iter([(Slot::LAST, last_member.clone())]), members);
     }
 
-    let shares = ring.shares();
+    let mut shares = ring.shares();
+    shares.retain(|id, _| !pinned.contains(id));
     let targets = targets(&weights, &shares);
     let mut arcs = ring.arcs();
     for flow in flows(&shares, &targets) {
@@ -46,11 +53,12 @@ fn targets(
     weights: &BTreeMap<NodeId, u64>,
     shares: &BTreeMap<NodeId, usize>,
 ) -> BTreeMap<NodeId, usize> {
+    let slot_total: usize = shares.values().sum();
     let weight_total: u64 = weights.values().sum();
     let mut targets = BTreeMap::new();
     let mut rounded_down = Vec::new();
     for (id, weight) in weights {
-        let product = SLOT_COUNT as u64 * weight;
+        let product = slot_total as u64 * weight;
         let quota = (product / weight_total) as usize;
         let lost = product % weight_total;
         if lost > 0 {
@@ -63,7 +71,7 @@ fn targets(
     }
 
     rounded_down.sort_unstable();
-    let left_over = SLOT_COUNT - targets.values().sum::<usize>();
+    let left_over = slot_total - targets.values().sum::<usize>();
     for (_, id) in rounded_down.into_iter().take(left_over) {
         *targets.entry(id.clone()).or_default() += 1;
     }
@@ -158,10 +166,10 @@ fn arc_to_transfer(arcs: &[RingSegment], flow: &SlotTransfer<'_>, missing: usize
     })
 }
 
-/// Returns the ring after a crash: without the tokens of the dead node, so that each of its arcs goes to the next node
+/// Returns the ring after a crash: without the tokens of the dead nodes, so that each of their arcs goes to the next node
 /// on the ring.
-pub fn without_crashed(ring: &Ring, dead: &NodeId) -> Ring {
-    let alive = ring.tokens().filter(|&(_, owner)| owner != dead);
+pub fn without_crashed(ring: &Ring, is_dead: impl Fn(&NodeId) -> bool) -> Ring {
+    let alive = ring.tokens().filter(|&(_, owner)| !is_dead(owner));
     alive.map(|(position, owner)| (position, owner.clone())).collect::<Ring>().normalised()
 }
 

@@ -56,7 +56,7 @@ impl Cluster {
             Change::Leave(who) => drop(self.remove(*who)),
             Change::Crash(who) => {
                 if let Some(dead) = self.remove(*who) {
-                    self.ring = without_crashed(&self.ring, &dead.id);
+                    self.ring = without_crashed(&self.ring, |id| *id == dead.id);
                 }
             }
             Change::Reweigh(who, weight) => {
@@ -199,7 +199,7 @@ proptest! {
         }
         prop_assume!(cluster.members.len() > 1);
         let dead = &who.get(&cluster.members).id;
-        let after = without_crashed(&cluster.ring, dead);
+        let after = without_crashed(&cluster.ring, |id| id == dead);
         assert_falls_to_successors(&cluster.ring, dead, &after);
         assert_normalised(&after);
     }

@@ -17,6 +17,7 @@ mod health;
 mod migrations;
 mod placement;
 mod random_events;
+mod reasons;
 mod rebalance;
 mod registration;
 mod replicas;
@@ -134,6 +135,8 @@ struct TestCluster {
     /// Nodes to which all migrations are aborted, with the cause.
     failing_targets: BTreeMap<NodeRef, AbortCause>,
     fails_only_full_syncs: bool,
+    /// The weight and the failure domain of the nodes that do not have the defaults.
+    node_settings: BTreeMap<&'static str, (u32, FailureDomain)>,
 }
 
 impl TestCluster {
@@ -166,6 +169,7 @@ impl TestCluster {
             copies_min: usize::MAX,
             failing_targets: BTreeMap::new(),
             fails_only_full_syncs: false,
+            node_settings: BTreeMap::new(),
         }
     }
 
@@ -212,6 +216,8 @@ impl TestCluster {
 
     fn registration(&self, name: &str) -> Registration {
         let process = &self.processes[name];
+        let (weight, domain) =
+            self.node_settings.get(name).cloned().unwrap_or((100, FailureDomain::default()));
         let known = process.view.version() > 0;
         Registration {
             disk: process.disk.clone(),
@@ -228,8 +234,8 @@ impl TestCluster {
                 drain: format!("{name}:7301"),
                 sentinel: String::new(),
             },
-            weight: 100,
-            domain: FailureDomain::default(),
+            weight,
+            domain,
             pid: 1,
             unix_ms: Some(wall_time(self.now_ms, process.clock_error_ms)),
             release: "test".to_owned(),
@@ -557,6 +563,14 @@ impl TestCluster {
         );
     }
 
+    fn leader(&mut self) -> state::Leader<'_> {
+        self.coordinator.phase.leader(&mut self.coordinator.cluster).unwrap()
+    }
+
+    fn migrations(&self) -> &state::Migrations {
+        &self.coordinator.phase.leading().unwrap().migrations
+    }
+
     fn process(&mut self, name: &str) -> &mut FakeNode {
         self.processes.get_mut(name).unwrap()
     }
@@ -597,7 +611,7 @@ impl TestCluster {
         let most = shares.iter().max().unwrap();
         assert!(most - least <= 1, "{names:?} own {shares:?}");
         let is_member = |process: &&FakeNode| {
-            self.coordinator.links.keys().any(|link| process.link == Some(*link))
+            self.coordinator.cluster.links.keys().any(|link| process.link == Some(*link))
         };
         for process in self.processes.values().filter(is_member) {
             for slot in Slot::all() {

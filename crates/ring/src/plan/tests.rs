@@ -101,7 +101,7 @@ fn shares_follow_the_weights() {
 #[test]
 fn the_crash_of_the_first_token_gives_its_wrapping_arc_to_the_second() {
     let before = ring(&[(100, "a"), (200, "b"), (300, "c")]);
-    let after = without_crashed(&before, &node("a"));
+    let after = without_crashed(&before, |id| *id == node("a"));
     assert_eq!(owner_text(&after, "b"), "0-200,301-16383");
     assert_eq!(owner_text(&after, "c"), "201-300");
 }
@@ -109,15 +109,15 @@ fn the_crash_of_the_first_token_gives_its_wrapping_arc_to_the_second() {
 #[test]
 fn the_crash_of_the_last_token_gives_its_arc_to_the_first() {
     let before = ring(&[(100, "a"), (200, "b"), (16383, "c")]);
-    let after = without_crashed(&before, &node("c"));
+    let after = without_crashed(&before, |id| *id == node("c"));
     assert_eq!(owner_text(&after, "a"), "0-100,201-16383");
     assert_eq!(after, ring(&[(100, "a"), (200, "b")]));
 }
 
 #[test]
 fn the_crash_of_the_only_node_leaves_an_empty_ring() {
-    assert!(without_crashed(&ring(&[(5, "a"), (9, "a")]), &node("a")).is_empty());
-    assert_eq!(without_crashed(&ring(&[(5, "a")]), &node("b")), ring(&[(5, "a")]));
+    assert!(without_crashed(&ring(&[(5, "a"), (9, "a")]), |id| *id == node("a")).is_empty());
+    assert_eq!(without_crashed(&ring(&[(5, "a")]), |id| *id == node("b")), ring(&[(5, "a")]));
 }
 
 #[test]

@@ -138,3 +138,14 @@ fn a_drain_avoids_a_node_whose_disk_has_failed() {
         world.processes["a"].migrations().iter().all(|(_, target, _)| target.id.as_str() == "c")
     );
 }
+
+#[test]
+fn a_returning_node_does_not_take_back_what_a_joining_node_has_got() {
+    let mut world = TestCluster::replicated(&["a", "b", "c"], 1);
+    world.remove_replica("a", "a", &SlotSet::all());
+    world.start("d");
+    world.remove_replica("c", "b", &SlotSet::all());
+    world.settle();
+    world.assert_replicated(&["a", "b", "c", "d"], 1);
+    assert_eq!(world.moved.iter().max(), Some(&1));
+}

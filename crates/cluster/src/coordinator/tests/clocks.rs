@@ -12,7 +12,7 @@ impl TestCluster {
     }
 
     fn clock_warnings(&self) -> Vec<String> {
-        self.coordinator.clock_warnings().collect()
+        members::clocks::clock_warnings(&self.coordinator.cluster).collect()
     }
 }
 
@@ -83,4 +83,14 @@ fn the_slots_that_a_dead_node_has_lost_do_not_go_to_a_wrong_clock() {
     world.run(3_000);
     world.settle();
     assert_eq!((world.state("b"), world.owned("a")), (None, before));
+}
+
+#[test]
+fn the_nodes_with_right_clocks_share_the_other_slots_evenly() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    world.process("a").clock_error_ms = HOUR_MS;
+    world.run(1_000);
+    world.start("c");
+    world.settle();
+    assert_eq!(["b", "c"].map(|name| world.owned(name).len()), [SLOT_COUNT / 4; 2]);
 }

@@ -17,7 +17,8 @@ impl OwnersBefore {
         let owner = |record: &SlotRecord| record.owner.as_ref().map(|node| node.id.clone());
         let mut places: Vec<_> = world.stored.slots.iter().map(owner).collect();
         let mut on_the_way = SlotSet::new();
-        for batch in world.coordinator.plan.under_way.values() {
+        let leading = world.coordinator.phase.leading();
+        for batch in leading.iter().flat_map(|it| it.migrations.under_way.values()) {
             on_the_way.union_with(&batch.slots);
             batch
                 .slots
@@ -146,14 +147,14 @@ fn the_crash_of_a_bystander_leaves_the_migrations_of_the_others_as_they_are() {
     world.hold_after(20);
     world.start("d");
     // No slots of c are moving now.
-    let of_c = |batch: &plan::MigrationBatch| batch.source.id.as_str() == "c";
-    world.coordinator.abort_where(of_c);
+    let of_c = |batch: &state::MigrationBatch| batch.source.id.as_str() == "c";
+    world.leader().abort_where(of_c);
     world.process("c").obedient = false;
-    let attempts: Vec<AttemptId> = world.coordinator.plan.under_way.keys().copied().collect();
+    let attempts: Vec<AttemptId> = world.migrations().under_way.keys().copied().collect();
     world.kill("c");
     world.run(1000);
     assert_eq!(world.state("c"), None);
-    assert!(attempts.iter().all(|attempt| world.coordinator.plan.under_way.contains_key(attempt)));
+    assert!(attempts.iter().all(|attempt| world.migrations().under_way.contains_key(attempt)));
     let before = OwnersBefore::of(&world);
     assert_good(&mut world, &before, &["a", "b", "d"]);
 }

@@ -10,9 +10,9 @@ use crate::message::{Config, MemberUpdate};
 impl TestCluster {
     /// Checks that each node with a link knows the present members and timelines.
     pub(super) fn check_members_of_views(&self) {
-        let Coordinator { members, timelines, links, .. } = &self.coordinator;
+        let Cluster { members, timelines, links, .. } = &self.coordinator.cluster;
         // A rebuild publishes its result when it ends.
-        if self.coordinator.is_rebuilding() {
+        if self.coordinator.phase.is_rebuilding() {
             return;
         }
         let is_linked = |it: &&FakeNode| it.link.is_some_and(|link| links.contains_key(&link));
@@ -85,8 +85,9 @@ fn only_a_node_with_a_sentinel_port_is_told_which_members_are_unavailable() {
     world.process("c").load.is_loading = true;
     world.run(2000);
     let [a, b, c] = ["a", "b", "c"].map(|name| world.process(name).node.id.clone());
-    world.coordinator.members.get_mut(&a).unwrap().info.addresses.sentinel = "a:26379".to_owned();
-    let told = [a, b].map(|id| match world.coordinator.grant(&id, 1) {
+    world.coordinator.cluster.members.get_mut(&a).unwrap().info.addresses.sentinel =
+        "a:26379".to_owned();
+    let told = [a, b].map(|id| match heartbeat::grant(&world.coordinator.cluster, &id, 1) {
         ToNode::Grant { unavailable, .. } => unavailable,
         other => panic!("no grant: {other:?}"),
     });
@@ -158,7 +159,7 @@ proptest! {
             apply(&mut world, happening);
             let complete = sorted(complete_topology(&world));
             for process in world.processes.values() {
-                if process.link.is_some_and(|link| world.coordinator.links.contains_key(&link)) {
+                if process.link.is_some_and(|link| world.coordinator.cluster.links.contains_key(&link)) {
                     prop_assert_eq!(&sorted(process.view.to_config()), &complete);
                 }
             }

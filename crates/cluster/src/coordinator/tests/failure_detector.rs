@@ -31,7 +31,8 @@ fn a_lost_link_needs_three_failed_probes_to_become_a_death() {
 fn a_dead_nodes_slots_fall_empty_to_the_ring_successors_in_one_change() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
     let slots = world.owned("a");
-    let expected = annulet_ring::without_crashed(&world.stored.ring, &world.node("a").id);
+    let expected =
+        annulet_ring::without_crashed(&world.stored.ring, |id| *id == world.node("a").id);
     let publications = world.publications;
     world.process("b").obedient = false;
     world.process("c").obedient = false;

@@ -266,15 +266,14 @@ fn slots_of_an_aborted_migration_go_behind_all_others_and_one_by_one() {
 
 #[test]
 fn of_slots_in_trouble_the_one_that_failed_last_goes_last() {
-    let pair = (NodeId::new("a").unwrap(), NodeId::new("b").unwrap());
+    let placement = state::Placement::default();
     let all: SlotSet = Slot::all().take(5).collect();
-    let mut plan = MigrationPlan::default();
+    let mut plan = state::Migrations::default();
     let attempt = |number| AttemptId { generation: Generation(1), number };
     plan.record_failure(attempt(1), &all, true);
     let mut tried = Vec::new();
     for number in 2..10 {
-        plan.waiting.insert(pair.clone(), all.clone());
-        let slots = plan.take_waiting(&pair, &plan.waiting[&pair].clone(), 64);
+        let slots = plan.choose_batch(&all, &placement, 64);
         plan.record_failure(attempt(number), &slots, false);
         tried.extend(slots.iter().map(Slot::get));
     }
@@ -282,8 +281,7 @@ fn of_slots_in_trouble_the_one_that_failed_last_goes_last() {
     // When all migrations fail, the slots are not the cause.
     let others: SlotSet = Slot::all().skip(100).take(5).collect();
     plan.record_failure(attempt(10), &others, false);
-    plan.waiting.insert(pair.clone(), others.clone());
-    assert_eq!(plan.take_waiting(&pair, &plan.waiting[&pair].clone(), 64), others);
+    assert_eq!(plan.choose_batch(&others, &placement, 64), others);
 }
 
 #[test]

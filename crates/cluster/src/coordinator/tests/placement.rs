@@ -95,7 +95,7 @@ impl SizedCluster {
         let arriving = self.large.iter().filter(|size| slots.contains(size.slot));
         let is_empty = self.slot_bytes == 0 && arriving.clone().count() == 0;
         large.extend(arriving.map(|size| SlotSize { bytes: size.total_bytes(), ..*size }));
-        let count = (self.world.coordinator.slots.owned(&target.id) + slots.len()) as u64;
+        let count = (self.world.coordinator.cluster.slots.owned(&target.id) + slots.len()) as u64;
         let bytes = large.iter().map(|size| size.bytes).sum::<u64>() + count * self.slot_bytes;
         let answer = if self.unwritable.is_some_and(|name| self.world.node(name) == target) {
             ToNameNode::Abort { attempt, reason: "unwritable".to_owned(), cause: AbortCause::Other }
@@ -160,6 +160,7 @@ fn small_slots_make_room_for_a_database() {
     let mut cluster = SizedCluster::new(&[&[72], &[], &[]]);
     cluster.slot_bytes = 84 * PERCENT / SLOT_COUNT as u64;
     assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
+    assert!(cluster.world.has_logged(state::Reason::Memory));
 }
 
 #[test]
@@ -191,13 +192,13 @@ fn a_drain_avoids_an_unwritable_spill_file_also_with_the_batches_in_flight() {
     let leaving = world.owned("a");
     let failing = world.node("b").id;
     world.drain("a", false).unwrap();
-    assert!(world.coordinator.plan.touches(&failing));
+    assert!(world.migrations().touches(&failing));
     for is_unwritable in [true, false] {
         let spill = spill_stats(is_unwritable);
         let load = Load { spill, ..Load::default() };
         let version = world.process("b").view.version();
         world.send("b", ToNameNode::Heartbeat { sequence: 1, version, load });
-        let is_target = |slot| world.coordinator.ring.owner(slot) == Some(&failing);
+        let is_target = |slot| world.coordinator.ring().owner(slot) == Some(&failing);
         assert_eq!(leaving.iter().any(is_target), !is_unwritable);
     }
 }

@@ -250,8 +250,14 @@ fn a_full_fallback_delays_no_other_migration_to_it() {
     world.remove_replica("a", "b", &world.shared("a", "b").iter().take(1).collect());
     world.run(MIGRATION_BACKOFF_MAX_MS);
     assert!(world.has_note("aborted: TargetFull"));
-    let pair = (world.node("b").id, world.node("c").id);
-    assert!(!world.coordinator.plan.is_failing(&pair));
+    for source in ["a", "b"] {
+        let route = state::Route {
+            source: world.node(source).id,
+            target: world.node("c").id,
+            kind: MigrationKind::FullSync,
+        };
+        assert!(!world.migrations().backoffs.is_failing(&route));
+    }
 }
 
 #[test]

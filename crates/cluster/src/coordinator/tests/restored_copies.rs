@@ -70,7 +70,7 @@ fn the_status_lists_the_databases_that_wait_for_a_failed_node() {
     start(&mut world, "c", c);
     world.run(LONG_WAIT_MS);
     let mut slots = (1..annulet_ring::DATABASES).filter_map(Slot::of_database);
-    assert!(slots.any(|slot| world.coordinator.slots.get(slot).owner.is_none()));
+    assert!(slots.any(|slot| world.coordinator.cluster.slots.get(slot).owner.is_none()));
     assert_eq!(world.status().databases.len(), databases);
 }
 

@@ -2,7 +2,7 @@
 
 use super::failover::forget;
 use super::*;
-use crate::coordinator::second_cluster::ESTABLISHED_AFTER_MS;
+use crate::coordinator::recovery::second_cluster::ESTABLISHED_AFTER_MS;
 
 /// Returns a running cluster of `a`, and the registration of the last node of another cluster with these members.
 fn with_foreign_node(members: &[&'static str]) -> (TestCluster, Registration) {

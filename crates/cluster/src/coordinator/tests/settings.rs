@@ -10,13 +10,18 @@ pub(super) fn change(
 ) -> Option<Option<String>> {
     let text = |&(name, value): &(&str, &str)| (name.to_owned(), value.to_owned());
     let settings = values.iter().map(text).collect();
+    let earlier = world.process(name).inbox.len();
     world.send(name, ToNameNode::Change { number: 7, settings, base_version: 0 });
-    answer(world, name)
+    world.process(name).inbox[earlier..].iter().find_map(as_answer)
 }
 
 fn answer(world: &mut TestCluster, name: &str) -> Option<Option<String>> {
-    match world.process(name).inbox.last() {
-        Some(ToNode::Changed { number: 7, refused }) => Some(refused.clone()),
+    as_answer(world.process(name).inbox.last()?)
+}
+
+fn as_answer(message: &ToNode) -> Option<Option<String>> {
+    match message {
+        ToNode::Changed { number: 7, refused } => Some(refused.clone()),
         _ => None,
     }
 }

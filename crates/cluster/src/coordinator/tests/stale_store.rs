@@ -272,6 +272,7 @@ fn a_late_member_shows_that_the_store_is_stale_after_the_store_has_passed_its_ve
         world.kill("c");
         world.run(RECOVERY_WAIT_MS);
     }
-    let evidence = world.coordinator.stale_store_evidence(&late);
+    let Coordinator { cluster, recovery, .. } = &world.coordinator;
+    let evidence = recovery::stale_store::stale_store_evidence(cluster, recovery, &late);
     assert_eq!(evidence, Some(format!("has applied version {}", late.version)));
 }

@@ -42,7 +42,10 @@ fn migrations_keep_it_from_being_settled() {
     world.process("a").obedient = false;
     world.start("b");
     let status = world.status();
-    assert_eq!(status.reasons, ["b is joining", "8192 slots still to migrate"]);
+    assert_eq!(
+        status.reasons,
+        ["b is joining", "8192 slots still to migrate because each node gets its share"]
+    );
     let under_way = BATCHES_IN_FLIGHT_PER_SOURCE * SLOTS_PER_BATCH_MAX;
     let planned = 8192 - under_way;
     let moves = MigrationProgress {
@@ -111,7 +114,10 @@ fn why_migrations_pause_is_told_until_one_succeeds() {
         world.send("a", ToNameNode::Abort { attempt, reason, cause: AbortCause::TargetFull });
     }
     let told = "the last migration from a to b was aborted: no\\nroom".to_owned();
-    assert_eq!(world.status().reasons, ["b is joining", "8192 slots still to migrate", &told]);
+    assert_eq!(
+        world.status().reasons,
+        ["b is joining", "8192 slots still to migrate because each node gets its share", &told]
+    );
     world.process("a").obedient = true;
     world.run(4000);
     world.settle();
@@ -210,7 +216,7 @@ fn a_lost_database_counts_in_full_whether_its_owner_or_its_replica_is_forgotten_
     for is_owner_last in [false, true] {
         let names = ["a", "b", "c", "d"];
         let mut world = TestCluster::replicated(&names, 1);
-        let record = world.coordinator.slots.get(Slot::of_database(1).unwrap());
+        let record = world.coordinator.cluster.slots.get(Slot::of_database(1).unwrap());
         let name_of = |node: &NodeRef| names.into_iter().find(|it| *it == node.id.as_str());
         let mut holders = Vec::from_iter(record.holders().filter_map(name_of));
         let databases = vec![DatabaseLoad { db: 1, keys: 5000, bytes: 1 }];

@@ -217,18 +217,21 @@ fn a_target_drops_a_complete_import_whose_abort_was_lost_with_the_namenode() {
     cluster::start::<3>();
     let keys = fill(BYSTANDER, 3000);
     let owners = cluster::owners();
-    let set_weight = |weight| NAMENODE.call(["REBALANCE", "WEIGHT", &TARGET.id(), weight]);
+
     // The next NameNode moves nothing until this node is back, so there is time to undo the change of the weight.
     BYSTANDER.pause();
     let trap = Trap::set(TARGET, SOURCE, "READY");
-    set_weight("120").succeeds();
+    NAMENODE.call(["REBALANCE", "WEIGHT", &TARGET.id(), "120"]).succeeds();
     let frame = trap.wait();
     NAMENODE.kill();
     frame.cut();
     SOURCE.wait_for_info("annulet_namenode_link", "down");
     NAMENODE.restart();
-    set_weight("100").succeeds();
+    let mut admin = NAMENODE.connect();
+    admin.send(["REBALANCE", "WEIGHT", &TARGET.id(), "100"]);
+    SOURCE.wait_for_info("annulet_namenode_link", "up");
     BYSTANDER.resume();
+    admin.read().succeeds();
 
     // The cluster is not settled while any node keeps an import.
     cluster::settle();

@@ -114,6 +114,7 @@ fn a_new_node_relieves_a_node_with_several_large_databases() {
     for (nodes, copied) in cases {
         let mut cluster = DatabaseCluster::new(nodes, 0, 0);
         assert_eq!(cluster.join("new"), copied, "{nodes:?}");
+        assert_eq!(cluster.world.has_logged(state::Reason::LargeDatabase), !copied.is_empty());
         cluster.world.assert_balanced(&["new", "a", "b"][..=nodes.len()]);
         assert_eq!(cluster.world.moved.iter().sum::<usize>(), cluster.world.owned("new").len());
         cluster.assert_new_plans_move_nothing();
@@ -203,4 +204,30 @@ fn uneven_sizes_move_nothing_until_a_weight_changes() {
     cluster.world.rebalance(&[("b", 300)], false).unwrap();
     assert_eq!(cluster.settle(), [500; 3]);
     assert_eq!(cluster.world.owned("a").len(), SLOT_COUNT / 4);
+}
+
+#[test]
+fn large_databases_that_cannot_move_do_not_hold_up_the_other_slots() {
+    let DatabaseCluster { mut world, .. } = DatabaseCluster::new(&[&[500; 8]], 0, 0);
+    world.process("a").obedient = false;
+    world.start("b");
+    for _ in 0..10 {
+        while let Some((&attempt, batch)) = world.migrations().under_way.first_key_value() {
+            let answer = match batch.reason == state::Reason::LargeDatabase {
+                true => ToNameNode::Abort {
+                    attempt,
+                    reason: "timeout".to_owned(),
+                    cause: AbortCause::Other,
+                },
+                false => ToNameNode::Commit {
+                    attempt,
+                    target: world.node("b"),
+                    slots: world.processes["a"].at_epoch(&batch.slots),
+                },
+            };
+            world.send("a", answer);
+        }
+        world.run(MIGRATION_BACKOFF_FIRST_MS);
+    }
+    assert_eq!(world.owned("b").len(), SLOT_COUNT / 2 - 4);
 }

@@ -191,6 +191,7 @@ fn the_cold_slot_is_neither_large_nor_warm_and_a_saturated_target_is_the_last_ch
 fn three_equal_slots_on_two_nodes_stay_although_their_loads_vary() {
     let mut cluster = LoadedCluster::new(2, 0, &[1000; 3]);
     assert_eq!(cluster.run(10), 1);
+    assert!(cluster.world.has_logged(state::Reason::HotSlot));
     for phase in 0..27 {
         for (hot, digit) in cluster.hot.iter_mut().zip([1, 3, 9]) {
             hot.load = [850, 1000, 1150][phase / digit % 3];

@@ -419,9 +419,11 @@ fn a_promotion_that_a_backup_lacks_is_not_undone_although_the_node_is_a_replica_
         world.settle();
         let slots = world.owned("b");
         // The backup is from the middle of a timeline.
-        world.coordinator.begin_timeline();
-        let mut backup =
-            DurableState { timelines: world.coordinator.timelines.clone(), ..world.stored.clone() };
+        world.leader().begin_timeline();
+        let mut backup = DurableState {
+            timelines: world.coordinator.cluster.timelines.clone(),
+            ..world.stored.clone()
+        };
         // If c is late, a NameNode on it has meanwhile decided about the slots of b, for example by aborting a migration.
         for slot in slots.iter().filter(|_| is_late) {
             backup.slots[slot].epoch = Epoch(1 << 24);

@@ -1,0 +1,146 @@
+//! Finds members that send heartbeats and still cannot serve, or stall again and again. The leader demotes them.
+//!
+//! | problem | evidence |
+//! |---|---|
+//! | the disk hangs or has failed, or a worker is stuck | the node's watchdog reports it for twice the node timeout |
+//! | the node is partitioned | it has had no connection with most of the other members for the node timeout |
+//! | the node stalls again and again | three or more stalls within 20 s add up to twice the node timeout |
+//!
+//! Nodes report the members that they fail to reach. Not all nodes talk to each other, so both ends of a broken connection become
+//! *suspects*, to which every member tries to connect.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::NodeId;
+
+use crate::coordinator::state::{Cluster, Member, STALL_WINDOW_MS};
+use crate::message::{HealthProblem, HealthReport};
+
+/// A heartbeat that is late by this many milliseconds counts as a stall. One TCP retransmission takes less.
+const LATE_HEARTBEAT_MS: u64 = 300;
+/// A pause between two ticks that makes heartbeats late through no fault of their senders, in milliseconds.
+const LATE_TICK_MS: u64 = 200;
+/// How long the other members need to try a new suspect and to report the outcome, in milliseconds.
+const SUSPECT_CHECK_MS: u64 = 1_500;
+/// The most suspects that a member is asked to try.
+pub(super) const SUSPECTS_MAX: usize = 16;
+
+/// Keeps a pause of this NameNode from counting as a stall of its members. Must be called before an event is handled.
+pub(crate) fn excuse_late_heartbeats(cluster: &mut Cluster, now_ms: u64) {
+    if now_ms > cluster.last_tick_ms + LATE_TICK_MS {
+        cluster.members.values_mut().for_each(|member| member.health.stalls.heartbeat_ms = None);
+    }
+}
+
+/// Records the stall that a member has had since its last heartbeat, if any.
+pub(super) fn record_stall(cluster: &mut Cluster, now_ms: u64, id: &NodeId, report: HealthReport) {
+    let timeout_ms = cluster.policy().node_timeout_ms;
+    let Some(member) = cluster.members.get_mut(id) else { return };
+    let history = &mut member.health.stalls;
+    let before = history.report.replace(report).unwrap_or(report);
+    let gap_ms = history.heartbeat_ms.replace(now_ms).map_or(0, |then_ms| now_ms - then_ms);
+    let late_ms = gap_ms.saturating_sub(cluster.options.heartbeat_ms);
+    // The stalls of workers do not count, since slow commands cause them too.
+    let has_disk_resumed =
+        before.disk_stall_ms >= timeout_ms && report.disk_stall_ms < before.disk_stall_ms;
+    let stall_ms = (report.paused_ms.saturating_sub(before.paused_ms))
+        .max(if late_ms >= LATE_HEARTBEAT_MS { late_ms } else { 0 })
+        .max(if has_disk_resumed { before.disk_stall_ms } else { 0 });
+    if stall_ms > 0 {
+        history.stalls.retain(|(end_ms, _)| now_ms < end_ms + STALL_WINDOW_MS);
+        history.stalls.push_back((now_ms, stall_ms));
+    }
+}
+
+/// Determines the present problem of each member. A silent member has none: the failure detector decides about it.
+pub(crate) fn check_health(cluster: &mut Cluster, now_ms: u64) {
+    let policy = cluster.policy();
+    let limit_ms = HealthReport::stall_ms_max(policy);
+    let broken_links = broken_links(cluster);
+    let witnesses = cluster.members.values().filter(|member| member.is_witness()).count();
+    let mut changes = Vec::new();
+    for (id, member) in &mut cluster.members {
+        let is_connected = member.is_reachable();
+        let others = witnesses - usize::from(member.is_witness());
+        let health = &mut member.health;
+        health.broken_links = broken_links.get(id).copied().unwrap_or(0);
+        // One broken connection does not say which of its ends is at fault.
+        let is_isolated = health.broken_links >= 2 && 2 * health.broken_links > others;
+        let since = |since_ms: Option<u64>| since_ms.unwrap_or(now_ms);
+        health.suspect_since_ms = (health.broken_links > 0).then(|| since(health.suspect_since_ms));
+        health.isolated_since_ms = is_isolated.then(|| since(health.isolated_since_ms));
+        let is_partitioned =
+            health.isolated_since_ms.is_some_and(|ms| now_ms >= ms + policy.node_timeout_ms);
+        let problem = (member.load.health.problem(limit_ms))
+            .or(is_partitioned.then_some(HealthProblem::Partitioned))
+            .or(health.stalls.is_stalling(now_ms, limit_ms).then_some(HealthProblem::Stalling))
+            .filter(|_| is_connected);
+        if problem != health.problem() {
+            health.problem = problem.map(|problem| (problem, now_ms));
+            changes.push((member.node().clone(), problem, is_connected));
+        }
+    }
+    let mut ranked = Vec::from_iter(cluster.members.iter().filter(|_| !broken_links.is_empty()));
+    ranked.sort_by_key(|(_, member)| std::cmp::Reverse(member.health.broken_links));
+    // One more, since a member is not asked to try itself.
+    cluster.observed.suspects =
+        ranked.into_iter().take(SUSPECTS_MAX + 1).map(|(id, _)| id.clone()).collect();
+    for (node, problem, is_connected) in changes {
+        match problem {
+            Some(problem) => cluster.log_warning(format!("{node}: unhealthy: {problem}")),
+            None if is_connected => cluster.log_info(format!("{node}: healthy again")),
+            None => {}
+        }
+    }
+}
+
+/// Counts for each connected member the [witnesses](Member::is_witness) that it cannot reach, or that cannot reach it.
+fn broken_links(cluster: &Cluster) -> BTreeMap<NodeId, usize> {
+    let is_connected = |id: &NodeId| cluster.members.get(id).is_some_and(Member::is_reachable);
+    let mut pairs = BTreeSet::new();
+    for (from, member) in cluster.members.iter().filter(|(_, member)| member.is_reachable()) {
+        let others = member.load.unreachable.iter().filter(|to| *to != from && is_connected(to));
+        pairs.extend(others.map(|to| (from.min(to), from.max(to))));
+    }
+    let mut counts = BTreeMap::new();
+    for (id, other) in pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]) {
+        if cluster.members.get(other).is_some_and(Member::is_witness) {
+            *counts.entry(id.clone()).or_default() += 1;
+        }
+    }
+    counts
+}
+
+/// Returns whether a member shows no sign of a problem, so that it may take over from an unhealthy one.
+pub(crate) fn is_healthy(cluster: &Cluster, member: &Member) -> bool {
+    // Far below the limit, since a fault that affects all nodes does not cross the limit on each at the same moment.
+    let limit_ms = HealthReport::stall_ms_max(cluster.policy()) / 4;
+    member.is_reachable()
+        && member.health.problem.is_none()
+        && member.health.isolated_since_ms.is_none()
+        && member.load.health.problem(limit_ms).is_none()
+}
+
+/// Returns whether a member has stalled far less than a stalling node does.
+pub(crate) fn runs_smoothly(cluster: &Cluster, now_ms: u64, member: &Member) -> bool {
+    let (_, stalled_ms) = member.health.stalls.recent(now_ms);
+    stalled_ms < HealthReport::stall_ms_max(cluster.policy()) / 4
+}
+
+/// Returns whether an owner's request to remove a replica must be ignored, because the owner may be the node at fault. Without the
+/// replica it would have the only copy of slots that it cannot serve. The owner repeats its request.
+pub(crate) fn is_replica_protected(
+    cluster: &Cluster,
+    now_ms: u64,
+    owner: &NodeId,
+    replica: &NodeId,
+) -> bool {
+    let (Some(owner), Some(replica)) = (cluster.members.get(owner), cluster.members.get(replica))
+    else {
+        return false;
+    };
+    let is_being_checked =
+        owner.health.suspect_since_ms.is_some_and(|ms| now_ms < ms + SUSPECT_CHECK_MS);
+    (owner.health.has_outage() || owner.health.isolated_since_ms.is_some() || is_being_checked)
+        && is_healthy(cluster, replica)
+}

@@ -1,0 +1,78 @@
+//! Records the heartbeats of members, and answers them.
+
+use annulet_ring::{NodeId, NodeRef};
+
+use super::health::{SUSPECTS_MAX, is_healthy, record_stall};
+use super::key_counts::record_database_counts;
+use crate::coordinator::state::{Cluster, Member};
+use crate::message::{Load, ToNode};
+use crate::settings::SENTINEL_CLIENTS;
+
+/// Records a heartbeat of a member that has applied the topology `version`.
+pub(crate) fn record_heartbeat(
+    cluster: &mut Cluster,
+    now_ms: u64,
+    node: &NodeRef,
+    version: u64,
+    load: Load,
+) {
+    record_stall(cluster, now_ms, &node.id, load.health);
+    record_database_counts(cluster, node, &load);
+    cluster
+        .observed
+        .database_sizes
+        .update(&load, |slot| cluster.slots.get(slot).owner.as_ref() == Some(node));
+    let Some(member) = cluster.members.get_mut(&node.id) else { return };
+    member.clock.record(now_ms, load.unix_ms);
+    member.acknowledged = version;
+    member.synced_position = member.synced_position.max(load.synced_position);
+    member.load = load;
+    member.health_check = None;
+    member.absence_noted = false;
+    member.slots_at_last_heartbeat = cluster.slots.owned(&node.id);
+    if member.failure_checked_ms.take().is_some() {
+        cluster.log_info(format!("{node}: is back"));
+    }
+}
+
+/// Returns the answer to a member's heartbeat.
+pub(crate) fn grant(cluster: &Cluster, id: &NodeId, sequence: u64) -> ToNode {
+    let member = cluster.members.get(id);
+    // If the cluster is split in halves, each node serves half of the slots, and clients have no better one.
+    let has_alternative = || cluster.members.values().any(|it| is_healthy(cluster, it));
+    let outage =
+        member.and_then(|it| it.health.problem()).filter(|it| it.is_outage() && has_alternative());
+    let problem = outage.or(member.and_then(|it| it.demotion).map(|it| it.cause));
+    // A suspect tries all others, since a firewall may block only the connections that it opens.
+    let is_suspect = member.is_some_and(|it| it.health.broken_links > 0);
+    let is_worth_trying = |other: &&NodeId| {
+        *other != id
+            && cluster
+                .members
+                .get(*other)
+                .is_some_and(|it| is_suspect || it.health.broken_links > 0)
+    };
+    let suspects = cluster
+        .observed
+        .suspects
+        .iter()
+        .filter(is_worth_trying)
+        .take(SUSPECTS_MAX)
+        .cloned()
+        .collect();
+    let is_unavailable = |member: &&Member| {
+        member.failure_checked_ms.is_some()
+            || member.load.is_loading
+            || member.health.has_outage() && has_alternative()
+    };
+    // The list can name every member, and only nodes that choose masters for Sentinel clients need it.
+    let chooses_masters = member.is_some_and(|it| !it.info.addresses.sentinel.is_empty())
+        || cluster.settings.get(SENTINEL_CLIENTS).is_some();
+    let unavailable = match chooses_masters {
+        true => {
+            cluster.members.values().filter(is_unavailable).map(|it| it.node().id.clone()).collect()
+        }
+        false => Vec::new(),
+    };
+    ToNode::Grant { sequence, problem, suspects, unavailable }
+}

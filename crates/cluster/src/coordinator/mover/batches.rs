@@ -1,0 +1,168 @@
+//! Starts the waiting migrations in batches.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use annulet_ring::{NodeId, Slot, SlotSet};
+
+use super::fallback_replicas::{FallbackSync, next_fallback_sync};
+use super::limits::{
+    BATCHES_IN_FLIGHT_PER_SOURCE, BATCHES_IN_FLIGHT_PER_TARGET, MIGRATION_OVERDUE_MS,
+    SLOTS_PER_HANDOVER_BATCH_MAX, slots_per_batch,
+};
+use crate::coordinator::planner::memory::overcommit_bytes;
+use crate::coordinator::state::{Cluster, Leader, Member, MigrationBatch, Reason, Route};
+use crate::message::{AttemptId, MigrationKind, MigrationOrder, ToNode};
+
+/// Starts as many batches as the limits of sources and targets allow.
+pub(crate) fn start_migrations(leader: &mut Leader<'_>, now_ms: u64) {
+    while let Some(key) = next_route(leader, now_ms) {
+        let slots = next_batch(leader, &key);
+        leader.migrations.remove_waiting(&key, &slots);
+        order_batch(leader, now_ms, key, slots, None);
+    }
+    while let Some(FallbackSync { planned, route, slots }) = next_fallback_sync(leader, now_ms) {
+        leader.migrations.remove_waiting(&planned, &slots);
+        order_batch(leader, now_ms, (route, Reason::MissingReplica), slots, Some(planned.0.target));
+    }
+}
+
+/// Returns the entry of the queue that moves next. The source with the fewest batches goes first. Then the reason decides, and then the
+/// number of waiting slots.
+fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
+    if leader.migrations.waiting.is_empty() {
+        return None;
+    }
+    let mut leaving = BTreeMap::new();
+    let mut arriving = BTreeMap::new();
+    for batch in leader.migrations.under_way.values() {
+        *leaving.entry(&batch.source.id).or_insert(0) += 1;
+        *arriving.entry(&batch.target.id).or_insert(0) += 1;
+    }
+    let count = |of: &BTreeMap<&NodeId, usize>, id: &NodeId| of.get(id).copied().unwrap_or(0);
+    let ready = |id: &NodeId| leader.cluster.members.get(id).is_some_and(Member::is_reachable);
+    let open = |route: &Route| {
+        let Route { source, target, .. } = route;
+        count(&leaving, source) < BATCHES_IN_FLIGHT_PER_SOURCE
+            && count(&arriving, target) < BATCHES_IN_FLIGHT_PER_TARGET
+            && !leader.migrations.backoffs.is_paused(now_ms, route)
+            && ready(source)
+            && ready(target)
+            && (leader.cluster.members[source].has_share() || !is_vacating(leader, now_ms, target))
+    };
+    // Slots that will probably fail go last whatever their reason is, because each failure pauses their whole route.
+    let may_fail = |slot| {
+        leader.migrations.failed_slots.contains_key(&slot)
+            || leader.plan.placement.unplaced.contains(slot)
+    };
+    let entries = leader.migrations.waiting.iter().filter(|((route, _), _)| open(route));
+    let next = entries.min_by_key(|((route, reason), slots)| {
+        (count(&leaving, &route.source), slots.iter().all(may_fail), *reason, Reverse(slots.len()))
+    });
+    next.map(|(key, _)| key.clone())
+}
+
+/// Whether a node is still giving away slots to make room for those of a draining one.
+fn is_vacating(leader: &Leader<'_>, now_ms: u64, id: &NodeId) -> bool {
+    let Leader { plan, migrations, .. } = leader;
+    let can_leave =
+        |route: &Route| route.source == *id && !migrations.backoffs.is_paused(now_ms, route);
+    plan.placement.vacating.contains(id)
+        && (migrations.under_way.values().any(|batch| batch.source.id == *id)
+            || migrations.waiting_routes().any(|(route, _)| can_leave(route)))
+}
+
+/// Returns the slots of the next batch from an entry of the queue.
+fn next_batch(leader: &Leader<'_>, key: &(Route, Reason)) -> SlotSet {
+    let (Route { source, .. }, reason) = key;
+    let slots_max = match *reason == Reason::Handover {
+        true => SLOTS_PER_HANDOVER_BATCH_MAX,
+        false => slots_per_batch(
+            &leader.cluster.members[source].load,
+            leader.cluster.slots.owned(source),
+        ),
+    };
+    leader.migrations.choose_batch(
+        &leader.migrations.waiting[key],
+        &leader.plan.placement,
+        slots_max,
+    )
+}
+
+/// Tells a source to migrate slots that were taken from the waiting ones. Both nodes must have a link.
+fn order_batch(
+    leader: &mut Leader<'_>,
+    now_ms: u64,
+    (Route { source, target, kind }, reason): (Route, Reason),
+    slots: SlotSet,
+    fallback_for: Option<NodeId>,
+) {
+    let (Some(source), Some(target)) =
+        (leader.cluster.members.get(&source), leader.cluster.members.get(&target))
+    else {
+        return;
+    };
+    let Some(link) = source.link else { return };
+    let overcommit_bytes = overcommit_bytes(&leader.plan.placement, source, target, &slots);
+    // A target whose fault is not known here yet should refuse: the next plan may have a better one.
+    let is_urgent = kind == MigrationKind::Move
+        && target.is_spill_unwritable()
+        && slots.iter().any(|slot| are_all_holders_stopping(leader.cluster, slot));
+    // A node that has returned gets only what it had before, so it may evict keys for that.
+    let may_evict = kind != MigrationKind::FullSync
+        || !leader.plan.is_rebuild_delayed
+        || leader.cluster.absences.contains_key(&target.node().id);
+    leader.cluster.identity.attempts += 1;
+    let attempt = AttemptId {
+        generation: leader.cluster.identity.generation,
+        number: leader.cluster.identity.attempts,
+    };
+    let source = source.node().clone();
+    let target = target.node().clone();
+    let message = ToNode::Migrate(MigrationOrder {
+        attempt,
+        kind,
+        target: target.clone(),
+        slots: slots.clone(),
+        overcommit_bytes,
+        is_urgent,
+        may_evict,
+    });
+    let batch = MigrationBatch {
+        kind,
+        reason,
+        source,
+        target,
+        fallback_for,
+        slots,
+        started_ms: now_ms,
+        overdue_noted: false,
+    };
+    leader.migrations.under_way.insert(attempt, batch);
+    leader.cluster.send(link, message);
+}
+
+/// Returns whether the owner and every replica of a slot are stopping, so that it is lost unless it moves.
+fn are_all_holders_stopping(cluster: &Cluster, slot: Slot) -> bool {
+    let mut holders =
+        cluster.slots.get(slot).holders().filter_map(|it| cluster.members.get(&it.id));
+    holders.all(|member| member.load.is_stopping)
+}
+
+pub(crate) fn log_overdue_migrations(leader: &mut Leader<'_>, now_ms: u64) {
+    let mut overdue = Vec::new();
+    for (attempt, batch) in &mut leader.migrations.under_way {
+        if !batch.overdue_noted && now_ms >= batch.started_ms + MIGRATION_OVERDUE_MS {
+            batch.overdue_noted = true;
+            overdue.push(format!(
+                "migration {attempt} of {} to {} has been running for more than {} s",
+                batch.source,
+                batch.target,
+                MIGRATION_OVERDUE_MS / 1000
+            ));
+        }
+    }
+    for text in overdue {
+        leader.cluster.log_info(text);
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps the plan and the queue of migrations up to date with the facts.
+
+use std::collections::BTreeMap;
+
+use annulet_ring::{Slot, SlotSet};
+
+use super::surplus_replicas::trim_replicas;
+use crate::coordinator::planner;
+use crate::coordinator::planner::absence::is_rebuild_delayed;
+use crate::coordinator::planner::facts::Facts;
+use crate::coordinator::planner::{NextMigration, next_migration};
+use crate::coordinator::state::{BootstrapState, Leader, MemberFacts, Standing};
+use crate::message::MigrationKind;
+
+/// Makes a new plan if the facts have changed, and queues the migrations that it needs. Returns whether the plan is new.
+pub(crate) fn update_plan(leader: &mut Leader<'_>) -> bool {
+    if leader.cluster.bootstrap != BootstrapState::Done {
+        return false;
+    }
+    let is_current = leader.plan.is_valid
+        && leader.plan.basis.holds(leader.cluster)
+        && leader.plan.is_rebuild_delayed == is_rebuild_delayed(leader.cluster);
+    if !is_current {
+        review_migrations(leader);
+        replan(leader);
+    }
+    if std::mem::take(&mut leader.migrations.is_queue_outdated) || !is_current {
+        fill_queue(leader);
+    }
+    !is_current
+}
+
+/// Aborts the migrations to nodes that have become unfit for them, and ends the back-offs that no longer say anything.
+fn review_migrations(leader: &mut Leader<'_>) {
+    let basis = std::mem::take(&mut leader.plan.basis);
+    let changed = leader.cluster.members.iter().filter_map(|(id, member)| {
+        let (id, &before) = basis.members.get_key_value(id)?;
+        Some((id, before, MemberFacts::of(member))).filter(|(_, before, now)| before != now)
+    });
+    // When the cluster stops waiting for a node, targets that had no free memory may evict keys.
+    let mut should_retry =
+        basis.absences.keys().any(|id| !leader.cluster.absences.contains_key(id))
+            || (leader.plan.is_rebuild_delayed && !is_rebuild_delayed(leader.cluster));
+    for (id, before, now) in Vec::from_iter(changed) {
+        // A drain or a handover may have less time than a back-off lasts, and a node that has recovered need not wait.
+        should_retry |= (now.is_restarting && !before.is_restarting)
+            || (now.standing != before.standing
+                && (now.standing == Standing::Leaving || before.standing == Standing::Demoted));
+        if now.has_wrong_clock && !before.has_wrong_clock {
+            leader.abort_where(|it| it.target.id == *id && it.kind != MigrationKind::FullSync);
+        }
+    }
+    if should_retry {
+        leader.migrations.reset_backoffs();
+    }
+}
+
+/// Replaces the plan, and makes the changes that need no migration. Migrations in progress continue (R14).
+fn replan(leader: &mut Leader<'_>) {
+    let (ring, plan) = planner::plan(&Facts {
+        cluster: leader.cluster,
+        migrations: leader.migrations,
+        requests: leader.requests,
+        previous: leader.plan,
+    });
+    if plan.placement.redirected > 0 && ring != *leader.cluster.ring() {
+        leader.cluster.log_info(format!(
+            "{} slots are not placed by the weights: the nodes for them lack memory",
+            plan.placement.redirected
+        ));
+    }
+    *leader.plan = plan;
+    leader.requests.is_rebalance = false;
+    leader.requests.are_swaps_new = false;
+    for slot in leader.cluster.slots.slots_where(|it| it.holders().next().is_none()).iter() {
+        if let Some(owner) = ring.owner(slot).and_then(|id| leader.cluster.members.get(id)) {
+            leader.assign_empty(slot, Some(owner.node().clone()));
+        }
+    }
+    // These assignments follow the plan, so they do not invalidate it.
+    leader.plan.is_valid = true;
+    leader.set_ring(ring);
+    trim_replicas(leader);
+}
+
+/// Computes the waiting migrations: the difference between the plan and the slot table, without the migrations in progress.
+fn fill_queue(leader: &mut Leader<'_>) {
+    let Leader { cluster, plan, migrations, .. } = leader;
+    if migrations.is_idle() {
+        migrations.done = 0;
+        migrations.failed_slots.clear();
+        migrations.logged_reasons.clear();
+    }
+    let moving = migrations.moving_slots();
+    let mut waiting: BTreeMap<NextMigration<'_>, SlotSet> = BTreeMap::new();
+    for slot in Slot::all().filter(|&slot| !moving.contains(slot)) {
+        if let Some(next) = next_migration(cluster, plan, slot) {
+            waiting.entry(next).or_default().insert(slot);
+        }
+    }
+    migrations.waiting =
+        waiting.into_iter().map(|(next, slots)| (next.queue_key(), slots)).collect();
+    migrations.total = migrations.done + migrations.planned() + migrations.moving();
+    migrations.backoffs.retain_members(|id| cluster.members.contains_key(id));
+    for (reason, slots) in migrations.slots_by_reason() {
+        if migrations.logged_reasons.insert(reason) {
+            cluster.log_info(format!("{slots} slots to migrate because {reason}"));
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Removes the replicas that the plan does not need.
+//!
+//! A copy is added before another one is removed, so joins and drains do not lower the number of copies.
+
+use annulet_ring::{NodeRef, Slot, SlotSet};
+
+use crate::coordinator::api::SlotRecord;
+use crate::coordinator::state::{Leader, Member};
+
+/// Removes surplus replicas. Slots that migrate now, or whose owner does not answer, are left to [`resume_trimming`].
+pub(super) fn trim_replicas(leader: &mut Leader<'_>) {
+    let moving = leader.migrations.moving_slots();
+    let has_surplus = |&slot: &Slot| {
+        leader.cluster.slots.get(slot).replicas.len() > leader.plan.target_replicas(slot).len()
+    };
+    let slots: SlotSet = Slot::all().filter(has_surplus).collect();
+    leader.migrations.is_trimming_deferred = false;
+    for slot in slots.iter() {
+        let mut record = leader.cluster.slots.get(slot).clone();
+        let owner = record.owner.as_ref().and_then(|it| leader.cluster.members.get(&it.id));
+        // Without an owner that answers, the replicas may be the only copies that are left.
+        let is_owner_up = owner.is_some_and(|it| it.is_reachable() && !it.info.is_restarting);
+        if moving.contains(slot) || !is_owner_up {
+            leader.migrations.is_trimming_deferred = true;
+            continue;
+        }
+        remove_surplus_replicas(leader, slot, &mut record);
+        if record != *leader.cluster.slots.get(slot) {
+            leader.decide(slot, record);
+        }
+    }
+}
+
+/// Removes the surplus replicas that had to stay when the plan was made.
+pub(crate) fn resume_trimming(leader: &mut Leader<'_>) {
+    if leader.migrations.is_trimming_deferred {
+        trim_replicas(leader);
+    }
+}
+
+/// Removes replicas that the targets do not name, those on draining nodes first, while the slot has more than it should.
+pub(super) fn remove_surplus_replicas(leader: &Leader<'_>, slot: Slot, record: &mut SlotRecord) {
+    let member = |node: &NodeRef| leader.cluster.members.get(&node.id);
+    let targets = leader.plan.target_replicas(slot);
+    let next_owner = leader.cluster.ring().owner(slot).filter(|_| leader.plan.replicas.is_some());
+    while record.replicas.len() > targets.len() {
+        let is_target = |id| targets.contains(id) || next_owner == Some(id);
+        let surplus = record.replicas.iter().enumerate().filter(|(_, it)| !is_target(&it.id));
+        // The copy of a restarting node has to follow the slot until the node stops.
+        let surplus = surplus.filter(|(_, it)| !leader.cluster.is_restarting(it));
+        match surplus.min_by_key(|(_, it)| member(it).is_some_and(Member::has_share)) {
+            Some((index, _)) => _ = record.replicas.remove(index),
+            None => return,
+        }
+    }
+}

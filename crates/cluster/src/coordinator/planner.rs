@@ -1,0 +1,172 @@
+//! The planner: one pure function that says where each slot should be, and why (decision 0097).
+//!
+//! A slot migrates for the first of these reasons that applies to it. A node also starts its migrations in this order.
+//!
+//! | [`Reason`] | the slot migrates because | it goes to |
+//! |---|---|---|
+//! | `Handover` | its owner is stopping for a planned restart | one of its replicas |
+//! | `Return` | a node that had the slot before its absence is back | that node |
+//! | `Drain` | a node with a copy is draining | a node below its share |
+//! | `Unhealthy` | a node with a copy is demoted or has failed | a replica while the cluster waits for that node, else a node below its share |
+//! | `Memory` | its owner has to make room for the slots of a leaving node | a node with room |
+//! | `MissingReplica` | it has fewer replicas than it should | the node that is most isolated from its other copies |
+//! | `HotSlot` | it is the hot or the cold slot of a swap that relieves an overloaded node | the other node of the swap |
+//! | `LargeDatabase` | it holds a large database, and its node has several | a new node |
+//! | `Weight` | its node has more than its share, or a replica can be better isolated | a node below its share |
+//!
+//! A node's *share* is the number of slots that its weight gives it. Three limits can redirect a slot, or keep it where it is:
+//! - While the cluster waits for an [absent](absence) node, only a join, a drain or a rebalance evens out the shares.
+//! - A node gets only the slots that fit into its [`memory`].
+//! - A node with a wrong [clock](clocks) keeps its slots, and gets others only if no other node can take them.
+//!
+//! [`plan`] chooses the nodes, and the reason for each owner. [`next_migration`] adds the reason for each new replica.
+//! A failover is not planned. It promotes a replica at once, and the next plan starts from the result.
+
+pub(super) mod absence;
+mod bin_packing;
+mod clocks;
+pub(super) mod facts;
+mod handover;
+mod large_databases;
+pub(super) mod memory;
+mod replicas;
+mod weights;
+
+use std::collections::BTreeMap;
+
+use annulet_ring::{NodeId, Ring, Slot, SlotSet};
+
+use self::facts::{Facts, Owners, with_owners};
+use crate::coordinator::state::{Cluster, Plan, PlanBasis, Reason, Route, Standing};
+use crate::message::MigrationKind;
+
+/// Returns the target owners of all slots, and the rest of the plan.
+pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
+    let cluster = facts.cluster;
+    let handovers = handover::successors(cluster);
+    let swaps = facts.swaps();
+    // The shares are computed as if the migrations in progress, the swaps and the handovers had ended.
+    let start = with_owners(with_owners(facts.projected_ring(), &swaps), &handovers);
+    let balanced = large_databases::with_large_databases(
+        facts,
+        &start,
+        weights::preferred_ring(cluster, &start),
+    );
+    let (shares, returns) =
+        absence::during_absences(facts, &balanced).unwrap_or((balanced, Owners::new()));
+
+    let by_shares = |slots: SlotSet| {
+        shares.owners().filter(|(slot, _)| slots.contains(*slot)).collect::<Owners<'_>>()
+    };
+    let leaving = |standings| by_shares(facts.slots_on(&start, standings));
+    let large = large_databases::large_databases(cluster).map(|(slot, _)| slot).collect();
+    let rules = [
+        (Reason::Handover, &handovers),
+        (Reason::Return, &returns),
+        (Reason::Drain, &leaving(&[Standing::Leaving])),
+        (Reason::Unhealthy, &leaving(&[Standing::Demoted, Standing::Failed])),
+        (Reason::HotSlot, &swaps),
+        (Reason::LargeDatabase, &by_shares(large)),
+    ];
+    debug_assert!(rules.is_sorted_by_key(|(reason, _)| *reason));
+    // The first rule that claims a slot keeps it. The slots that no rule claims go by the shares.
+    let mut reasons = BTreeMap::new();
+    let mut claimed = Owners::new();
+    for (reason, owners) in rules {
+        for (&slot, &owner) in owners {
+            reasons.entry(slot).or_insert(reason);
+            claimed.entry(slot).or_insert(owner);
+        }
+    }
+    let wanted = with_owners(shares.clone(), &claimed);
+
+    // The limits correct the result.
+    let (redirected, mut placement) = memory::redirect(facts, &start, &wanted);
+    // A slot that no rule would have moved is redirected only to make room for others.
+    let is_displaced =
+        |slot: &&Slot| wanted.owner(**slot) == start.owner(**slot) && !handovers.contains_key(slot);
+    reasons.extend(redirected.keys().filter(is_displaced).map(|&slot| (slot, Reason::Memory)));
+    let limited = clocks::with_right_clocks(cluster, with_owners(wanted, &redirected));
+    // No limit applies to a handover, because there is no time to copy its slots elsewhere.
+    let ring = with_owners(limited, &handovers);
+
+    // After a planned restart, no new replicas are made. After a crash, they take only free memory.
+    let is_rebuild_delayed = absence::is_rebuild_delayed(cluster);
+    let awaited = cluster.absent_nodes().map(|(_, it)| it).filter(|_| is_rebuild_delayed);
+    let (restarts, crashes): (Vec<_>, Vec<_>) = awaited.partition(|it| it.is_restart);
+    if !crashes.is_empty() {
+        // The replica of a database that cannot be evicted does not wait for free memory, so it needs a batch of its own.
+        placement.large.extend((0..).map_while(Slot::of_database));
+    }
+    let plan = Plan {
+        reasons,
+        replicas: replicas::target_replicas(facts, &ring),
+        placement,
+        is_rebalancing: facts.is_rebalancing(),
+        is_rebuild_delayed,
+        awaiting_restart: restarts.iter().map(|it| it.held.clone()).collect(),
+        basis: PlanBasis::of(cluster),
+        is_valid: true,
+    };
+    (ring, plan)
+}
+
+/// The next migration that brings a slot closer to its target owner and replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NextMigration<'a> {
+    pub(super) source: &'a NodeId,
+    pub(super) target: &'a NodeId,
+    pub(super) kind: MigrationKind,
+    pub(super) reason: Reason,
+}
+
+impl NextMigration<'_> {
+    /// Returns the key under which the migration waits in the queue.
+    pub(super) fn queue_key(self) -> (Route, Reason) {
+        (
+            Route { source: self.source.clone(), target: self.target.clone(), kind: self.kind },
+            self.reason,
+        )
+    }
+}
+
+/// Returns the migration that a slot needs next, if it has an owner. A slot first gets its target owner, and then its target replicas.
+pub(super) fn next_migration<'a>(
+    cluster: &'a Cluster,
+    plan: &'a Plan,
+    slot: Slot,
+) -> Option<NextMigration<'a>> {
+    let record = cluster.slots.get(slot);
+    let source = &record.owner.as_ref()?.id;
+    let owner = cluster.ring().owner(slot)?;
+    let is_replica = |id: &NodeId| record.replicas.iter().any(|replica| replica.id == *id);
+    let owner_reason = || plan.reasons.get(&slot).copied().unwrap_or(Reason::Weight);
+    if source != owner {
+        let kind = if is_replica(owner) { MigrationKind::Switchover } else { MigrationKind::Move };
+        return Some(NextMigration { source, target: owner, kind, reason: owner_reason() });
+    }
+
+    let awaited = plan.awaiting_restart.iter().filter(|it| it.contains(slot)).count();
+    let is_awaited = awaited > 0 && record.replicas.len() + awaited >= cluster.policy().replicas;
+    // A node that has returned does not wait for one that is still away.
+    let may_start = |id: &&NodeId| !is_awaited || cluster.absences.contains_key(*id);
+    let targets = plan.target_replicas(slot);
+    let target = targets.iter().filter(may_start).find(|id| !is_replica(id) && *id != source)?;
+    let replicas_with = |standing| {
+        record.replicas.iter().filter(|it| cluster.standing(&it.id) == Some(standing)).count()
+    };
+    let reason = if cluster.absences.get(target).is_some_and(|it| it.absence.held.contains(slot)) {
+        Reason::Return
+    } else if replicas_with(Standing::Leaving) > 0 {
+        Reason::Drain
+    } else if replicas_with(Standing::Demoted) + replicas_with(Standing::Failed) > 0 {
+        Reason::Unhealthy
+    } else if replicas_with(Standing::Serving) < targets.len() {
+        Reason::MissingReplica
+    } else if let reason @ (Reason::HotSlot | Reason::LargeDatabase) = owner_reason() {
+        reason
+    } else {
+        Reason::Weight
+    };
+    Some(NextMigration { source, target, kind: MigrationKind::FullSync, reason })
+}

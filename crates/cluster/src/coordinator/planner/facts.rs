@@ -1,0 +1,76 @@
+//! The input of the planner.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use annulet_ring::{NodeId, Ring, Slot, SlotSet};
+
+use crate::coordinator::state::{Cluster, Migrations, Plan, PlanRequests, Standing};
+use crate::message::MigrationKind;
+
+/// Everything that the planner reads.
+pub(crate) struct Facts<'a> {
+    pub(crate) cluster: &'a Cluster,
+    /// The migrations in progress, and the targets that have refused some.
+    pub(crate) migrations: &'a Migrations,
+    pub(crate) requests: &'a PlanRequests,
+    /// The plan that the new one replaces.
+    pub(crate) previous: &'a Plan,
+}
+
+/// The target owners of some slots.
+pub(crate) type Owners<'a> = BTreeMap<Slot, &'a NodeId>;
+
+/// Returns `ring` with other owners for some slots.
+pub(super) fn with_owners(ring: Ring, owners: &Owners<'_>) -> Ring {
+    if owners.iter().all(|(&slot, &owner)| ring.owner(slot) == Some(owner)) {
+        return ring;
+    }
+    Ring::of_owners(|slot| owners.get(&slot).copied().or_else(|| ring.owner(slot)).cloned())
+}
+
+impl Facts<'_> {
+    /// Returns the ring as it would be after the migrations in progress. The next plan starts from it, so that a slot
+    /// does not move to the target of an earlier plan only to move on from there.
+    pub(crate) fn projected_ring(&self) -> Ring {
+        let mut arriving: BTreeMap<Slot, &NodeId> = BTreeMap::new();
+        for batch in
+            self.migrations.under_way.values().filter(|it| it.kind != MigrationKind::FullSync)
+        {
+            arriving.extend(batch.slots.iter().map(|slot| (slot, &batch.target.id)));
+        }
+        Ring::of_owners(|slot| {
+            let owner = || self.cluster.slots.get(slot).owner.as_ref().map(|node| &node.id);
+            arriving
+                .get(&slot)
+                .copied()
+                .or_else(owner)
+                .or_else(|| self.cluster.ring().owner(slot))
+                .cloned()
+        })
+    }
+
+    /// Returns the new owners of the slots that are swapped for their load.
+    pub(super) fn swaps(&self) -> Owners<'_> {
+        let swaps = self.requests.swaps.iter().filter(|(_, owner)| self.cluster.has_share(owner));
+        swaps.map(|(&slot, owner)| (slot, owner)).collect()
+    }
+
+    /// Returns the slots whose owner has one of these standings, either now or in the `projected` ring.
+    pub(super) fn slots_on(&self, projected: &Ring, standings: &[Standing]) -> SlotSet {
+        let members =
+            self.cluster.members.iter().filter(|(_, it)| standings.contains(&it.standing()));
+        let ids: BTreeSet<&NodeId> = members.map(|(id, _)| id).collect();
+        let mut slots = self
+            .cluster
+            .slots
+            .slots_where(|it| it.owner.as_ref().is_some_and(|owner| ids.contains(&owner.id)));
+        slots.extend(projected.owners().filter(|(_, id)| ids.contains(id)).map(|(slot, _)| slot));
+        slots
+    }
+
+    /// Returns whether an administrator's rebalance of the shares begins now, or still has migrations.
+    pub(super) fn is_rebalancing(&self) -> bool {
+        (self.requests.is_rebalance && self.requests.swaps.is_empty())
+            || (self.previous.is_rebalancing && !self.migrations.is_idle())
+    }
+}

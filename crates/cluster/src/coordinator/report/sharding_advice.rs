@@ -1,0 +1,69 @@
+//! The sentences of the status that tell users which mode a database needs (docs/decisions/0091).
+
+use std::collections::BTreeSet;
+
+use annulet_ring::DATABASES;
+
+use crate::coordinator::api::DatabaseRow;
+use crate::coordinator::state::Cluster;
+use crate::message::{MemberState, ShardingRefusal};
+use crate::sharding::Sharding;
+
+/// Sharding is advised for a database that takes this percentage of its node's memory limit.
+const LARGE_DATABASE_PERCENT: u64 = 50;
+
+/// Returns one warning for each sharded database that has refused a command recently.
+pub(super) fn sharding_warnings(cluster: &Cluster) -> Vec<String> {
+    // The last heartbeat of a failed member does not age.
+    let live =
+        cluster.members.values().filter(|it| it.link.is_some() && it.failure_checked_ms.is_none());
+    let refusals: Vec<_> = live.flat_map(|member| &member.load.sharding_refusals).collect();
+    let warning = |db: u8| {
+        let refusals = refusals.iter().filter(|it| it.db == db);
+        let count = refusals.clone().map(|it| it.count).fold(0, u64::saturating_add);
+        let ShardingRefusal { command, client, seconds_ago, .. } =
+            refusals.min_by_key(|it| it.seconds_ago)?;
+        Some(format!(
+            "{command} was refused {seconds_ago} s ago because database {db} is sharded (client {client}; refused requests: {count}); \
+             use an unsharded database (\"annulet unshard {db}\" switches this one), or name all keys and give them one {{hash tag}}"
+        ))
+    };
+    let sharded = cluster.settings.sharded_databases();
+    (0..DATABASES).filter(|db| sharded.contains(*db)).filter_map(warning).collect()
+}
+
+/// Returns advice for the large ones among the unsharded `databases`, and the number of split transactions if there were any.
+pub(super) fn sharding_notes(cluster: &Cluster, databases: &[DatabaseRow]) -> Vec<String> {
+    let states = cluster.members.values().map(|member| member.info.state);
+    let nodes = states.filter(|it| matches!(it, MemberState::Active | MemberState::Joining));
+    // Sharding frees no memory while every node has a copy of every slot.
+    let has_spare_node = nodes.count() > cluster.policy().replicas + 1;
+    let first_step = if has_spare_node { "" } else { "add nodes and " };
+    let advice = |DatabaseRow { load, node, memory_bytes_max, .. }: &DatabaseRow| {
+        let percent = load.bytes.saturating_mul(100).checked_div(*memory_bytes_max)?;
+        let db = load.db;
+        (percent >= LARGE_DATABASE_PERCENT).then(|| format!(
+            "database {db} takes {percent} % of the maxmemory of {node}, and cannot grow beyond one node; \
+             if it is a cache, {first_step}spread it with \"annulet shard {db}\""
+        ))
+    };
+    let mut notes: Vec<_> = databases.iter().filter_map(advice).collect();
+    let split = cluster.members.values().map(|member| member.load.split_transactions);
+    let split = split.fold(0, u64::saturating_add);
+    notes.extend((split > 0).then(|| format!(
+        "split transactions since the nodes started: {split}; a MULTI with keys in several slots is not atomic across them"
+    )));
+    notes
+}
+
+/// Returns a warning for each database that has keys which clients cannot see. This happens only if a committed switch was lost.
+pub(super) fn hidden_key_warnings(cluster: &Cluster) -> impl Iterator<Item = String> {
+    let sharding = Sharding::of(&cluster.settings);
+    let hidden: BTreeSet<u8> =
+        cluster.members.values().flat_map(|it| &it.load.hidden_databases).copied().collect();
+    // A node may have counted the keys before the switch that has recovered them.
+    hidden.into_iter().filter(move |db| !sharding.discards_hidden_keys(*db)).map(move |db| {
+        let command = if sharding.sharded.contains(db) { "unshard" } else { "shard" };
+        format!("database {db} has keys that clients cannot see, because they were written in its other mode; to reach them, back up the visible keys, and run \"annulet {command} {db} --flush\", which deletes only those that are visible now")
+    })
+}

@@ -1,0 +1,414 @@
+//! The members, slots and settings of the cluster, and the storing and publishing of their changes.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use annulet_ring::{Epoch, Generation, NodeId, NodeRef, Ring, Slot, SlotSet};
+
+use super::member::{HealthCheck, IdTakeover, Member, Standing};
+use super::observations::Observations;
+use super::slot_table::SlotTable;
+use super::step_output::StepOutput;
+use crate::coordinator::api::{
+    Absence, Decision, DepartedNode, DurableState, Effect, GRACE_MS, LinkId, Options, SlotRecord,
+    StoreState, StoredMember, record_departure,
+};
+use crate::message::{ClusterId, Config, MemberInfo, MemberState, MemberUpdate, ToNode};
+use crate::policy::ClusterPolicy;
+use crate::settings::Settings;
+use crate::timeline::TimelineHistory;
+
+/// What the NameNode knows about the cluster, in every phase.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Cluster {
+    pub(crate) options: Options,
+    pub(crate) identity: Identity,
+    /// The topology version; rises with every published change.
+    pub(crate) version: u64,
+    /// Epochs up to this one may not be issued.
+    pub(crate) epoch_floor: Epoch,
+    pub(crate) timelines: TimelineHistory,
+    pub(crate) members: BTreeMap<NodeId, Member>,
+    /// The control links of members; messages on other links are ignored.
+    pub(crate) links: BTreeMap<LinkId, NodeId>,
+    pub(crate) departed: VecDeque<DepartedNode>,
+    /// New processes of members, which wait until it is known whether the old process is running.
+    pub(crate) takeovers: BTreeMap<NodeId, IdTakeover>,
+    /// The nodes that have failed or stopped recently, with the slots that they had.
+    pub(crate) absences: BTreeMap<NodeId, TimedAbsence>,
+    pub(crate) slots: SlotTable,
+    pub(super) ring: Ring,
+    pub(crate) bootstrap: BootstrapState,
+    /// The settings of the whole cluster.
+    pub(crate) settings: Settings,
+    pub(crate) observed: Observations,
+    pub(crate) last_tick_ms: u64,
+    pub(crate) output: StepOutput,
+}
+
+/// The identity of this NameNode and its cluster.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Identity {
+    pub(crate) cluster_id: ClusterId,
+    pub(crate) generation: Generation,
+    /// Random number of this start.
+    pub(crate) instance: u64,
+    pub(crate) hash_seed: u64,
+    /// The number of migration attempts of this generation.
+    pub(crate) attempts: u64,
+}
+
+/// The state of the first assignment of slots.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum BootstrapState {
+    /// No node has registered yet.
+    Empty,
+    /// Waiting for more nodes until this time.
+    WaitingUntil(u64),
+    /// The slots were assigned.
+    Done,
+}
+
+impl BootstrapState {
+    pub(crate) fn new(is_new: bool) -> Self {
+        if is_new { Self::Empty } else { Self::Done }
+    }
+
+    /// Starts the waiting time, if it has not started yet.
+    pub(crate) fn start(&mut self, until_ms: u64) {
+        if *self == Self::Empty {
+            *self = Self::WaitingUntil(until_ms);
+        }
+    }
+}
+
+/// An absence with the time of its beginning. A NameNode that starts counts the delay anew.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct TimedAbsence {
+    pub(crate) absence: Absence,
+    pub(crate) since_ms: u64,
+}
+
+impl Cluster {
+    /// Loads the stored state. `instance` is the random number of this start.
+    pub(crate) fn new(stored: DurableState, options: Options, instance: u64, now_ms: u64) -> Self {
+        let is_new = stored.store_state == StoreState::Current
+            && stored.slots.iter().all(|it| it.epoch == Epoch::default());
+        let member = |(id, stored)| (id, Member::new(stored, now_ms + GRACE_MS));
+        let absence = |(id, absence)| (id, TimedAbsence { absence, since_ms: now_ms });
+        Self {
+            options: Options {
+                start_version: options.start_version.min(stored.version),
+                ..options
+            },
+            identity: Identity {
+                cluster_id: stored.cluster_id,
+                generation: stored.generation,
+                instance,
+                hash_seed: stored.hash_seed,
+                attempts: 0,
+            },
+            version: stored.version,
+            epoch_floor: stored.epoch_floor,
+            timelines: stored.timelines,
+            members: stored.members.into_iter().map(member).collect(),
+            links: BTreeMap::new(),
+            departed: stored.departed,
+            takeovers: BTreeMap::new(),
+            absences: stored.absences.into_iter().map(absence).collect(),
+            slots: SlotTable::new(stored.slots),
+            ring: stored.ring,
+            bootstrap: BootstrapState::new(is_new),
+            settings: stored.settings,
+            observed: Observations::default(),
+            last_tick_ms: now_ms,
+            output: StepOutput::default(),
+        }
+    }
+
+    /// Returns the target owners of all slots, from the latest plan.
+    pub(crate) fn ring(&self) -> &Ring {
+        &self.ring
+    }
+
+    /// Returns the standing of a node; `None` if it is no member.
+    pub(crate) fn standing(&self, id: &NodeId) -> Option<Standing> {
+        self.members.get(id).map(Member::standing)
+    }
+
+    /// Returns the cluster's policy: the NameNode's options, with the changes of CONFIG SET.
+    pub(crate) fn policy(&self) -> ClusterPolicy {
+        ClusterPolicy::SETTINGS.into_iter().fold(self.options.replication, |policy, name| {
+            self.settings
+                .get(name)
+                .and_then(|value| policy.with(name, value).ok())
+                .unwrap_or(policy)
+        })
+    }
+
+    /// Returns whether a node is a member that should have slots. For a node with an absence, true means that it has returned.
+    pub(crate) fn has_share(&self, id: &NodeId) -> bool {
+        self.members.get(id).is_some_and(Member::has_share)
+    }
+
+    /// Returns whether a node is a member that has announced a restart.
+    pub(crate) fn is_restarting(&self, node: &NodeRef) -> bool {
+        self.members.get(&node.id).is_some_and(|member| member.info.is_restarting)
+    }
+
+    /// Returns whether a node is a member with a wrong clock.
+    pub(crate) fn has_wrong_clock(&self, id: &NodeId) -> bool {
+        self.members.get(id).is_some_and(|member| member.clock.is_wrong)
+    }
+
+    /// Returns the members that are draining.
+    pub(crate) fn draining(&self) -> Vec<NodeId> {
+        let draining = |member: &Member| member.info.state == MemberState::Draining;
+        let members = self.members.iter().filter(|(_, member)| draining(member));
+        members.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Returns the members that should get the slots of draining ones: if possible, none that cannot store them.
+    pub(crate) fn drain_targets(&self) -> impl Iterator<Item = (&NodeId, &Member)> + Clone {
+        let sharing = self.members.iter().filter(|(_, member)| member.has_share());
+        let are_all_poor = sharing.clone().all(|(_, member)| member.is_poor_target());
+        sharing.filter(move |(_, member)| are_all_poor || !member.is_poor_target())
+    }
+
+    /// Returns the absences of the nodes that have returned, and do not have all their copies yet.
+    pub(crate) fn returned_nodes(&self) -> impl Iterator<Item = (&NodeId, &Absence)> {
+        let returned = self.absences.iter().filter(|(id, _)| self.has_share(id));
+        returned.map(|(id, it)| (id, &it.absence))
+    }
+
+    /// Returns the absences of the nodes that are still away.
+    pub(crate) fn absent_nodes(&self) -> impl Iterator<Item = (&NodeId, &Absence)> {
+        let away = self.absences.iter().filter(|(id, _)| !self.has_share(id));
+        away.map(|(id, it)| (id, &it.absence))
+    }
+
+    /// Returns the health check of a member if it has failed, whether it may be declared dead or not.
+    fn failed_health_check(&self, id: &NodeId) -> Option<&HealthCheck> {
+        match self.takeovers.get(id) {
+            Some(takeover) => takeover.is_predecessor_dead().then_some(&takeover.health_check),
+            None => self
+                .members
+                .get(id)?
+                .health_check
+                .as_ref()
+                .filter(|health_check| health_check.is_over()),
+        }
+    }
+
+    /// Whether a member has failed a whole health check.
+    pub(crate) fn is_lost(&self, id: &NodeId) -> bool {
+        self.failed_health_check(id).is_some()
+    }
+
+    /// Whether a member is certainly dead: its port is closed, or another process uses it.
+    pub(crate) fn is_gone(&self, id: &NodeId) -> bool {
+        self.failed_health_check(id).is_some_and(HealthCheck::has_proof)
+    }
+
+    /// Returns whether a member has failed its health check, and no new process waits to take its place.
+    pub(crate) fn is_lost_without_successor(&self, id: &NodeId) -> bool {
+        self.is_lost(id) && !self.takeovers.contains_key(id)
+    }
+
+    /// Returns the slots that a node owns.
+    pub(crate) fn owned_slots(&self, id: &NodeId) -> SlotSet {
+        self.slots.slots_where(|record| record.owner.as_ref().is_some_and(|owner| owner.id == *id))
+    }
+
+    /// Stores and publishes the present data of a member.
+    pub(crate) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
+        self.output.changed_members.insert(info.node.id.clone());
+        let member = self.members.get(&info.node.id).filter(|member| *member.node() == info.node);
+        let synced_position = member.map_or(0, |member| member.stored_position);
+        self.persist(Decision::MemberPut(StoredMember {
+            info: info.clone(),
+            stay,
+            synced_position,
+        }));
+    }
+
+    /// Removes a member for good and keeps its incarnation from returning.
+    pub(crate) fn remove_member(&mut self, departed: &DepartedNode) {
+        self.output.changed_members.insert(departed.node.id.clone());
+        record_departure(&mut self.departed, departed.clone());
+        self.persist(Decision::MemberGone(departed.node.id.clone()));
+        self.persist(Decision::Departed(departed.clone()));
+        self.request_restored_copies(|it| *it != departed.node);
+    }
+
+    /// Asks the selected members which of their reported copies from disk are unchanged. One without a link reports when it returns.
+    pub(crate) fn request_restored_copies(&mut self, is_selected: impl Fn(&NodeRef) -> bool) {
+        let mut links = Vec::new();
+        for member in self.members.values_mut().filter(|it| is_selected(it.node())) {
+            if let Some(link) = member.link.filter(|_| !member.restored.is_empty()) {
+                member.pending_reports += 1;
+                links.push(link);
+            }
+        }
+        links.into_iter().for_each(|link| self.send(link, ToNode::ListRestored));
+    }
+
+    /// Stores and publishes the present settings of the cluster.
+    pub(crate) fn publish_settings(&mut self) {
+        self.output.settings_changed = true;
+        self.persist(Decision::Settings(self.settings.clone()));
+    }
+
+    /// Stores and publishes the present timeline history.
+    pub(crate) fn publish_timelines(&mut self) {
+        self.output.timelines_changed = true;
+        self.persist(Decision::Timelines(self.timelines.clone()));
+    }
+
+    /// Publishes the complete configuration as a new version.
+    pub(crate) fn publish_all(&mut self) {
+        self.output.publishes_all = true;
+    }
+
+    /// Stores a decision that is not published.
+    pub(crate) fn persist(&mut self, decision: Decision) {
+        self.output.decisions.push(decision);
+    }
+
+    pub(crate) fn send(&mut self, link: LinkId, message: ToNode) {
+        self.then(Effect::Send { link, message });
+    }
+
+    pub(crate) fn log_info(&mut self, text: String) {
+        self.then(Effect::LogInfo(text));
+    }
+
+    /// Logs a warning: keys are lost, or an administrator has to act.
+    pub(crate) fn log_warning(&mut self, text: String) {
+        self.then(Effect::LogWarning(text));
+    }
+
+    /// Logs a line of detail.
+    pub(crate) fn log_debug(&mut self, text: String) {
+        self.then(Effect::LogDebug(text));
+    }
+
+    /// Adds an effect that is carried out when the decisions of this step are durable and published.
+    pub(crate) fn then(&mut self, effect: Effect) {
+        self.output.after.push(effect);
+    }
+
+    /// Sends WELCOME with the complete configuration after this step.
+    pub(crate) fn welcome(&mut self, link: LinkId) {
+        self.output.welcomes.push(link);
+    }
+
+    /// Sends CONFIG for these slots as they are after this step, changed or not.
+    pub(crate) fn send_slot_config(&mut self, link: LinkId, slots: SlotSet) {
+        self.output.asked.push((link, slots));
+    }
+
+    /// Ends the step and appends its effects in order: first the durable write, then the publication, then the rest.
+    pub(crate) fn finish(&mut self, is_rebuilding: bool, effects: &mut Vec<Effect>) {
+        let output = std::mem::take(&mut self.output);
+        let from_version = self.version;
+        // A rebuild publishes and stores its result when it ends.
+        let changed = output.is_topology_change() && !is_rebuilding;
+        let mut decisions = output.decisions;
+        if is_rebuilding {
+            decisions
+                .retain(|it| matches!(it, Decision::Identity { .. } | Decision::StoreState(_)));
+        }
+        decisions.extend(self.slot_decisions(&output.before));
+        if changed {
+            self.version += 1;
+            decisions.push(Decision::Version(self.version));
+        }
+        if !decisions.is_empty() {
+            effects.push(Effect::Persist(decisions));
+        }
+        if changed {
+            let links =
+                self.links.keys().filter(|link| !output.welcomes.contains(link)).copied().collect();
+            let config = match output.publishes_all {
+                // A node that was accepted during the rebuild may have no configuration yet.
+                true => self.full_config(),
+                false => Config {
+                    members: self.member_delta(output.changed_members),
+                    timelines: match output.timelines_changed {
+                        true => self.timelines.clone(),
+                        false => TimelineHistory::default(),
+                    },
+                    ..self.delta(from_version, output.before.keys().copied())
+                },
+            };
+            effects.push(Effect::Publish { links, config });
+        }
+        for link in output.welcomes {
+            effects.push(Effect::Send { link, message: self.welcome_message(is_rebuilding) });
+        }
+        for (link, slots) in output.asked {
+            let config = self.delta(self.version, slots.iter());
+            effects.push(Effect::Send { link, message: ToNode::Config(config) });
+        }
+        effects.extend(output.after);
+    }
+
+    /// Returns the changes of slots as compare-and-set decisions, with the epochs before and after the step.
+    fn slot_decisions(
+        &self,
+        before: &BTreeMap<Slot, Epoch>,
+    ) -> impl Iterator<Item = Decision> + use<> {
+        let mut groups: BTreeMap<(Epoch, SlotRecord), SlotSet> = BTreeMap::new();
+        for (&slot, &expected) in before {
+            groups.entry((expected, self.slots.get(slot).clone())).or_default().insert(slot);
+        }
+        groups.into_iter().map(|((expected, record), slots)| Decision::Slots {
+            slots,
+            expected,
+            record,
+        })
+    }
+
+    fn welcome_message(&self, is_rebuilding: bool) -> ToNode {
+        ToNode::Welcome {
+            cluster_id: self.identity.cluster_id.clone(),
+            generation: self.identity.generation,
+            hash_seed: self.identity.hash_seed,
+            heartbeat_ms: self.options.heartbeat_ms,
+            config: (!is_rebuilding).then(|| self.full_config()),
+        }
+    }
+
+    /// Returns the present complete configuration.
+    pub(crate) fn full_config(&self) -> Config {
+        Config {
+            from_version: None,
+            members: MemberUpdate::All(self.members.values().map(|it| it.info.clone()).collect()),
+            timelines: self.timelines.clone(),
+            ..self.delta(0, Slot::all())
+        }
+    }
+
+    /// Returns the present state of the members with these ids.
+    fn member_delta(&self, ids: BTreeSet<NodeId>) -> MemberUpdate {
+        let changed =
+            ids.iter().filter_map(|id| Some(self.members.get(id)?.info.clone())).collect();
+        let departed = ids.into_iter().filter(|id| !self.members.contains_key(id)).collect();
+        MemberUpdate::Delta { changed, departed }
+    }
+
+    /// Returns a delta with these slots, and with the settings that have changed after `from_version`.
+    fn delta(&self, from_version: u64, slots: impl Iterator<Item = Slot>) -> Config {
+        Config {
+            generation: self.identity.generation,
+            instance: self.identity.instance,
+            from_version: Some(from_version),
+            version: self.version,
+            slots: self.slots.config(slots),
+            members: MemberUpdate::UNCHANGED,
+            settings: self.settings.since(from_version),
+            replication: self.policy(),
+            timelines: TimelineHistory::default(),
+        }
+    }
+}
