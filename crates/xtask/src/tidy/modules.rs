@@ -36,7 +36,7 @@ pub(crate) struct Import<'t> {
 
 impl<'a> ModuleTree<'a> {
     /// Reads the modules of the crate in `crates/<name>`.
-    pub(crate) fn new(name: &str, files: &'a [File]) -> Self {
+    pub(crate) fn new(name: &str, files: impl IntoIterator<Item = &'a File>) -> Self {
         let folder = format!("crates/{name}/src/");
         let mut modules = BTreeMap::new();
         for file in files {

@@ -1,4 +1,4 @@
-//! Checks the structure inside the layers of the DataNode: the order of their folders, the size of import cycles, and `Node`.
+//! Checks the structure of the DataNode and of the coordinator: the order of their folders, the size of import cycles, and their main types.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,24 +15,40 @@ const FOLDER_ORDERS: &[(&str, &str)] = &[
     ("durability", "replica|replication gate|log_queue positions"),
     ("state", "migration|network|slots lifecycle clients stats"),
 ];
+/// The order of the modules of the coordinator, in the notation of [`FOLDER_ORDERS`].
+const COORDINATOR_ORDER: &[(&str, &str)] = &[(
+    "coordinator",
+    "invariants|report requests recovery leading mover planner members state api",
+)];
+/// The beginning of the paths of the coordinator's files.
+const COORDINATOR_PATH: &str = "crates/cluster/src/coordinator";
 /// The largest number of modules in one import cycle.
 const CYCLE_MODULES_MAX: usize = 5;
 /// The file that defines `Node`.
 const NODE_FILE: &str = "crates/datanode/src/node.rs";
-/// The largest number of fields of `Node`.
-const NODE_FIELDS_MAX: usize = 15;
+/// The largest number of fields of `Node`, and of `Coordinator`.
+const FIELDS_MAX: usize = 15;
 
-/// Checks the crate `datanode`.
+/// Checks the crate `datanode`, and the coordinator.
 pub(crate) fn check(files: &[File], findings: &mut Vec<Finding>) {
-    let tree = ModuleTree::new("datanode", files);
-    let imports = tree.imports();
-    check_folders_are_listed(&tree, FOLDER_ORDERS, findings);
-    check_order(&tree, &imports, FOLDER_ORDERS, findings);
-    check_cycles(&tree, &imports, findings);
-    for file in files {
-        if file.path.starts_with("crates/datanode/src/") && file.path.ends_with(".rs") {
-            check_node(&Source::new(file), findings);
-        }
+    for (name, path, orders) in [
+        ("datanode", "crates/datanode/src/", FOLDER_ORDERS),
+        ("cluster", COORDINATOR_PATH, COORDINATOR_ORDER),
+    ] {
+        let root = format!("crates/{name}/src/lib.rs");
+        let files = files
+            .iter()
+            .filter(|it| it.path.starts_with(path) && it.path.ends_with(".rs") || it.path == root);
+        let tree = ModuleTree::new(name, files.clone());
+        let imports = tree.imports();
+        check_folders_are_listed(&tree, orders, findings);
+        check_order(&tree, &imports, orders, findings);
+        check_cycles(&tree, &imports, findings);
+        let check_source = if path == COORDINATOR_PATH { check_coordinator } else { check_node };
+        files
+            .map(Source::new)
+            .filter(|it| !it.is_test())
+            .for_each(|it| check_source(&it, findings));
     }
 }
 
@@ -132,9 +148,6 @@ fn reachable_from<'t>(
 
 /// Checks that `Node` only assembles its parts: it has few fields, and no method but `new`.
 fn check_node(source: &Source<'_>, findings: &mut Vec<Finding>) {
-    if source.is_test() {
-        return;
-    }
     let code = &source.code;
     for at in words(code, "Node") {
         if !code[at + "Node".len()..].trim_start().starts_with('{') {
@@ -145,15 +158,7 @@ fn check_node(source: &Source<'_>, findings: &mut Vec<Finding>) {
         // The path before the name is skipped, as in `impl crate::node::Node`.
         let before = code[..at].trim_end_matches(|c: char| c.is_alphanumeric() || "_:".contains(c));
         match before.split_whitespace().next_back() {
-            Some("struct") => {
-                let fields = block.replace("::", "").matches(':').count();
-                if fields > NODE_FIELDS_MAX {
-                    let message = format!(
-                        "Node has {fields} fields, at most {NODE_FIELDS_MAX} are allowed; put the new state into one of its parts"
-                    );
-                    findings.push(source.finding(at, message));
-                }
-            }
+            Some("struct") => check_fields(source, "Node", at, findings),
             Some("impl" | "for") => {
                 let mut names = words(block, "fn").map(|at| block[at + "fn".len()..].trim_start());
                 if source.file.path != NODE_FILE || names.any(|name| !name.starts_with("new(")) {
@@ -163,6 +168,49 @@ fn check_node(source: &Source<'_>, findings: &mut Vec<Finding>) {
             }
             _ => {}
         }
+    }
+}
+
+/// Checks the number of fields of the struct whose name is at byte `at`.
+fn check_fields(source: &Source<'_>, name: &str, at: usize, findings: &mut Vec<Finding>) {
+    let code = &source.code;
+    let Some(open) = body(code, at) else { return };
+    let fields = code[open..closing(code, open)].replace("::", "").matches(':').count();
+    if fields > FIELDS_MAX {
+        let message = format!(
+            "{name} has {fields} fields, at most {FIELDS_MAX} are allowed; put the new state into one of its parts"
+        );
+        findings.push(source.finding(at, message));
+    }
+}
+
+/// Checks that a file of the coordinator hides no dependency from the order of the folders, and that `Coordinator` has few fields.
+/// A method call needs no import, so a type's methods have to be in the file of the type.
+fn check_coordinator(source: &Source<'_>, findings: &mut Vec<Finding>) {
+    let code = &source.code;
+    let defines = |name: &str| {
+        words(code, name)
+            .find(|&at| code[..at].ends_with("struct ") || code[..at].ends_with("enum "))
+    };
+    for at in words(code, "impl").filter(|&at| at == 0 || code[..at].ends_with('\n')) {
+        let header = code[at..].split('{').next().unwrap_or_default();
+        let name = header
+            .split_whitespace()
+            .next_back()
+            .and_then(|it| it.split('<').next())
+            .unwrap_or_default();
+        if defines(name).is_none() {
+            let message = format!(
+                "{name} is defined in another file; move these methods there, or make them functions"
+            );
+            findings.push(source.finding(at, message));
+        }
+    }
+    if let Some(at) = defines("Coordinator") {
+        check_fields(source, "Coordinator", at, findings);
+    } else if let Some(at) = words(code, "Coordinator").next() {
+        let message = "only coordinator.rs may use Coordinator; pass the parts that are needed";
+        findings.push(source.finding(at, message.to_owned()));
     }
 }
 
@@ -258,6 +306,33 @@ mod tests {
     #[test]
     fn imports_of_a_parents_own_items_form_no_cycle() {
         assert_eq!(cycle_findings(6, |_| "super::OwnItem".to_owned()), 0);
+    }
+
+    #[test]
+    fn the_coordinator_calls_in_one_direction_and_stays_small() {
+        let findings = |path: &str, text: &str| {
+            let files = [
+                ("lib", ""),
+                ("coordinator", ""),
+                ("coordinator/mover", ""),
+                ("coordinator/planner", ""),
+                (path, text),
+            ];
+            let file = |(path, text): (&str, &str)| File {
+                path: format!("crates/cluster/src/{path}.rs"),
+                text: text.to_owned(),
+            };
+            let mut findings = Vec::new();
+            check(&files.map(file), &mut findings);
+            findings.len()
+        };
+        assert_eq!(findings("coordinator/mover", "use crate::coordinator::planner::plan;"), 0);
+        assert_eq!(findings("coordinator/planner", "use crate::coordinator::mover::start;"), 1);
+        assert_eq!(findings("coordinator/mover", "struct Own<'a>;\nimpl<'a> Own<'a> {}"), 0);
+        assert_eq!(findings("coordinator/mover", "impl Leader<'_> {}"), 1);
+        assert_eq!(findings("coordinator/mover", "fn f(all: &mut Coordinator) {}"), 1);
+        let with_fields = |count| format!("struct Coordinator {{ {} }}", "a: A,".repeat(count));
+        assert_eq!([15, 16].map(|count| findings("coordinator", &with_fields(count))), [0, 1]);
     }
 
     fn node_findings(path: &str, text: &str) -> usize {
