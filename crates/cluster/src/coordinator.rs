@@ -36,6 +36,7 @@
 //! - a slot whose last copy is in a data directory waits for it (R19).
 
 mod api;
+mod invariants;
 mod leading;
 mod members;
 mod mover;
@@ -72,6 +73,7 @@ use self::requests::status::{ProbedStatus, StatusRequests};
 use self::state::{Cluster, Phase, clock_reading};
 pub use self::state::{DRAIN_BACKOFF_MAX_MS, MIGRATION_BACKOFF_FIRST_MS, MIGRATION_BACKOFF_MAX_MS};
 use crate::message::{Config, ToNameNode};
+use crate::mutant;
 use crate::policy::ClusterPolicy;
 use crate::sharding::ModeSwitch;
 
@@ -146,6 +148,7 @@ impl Coordinator {
         while let Some(event) = events.next() {
             health::excuse_late_heartbeats(&mut self.cluster, now_ms);
             failure_detector::detect_stall(&mut self.cluster, now_ms);
+            let was_halted = self.phase.is_halted();
             let is_tick = matches!(event, Event::Tick);
             let is_shared = is_heartbeat(&event);
             self.handle(now_ms, event);
@@ -156,6 +159,10 @@ impl Coordinator {
                 self.handle(now_ms, heartbeat);
             }
             self.act_on_facts(now_ms, is_tick);
+            // A mutant has to be found by what clients see, and not by an assertion.
+            if cfg!(debug_assertions) && !mutant::is_any() {
+                invariants::check_invariants(&self.cluster, &self.phase, was_halted);
+            }
             self.cluster.finish(self.phase.is_rebuilding(), effects);
         }
     }

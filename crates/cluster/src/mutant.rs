@@ -135,10 +135,21 @@ mod switch {
     pub fn is(mutant: Mutant) -> bool {
         CHOSEN.get() == Some(mutant)
     }
+
+    /// Whether this thread runs any mutant.
+    pub fn is_any() -> bool {
+        CHOSEN.get().is_some()
+    }
 }
 
 #[cfg(any(test, annulet_sim))]
-pub use switch::{choose, is};
+pub use switch::{choose, is, is_any};
+
+/// Returns false: the product runs no mutant.
+#[cfg(not(any(test, annulet_sim)))]
+pub const fn is_any() -> bool {
+    false
+}
 
 /// Returns false: the product runs no mutant.
 #[cfg(not(any(test, annulet_sim)))]
