@@ -16,6 +16,7 @@ mod fault_tolerance;
 mod health;
 mod migrations;
 mod placement;
+mod properties;
 mod random_events;
 mod reasons;
 mod rebalance;
@@ -137,6 +138,8 @@ struct TestCluster {
     fails_only_full_syncs: bool,
     /// The weight and the failure domain of the nodes that do not have the defaults.
     node_settings: BTreeMap<&'static str, (u32, FailureDomain)>,
+    /// Whether each decision goes through [`Self::check_removed_copies`].
+    checks_removed_copies: bool,
 }
 
 impl TestCluster {
@@ -170,6 +173,7 @@ impl TestCluster {
             failing_targets: BTreeMap::new(),
             fails_only_full_syncs: false,
             node_settings: BTreeMap::new(),
+            checks_removed_copies: false,
         }
     }
 
@@ -484,6 +488,9 @@ impl TestCluster {
         assert_eq!(ids.len(), record.holders().count(), "two copies on one node: {record:?}");
         self.copies_min = self.copies_min.min(ids.len());
         for before in slots.iter().map(|slot| &self.stored.slots[slot]) {
+            if self.checks_removed_copies {
+                self.check_removed_copies(before, record);
+            }
             let is_promotion =
                 record.failover > before.epoch && record.epoch == before.epoch.next();
             let is_in_sync = record.owner.as_ref().is_some_and(|it| before.replicas.contains(it));

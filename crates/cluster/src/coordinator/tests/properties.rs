@@ -1,0 +1,218 @@
+//! Properties of the planner, on clusters with random weights, zones, memory limits and databases.
+//!
+//! `scripts/model` runs many more cases than `cargo test`, because its build has few slots. `PROPTEST_RNG_SEED` chooses other cases.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::random_events::{NAMES, RandomEvent, apply, happening};
+use super::*;
+use crate::message::{DatabaseLoad, SlotSize, UnevictableMemory};
+
+const CASES: u32 = if cfg!(annulet_few_slots) { 300 } else { 4 };
+const MIB: u64 = 1 << 20;
+
+#[derive(Debug, Clone)]
+struct NodeFacts {
+    weight: u32,
+    zone: u8,
+    limit_mib: u64,
+}
+
+#[derive(Debug, Clone)]
+struct ClusterFacts {
+    /// The facts of all nodes of [`NAMES`].
+    nodes: Vec<NodeFacts>,
+    /// How many of the nodes form the cluster.
+    founders: usize,
+    replicas: usize,
+    /// The unevictable keys that are spread over all slots.
+    spread_mib: u64,
+    /// The unevictable keys of each unsharded database.
+    database_mib: BTreeMap<u8, u64>,
+}
+
+fn cluster_facts() -> impl Strategy<Value = ClusterFacts> {
+    let weight = prop_oneof![3 => Just(100), 1 => 50..300_u32];
+    let limit_mib = prop_oneof![3 => Just(1000), 1 => 200..2000_u64];
+    let node = (weight, 0..3_u8, limit_mib).prop_map(|(weight, zone, limit_mib)| NodeFacts {
+        weight,
+        zone,
+        limit_mib,
+    });
+    let nodes = prop::collection::vec(node, NAMES.len());
+    let spread_mib = prop_oneof![Just(0), 1..1500_u64];
+    let databases = prop::collection::btree_map(1..16_u8, 10..400_u64, 0..5);
+    (nodes, 2..NAMES.len(), 0..=2_usize, spread_mib, databases).prop_map(
+        |(nodes, founders, replicas, spread_mib, database_mib)| ClusterFacts {
+            nodes,
+            founders,
+            replicas,
+            spread_mib,
+            database_mib,
+        },
+    )
+}
+
+/// Returns the changes that an operator makes on purpose.
+fn planned_change() -> impl Strategy<Value = RandomEvent> {
+    let node = 0..NAMES.len();
+    prop_oneof![
+        3 => node.clone().prop_map(RandomEvent::Start),
+        3 => (node.clone(), any::<bool>()).prop_map(|(node, stay)| RandomEvent::Drain(node, stay)),
+        2 => (node, 50..300_u32).prop_map(|(node, weight)| RandomEvent::SetWeight(node, weight)),
+        1 => (0..=2_usize).prop_map(|count| RandomEvent::SetReplicas(0, count)),
+    ]
+}
+
+struct RandomCluster {
+    world: TestCluster,
+    facts: ClusterFacts,
+}
+
+impl RandomCluster {
+    /// Creates a settled cluster whose plan knows the sizes.
+    fn new(facts: ClusterFacts) -> Self {
+        let replication = ClusterPolicy { replicas: facts.replicas, ..ClusterPolicy::default() };
+        let mut world = TestCluster::with(Options { replication, ..Options::default() });
+        for (name, node) in NAMES.into_iter().zip(&facts.nodes) {
+            let domain = FailureDomain { zone: node.zone.to_string(), host: name.to_owned() };
+            world.node_settings.insert(name, (node.weight, domain));
+        }
+        NAMES[..facts.founders].iter().for_each(|name| world.start(name));
+        world.settle();
+        let mut cluster = Self { world, facts };
+        cluster.report_sizes();
+        cluster.world.rebalance(&[], false).unwrap();
+        cluster.report_sizes();
+        cluster
+    }
+
+    /// Makes each node report its limit, and the sizes of the slots that it owns now.
+    fn report_sizes(&mut self) {
+        for (name, node) in NAMES.into_iter().zip(&self.facts.nodes) {
+            let Some(process) = self.world.processes.get_mut(name) else { continue };
+            let report = |(&db, mib): (&u8, &u64)| {
+                let slot = Slot::of_database(db)
+                    .filter(|&it| process.view.owner(it) == Some(&process.node))?;
+                let bytes = mib * MIB;
+                Some((
+                    DatabaseLoad { db, keys: 1, bytes },
+                    SlotSize { slot, bytes, evictable_bytes: 0 },
+                ))
+            };
+            let (databases, large_slots) =
+                self.facts.database_mib.iter().filter_map(report).unzip();
+            let slot_bytes = self.facts.spread_mib * MIB / SLOT_COUNT as u64;
+            process.load.databases = databases;
+            process.load.unevictable =
+                UnevictableMemory { limit_bytes: node.limit_mib * MIB, slot_bytes, large_slots };
+        }
+        self.world.heartbeats();
+    }
+
+    /// Makes a new plan, as an unrelated event could at any time.
+    fn replan(&mut self) {
+        self.report_sizes();
+        self.world.leader().invalidate_plan();
+        self.world.step(Event::Tick);
+    }
+
+    /// Commits the oldest batch that is held back. Returns false if there is none.
+    fn commit_one(&mut self) -> bool {
+        self.world.withheld.pop_front().map(|commit| self.world.step(commit)).is_some()
+    }
+
+    fn holders(&self) -> Vec<Vec<NodeRef>> {
+        self.world.stored.slots.iter().map(|it| it.holders().cloned().collect()).collect()
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: CASES, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_settled_cluster_plans_nothing(facts in cluster_facts(), history in prop::collection::vec(happening(), 1..12)) {
+        let mut cluster = RandomCluster::new(facts);
+        for event in &history {
+            apply(&mut cluster.world, event);
+            cluster.report_sizes();
+            cluster.world.run(HEARTBEAT_MS);
+            // An absence ends with the tick after its last migration.
+            cluster.world.step(Event::Tick);
+            if cluster.world.coordinator.looks_settled() {
+                // A plan that redirects slots for memory leaves uneven shares, which the next plan evens out (docs/known-issues.md).
+                if cluster.world.leader().plan.placement.redirected > 0 {
+                    cluster.replan();
+                    if !cluster.world.coordinator.looks_settled() {
+                        continue;
+                    }
+                }
+                let version = cluster.world.stored.version;
+                cluster.replan();
+                let notes = &cluster.world.notes;
+                let is_quiet = cluster.world.stored.version == version && cluster.world.migrations().is_idle();
+                prop_assert!(is_quiet, "after {event:?}: {notes:#?}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_finished_move_is_not_undone(facts in cluster_facts(), change in planned_change()) {
+        let mut cluster = RandomCluster::new(facts);
+        cluster.world.hold_after(0);
+        let mut owners: Vec<_> = cluster.holders().into_iter().map(|it| it[..1].to_vec()).collect();
+        apply(&mut cluster.world, &change);
+        while cluster.commit_one() {
+            cluster.replan();
+            for (slot, (former, holders)) in owners.iter_mut().zip(cluster.holders()).enumerate() {
+                if former.last() != holders.first() {
+                    let notes = &cluster.world.notes;
+                    prop_assert!(!former.contains(&holders[0]), "slot {slot} returns: {notes:#?}");
+                    former.push(holders[0].clone());
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn no_plan_lowers_the_number_of_copies(facts in cluster_facts(), history in prop::collection::vec((happening(), 0..6_usize), 1..20)) {
+        let mut cluster = RandomCluster::new(facts);
+        cluster.world.hold_after(0);
+        cluster.world.checks_removed_copies = true;
+        for (event, commits) in &history {
+            apply(&mut cluster.world, event);
+            (0..*commits).for_each(|_| _ = cluster.commit_one());
+            cluster.report_sizes();
+        }
+        cluster.world.let_go();
+        cluster.world.run(3000);
+    }
+}
+
+impl TestCluster {
+    /// Checks that a decision removes a good copy only if the slot keeps as many as `replicas` and the nodes with a share allow.
+    pub(super) fn check_removed_copies(&self, before: &SlotRecord, after: &SlotRecord) {
+        let cluster = &self.coordinator.cluster;
+        let nodes = cluster.members.values().filter(|it| it.has_share()).count();
+        let is_good = |node: &&NodeRef| {
+            let member = cluster.members.get(&node.id).filter(|it| it.node() == *node);
+            // A draining node that has just left was good, unlike one that has failed or stops for a restart.
+            let has_drained = cluster
+                .departed
+                .iter()
+                .any(|it| it.node == **node && !it.dead && !it.is_restarting);
+            has_drained
+                || member.is_some_and(|it| {
+                    it.is_reachable() && it.health.problem().is_none() && !it.info.is_restarting
+                })
+        };
+        let required =
+            before.holders().filter(is_good).count().min(cluster.policy().replicas + 1).min(nodes);
+        assert!(
+            after.holders().count() >= required,
+            "{before:?} is followed by {after:?}: {:#?}",
+            self.notes
+        );
+    }
+}
