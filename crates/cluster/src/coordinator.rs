@@ -90,7 +90,7 @@ pub struct Coordinator {
     settings_queue: SettingsQueue,
     /// The switch of a database's mode whose administrator waits for an answer.
     switch: Option<PendingSwitch>,
-    /// The rebalances that wait for the end of this step, or of the phase `Starting`. Each has an administrator's connection.
+    /// The requested rebalances, at most one for each connection. They wait here while the phase is `Starting`.
     rebalances: Vec<RebalanceRequest>,
     /// This NameNode and its stand-bys; empty until their locations are reported.
     namenodes: Vec<NameNodeLocation>,

@@ -90,7 +90,7 @@ pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
     // No limit applies to a handover, because there is no time to copy its slots elsewhere.
     let ring = with_owners(limited, &handovers);
 
-    // After a planned restart, no new replicas are made. After a crash, they take only free memory.
+    // While a node restarts as planned, no new replicas are made. After a crash, they take only free memory.
     let is_rebuild_delayed = absence::is_rebuild_delayed(cluster);
     let awaited = cluster.absent_nodes().map(|(_, it)| it).filter(|_| is_rebuild_delayed);
     let (restarts, crashes): (Vec<_>, Vec<_>) = awaited.partition(|it| it.is_restart);

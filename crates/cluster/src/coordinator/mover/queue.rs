@@ -30,7 +30,7 @@ pub(crate) fn update_plan(leader: &mut Leader<'_>) -> bool {
     !is_current
 }
 
-/// Aborts the migrations to nodes that have become unfit for them, and ends the back-offs that no longer say anything.
+/// Aborts the migrations of owners to nodes whose clocks have become wrong. Resets the back-offs if a retry should not wait.
 fn review_migrations(leader: &mut Leader<'_>) {
     let basis = std::mem::take(&mut leader.plan.basis);
     let changed = leader.cluster.members.iter().filter_map(|(id, member)| {
