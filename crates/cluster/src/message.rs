@@ -69,8 +69,12 @@ pub struct Registration {
     pub node: NodeRef,
     /// The node's addresses.
     pub addresses: Addresses,
-    /// The node's share of the slots relative to other members; 100 is usual.
-    pub weight: u32,
+    /// The node's setting `weight`; `None` if the weight follows `maxmemory`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub weight: Option<u32>,
+    /// See [`MemberInfo::maxmemory`].
+    #[serde(default)]
+    pub maxmemory: u64,
     /// Where the node runs.
     #[serde(flatten)]
     pub domain: FailureDomain,
@@ -183,6 +187,12 @@ pub struct MemberInfo {
     pub state: MemberState,
     /// The node's share of the slots relative to other members.
     pub weight: u32,
+    /// Whether the weight was set by an operator. Otherwise it follows `maxmemory`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_fixed_weight: bool,
+    /// The node's memory limit in bytes; 0 if it has none. An automatic limit counts as if the node were alone on its machine.
+    #[serde(default)]
+    pub maxmemory: u64,
     /// Where the node runs.
     #[serde(flatten)]
     pub domain: FailureDomain,

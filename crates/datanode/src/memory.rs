@@ -83,6 +83,8 @@ const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 pub(crate) struct Memory {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
+    /// See [`Self::nominal_max`].
+    nominal_max: AtomicU64,
     /// The bytes in use below which every write fits.
     ample_below: AtomicU64,
     /// The limits for buffers, which follow from the memory that `max` leaves.
@@ -178,6 +180,7 @@ impl Memory {
             budget,
             lazy_free: LazyFree::default(),
             max: AtomicU64::new(max),
+            nominal_max: AtomicU64::new(nominal_max(config)),
             ample_below: AtomicU64::new(ample_below(max)),
             commands: CommandLimits::new(usable(max)),
             evictions: [
@@ -210,6 +213,12 @@ impl Memory {
     /// Returns the limit in bytes; 0: none.
     pub(crate) fn max(&self) -> u64 {
         self.max.load(Relaxed)
+    }
+
+    /// Returns the limit from which the node's weight follows, in bytes; 0: none. With "auto" it is not divided among the nodes of this
+    /// machine, because their weights would then depend on the order in which they have started.
+    pub(crate) fn nominal_max(&self) -> u64 {
+        self.nominal_max.load(Relaxed)
     }
 
     /// Returns the largest reply to a read in bytes: twice the limit, if the buffer budget allows that.
@@ -274,17 +283,11 @@ impl Memory {
     /// when others start later.
     pub(crate) fn set_limit(&self, config: &Config) {
         let process_bytes = process::memory_limit_bytes();
-        let (max, node_bytes) = match config.maxmemory_bytes() {
-            Some(max) => (max, process_bytes),
-            // The memory of the machine is unknown.
-            None if process_bytes == u64::MAX => (0, process_bytes),
-            None => {
-                let nodes = self.nodes_on_this_machine();
-                (process_bytes / 100 * AUTO_PERCENT / nodes, process_bytes / nodes)
-            }
-        };
-        self.set_max(max);
-        self.set_budget(node_bytes, config.maxmemory_clients);
+        let is_shared = config.maxmemory_bytes().is_none() && process_bytes != u64::MAX;
+        let nodes = if is_shared { self.nodes_on_this_machine() } else { 1 };
+        self.nominal_max.store(nominal_max(config), Relaxed);
+        self.set_max(self.nominal_max() / nodes);
+        self.set_budget(process_bytes / nodes, config.maxmemory_clients);
     }
 
     /// Derives the buffer budget from `node_bytes`, the memory that the node may use in all, and passes it on to commands and clients.
@@ -530,6 +533,15 @@ impl Memory {
         self.pubsub.publish_evicted(round.garbage.evicted());
         free_here(vec![round.garbage]);
     }
+}
+
+/// Returns `maxmemory` in bytes for a node that is alone on its machine; 0: no limit.
+fn nominal_max(config: &Config) -> u64 {
+    config.maxmemory_bytes().unwrap_or_else(|| match process::memory_limit_bytes() {
+        // The memory of the machine is unknown.
+        u64::MAX => 0,
+        bytes => bytes / 100 * AUTO_PERCENT,
+    })
 }
 
 /// Returns whether no write fits under the limit `max`.

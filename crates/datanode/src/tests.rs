@@ -127,6 +127,8 @@ impl Member {
                 addresses,
                 state,
                 weight: 100,
+                has_fixed_weight: false,
+                maxmemory: 0,
                 pid: 1,
             }]),
             settings: Settings::default(),

@@ -109,7 +109,7 @@ fn errors_name_the_file_the_key_and_what_to_do() {
         ("[datanode]\nthreads = 1", "datanode: there are no sections"),
         ("threads = 'four'", "threads: argument couldn't be parsed into an integer"),
         ("threads = [1]", "threads: expected a string"),
-        ("weight = 0", "weight: argument must be between 1 and 4294967295 inclusive"),
+        ("maxmemory_samples = 0", "maxmemory_samples: argument must be between 1 and 64 inclusive"),
         ("maxclients = -1", "maxclients: argument must be between 1 and"),
         ("protected_mode = 1", "protected_mode: argument must be 'yes' or 'no'"),
         ("maxmemory = 'lots'", "maxmemory: argument must be a memory or percent value"),

@@ -9,6 +9,7 @@ pub(super) mod failover;
 pub(super) mod handover;
 mod join;
 pub(super) mod load_balancing;
+mod maxmemory;
 pub(super) mod rebalance;
 pub(super) mod replica_removal;
 pub(super) mod restored_copies;
@@ -40,9 +41,19 @@ pub(super) fn reconcile(leader: &mut Leader<'_>, now_ms: u64, is_tick: bool) {
     join::finish_bootstrap(leader.cluster, now_ms, is_tick);
     drain::cancel_drains_without_target(leader.cluster);
     load_balancing::end_swaps(leader);
+    maxmemory::follow_maxmemory(leader.cluster, now_ms);
+    if leader.timers.drain_check_ms.is_some_and(|due_ms| now_ms >= due_ms) {
+        leader.invalidate_plan();
+    }
 
-    if update_plan(leader) {
-        absence::release_rebalanced_slots(leader);
+    // The loop repeats only after a drain was cancelled.
+    loop {
+        if update_plan(leader) {
+            absence::release_rebalanced_slots(leader);
+        }
+        if !drain::cancel_drain_without_room(leader, now_ms) {
+            break;
+        }
     }
 
     restored_copies::discard_outdated_copies(leader, outdated_copies);

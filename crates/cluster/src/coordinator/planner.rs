@@ -8,15 +8,15 @@
 //! | `Return` | a node that had the slot before its absence is back | that node |
 //! | `Drain` | a node with a copy is draining | a node below its share |
 //! | `Unhealthy` | a node with a copy is demoted or has failed | a replica while the cluster waits for that node, else a node below its share |
-//! | `Memory` | its owner has to make room for the slots of a leaving node | a node with room |
+//! | `Memory` | a node with a copy has to make room for a copy that fits nowhere else | a node with room |
 //! | `MissingReplica` | it has fewer replicas than it should | the node that is most isolated from its other copies |
 //! | `HotSlot` | it is the hot or the cold slot of a swap that relieves an overloaded node | the other node of the swap |
 //! | `LargeDatabase` | it holds a large database, and its node has several | a new node |
 //! | `Weight` | its node has more than its share, or a replica can be better isolated | a node below its share |
 //!
-//! A node's *share* is the number of slots that its weight gives it. Three limits can redirect a slot, or keep it where it is:
+//! A node's *share* is the number of slots that its [weight](weights) gives it. Three limits can redirect a slot, or keep it where it is:
 //! - While the cluster waits for an [absent](absence) node, only a join, a drain or a rebalance evens out the shares.
-//! - A node gets only the slots that fit into its [`memory`].
+//! - A node gets only the slots and replicas that fit into its [`memory`].
 //! - A node with a wrong [clock](clocks) keeps its slots, and gets others only if no other node can take them.
 //!
 //! [`plan`] chooses the nodes, and the reason for each owner. [`next_migration`] adds the reason for each new replica.
@@ -30,27 +30,86 @@ mod handover;
 mod large_databases;
 pub(super) mod memory;
 mod replicas;
-mod weights;
+pub(super) mod weights;
 
 use std::collections::BTreeMap;
 
 use annulet_ring::{NodeId, Ring, Slot, SlotSet};
 
-use self::facts::{Facts, Owners, with_owners};
-use crate::coordinator::state::{Cluster, Plan, PlanBasis, Reason, Route, Standing};
+use self::facts::{Facts, Layout, Owners, with_owners};
+use crate::coordinator::state::{Cluster, Placement, Plan, PlanBasis, Reason, Route, Standing};
 use crate::message::MigrationKind;
+
+/// The most rounds of the planner. A plan that has not converged by then is still safe, but its shares may be uneven.
+const ROUNDS_MAX: usize = 16;
 
 /// Returns the target owners of all slots, and the rest of the plan.
 pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
     let cluster = facts.cluster;
+    let (layout, reasons, mut placement) = match facts.is_limited_plan_current() {
+        // With little memory to spare, a new packing could differ much from the last one, and undo its moves.
+        true => {
+            let Plan { replicas, reasons, placement, .. } = facts.previous.clone();
+            (Layout { ring: cluster.ring().clone(), replicas }, reasons, placement)
+        }
+        false => place_all(facts),
+    };
+
+    // While a node restarts as planned, no new replicas are made. After a crash, they take only free memory.
+    let is_rebuild_delayed = absence::is_rebuild_delayed(cluster);
+    let awaited = cluster.absent_nodes().map(|(_, it)| it).filter(|_| is_rebuild_delayed);
+    let (restarts, crashes): (Vec<_>, Vec<_>) = awaited.partition(|it| it.is_restart);
+    if !crashes.is_empty() {
+        // The replica of a database that cannot be evicted does not wait for free memory, so it needs a batch of its own.
+        placement.large.extend((0..).map_while(Slot::of_database));
+    }
+    let plan = Plan {
+        reasons,
+        replicas: layout.replicas,
+        placement,
+        is_rebalancing: facts.is_rebalancing(),
+        is_rebuild_delayed,
+        awaiting_restart: restarts.iter().map(|it| it.held.clone()).collect(),
+        basis: PlanBasis::of(cluster),
+        is_valid: true,
+    };
+    (layout.ring, plan)
+}
+
+/// Returns the nodes for all copies, the reasons of the slots, and what memory means for the migrations.
+fn place_all(facts: &Facts<'_>) -> (Layout, BTreeMap<Slot, Reason>, Placement) {
+    let mut reasons = BTreeMap::new();
+    let (mut layout, mut placement) = plan_round(facts, None, &mut reasons);
+    // Copies that are redirected for memory make the shares uneven. Further rounds even them out as far as the memory allows, so that
+    // the next plan finds nothing to move.
+    let rounds = if placement.is_limited { ROUNDS_MAX } else { 1 };
+    for _ in 1..rounds {
+        let (next, Placement { vacating, .. }) = plan_round(facts, Some(&layout), &mut reasons);
+        if next == layout {
+            break;
+        }
+        (layout, placement.vacating) = (next, vacating);
+    }
+    (layout, reasons, placement)
+}
+
+/// Places all copies, starting from where they are, or from the layout of an `earlier` round. Adds the reasons of the slots.
+fn plan_round(
+    facts: &Facts<'_>,
+    earlier: Option<&Layout>,
+    reasons: &mut BTreeMap<Slot, Reason>,
+) -> (Layout, Placement) {
+    let cluster = facts.cluster;
     let handovers = handover::successors(cluster);
     let swaps = facts.swaps();
     // The shares are computed as if the migrations in progress, the swaps and the handovers had ended.
-    let start = with_owners(with_owners(facts.projected_ring(), &swaps), &handovers);
+    let start = earlier.map_or_else(|| facts.projected_ring(), |it| it.ring.clone());
+    let start = with_owners(with_owners(start, &swaps), &handovers);
     let balanced = large_databases::with_large_databases(
         facts,
         &start,
         weights::preferred_ring(cluster, &start),
+        earlier.is_none(),
     );
     let (shares, returns) =
         absence::during_absences(facts, &balanced).unwrap_or((balanced, Owners::new()));
@@ -70,7 +129,6 @@ pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
     ];
     debug_assert!(rules.is_sorted_by_key(|(reason, _)| *reason));
     // The first rule that claims a slot keeps it. The slots that no rule claims go by the shares.
-    let mut reasons = BTreeMap::new();
     let mut claimed = Owners::new();
     for (reason, owners) in rules {
         for (&slot, &owner) in owners {
@@ -80,35 +138,14 @@ pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
     }
     let wanted = with_owners(shares.clone(), &claimed);
 
-    // The limits correct the result.
-    let (redirected, mut placement) = memory::redirect(facts, &start, &wanted);
-    // A slot that no rule would have moved is redirected only to make room for others.
-    let is_displaced =
-        |slot: &&Slot| wanted.owner(**slot) == start.owner(**slot) && !handovers.contains_key(slot);
-    reasons.extend(redirected.keys().filter(is_displaced).map(|&slot| (slot, Reason::Memory)));
-    let limited = clocks::with_right_clocks(cluster, with_owners(wanted, &redirected));
-    // No limit applies to a handover, because there is no time to copy its slots elsewhere.
-    let ring = with_owners(limited, &handovers);
-
-    // While a node restarts as planned, no new replicas are made. After a crash, they take only free memory.
-    let is_rebuild_delayed = absence::is_rebuild_delayed(cluster);
-    let awaited = cluster.absent_nodes().map(|(_, it)| it).filter(|_| is_rebuild_delayed);
-    let (restarts, crashes): (Vec<_>, Vec<_>) = awaited.partition(|it| it.is_restart);
-    if !crashes.is_empty() {
-        // The replica of a database that cannot be evicted does not wait for free memory, so it needs a batch of its own.
-        placement.large.extend((0..).map_while(Slot::of_database));
+    // The limits correct the result. A wrong clock does not stop a handover, because there is no time to copy its slots elsewhere.
+    let ring = with_owners(clocks::with_right_clocks(cluster, wanted), &handovers);
+    let mut layout = Layout { replicas: replicas::target_replicas(facts, earlier, &ring), ring };
+    let placement = memory::fit(facts, earlier, &mut layout);
+    for slot in placement.displaced.iter() {
+        reasons.entry(slot).or_insert(Reason::Memory);
     }
-    let plan = Plan {
-        reasons,
-        replicas: replicas::target_replicas(facts, &ring),
-        placement,
-        is_rebalancing: facts.is_rebalancing(),
-        is_rebuild_delayed,
-        awaiting_restart: restarts.iter().map(|it| it.held.clone()).collect(),
-        basis: PlanBasis::of(cluster),
-        is_valid: true,
-    };
-    (ring, plan)
+    (layout, placement)
 }
 
 /// The next migration that brings a slot closer to its target owner and replicas.
@@ -163,7 +200,9 @@ pub(super) fn next_migration<'a>(
         Reason::Unhealthy
     } else if replicas_with(Standing::Serving) < targets.len() {
         Reason::MissingReplica
-    } else if let reason @ (Reason::HotSlot | Reason::LargeDatabase) = owner_reason() {
+    } else if let reason @ (Reason::Memory | Reason::HotSlot | Reason::LargeDatabase) =
+        owner_reason()
+    {
         reason
     } else {
         Reason::Weight

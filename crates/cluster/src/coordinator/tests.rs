@@ -214,14 +214,13 @@ impl TestCluster {
 
     fn start_with_weight(&mut self, name: &'static str, weight: u32) {
         self.add_process(name);
-        let registration = Registration { weight, ..self.registration(name) };
+        let registration = Registration { weight: Some(weight), ..self.registration(name) };
         self.connect_as(name, registration);
     }
 
     fn registration(&self, name: &str) -> Registration {
         let process = &self.processes[name];
-        let (weight, domain) =
-            self.node_settings.get(name).cloned().unwrap_or((100, FailureDomain::default()));
+        let (weight, domain) = self.node_settings.get(name).cloned().unzip();
         let known = process.view.version() > 0;
         Registration {
             disk: process.disk.clone(),
@@ -239,7 +238,8 @@ impl TestCluster {
                 sentinel: String::new(),
             },
             weight,
-            domain,
+            maxmemory: process.load.maxmemory,
+            domain: domain.unwrap_or_default(),
             pid: 1,
             unix_ms: Some(wall_time(self.now_ms, process.clock_error_ms)),
             release: "test".to_owned(),

@@ -24,6 +24,8 @@ pub struct Load {
     pub memory_bytes: u64,
     /// The memory limit in bytes; 0: none.
     pub memory_bytes_max: u64,
+    /// The limit from which the node's weight follows: see [`MemberInfo::maxmemory`](super::MemberInfo::maxmemory).
+    pub maxmemory: u64,
     /// Number of keys evicted since the node started.
     pub evicted_keys: u64,
     /// Client connections.

@@ -110,6 +110,8 @@ impl ModelCluster {
                 addresses: addresses(&node(n)),
                 state: MemberState::Active,
                 weight: 100,
+                has_fixed_weight: false,
+                maxmemory: 0,
                 domain: FailureDomain::default(),
                 pid: 1,
             };
@@ -188,7 +190,8 @@ impl ModelCluster {
             cluster_id: None,
             node: node.clone(),
             addresses: addresses(node),
-            weight: 100,
+            weight: None,
+            maxmemory: 0,
             domain: FailureDomain::default(),
             pid: 1,
             release: String::new(),

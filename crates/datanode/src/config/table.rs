@@ -63,8 +63,9 @@ annulet_net::settings! {
         namenode: String = "127.0.0.1:7000".into(), annulet_net::leader::parse_addresses;
         /// The number of worker threads that serve clients. With 0, there is one thread for each core.
         threads | io_threads: usize = 0, integer::<usize>(0..=u16::MAX.into());
-        /// The node's share of the slots. A node with the weight 200 gets twice as many slots as a node with 100.
-        weight: u32 = 100, integer::<u32>(1..=u32::MAX.into());
+        /// The node's share of the slots. A node with the weight 200 gets twice as many slots as a node with 100. With 0, the weight
+        /// follows `maxmemory`, and a node with the cluster's median `maxmemory` has 100.
+        weight: u32 = 0, integer::<u32>(0..=u32::MAX.into());
         /// The availability zone or rack of the node. annulet tries to keep a slot and its replicas in different zones.
         zone: Option<String> = None, string;
         /// The name of the machine that runs this node. annulet tries to keep a slot and its replicas on different machines. The default

@@ -160,6 +160,8 @@ pub(super) mod tests {
             addresses,
             state: MemberState::Active,
             weight: 100,
+            has_fixed_weight: false,
+            maxmemory: 0,
             domain: FailureDomain::default(),
             pid: 1,
             is_persistent: false,

@@ -57,6 +57,8 @@ impl Member {
             addresses,
             state,
             weight: 100,
+            has_fixed_weight: false,
+            maxmemory: 0,
             pid: 1,
             is_persistent: false,
             is_out_of_service: false,

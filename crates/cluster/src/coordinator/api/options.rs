@@ -6,6 +6,8 @@ use crate::policy::ClusterPolicy;
 
 /// The largest number of members: the number of the ring's arcs grows with its square.
 pub const MEMBERS_MAX: usize = 1000;
+/// The weight of a node with the usual `maxmemory`.
+pub const WEIGHT_DEFAULT: u32 = 100;
 /// The largest weight: a member's share may be this many times that of one with weight 1.
 pub const WEIGHT_MAX: u32 = 10_000;
 /// Time for members to connect to a NameNode that has started or was suspended, before any is suspected.

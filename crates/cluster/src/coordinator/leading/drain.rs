@@ -4,8 +4,11 @@ use annulet_ring::{NodeId, SlotSet};
 
 use super::demotion::end_demotion_for_drain;
 use crate::coordinator::api::{AdminError, DepartedNode};
-use crate::coordinator::state::{BootstrapState, Cluster, Leader, Member, Migrations};
+use crate::coordinator::state::{BootstrapState, Cluster, Leader, Member, Migrations, Placement};
 use crate::message::{MemberState, ToNode};
+
+/// A change of a node's keys shows in its heartbeats within this many milliseconds.
+const SIZES_AGE_MS_MAX: u64 = 2_000;
 
 /// Starts a drain; `false` when it is in progress or finished already.
 pub(crate) fn begin_drain(
@@ -126,22 +129,48 @@ pub(super) fn cancel_drains_without_target(cluster: &mut Cluster) {
     }
 }
 
-/// Cancels drains whose slots no node has memory for; the keys stay where they are. A node that is stopping
-/// would lose them, so it goes on trying.
+/// Cancels a drain for which the plan has found no room, before its slots move. Returns whether there was one. A node that is stopping
+/// would lose its keys, so it goes on trying.
+///
+/// The sizes in heartbeats may be outdated. So the drain first waits, and is cancelled only if a later plan finds no room either.
+pub(super) fn cancel_drain_without_room(leader: &mut Leader<'_>, now_ms: u64) -> bool {
+    let Leader { cluster, plan, timers, .. } = leader;
+    let Placement { unplaced, missing_bytes, .. } = &plan.placement;
+    let lacks_room = |id: &NodeId| {
+        !cluster.members[id].load.is_stopping && cluster.held_slots(id).intersects(unplaced)
+    };
+    let draining = if unplaced.is_empty() { Vec::new() } else { cluster.draining() };
+    let Some(id) = draining.into_iter().find(lacks_room) else {
+        timers.drain_check_ms = None;
+        return false;
+    };
+    if now_ms < *timers.drain_check_ms.get_or_insert(now_ms + SIZES_AGE_MS_MAX) {
+        return false;
+    }
+    let reason = format!(
+        "the other nodes have no memory for its keys: about {} MB are missing for the keys that cannot be evicted and their replicas; add a node, raise maxmemory or delete keys",
+        missing_bytes.div_ceil(1_000_000)
+    );
+    cancel_drain(cluster, &id, &reason);
+    true
+}
+
+/// Cancels the drains whose targets keep refusing slots for lack of memory, although the plan has found room. A node that is stopping
+/// would lose its keys, so it goes on trying.
 pub(super) fn cancel_stuck_drains(leader: &mut Leader<'_>) {
     if !std::mem::take(&mut leader.migrations.may_drain_be_stuck) {
         return;
     }
-    let held = |id: &NodeId| {
-        leader.cluster.slots.slots_where(|it| it.holders().any(|node| node.id == *id))
-    };
     let stuck: Vec<(NodeId, String)> = leader
         .cluster
         .draining()
         .into_iter()
         .filter(|id| !leader.cluster.members[id].load.is_stopping)
         .filter_map(|id| {
-            Some((id.clone(), blocked_reason(leader.migrations, &held(&id))?.to_owned()))
+            Some((
+                id.clone(),
+                blocked_reason(leader.migrations, &leader.cluster.held_slots(&id))?.to_owned(),
+            ))
         })
         .collect();
     for (id, reason) in &stuck {

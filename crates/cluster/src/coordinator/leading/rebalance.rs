@@ -53,13 +53,11 @@ pub(crate) fn begin_rebalance(
 }
 
 fn set_weight(cluster: &mut Cluster, id: &NodeId, weight: u32) {
-    let Some(member) = cluster.members.get_mut(id) else { return };
-    let before = std::mem::replace(&mut member.info.weight, weight);
+    let Some(before) = cluster.members.get(id).map(|it| it.info.weight) else { return };
+    cluster.update_member(id, |info| (info.weight, info.has_fixed_weight) = (weight, true));
     if before != weight {
-        let info = member.info.clone();
-        let stay = member.stay;
-        cluster.put_member(&info, stay);
-        cluster.log_info(format!("{}: its weight is {weight} now, it was {before}", info.node));
+        let node = cluster.members[id].node();
+        cluster.log_info(format!("{node}: its weight is {weight} now, it was {before}"));
     }
 }
 

@@ -8,6 +8,9 @@ use crate::coordinator::state::{Cluster, Member};
 use crate::message::{Load, ToNode};
 use crate::settings::SENTINEL_CLIENTS;
 
+/// The weights follow a changed `maxmemory` after this many milliseconds. By then, all nodes have reported the same CONFIG SET.
+const MAXMEMORY_DELAY_MS: u64 = 2_000;
+
 /// Records a heartbeat of a member that has applied the topology `version`.
 pub(crate) fn record_heartbeat(
     cluster: &mut Cluster,
@@ -24,6 +27,11 @@ pub(crate) fn record_heartbeat(
         .update(&load, |slot| cluster.slots.get(slot).owner.as_ref() == Some(node));
     let Some(member) = cluster.members.get_mut(&node.id) else { return };
     member.clock.record(now_ms, load.unix_ms);
+    if load.maxmemory != member.load.maxmemory {
+        // A new node learns of an earlier CONFIG SET only after its registration, and its slots are already migrating.
+        let delay_ms = if member.acknowledged == 0 { 0 } else { MAXMEMORY_DELAY_MS };
+        cluster.observed.maxmemory_due_ms = Some(now_ms + delay_ms);
+    }
     member.acknowledged = version;
     member.synced_position = member.synced_position.max(load.synced_position);
     member.load = load;

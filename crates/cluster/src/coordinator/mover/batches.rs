@@ -48,28 +48,37 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
             && !leader.migrations.backoffs.is_paused(now_ms, route)
             && ready(source)
             && ready(target)
-            && (leader.cluster.members[source].has_share() || !is_vacating(leader, now_ms, target))
     };
     // Slots that will probably fail go last whatever their reason is, because each failure pauses their whole route.
     let may_fail = |slot| {
         leader.migrations.failed_slots.contains_key(&slot)
             || leader.plan.placement.unplaced.contains(slot)
     };
-    let entries = leader.migrations.waiting.iter().filter(|((route, _), _)| open(route));
-    let next = entries.min_by_key(|((route, reason), slots)| {
-        (count(&leaving, &route.source), slots.iter().all(may_fail), *reason, Reverse(slots.len()))
-    });
-    next.map(|(key, _)| key.clone())
-}
-
-/// Whether a node is still giving away slots to make room for those of a draining one.
-fn is_vacating(leader: &Leader<'_>, now_ms: u64, id: &NodeId) -> bool {
-    let Leader { plan, migrations, .. } = leader;
-    let can_leave =
-        |route: &Route| route.source == *id && !migrations.backoffs.is_paused(now_ms, route);
-    plan.placement.vacating.contains(id)
-        && (migrations.under_way.values().any(|batch| batch.source.id == *id)
-            || migrations.waiting_routes().any(|(route, _)| can_leave(route)))
+    // A drain that is about to be cancelled must not fill the other nodes first.
+    let is_held_back = |reason| {
+        leader.timers.drain_check_ms.is_some() && matches!(reason, Reason::Drain | Reason::Memory)
+    };
+    let needs_room = |target, kind| {
+        kind != MigrationKind::Switchover && leader.plan.placement.vacating.contains(target)
+    };
+    let entries =
+        leader.migrations.waiting.iter().filter(|((_, reason), _)| !is_held_back(*reason));
+    let (key @ (route, _), _) =
+        entries.filter(|((route, _), _)| open(route)).min_by_key(|((route, reason), slots)| {
+            let is_last = needs_room(&route.target, route.kind);
+            (
+                is_last,
+                count(&leaving, &route.source),
+                slots.iter().all(may_fail),
+                *reason,
+                Reverse(slots.len()),
+            )
+        })?;
+    // A node that has to give copies away gets its new copies when the other migrations have ended.
+    let mut batches = leader.migrations.under_way.values();
+    let must_wait = needs_room(&route.target, route.kind)
+        && batches.any(|it| !needs_room(&it.target.id, it.kind));
+    (!must_wait).then(|| key.clone())
 }
 
 /// Returns the slots of the next batch from an entry of the queue.
@@ -103,7 +112,8 @@ fn order_batch(
         return;
     };
     let Some(link) = source.link else { return };
-    let overcommit_bytes = overcommit_bytes(&leader.plan.placement, source, target, &slots);
+    let overcommit_bytes =
+        overcommit_bytes(leader.cluster, &leader.plan.placement, [source, target], reason, &slots);
     // A target whose fault is not known here yet should refuse: the next plan may have a better one.
     let is_urgent = kind == MigrationKind::Move
         && target.is_spill_unwritable()

@@ -8,6 +8,7 @@ use super::surplus_replicas::trim_replicas;
 use crate::coordinator::planner;
 use crate::coordinator::planner::absence::is_rebuild_delayed;
 use crate::coordinator::planner::facts::Facts;
+use crate::coordinator::planner::weights::changed_weights;
 use crate::coordinator::planner::{NextMigration, next_migration};
 use crate::coordinator::state::{BootstrapState, Leader, MemberFacts, Standing};
 use crate::message::MigrationKind;
@@ -22,6 +23,12 @@ pub(crate) fn update_plan(leader: &mut Leader<'_>) -> bool {
         && leader.plan.is_rebuild_delayed == is_rebuild_delayed(leader.cluster);
     if !is_current {
         review_migrations(leader);
+        for (id, weight) in changed_weights(leader.cluster) {
+            leader.cluster.update_member(&id, |info| info.weight = weight);
+            leader.cluster.log_info(format!(
+                "{id}: its weight is {weight} now, which follows from the nodes' maxmemory"
+            ));
+        }
         replan(leader);
     }
     if std::mem::take(&mut leader.migrations.is_queue_outdated) || !is_current {
@@ -32,7 +39,7 @@ pub(crate) fn update_plan(leader: &mut Leader<'_>) -> bool {
 
 /// Aborts the migrations of owners to nodes whose clocks have become wrong. Resets the back-offs if a retry should not wait.
 fn review_migrations(leader: &mut Leader<'_>) {
-    let basis = std::mem::take(&mut leader.plan.basis);
+    let basis = leader.plan.basis.clone();
     let changed = leader.cluster.members.iter().filter_map(|(id, member)| {
         let (id, &before) = basis.members.get_key_value(id)?;
         Some((id, before, MemberFacts::of(member))).filter(|(_, before, now)| before != now)
@@ -46,6 +53,8 @@ fn review_migrations(leader: &mut Leader<'_>) {
         should_retry |= (now.is_restarting && !before.is_restarting)
             || (now.standing != before.standing
                 && (now.standing == Standing::Leaving || before.standing == Standing::Demoted));
+        // A node that was full may have room now.
+        should_retry |= now.maxmemory != before.maxmemory || now.incarnation != before.incarnation;
         if now.has_wrong_clock && !before.has_wrong_clock {
             leader.abort_where(|it| it.target.id == *id && it.kind != MigrationKind::FullSync);
         }
@@ -63,11 +72,10 @@ fn replan(leader: &mut Leader<'_>) {
         requests: leader.requests,
         previous: leader.plan,
     });
-    if plan.placement.redirected > 0 && ring != *leader.cluster.ring() {
-        leader.cluster.log_info(format!(
-            "{} slots are not placed by the weights: the nodes for them lack memory",
-            plan.placement.redirected
-        ));
+    if plan.placement.is_limited && !leader.plan.placement.is_limited {
+        leader.cluster.log_info(
+            "some slots are not placed by the weights, because nodes lack memory".to_owned(),
+        );
     }
     *leader.plan = plan;
     leader.requests.is_rebalance = false;

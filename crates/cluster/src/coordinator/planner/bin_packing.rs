@@ -1,218 +1,331 @@
-//! Bin packing of slots into nodes: a bounded backtracking search for the largest slots, then the rest greedily.
+//! Greedy bin packing of the copies of slots into nodes. A node is an index into the bins, and has at most one copy of each slot.
+//!
+//! 1. The missing copies of large slots get nodes, the largest slot first.
+//! 2. Copies go to the nodes that the shares want, while those stay a tenth below their limits. The other copies stay where they are.
+//! 3. The copies that are still missing get nodes.
+//!
+//! If a missing copy fits on no node, a node may give other copies away to make room for it.
 
 use std::cmp::Reverse;
 
-use annulet_ring::Slot;
+use annulet_ring::{FailureDomain, SLOT_COUNT, Slot};
 
-/// The most slots that take part in a search.
-const SEARCHED_ITEMS_MAX: usize = 64;
-/// The most times that a search examines a node.
-const SEARCH_STEPS_MAX: usize = 100_000;
-/// Small slots that are redirected go to one node in runs of this length, which keeps the ring short.
-const RUN_SLOTS: usize = 64;
+/// If possible, a tenth of a node's memory is left free, so that the node still takes writes.
+const HEADROOM_SHARE: u64 = 10;
+/// A full sync leaves 1/16 of its target's memory free, except during a drain.
+const FULL_SYNC_HEADROOM_SHARE: u64 = 16;
+/// A drain may be planned to exceed a limit by 1/32: a node that answers OOM is just above its own.
+const OVERCOMMIT_SHARE: u64 = 32;
+/// Small slots that are redirected go to one node in runs of about this length, which keeps the ring short.
+const RUN_SLOTS: u64 = SLOT_COUNT.div_ceil(256) as u64;
+/// How often the wanted moves are tried, because one move can make room for another.
+const WANTED_PASSES: usize = 3;
 
-/// A slot that needs room.
+/// A slot whose copies need room.
+#[derive(Clone)]
 pub(super) struct SizedSlot {
     pub(super) slot: Slot,
-    /// Bytes that must fit.
+    /// Bytes of each copy that must fit.
     pub(super) bytes: u64,
-    /// Bytes that move, with the evictable keys of a database.
+    /// Bytes of each copy, with the evictable keys of a database.
     pub(super) total_bytes: u64,
     /// Whether `bytes` is the slot's own size, and not an average.
     pub(super) is_large: bool,
-    /// The bin in which the slot is; `None`: its node drains.
-    pub(super) current: Option<usize>,
-    /// The bin that the weights choose.
-    pub(super) preferred: usize,
+    /// Whether the slot's copies must not move to make room for others.
+    pub(super) is_pinned: bool,
+    /// The nodes that the shares want, the owner first.
+    pub(super) wanted: Vec<usize>,
+    /// The nodes that the last plan has chosen.
+    pub(super) previous: Vec<usize>,
+    /// The nodes that keep or get a copy. The packing starts from the present copies, of which there are at most as many as `wanted`.
+    pub(super) nodes: Vec<usize>,
 }
 
-/// A node that may own slots.
-#[derive(Clone, Copy)]
-pub(super) struct NodeBin {
+impl SizedSlot {
+    pub(super) fn missing_copies(&self) -> usize {
+        self.wanted.len() - self.nodes.len()
+    }
+}
+
+/// A node that may hold copies.
+pub(super) struct NodeBin<'a> {
     pub(super) limit_bytes: u64,
     /// Bytes that fit without evicting keys.
     pub(super) free_bytes: u64,
+    pub(super) domain: &'a FailureDomain,
     /// Whether the node refuses slots, whatever its figures say.
     pub(super) is_refusing: bool,
-    /// Whether the node cannot write its spill file. It is then the last choice, and only for slots of draining nodes.
-    pub(super) is_spill_unwritable: bool,
+    /// Whether the node should get only the missing copies that the shares want there, or that fit nowhere else.
+    pub(super) is_poor_target: bool,
+    /// Whether the node is back from an absence. It gets its former copies without headroom, because it had none before either.
+    pub(super) has_returned: bool,
 }
 
-/// Sums over the slots of one bin, in bytes.
-#[derive(Clone, Copy, Default)]
-struct BinContents {
-    /// Slots that are in the bin now.
-    present: u64,
-    /// The large ones of the slots that are in the bin now.
-    present_large: u64,
-    /// Slots that were assigned to the bin.
-    assigned: u64,
-    /// Assigned slots that have to move there.
-    arriving: u64,
-    /// Assigned slots that have to move there, including the evictable keys of databases.
-    arriving_total: u64,
+impl NodeBin<'_> {
+    pub(super) fn limit_with_headroom(&self) -> u64 {
+        self.limit_bytes - self.limit_bytes / HEADROOM_SHARE
+    }
 }
 
-/// An assignment of slots to nodes.
+/// How a packing treats the missing copies.
+#[derive(Clone, Copy)]
+pub(super) struct PackingOptions {
+    /// During a drain: the most bytes that a draining node has been above its limit. A node of the same size can hold as much.
+    pub(super) drain_excess_bytes: Option<u64>,
+    /// Whether nodes give copies away to make room.
+    pub(super) may_displace: bool,
+    /// Whether a copy goes to the fullest node on which it fits. That can succeed where spreading the copies has failed.
+    pub(super) is_best_fit: bool,
+}
+
+/// How full a node may get. Each level is used only for the copies that do not fit at the level before.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FillLevel {
+    WithHeadroom,
+    Full,
+    /// As far above the limit as a draining node is.
+    Overfull,
+    /// Like `Overfull`, and also on refusing nodes and poor targets.
+    LastResort,
+}
+
+impl FillLevel {
+    const ALL: [Self; 4] = [Self::WithHeadroom, Self::Full, Self::Overfull, Self::LastResort];
+}
+
+/// An assignment of copies to nodes.
 pub(super) struct BinPacking<'a> {
     /// The slots, the largest first.
-    pub(super) items: &'a [SizedSlot],
-    bins: Vec<NodeBin>,
-    contents: Vec<BinContents>,
-    /// The bin of each item; `None`: there is no room for it.
-    pub(super) choices: Vec<Option<usize>>,
-    steps_left: usize,
+    pub(super) items: Vec<SizedSlot>,
+    /// The slots of which a copy moves to make room for another slot.
+    pub(super) displaced: Vec<Slot>,
+    bins: &'a [NodeBin<'a>],
+    options: PackingOptions,
+    /// By node: the bytes of its copies.
+    used_bytes: Vec<u64>,
+    /// By node: the bytes of its new copies, including the evictable keys of databases.
+    arriving_bytes: Vec<u64>,
+    /// By node: the index of the next item that the node tries to give away.
+    cursors: Vec<usize>,
 }
 
 impl<'a> BinPacking<'a> {
-    fn new(items: &'a [SizedSlot], bins: &[NodeBin]) -> Self {
-        let mut contents = vec![BinContents::default(); bins.len()];
-        for item in items {
-            if let Some(bin) = item.current {
-                contents[bin].present += item.bytes;
-                contents[bin].present_large += if item.is_large { item.bytes } else { 0 };
-            }
+    /// Packs `items`, which must be sorted with the largest first. A copy that fits nowhere stays missing.
+    pub(super) fn of(
+        items: Vec<SizedSlot>,
+        bins: &'a [NodeBin<'a>],
+        options: PackingOptions,
+    ) -> Self {
+        let mut used_bytes = vec![0; bins.len()];
+        for item in &items {
+            item.nodes.iter().for_each(|&node| used_bytes[node] += item.bytes);
         }
-        let choices = vec![None; items.len()];
-        Self { items, bins: bins.to_vec(), contents, choices, steps_left: SEARCH_STEPS_MAX }
-    }
-
-    /// Returns a packing with room for every slot, if one is found. Slots that need not move are displaced only if that
-    /// is necessary.
-    pub(super) fn complete(items: &'a [SizedSlot], bins: &[NodeBin]) -> Option<Self> {
-        [false, true].into_iter().find_map(|displaces| {
-            let mut packing = Self::new(items, bins);
-            if !displaces {
-                packing.assign_where(|item| item.current.filter(|bin| *bin == item.preferred));
-            }
-            let open =
-                (0..items.len()).filter(|at| items[*at].is_large && packing.choices[*at].is_none());
-            let open: Vec<usize> = open.take(SEARCHED_ITEMS_MAX).collect();
-            packing.search(&open).then_some(())?;
-            packing.fill();
-            packing.choices.iter().all(Option::is_some).then_some(packing)
-        })
-    }
-
-    /// Returns a packing that displaces nothing. Slots of draining nodes go wherever they fit; others go to their
-    /// preferred bins, or stay.
-    pub(super) fn greedy(items: &'a [SizedSlot], bins: &[NodeBin]) -> Self {
-        let mut packing = Self::new(items, bins);
-        packing.assign_where(|item| item.current);
-        for (at, item) in items.iter().enumerate() {
-            if item.is_large && item.current.is_none() {
-                packing.assign(at, packing.candidates(item).first().copied());
-            }
+        let large = items.partition_point(|item| item.is_large);
+        let small = large..items.len();
+        let mut packing = Self {
+            items,
+            displaced: Vec::new(),
+            bins,
+            options,
+            used_bytes,
+            arriving_bytes: vec![0; bins.len()],
+            cursors: vec![0; bins.len()],
+        };
+        let levels = &FillLevel::ALL[usize::from(options.is_best_fit)..];
+        let lacking: Vec<usize> =
+            (0..large).filter(|&it| packing.items[it].missing_copies() > 0).collect();
+        for &index in &lacking {
+            levels.iter().for_each(|&level| packing.add_missing(index..index + 1, level));
         }
-        packing.fill();
-        for (at, item) in items.iter().enumerate() {
-            if item.current.is_some() && packing.fits(item, item.preferred) {
-                packing.assign(at, Some(item.preferred));
-            }
+        for _ in 0..WANTED_PASSES {
+            let others = (0..packing.items.len()).filter(|it| lacking.binary_search(it).is_err());
+            others.for_each(|index| packing.move_to_wanted(index));
         }
+        levels.iter().for_each(|&level| packing.add_missing(small.clone(), level));
         packing
     }
 
-    /// Returns the bin to which a slot is offered that fits nowhere.
-    pub(super) fn last_resort(&self, item: &SizedSlot) -> usize {
-        let emptiest = || (0..self.bins.len()).max_by_key(|bin| self.room(*bin));
-        item.is_large.then(emptiest).flatten().unwrap_or(item.preferred)
+    pub(super) fn is_complete(&self) -> bool {
+        self.items.iter().all(|item| item.missing_copies() == 0)
     }
 
-    /// Returns the bins whose new slots do not fit beside their present ones.
-    pub(super) fn vacating(&self) -> impl Iterator<Item = usize> {
-        (0..self.bins.len()).filter(|bin| {
-            let BinContents { present, arriving, .. } = self.contents[*bin];
-            arriving > 0 && present + arriving > self.bins[*bin].limit_bytes
+    /// Returns the bytes of the missing copies, and of the new copies that are above the limits.
+    pub(super) fn missing_bytes(&self) -> u64 {
+        let excess = |node: usize| {
+            let excess = self.used_bytes[node].saturating_sub(self.bins[node].limit_bytes);
+            excess.min(self.arriving_bytes[node])
+        };
+        let unplaced = self.items.iter().map(|it| it.bytes * it.missing_copies() as u64);
+        unplaced.chain((0..self.bins.len()).map(excess)).fold(0, u64::saturating_add)
+    }
+
+    /// Gives the copies that fit nowhere to nodes anyway, since the sizes may be wrong.
+    pub(super) fn add_without_room(&mut self) {
+        for index in 0..self.items.len() {
+            while let item = &self.items[index]
+                && item.missing_copies() > 0
+                && let Some(node) = self.nodes_without(item).max_by_key(|&node| {
+                    let is_wanted = !item.is_large && item.wanted.contains(&node);
+                    (is_wanted, self.bins[node].limit_bytes.saturating_sub(self.used_bytes[node]))
+                })
+            {
+                self.move_copy(index, None, node);
+            }
+        }
+    }
+
+    /// Moves the copies of an item to the wanted nodes that have room.
+    fn move_to_wanted(&mut self, index: usize) {
+        for position in 0..self.items[index].wanted.len() {
+            let item = &self.items[index];
+            let node = item.wanted[position];
+            let from = item.nodes.iter().copied().find(|it| !item.wanted.contains(it));
+            let from = from.filter(|_| item.missing_copies() == 0);
+            let bin = &self.bins[node];
+            let limit_bytes = match bin.has_returned {
+                true => bin.limit_bytes + bin.limit_bytes / OVERCOMMIT_SHARE,
+                false => bin.limit_with_headroom(),
+            };
+            let fits = !bin.is_refusing && self.used_bytes[node] + item.bytes <= limit_bytes;
+            if !item.nodes.contains(&node) && (fits || item.bytes == 0) {
+                self.move_copy(index, from, node);
+            }
+        }
+    }
+
+    /// Gives nodes to the missing copies of some items, as far as they fit at this level.
+    fn add_missing(&mut self, indices: std::ops::Range<usize>, level: FillLevel) {
+        // A copy that cannot move away for one small item cannot move away for the next one either, so these share the cursors.
+        self.cursors.fill(0);
+        for index in indices {
+            while self.items[index].missing_copies() > 0 {
+                let direct = self.best_node(&self.items[index], None, &self.used_bytes, level);
+                let Some(node) = direct.or_else(|| self.make_room(index, level)) else { break };
+                self.move_copy(index, None, node);
+            }
+        }
+    }
+
+    /// Returns the best node on which a copy of `item` fits, if the nodes have `used_bytes`. `from` is the node that the copy leaves.
+    fn best_node(
+        &self,
+        item: &SizedSlot,
+        from: Option<usize>,
+        used_bytes: &[u64],
+        level: FillLevel,
+    ) -> Option<usize> {
+        let room = |node| self.limit_bytes(node, level).checked_sub(used_bytes[node] + item.bytes);
+        let rank = |node: usize, room: u64| {
+            if self.options.is_best_fit && item.is_large {
+                return (Reverse(None), room, false, false, Reverse(0));
+            }
+            let others = item.nodes.iter().filter(|&&other| Some(other) != from);
+            let isolation =
+                others.map(|&it| self.bins[node].domain.isolation_from(self.bins[it].domain)).min();
+            let free_bytes = self.bins[node].free_bytes.saturating_sub(self.arriving_bytes[node]);
+            let evicted_bytes =
+                if item.is_large { item.total_bytes.saturating_sub(free_bytes) } else { 0 };
+            let room_unit = if item.is_large { 1 } else { item.bytes.max(1) * RUN_SLOTS };
+            (
+                Reverse(isolation),
+                evicted_bytes,
+                !item.wanted.contains(&node),
+                !item.previous.contains(&node),
+                Reverse(room / room_unit),
+            )
+        };
+        let ranked =
+            self.candidates(item, level).filter_map(|node| Some((rank(node, room(node)?), node)));
+        ranked.min().map(|(_, node)| node)
+    }
+
+    /// Moves other copies away from a node until a copy of an item fits there, and returns that node.
+    fn make_room(&mut self, index: usize, level: FillLevel) -> Option<usize> {
+        let item = &self.items[index];
+        let bytes = item.bytes;
+        let may_displace = |node: &usize| {
+            self.options.may_displace
+                && !self.bins[*node].is_poor_target
+                && bytes <= self.limit_bytes(*node, level)
+        };
+        let mut nodes: Vec<usize> = self.candidates(item, level).filter(may_displace).collect();
+        nodes.sort_by_key(|&node| {
+            (self.used_bytes[node] + bytes).saturating_sub(self.limit_bytes(node, level))
+        });
+        for node in nodes {
+            let mut used_bytes = self.used_bytes.clone();
+            let mut moves = Vec::new();
+            let is_too_full = |this: &Self, used_bytes: &[u64]| {
+                used_bytes[node] + bytes > this.limit_bytes(node, level)
+            };
+            while is_too_full(self, &used_bytes) && self.cursors[node] < self.items.len() {
+                // Small copies are cheaper to move, and large copies are harder to place.
+                let other_index = match self.options.is_best_fit {
+                    true => self.cursors[node],
+                    false => self.items.len() - 1 - self.cursors[node],
+                };
+                self.cursors[node] += 1;
+                let other = &self.items[other_index];
+                if other.nodes.contains(&node)
+                    && other.bytes > 0
+                    && !other.is_pinned
+                    && let Some(to) = self.best_node(other, Some(node), &used_bytes, level)
+                {
+                    used_bytes[node] -= other.bytes;
+                    used_bytes[to] += other.bytes;
+                    moves.push((other_index, to));
+                }
+            }
+            if !is_too_full(self, &used_bytes) {
+                for (other_index, to) in moves {
+                    self.move_copy(other_index, Some(node), to);
+                    self.displaced.push(self.items[other_index].slot);
+                }
+                return Some(node);
+            }
+        }
+        None
+    }
+
+    /// Moves a copy of an item to the node `to`. Without `from`, the copy is one that was missing.
+    fn move_copy(&mut self, index: usize, from: Option<usize>, to: usize) {
+        let item = &mut self.items[index];
+        if let Some(from) = from {
+            item.nodes.retain(|&node| node != from);
+            self.used_bytes[from] -= item.bytes;
+        }
+        item.nodes.push(to);
+        debug_assert!(
+            item.nodes.len() <= item.wanted.len(),
+            "slot {} has a copy too many",
+            item.slot
+        );
+        self.used_bytes[to] += item.bytes;
+        self.arriving_bytes[to] += item.total_bytes;
+    }
+
+    fn nodes_without(&self, item: &SizedSlot) -> impl Iterator<Item = usize> {
+        (0..self.bins.len()).filter(|node| !item.nodes.contains(node))
+    }
+
+    /// Returns the nodes that may get a copy of `item` at this level, if they have room.
+    fn candidates(&self, item: &SizedSlot, level: FillLevel) -> impl Iterator<Item = usize> {
+        self.nodes_without(item).filter(move |node| {
+            let NodeBin { is_refusing, is_poor_target, .. } = self.bins[*node];
+            level == FillLevel::LastResort
+                || !is_refusing && (!is_poor_target || item.wanted.contains(node))
         })
     }
 
-    /// Assigns all items with these indices, or none. Returns which.
-    fn search(&mut self, open: &[usize]) -> bool {
-        let Some((&at, rest)) = open.split_first() else { return true };
-        let Some(steps_left) = self.steps_left.checked_sub(self.bins.len()) else { return false };
-        self.steps_left = steps_left;
-        for bin in self.candidates(&self.items[at]) {
-            self.assign(at, Some(bin));
-            if self.search(rest) {
-                return true;
-            }
-            self.assign(at, None);
-        }
-        false
-    }
-
-    /// Returns the bins in which a slot fits, the best first.
-    fn candidates(&self, item: &SizedSlot) -> Vec<usize> {
-        let mut bins: Vec<usize> =
-            (0..self.bins.len()).filter(|bin| self.fits(item, *bin)).collect();
-        bins.sort_by_key(|&bin| {
-            let moves = item.current != Some(bin);
-            let free = self.bins[bin].free_bytes.saturating_sub(self.contents[bin].arriving_total);
-            let evicted_bytes = if moves { item.total_bytes.saturating_sub(free) } else { 0 };
-            let is_last_choice = self.bins[bin].is_spill_unwritable && bin != item.preferred;
-            (is_last_choice, evicted_bytes, bin != item.preferred, moves, Reverse(self.room(bin)))
-        });
-        bins
-    }
-
-    /// Assigns the remaining items as far as they fit.
-    fn fill(&mut self) {
-        self.assign_where(|item| item.current.filter(|bin| *bin == item.preferred));
-        self.assign_where(|item| Some(item.preferred));
-        self.assign_where(|item| item.current);
-        let mut bin = None;
-        for (at, item) in self.items.iter().enumerate() {
-            if self.choices[at].is_some() {
-                continue;
-            }
-            if at % RUN_SLOTS == 0 || bin.is_none_or(|bin| !self.fits(item, bin)) {
-                bin = self.candidates(item).first().copied();
-            }
-            self.assign(at, bin);
-        }
-    }
-
-    /// Assigns each remaining item to the bin that `choose` returns, if it fits there.
-    fn assign_where(&mut self, choose: impl Fn(&SizedSlot) -> Option<usize>) {
-        for (at, item) in self.items.iter().enumerate() {
-            if self.choices[at].is_none() {
-                self.assign(at, choose(item).filter(|bin| self.fits(item, *bin)));
+    fn limit_bytes(&self, node: usize, level: FillLevel) -> u64 {
+        let limit = self.bins[node].limit_bytes;
+        match (level, self.options.drain_excess_bytes) {
+            (FillLevel::WithHeadroom, _) => self.bins[node].limit_with_headroom(),
+            (_, None) => limit - limit / FULL_SYNC_HEADROOM_SHARE,
+            (FillLevel::Full, Some(_)) => limit + limit / OVERCOMMIT_SHARE,
+            (FillLevel::Overfull | FillLevel::LastResort, Some(excess_bytes)) => {
+                limit + limit / OVERCOMMIT_SHARE + excess_bytes.min(limit)
             }
         }
-    }
-
-    fn assign(&mut self, at: usize, bin: Option<usize>) {
-        let item = &self.items[at];
-        let arriving = |bin, bytes| if item.current == Some(bin) { 0 } else { bytes };
-        if let Some(old) = std::mem::replace(&mut self.choices[at], bin) {
-            self.contents[old].assigned -= item.bytes;
-            self.contents[old].arriving -= arriving(old, item.bytes);
-            self.contents[old].arriving_total -= arriving(old, item.total_bytes);
-        }
-        if let Some(new) = bin {
-            self.contents[new].assigned += item.bytes;
-            self.contents[new].arriving += arriving(new, item.bytes);
-            self.contents[new].arriving_total += arriving(new, item.total_bytes);
-        }
-    }
-
-    fn fits(&self, item: &SizedSlot, bin: usize) -> bool {
-        let NodeBin { limit_bytes, is_refusing, is_spill_unwritable, .. } = self.bins[bin];
-        let contents = self.contents[bin];
-        if item.current == Some(bin) {
-            // A node above its limit may keep what it has.
-            return contents.arriving == 0 || item.bytes <= self.room(bin);
-        }
-        if is_spill_unwritable && item.current.is_some() {
-            return false;
-        }
-        // Else two nodes might each wait for the other to give a large slot away.
-        let can_move_now = contents.present_large + item.bytes <= limit_bytes;
-        !is_refusing && item.bytes <= self.room(bin) && (item.current.is_none() || can_move_now)
-    }
-
-    fn room(&self, bin: usize) -> u64 {
-        self.bins[bin].limit_bytes.saturating_sub(self.contents[bin].assigned)
     }
 }

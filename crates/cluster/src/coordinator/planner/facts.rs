@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{NodeId, Ring, Slot, SlotSet};
+use annulet_ring::{NodeId, Ring, Slot, SlotMap, SlotSet};
 
 use crate::coordinator::state::{Cluster, Migrations, Plan, PlanRequests, Standing};
 use crate::message::MigrationKind;
@@ -15,6 +15,21 @@ pub(crate) struct Facts<'a> {
     pub(crate) requests: &'a PlanRequests,
     /// The plan that the new one replaces.
     pub(crate) previous: &'a Plan,
+}
+
+/// The target owners and the target replicas of all slots.
+#[derive(PartialEq, Eq)]
+pub(super) struct Layout {
+    pub(super) ring: Ring,
+    /// `None` if slots should have no replicas.
+    pub(super) replicas: Option<SlotMap<Vec<NodeId>>>,
+}
+
+impl Layout {
+    /// Returns the owner of a slot, and then its replicas.
+    pub(super) fn holders(&self, slot: Slot) -> impl Iterator<Item = &NodeId> {
+        self.ring.owner(slot).into_iter().chain(self.replicas.iter().flat_map(move |it| &it[slot]))
+    }
 }
 
 /// The target owners of some slots.
@@ -47,6 +62,34 @@ impl Facts<'_> {
                 .or_else(|| self.cluster.ring().owner(slot))
                 .cloned()
         })
+    }
+
+    /// Returns the nodes that have a copy of a slot or are getting one, the owner first. With the layout of an `earlier` round of the
+    /// planner, returns its nodes instead.
+    pub(super) fn holders<'a>(
+        &'a self,
+        earlier: Option<&'a Layout>,
+        slot: Slot,
+    ) -> Vec<&'a NodeId> {
+        if let Some(layout) = earlier {
+            return layout.holders(slot).collect();
+        }
+        let batches = self.migrations.under_way.values();
+        let arriving =
+            batches.filter(|it| it.kind != MigrationKind::Switchover && it.slots.contains(slot));
+        let nodes = self.cluster.slots.get(slot).holders().chain(arriving.map(|it| &it.target));
+        nodes.map(|node| &node.id).collect()
+    }
+
+    /// Returns whether memory has limited the last plan, and nothing speaks against carrying that plan out to its end.
+    pub(super) fn is_limited_plan_current(&self) -> bool {
+        let Plan { placement, basis, .. } = self.previous;
+        placement.is_limited
+            && placement.unplaced.is_empty()
+            && !self.migrations.is_idle()
+            && !self.requests.is_rebalance
+            && basis.holds(self.cluster)
+            && !self.cluster.members.keys().any(|id| self.migrations.backoffs.is_refusing(id))
     }
 
     /// Returns the new owners of the slots that are swapped for their load.

@@ -35,14 +35,19 @@ pub(super) fn large_databases(cluster: &Cluster) -> impl Iterator<Item = (Slot, 
 
 /// Returns a ring with the shares of `balanced`, in which each large database has its owner of `places`, or a node that relieves
 /// this owner. If the owner has no share, the database goes where `balanced` says.
-pub(super) fn with_large_databases(facts: &Facts<'_>, places: &Ring, balanced: Ring) -> Ring {
+pub(super) fn with_large_databases(
+    facts: &Facts<'_>,
+    places: &Ring,
+    balanced: Ring,
+    may_relieve: bool,
+) -> Ring {
     let nodes = balanced.nodes();
     let copy = |(slot, bytes)| {
         let present = places.owner(slot).filter(|id| nodes.contains(*id));
         Some(DatabaseCopy { slot, bytes, node: present.or_else(|| balanced.owner(slot))? })
     };
     let mut copies: Vec<_> = large_databases(facts.cluster).filter_map(copy).collect();
-    relieve(facts, &mut copies, &balanced, |_, _, _| true);
+    relieve(facts, &mut copies, &balanced, |_, _, _| may_relieve);
     copies.retain(|copy| balanced.owner(copy.slot) != Some(copy.node));
     if copies.is_empty() {
         return balanced;

@@ -1,149 +1,255 @@
-//! Corrects a balanced ring so that every node has memory for the unevictable keys of its slots.
+//! Corrects a layout so that every node has memory for the unevictable keys of its slots and of its replicas (decision 0043).
 //!
 //! Sizes come from heartbeats and may be out of date. That is safe: a target checks its memory itself, and each refusal
 //! leads to a new plan.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 
-use annulet_ring::{NodeId, Ring, Slot, SlotSet};
+use annulet_ring::{NodeId, Slot, SlotSet};
 
-use super::bin_packing::{BinPacking, NodeBin, SizedSlot};
-use super::facts::{Facts, Owners};
-use crate::coordinator::state::{Cluster, Member, Placement};
-use crate::message::{MemberState, SlotSize};
+use super::absence::is_rebuild_delayed;
+use super::bin_packing::{BinPacking, NodeBin, PackingOptions, SizedSlot};
+use super::facts::{Facts, Layout, Owners, with_owners};
+use crate::coordinator::state::{Cluster, Member, Placement, Reason};
+use crate::message::SlotSize;
 
-/// If possible, 1/16 of a node's memory is left free, so that it still takes writes.
-const HEADROOM_SHARE: u64 = 16;
-/// A drain may be planned to exceed a limit by 1/32: a node that answers OOM is just above its own.
-const PLANNED_OVERCOMMIT_SHARE: u64 = 32;
 /// During a drain a target tolerates 1/8 above its limit: slots grow, and a copy may be laid out less tightly.
 const OVERCOMMIT_SHARE: u64 = 8;
 /// Reported sizes are cut to this many bytes, so that no sum over all slots overflows.
 pub(super) const BYTES_MAX: u64 = 1 << 48;
 
-/// Returns other owners for the slots that do not fit on their owners in `ring`. `places` says where the slots are now.
-pub(super) fn redirect<'a>(
-    facts: &'a Facts<'_>,
-    places: &Ring,
-    ring: &Ring,
-) -> (Owners<'a>, Placement) {
-    let ring_members = facts.cluster.members.iter().filter(|(_, member)| member.has_share());
-    let ids: Vec<&NodeId> = ring_members.map(|(id, _)| id).collect();
-    let items = sized_slots(facts.cluster, &ids, places, ring, SlotSize::total_bytes);
-    let mut placement = Placement { excess_bytes: excess_bytes(facts), ..Placement::default() };
-    if items.is_empty() {
-        return (Owners::new(), placement);
+/// Moves the copies of `layout` that do not fit on their nodes, or leaves them where they are. `earlier` is the result of the planner's
+/// last round, if there was one.
+pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layout) -> Placement {
+    let cluster = facts.cluster;
+    let sizes = SlotSizes::of(cluster);
+    let excess_bytes = drain_excess_bytes(facts, &sizes);
+    let mut placement =
+        Placement { excess_bytes: excess_bytes.unwrap_or(0), ..Placement::default() };
+    if sizes.large.is_empty()
+        && cluster.members.values().all(|it| it.load.unevictable.slot_bytes == 0)
+    {
+        return placement;
     }
-    let mut packing = pack(facts, &ids, &items, placement.excess_bytes);
-    let unevictable;
-    if packing.choices.contains(&None) {
-        // As a last resort, databases lose their evictable keys.
-        unevictable = sized_slots(facts.cluster, &ids, places, ring, |size| size.bytes.max(1));
-        packing = pack(facts, &ids, &unevictable, placement.excess_bytes);
-    }
-    let mut redirected = BTreeMap::new();
-    for (item, bin) in packing.items.iter().zip(&packing.choices) {
-        placement.large.extend(item.is_large.then_some(item.slot));
-        placement.unplaced.extend(bin.is_none().then_some(item.slot));
-        // A slot without room is still offered: the sizes may be wrong.
-        let bin = bin.unwrap_or_else(|| packing.last_resort(item));
-        if bin != item.preferred {
-            redirected.insert(item.slot, ids[bin]);
+    let members: Vec<&Member> = cluster.members.values().filter(|it| it.has_share()).collect();
+    let ids: Vec<&NodeId> = members.iter().map(|it| &it.node().id).collect();
+    let bins: Vec<NodeBin<'_>> = members.iter().map(|it| node_bin(facts, it)).collect();
+    let item = |slot| sized_slot(facts, &sizes, &ids, earlier, layout, slot);
+    let options = PackingOptions {
+        drain_excess_bytes: excess_bytes,
+        // A short absence must move no slot between the other nodes.
+        may_displace: !is_rebuild_delayed(cluster),
+        is_best_fit: false,
+    };
+    let mut packing = pack(Slot::all().filter_map(item).collect(), &sizes, &bins, options);
+
+    placement.unplaced =
+        packing.items.iter().filter(|it| it.missing_copies() > 0).map(|it| it.slot).collect();
+    placement.missing_bytes = packing.missing_bytes();
+    packing.add_without_room();
+    placement.large = sizes.large.keys().copied().collect();
+    placement.displaced = packing.displaced.iter().copied().collect();
+    placement.vacating = vacating_nodes(facts, &ids, &bins, &packing.items);
+
+    let mut owners = Owners::new();
+    for item in
+        packing.items.iter().filter(|it| it.nodes.iter().any(|node| !it.wanted.contains(node)))
+    {
+        // If the wanted owner gets no copy, the best owner is one that needs no migration, or only a switchover.
+        let holders = facts.holders(earlier, item.slot);
+        let rank = |&node: &usize| {
+            let position = holders.iter().position(|id| *id == ids[node]).unwrap_or(usize::MAX);
+            (node != item.wanted[0], position > 0 && bins[node].is_poor_target, position)
+        };
+        let Some(owner) = item.nodes.iter().copied().min_by_key(rank) else { continue };
+        owners.insert(item.slot, ids[owner]);
+        if let Some(replicas) = &mut layout.replicas {
+            let others = item.nodes.iter().filter(|&&node| node != owner);
+            replicas[item.slot] = others.map(|&node| ids[node].clone()).collect();
         }
     }
-    placement.vacating = packing.vacating().map(|bin| ids[bin].clone()).collect();
-    placement.redirected = redirected.len();
-    (redirected, placement)
+    placement.is_limited = !owners.is_empty() || !placement.unplaced.is_empty();
+    layout.ring = with_owners(std::mem::take(&mut layout.ring), &owners);
+    placement
 }
 
-/// Returns the slots that need room, the largest first. Bins are indices into `ids`. `needed_bytes` gives the room
-/// for a large slot.
-fn sized_slots(
-    cluster: &Cluster,
-    ids: &[&NodeId],
-    places: &Ring,
-    ring: &Ring,
-    needed_bytes: fn(&SlotSize) -> u64,
-) -> Vec<SizedSlot> {
-    // From all members: the new owner of a slot may not have reported it yet.
-    let large = cluster.members.values().flat_map(|member| &member.load.unevictable.large_slots);
-    let large: BTreeMap<Slot, SlotSize> = large.map(|size| (size.slot, *size)).collect();
-    let bin = |ring: &Ring, slot| ids.binary_search(&ring.owner(slot)?).ok();
-    let item = |slot| {
-        let owner = cluster.members.get(&cluster.slots.get(slot).owner.as_ref()?.id)?;
-        let size = large.get(&slot);
-        let bytes = size.map_or(owner.load.unevictable.slot_bytes, needed_bytes);
-        let preferred = bin(ring, slot)?;
-        // Policies may differ: a node that evicts nothing needs room for slots whose owner would evict them.
-        let needs_room = cluster.members[ids[preferred]].load.unevictable.slot_bytes > 0;
-        let bytes = bytes.max(u64::from(needs_room));
-        Some(SizedSlot {
+/// The sizes of the slots, as the members have reported them.
+struct SlotSizes<'a> {
+    cluster: &'a Cluster,
+    large: BTreeMap<Slot, SlotSize>,
+}
+
+impl<'a> SlotSizes<'a> {
+    fn of(cluster: &'a Cluster) -> Self {
+        // From all members: the new owner of a slot may not have reported it yet.
+        let large =
+            cluster.members.values().flat_map(|member| &member.load.unevictable.large_slots);
+        Self { cluster, large: large.map(|size| (size.slot, *size)).collect() }
+    }
+
+    /// Returns the size of a large slot, or else the average of the owner's slots.
+    fn get(&self, slot: Slot) -> SlotSize {
+        let average = || {
+            let owner = self
+                .cluster
+                .slots
+                .get(slot)
+                .owner
+                .as_ref()
+                .and_then(|it| self.cluster.members.get(&it.id));
+            SlotSize {
+                slot,
+                bytes: owner.map_or(0, |it| it.load.unevictable.slot_bytes),
+                evictable_bytes: 0,
+            }
+        };
+        let size = self.large.get(&slot).copied().unwrap_or_else(average);
+        SlotSize {
             slot,
-            bytes: (bytes > 0).then_some(bytes.min(BYTES_MAX))?,
-            total_bytes: size.map_or(bytes, SlotSize::total_bytes).min(BYTES_MAX),
-            is_large: size.is_some(),
-            current: bin(places, slot),
-            preferred,
-        })
-    };
-    let mut items: Vec<SizedSlot> = Slot::all().filter_map(item).collect();
-    items.sort_by_key(|item| std::cmp::Reverse((item.is_large, item.bytes, item.total_bytes)));
-    items
+            bytes: size.bytes.min(BYTES_MAX),
+            evictable_bytes: size.evictable_bytes.min(BYTES_MAX),
+        }
+    }
 }
 
-/// Packs slots with headroom if possible, else up to the limits and somewhat beyond. If that fails too, places as
-/// many as fit.
+fn node_bin<'a>(facts: &Facts<'_>, member: &'a Member) -> NodeBin<'a> {
+    let id = &member.node().id;
+    NodeBin {
+        limit_bytes: limit_bytes(member),
+        free_bytes: member.load.free_bytes.unwrap_or(u64::MAX),
+        domain: &member.info.domain,
+        is_refusing: facts.migrations.backoffs.is_refusing(id) || member.is_spill_unwritable(),
+        is_poor_target: member.is_poor_target(),
+        has_returned: facts.cluster.absences.contains_key(id),
+    }
+}
+
+/// Returns a slot with its size and its nodes, which are indices into `ids`. Returns `None` if its target owner has no share.
+fn sized_slot(
+    facts: &Facts<'_>,
+    sizes: &SlotSizes<'_>,
+    ids: &[&NodeId],
+    earlier: Option<&Layout>,
+    layout: &Layout,
+    slot: Slot,
+) -> Option<SizedSlot> {
+    let cluster = facts.cluster;
+    let index = |id: &NodeId| ids.binary_search(&id).ok();
+    let wanted: Vec<usize> = layout.holders(slot).map(index).collect::<Option<_>>()?;
+    let previous =
+        cluster.ring().owner(slot).into_iter().chain(facts.previous.target_replicas(slot));
+    let previous: Vec<usize> = previous.filter_map(index).collect();
+    let mut nodes: Vec<usize> =
+        facts.holders(earlier, slot).into_iter().filter_map(index).collect();
+    // While a slot migrates it has a surplus copy, which is the one that the last plan does not name.
+    nodes.sort_by_key(|node| (!wanted.contains(node), !previous.contains(node)));
+    nodes.truncate(wanted.len());
+    // Policies may differ: a node that evicts nothing needs room for slots whose owner would evict them.
+    let needs_room = cluster.members[ids[*wanted.first()?]].load.unevictable.slot_bytes > 0;
+    let total_bytes = sizes.get(slot).total_bytes().max(u64::from(needs_room));
+    Some(SizedSlot {
+        slot,
+        bytes: total_bytes,
+        total_bytes,
+        is_large: sizes.large.contains_key(&slot),
+        // A handover has no time to copy its slots.
+        is_pinned: cluster
+            .slots
+            .get(slot)
+            .owner
+            .as_ref()
+            .is_some_and(|it| cluster.is_restarting(it)),
+        wanted,
+        previous,
+        nodes,
+    })
+}
+
+/// Returns the first packing that has room for all copies, or else the one that lacks the least memory.
 fn pack<'a>(
+    mut items: Vec<SizedSlot>,
+    sizes: &SlotSizes<'_>,
+    bins: &'a [NodeBin<'a>],
+    options: PackingOptions,
+) -> BinPacking<'a> {
+    let pack_as_sized = |mut items: Vec<SizedSlot>| {
+        items.sort_by_key(|item| Reverse((item.is_large, item.bytes, item.total_bytes)));
+        if sizes.large.is_empty() {
+            return BinPacking::of(items, bins, options);
+        }
+        let spread = BinPacking::of(items.clone(), bins, options);
+        if spread.is_complete() {
+            return spread;
+        }
+        let best_fit = BinPacking::of(items, bins, PackingOptions { is_best_fit: true, ..options });
+        if best_fit.is_complete() { best_fit } else { spread }
+    };
+    if sizes.large.values().any(|size| size.evictable_bytes > 0) {
+        let packing = pack_as_sized(items.clone());
+        if packing.is_complete() {
+            return packing;
+        }
+        // As a last resort, databases lose their evictable keys.
+        for item in items.iter_mut().filter(|item| item.is_large) {
+            item.bytes = sizes.get(item.slot).bytes.max(1);
+        }
+    }
+    pack_as_sized(items)
+}
+
+/// Returns the nodes that give copies away, and whose new copies do not fit beside the present ones.
+fn vacating_nodes(
     facts: &Facts<'_>,
     ids: &[&NodeId],
-    items: &'a [SizedSlot],
-    excess_bytes: u64,
-) -> BinPacking<'a> {
-    let bins = |scale: &dyn Fn(u64) -> u64| -> Vec<NodeBin> {
-        let bin = |id: &&NodeId| NodeBin {
-            limit_bytes: scale(limit_bytes(&facts.cluster.members[*id])),
-            free_bytes: facts.cluster.members[*id].load.free_bytes.unwrap_or(u64::MAX),
-            // Refusals show the figures to be wrong only if the last plan had room for all slots.
-            is_refusing: facts.migrations.backoffs.is_refusing(facts.cluster.last_tick_ms, id)
-                && facts.previous.placement.unplaced.is_empty(),
-            is_spill_unwritable: facts.cluster.members[*id].is_spill_unwritable(),
-        };
-        ids.iter().map(bin).collect()
-    };
-    let roomy = bins(&|limit| limit - limit / HEADROOM_SHARE);
-    if items.iter().all(|item| item.current.is_some()) {
-        return BinPacking::greedy(items, &roomy);
+    bins: &[NodeBin<'_>],
+    items: &[SizedSlot],
+) -> BTreeSet<NodeId> {
+    let mut peak_bytes = vec![0; ids.len()];
+    let mut givers = BTreeSet::new();
+    for item in items {
+        let present = facts
+            .cluster
+            .slots
+            .get(item.slot)
+            .holders()
+            .filter_map(|it| ids.binary_search(&&it.id).ok());
+        let leaving = present
+            .filter(|node| !item.nodes.contains(node))
+            .inspect(|&node| _ = givers.insert(node));
+        leaving.chain(item.nodes.iter().copied()).for_each(|node| peak_bytes[node] += item.bytes);
     }
-    let full = bins(&|limit| limit + limit / PLANNED_OVERCOMMIT_SHARE);
-    let overfull =
-        bins(&|limit| limit + limit / PLANNED_OVERCOMMIT_SHARE + excess_bytes.min(limit));
-    let complete =
-        [&roomy, &full, &overfull].into_iter().find_map(|bins| BinPacking::complete(items, bins));
-    complete.unwrap_or_else(|| BinPacking::greedy(items, &overfull))
+    let vacating =
+        givers.into_iter().filter(|&node| peak_bytes[node] > bins[node].limit_with_headroom());
+    vacating.map(|node| ids[node].clone()).collect()
 }
 
-/// Returns the most that a node has been above its limit during the present drains, in bytes. A node of the same
-/// size can hold as much.
-fn excess_bytes(facts: &Facts<'_>) -> u64 {
-    let excess = |member: &Member| {
-        let bytes =
-            member.load.unevictable.used_bytes(facts.cluster.slots.owned(&member.node().id));
-        bytes.saturating_sub(limit_bytes(member)).max(facts.previous.placement.excess_bytes)
+/// Returns the most bytes that a node has been above its limit during the present drains; `None` if no node drains.
+fn drain_excess_bytes(facts: &Facts<'_>, sizes: &SlotSizes<'_>) -> Option<u64> {
+    let excess = |id: NodeId| {
+        let bytes: u64 =
+            facts.cluster.held_slots(&id).iter().map(|slot| sizes.get(slot).bytes).sum();
+        bytes
+            .saturating_sub(limit_bytes(&facts.cluster.members[&id]))
+            .max(facts.previous.placement.excess_bytes)
     };
-    let draining =
-        facts.cluster.members.values().filter(|it| it.info.state == MemberState::Draining);
-    draining.map(excess).max().unwrap_or(0)
+    facts.cluster.draining().into_iter().map(excess).max()
 }
 
 /// Returns by how many bytes `target` may exceed its limit for `slots` of `source`: only in a drain that can
 /// succeed, or whose keys would be lost otherwise.
 pub(crate) fn overcommit_bytes(
+    cluster: &Cluster,
     placement: &Placement,
-    source: &Member,
-    target: &Member,
+    [source, target]: [&Member; 2],
+    reason: Reason,
     slots: &SlotSet,
 ) -> u64 {
-    let helps = placement.unplaced.is_empty() || source.load.is_stopping;
+    // The drain has to wait for these migrations, or competes with them for the same memory.
+    let is_needed = reason <= Reason::MissingReplica && !cluster.draining().is_empty();
+    if !is_needed || !placement.unplaced.is_empty() && !source.load.is_stopping {
+        return 0;
+    }
     // The limit for unevictable keys includes the spill file. If that is unwritable, all overcommit stays in memory.
     let limit = match target.is_spill_unwritable() {
         true => target.load.memory_bytes_max.min(BYTES_MAX),
@@ -153,16 +259,11 @@ pub(crate) fn overcommit_bytes(
     let large = source.load.unevictable.large_slots.iter();
     let moving = large.filter(|size| slots.contains(size.slot));
     let evictable = moving.map(|size| size.evictable_bytes).fold(0, u64::saturating_add);
-    match source.info.state == MemberState::Draining && helps {
-        true => {
-            limit / OVERCOMMIT_SHARE + placement.excess_bytes.min(limit) + evictable.min(BYTES_MAX)
-        }
-        false => 0,
-    }
+    limit / OVERCOMMIT_SHARE + placement.excess_bytes.min(limit) + evictable.min(BYTES_MAX)
 }
 
 /// Returns a member's room for unevictable keys, in bytes. One that has not reported it is expected to take anything.
 pub(super) fn limit_bytes(member: &Member) -> u64 {
-    let recovery = &member.load.unevictable;
-    if recovery.is_unknown() { BYTES_MAX } else { recovery.limit_bytes.min(BYTES_MAX) }
+    let unevictable = &member.load.unevictable;
+    if unevictable.is_unknown() { BYTES_MAX } else { unevictable.limit_bytes.min(BYTES_MAX) }
 }

@@ -4,12 +4,16 @@ use std::collections::BTreeSet;
 
 use annulet_ring::{NodeId, ReplicaCandidate, Ring, SlotMap, SlotSet, place_replicas};
 
-use super::facts::Facts;
+use super::facts::{Facts, Layout};
 use super::large_databases::{large_databases, relieve_replicas};
 use crate::coordinator::state::Member;
 
 /// Returns the target replicas for the target owners in `ring`; `None` if slots should have no replicas.
-pub(super) fn target_replicas(facts: &Facts<'_>, ring: &Ring) -> Option<SlotMap<Vec<NodeId>>> {
+pub(super) fn target_replicas(
+    facts: &Facts<'_>,
+    earlier: Option<&Layout>,
+    ring: &Ring,
+) -> Option<SlotMap<Vec<NodeId>>> {
     let candidate = |member: &Member| ReplicaCandidate {
         member: annulet_ring::Member { id: member.node().id.clone(), weight: member.info.weight },
         domain: member.info.domain.clone(),
@@ -26,11 +30,8 @@ pub(super) fn target_replicas(facts: &Facts<'_>, ring: &Ring) -> Option<SlotMap<
     let returned: Vec<_> = facts.cluster.returned_nodes().collect();
     let large: SlotSet = large_databases(facts.cluster).map(|(slot, _)| slot).collect();
     let holders = |slot| {
-        let arriving =
-            facts.migrations.under_way.values().filter(move |it| it.slots.contains(slot));
-        let present = facts.cluster.slots.get(slot).holders().chain(arriving.map(|it| &it.target));
         let former = returned.iter().filter(move |(_, it)| it.held.contains(slot));
-        let mut present: Vec<&NodeId> = present.map(|node| &node.id).collect();
+        let mut present = facts.holders(earlier, slot);
         if large.contains(slot) {
             // The last plan decides which copy is surplus, so that no full sync is in vain.
             present.sort_by_key(|id| !facts.previous.target_replicas(slot).contains(id));
@@ -39,7 +40,7 @@ pub(super) fn target_replicas(facts: &Facts<'_>, ring: &Ring) -> Option<SlotMap<
     };
     (replicas > 0).then(|| {
         let mut targets = place_replicas(ring, &candidates, replicas, &large, holders);
-        match relieve_replicas(facts, ring, &mut targets) {
+        match earlier.is_none() && relieve_replicas(facts, ring, &mut targets) {
             // The relief has changed the nodes' numbers of replicas, which a later plan would even out.
             true => {
                 place_replicas(ring, &candidates, replicas, &large, |slot| targets[slot].iter())

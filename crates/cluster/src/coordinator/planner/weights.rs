@@ -1,11 +1,43 @@
 //! Gives each node a share of the slots in proportion to its weight.
+//!
+//! Unless a weight was set, it follows the node's `maxmemory`. A node with the median limit has the weight 100, and a node with twice as
+//! much memory has 200. Limits that differ by a fifth or less count as equal.
 
 use std::collections::BTreeSet;
 
 use annulet_ring::{NodeId, Ring, balance_except};
 
-use crate::coordinator::state::Cluster;
+use crate::coordinator::api::{WEIGHT_DEFAULT, WEIGHT_MAX};
+use crate::coordinator::state::{Cluster, Standing};
 use crate::message::MemberState;
+
+/// A limit counts as equal to the next lower limit if it is at most 1/5 higher.
+const EQUAL_LIMITS_SHARE: u64 = 5;
+
+/// Returns the new weights of the members whose weights no longer follow their `maxmemory`.
+pub(crate) fn changed_weights(cluster: &Cluster) -> Vec<(NodeId, u32)> {
+    let staying =
+        cluster.members.values().filter(|it| it.standing() != Standing::Leaving).map(|it| &it.info);
+    let mut limits: Vec<u64> =
+        staying.clone().map(|it| it.maxmemory).filter(|&bytes| bytes > 0).collect();
+    limits.sort_unstable();
+    // Fixed steps would separate two nearly equal limits that lie on both sides of a step. So the steps are the gaps between the limits.
+    let groups = limits.chunk_by(|lower, higher| higher - lower <= lower / EQUAL_LIMITS_SHARE);
+    let steps: Vec<u64> = groups.map(|group| group[0]).collect();
+    let step =
+        |bytes: u64| steps.iter().rfind(|&&step| step <= bytes).map(|&step| u128::from(step));
+    let median = limits.get(limits.len().saturating_sub(1) / 2).and_then(|&bytes| step(bytes));
+    let weight = |bytes| match step(bytes).zip(median) {
+        Some((own, median)) => {
+            let weight = (own * u128::from(WEIGHT_DEFAULT) + median / 2) / median;
+            weight.clamp(1, WEIGHT_MAX.into()) as u32
+        }
+        // The node has no limit.
+        None => WEIGHT_DEFAULT,
+    };
+    let changed = staying.filter(|it| !it.has_fixed_weight && it.weight != weight(it.maxmemory));
+    changed.map(|it| (it.node.id.clone(), weight(it.maxmemory))).collect()
+}
 
 /// Returns the ring by the weights, except that the slots of draining and demoted members go only to [`Cluster::drain_targets`].
 pub(super) fn preferred_ring(cluster: &Cluster, places: &Ring) -> Ring {

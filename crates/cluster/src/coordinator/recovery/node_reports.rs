@@ -7,6 +7,7 @@ use annulet_ring::{Generation, NodeRef, Slot, SlotSet};
 use super::Recovery;
 use crate::coordinator::api::{
     DepartedNode, Effect, GRACE_MS, MEMBERS_MAX, SlotRecord, StoredMember, TopologyRank,
+    WEIGHT_DEFAULT,
 };
 use crate::coordinator::state::{Cluster, Member, Rebuild, ReportedDeparture};
 use crate::message::{MemberInfo, MemberState, Registration, find};
@@ -260,7 +261,9 @@ pub(crate) fn member_info(registration: &Registration) -> MemberInfo {
         node: registration.node.clone(),
         addresses: registration.addresses.clone(),
         state: MemberState::Joining,
-        weight: registration.weight,
+        weight: registration.weight.unwrap_or(WEIGHT_DEFAULT),
+        has_fixed_weight: registration.weight.is_some(),
+        maxmemory: registration.maxmemory,
         domain: registration.domain.clone(),
         pid: registration.pid,
         is_persistent: registration.disk.is_some(),

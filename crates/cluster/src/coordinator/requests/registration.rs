@@ -190,10 +190,20 @@ impl Registrar<'_> {
         let node = &registration.node;
         let Some(member) = self.cluster.members.get_mut(&node.id) else { return };
         // The weight may have changed since the process started.
-        let MemberInfo { state, weight, is_out_of_service, is_restarting, .. } = member.info;
+        let MemberInfo {
+            state,
+            weight,
+            has_fixed_weight,
+            maxmemory,
+            is_out_of_service,
+            is_restarting,
+            ..
+        } = member.info;
         let fresh = MemberInfo {
             state,
             weight,
+            has_fixed_weight,
+            maxmemory,
             is_out_of_service,
             is_restarting,
             ..member_info(registration)
@@ -381,7 +391,7 @@ fn rejection_reason(cluster: &Cluster, registration: &Registration) -> Option<St
             "it announces {}, which only its own machine can reach, and {elsewhere} is a member; use --listen or --announce with an address that the other nodes can reach",
             addresses.peer
         )
-    } else if !(1..=WEIGHT_MAX).contains(weight) {
+    } else if let Some(weight) = weight.filter(|it| !(1..=WEIGHT_MAX).contains(it)) {
         format!("a weight of {weight} is out of range; choose 1 to {WEIGHT_MAX}, 100 is usual")
     } else if let Some(epoch) = registration.epochs().find(|epoch| epoch.0 > EPOCH_REPORTED_MAX) {
         format!("epoch {epoch} was never issued; check that the node runs an unmodified release")

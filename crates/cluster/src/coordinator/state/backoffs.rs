@@ -119,11 +119,9 @@ impl Backoffs {
         self.of_full(target).is_some_and(|it| now_ms < it.until_ms)
     }
 
-    /// Returns whether a node has recently refused migrations again and again for lack of memory.
-    pub(crate) fn is_refusing(&self, now_ms: u64, target: &NodeId) -> bool {
-        self.of_full(target).is_some_and(|it| {
-            it.failures >= FAILING_AFTER && now_ms < it.until_ms + DRAIN_BACKOFF_MAX_MS
-        })
+    /// Returns whether a node has refused migrations again and again for lack of memory, and has accepted none since.
+    pub(crate) fn is_refusing(&self, target: &NodeId) -> bool {
+        self.of_full(target).is_some_and(|it| it.failures >= FAILING_AFTER)
     }
 
     /// Returns the error of a node that has had no memory for so long that waiting does not help.

@@ -219,6 +219,22 @@ impl Cluster {
         self.slots.slots_where(|record| record.owner.as_ref().is_some_and(|owner| owner.id == *id))
     }
 
+    /// Returns the slots that a node owns or replicates.
+    pub(crate) fn held_slots(&self, id: &NodeId) -> SlotSet {
+        self.slots.slots_where(|record| record.holders().any(|node| node.id == *id))
+    }
+
+    /// Changes the published data of a member. Stores and publishes the data if it differs.
+    pub(crate) fn update_member(&mut self, id: &NodeId, change: impl FnOnce(&mut MemberInfo)) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        let before = member.info.clone();
+        change(&mut member.info);
+        if member.info != before {
+            let (info, stay) = (member.info.clone(), member.stay);
+            self.put_member(&info, stay);
+        }
+    }
+
     /// Stores and publishes the present data of a member.
     pub(crate) fn put_member(&mut self, info: &MemberInfo, stay: bool) {
         self.output.changed_members.insert(info.node.id.clone());

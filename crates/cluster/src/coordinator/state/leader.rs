@@ -27,6 +27,8 @@ pub(crate) struct LeaderTimers {
     pub(crate) restored_check_ms: u64,
     /// When the synced positions of the members may be stored next.
     pub(crate) positions_due_ms: u64,
+    /// Set while a drain lacks memory according to the plan: when the sizes are checked again.
+    pub(crate) drain_check_ms: Option<u64>,
 }
 
 /// The right to decide about slots. Only [`Phase::leader`](super::Phase::leader) creates it.

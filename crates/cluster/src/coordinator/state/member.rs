@@ -85,6 +85,7 @@ pub(crate) struct Member {
 
 impl Member {
     pub(crate) fn new(stored: StoredMember, trusted_until_ms: u64) -> Self {
+        let maxmemory = stored.info.maxmemory;
         Self {
             info: stored.info,
             stay: stored.stay,
@@ -96,7 +97,7 @@ impl Member {
             answered_ms: None,
             // Treated as busy until its first heartbeat, so that a restart of the NameNode does not disturb its
             // clients.
-            load: Load { commands_per_second: u64::MAX, ..Load::default() },
+            load: Load { commands_per_second: u64::MAX, maxmemory, ..Load::default() },
             acknowledged: 0,
             trusted_until_ms,
             health_check: None,

@@ -18,6 +18,8 @@ pub(crate) struct Observations {
     pub(crate) relapses: RelapseHistory,
     /// The members with the most broken connections at the last tick, the worst first; empty if no connection is broken.
     pub(crate) suspects: Vec<NodeId>,
+    /// Set after a member has reported another `maxmemory`: when the weights follow.
+    pub(crate) maxmemory_due_ms: Option<u64>,
     /// The distance of this NameNode's wall clock from its boot clock, in milliseconds.
     pub(crate) clock_reading: Option<i64>,
 }

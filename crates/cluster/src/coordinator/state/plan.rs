@@ -30,7 +30,7 @@ impl fmt::Display for Reason {
             Self::Return => "a node has returned",
             Self::Drain => "a node is draining",
             Self::Unhealthy => "a node is demoted or has failed",
-            Self::Memory => "their owner needs its memory for other slots",
+            Self::Memory => "a node needs its memory for other slots",
             Self::MissingReplica => "they lack a replica",
             Self::HotSlot => "a node is overloaded",
             Self::LargeDatabase => "large databases are spread over the nodes",
@@ -72,10 +72,14 @@ pub(crate) struct Placement {
     pub(crate) large: SlotSet,
     /// Slots for which no node has room. They move last.
     pub(crate) unplaced: SlotSet,
+    /// If there are unplaced slots: about how many more bytes of memory the nodes need.
+    pub(crate) missing_bytes: u64,
+    /// Slots of which a copy moves to make room for another slot.
+    pub(crate) displaced: SlotSet,
     /// Nodes that have room for their new slots only after they have given others away.
     pub(crate) vacating: BTreeSet<NodeId>,
-    /// The number of slots that go elsewhere than the weights say, or stay.
-    pub(crate) redirected: usize,
+    /// Whether some copies go elsewhere than the weights say, or stay.
+    pub(crate) is_limited: bool,
     /// The most that a node has been above its limit during the present drains, in bytes.
     pub(crate) excess_bytes: u64,
 }
@@ -105,11 +109,12 @@ pub(crate) struct PlanBasis {
 /// The facts about one member whose change needs a new plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct MemberFacts {
-    incarnation: Incarnation,
+    pub(crate) incarnation: Incarnation,
     pub(crate) standing: Standing,
     pub(crate) is_restarting: bool,
     pub(crate) has_wrong_clock: bool,
     weight: u32,
+    pub(crate) maxmemory: u64,
     is_impaired: bool,
     is_spill_unwritable: bool,
 }
@@ -122,6 +127,7 @@ impl MemberFacts {
             is_restarting: member.info.is_restarting,
             has_wrong_clock: member.clock.is_wrong,
             weight: member.info.weight,
+            maxmemory: member.info.maxmemory,
             is_impaired: member.is_impaired(),
             is_spill_unwritable: member.is_spill_unwritable(),
         }

@@ -166,7 +166,10 @@ fn small_slots_make_room_for_a_database() {
 #[test]
 fn a_drain_without_room_is_called_off_unless_the_node_is_stopping() {
     let nodes: &[&[u64]] = &[&[70, 10], &[70]];
-    assert_eq!(SizedCluster::new(nodes).drain(), Some(MemberState::Active));
+    let mut cluster = SizedCluster::new(nodes);
+    assert_eq!(cluster.drain(), Some(MemberState::Active));
+    assert!(cluster.world.has_note("about 74 MB are missing"), "{:#?}", cluster.world.notes);
+    assert!(cluster.world.moved.iter().all(|&moves| moves == 0));
 
     let mut cluster = SizedCluster { is_stopping: true, ..SizedCluster::new(nodes) };
     assert_eq!(cluster.drain(), Some(MemberState::Draining));
@@ -232,4 +235,61 @@ fn a_move_is_urgent_only_if_the_replica_is_stopping_too() {
         };
         assert_eq!(world.process("a").inbox.iter().any(is_urgent), is_replica_stopping);
     }
+}
+
+impl TestCluster {
+    fn start_with_maxmemory(&mut self, name: &'static str, mib: u64) {
+        self.add_process(name);
+        self.process(name).load.maxmemory = mib << 20;
+        self.connect(name);
+    }
+
+    fn weights(&self) -> Vec<u32> {
+        self.stored.members.values().map(|it| it.info.weight).collect()
+    }
+}
+
+#[test]
+fn weights_follow_maxmemory_and_nearly_equal_nodes_stay_equal() {
+    let cases: [(&[u64], &[u32]); 5] = [
+        (&[32, 32, 32, 128], &[100, 100, 100, 400]),
+        (&[1000, 1024, 1150], &[100, 100, 100]),
+        (&[500, 1000, 1100, 3000, 3100], &[50, 100, 100, 300, 300]),
+        (&[0, 64], &[100, 100]),
+        (&[1, 1000, 1 << 30], &[1, 100, WEIGHT_MAX]),
+    ];
+    for (limits, weights) in cases {
+        let mut world = TestCluster::new();
+        ["a", "b", "c", "d", "e"]
+            .into_iter()
+            .zip(limits)
+            .for_each(|(name, &mib)| world.start_with_maxmemory(name, mib));
+        world.settle();
+        assert_eq!(world.weights(), weights);
+        let quota = SLOT_COUNT * weights[0] as usize / weights.iter().sum::<u32>() as usize;
+        assert!(world.owned("a").len().abs_diff(quota) <= 1);
+    }
+}
+
+#[test]
+fn a_new_maxmemory_changes_a_weight_unless_all_nodes_get_it_or_the_weight_was_set() {
+    let mut world = TestCluster::new();
+    ["a", "b", "c"].into_iter().for_each(|name| world.start_with_maxmemory(name, 100));
+    world.settle();
+    for name in ["a", "b", "c"] {
+        world.process(name).load.maxmemory = 200 << 20;
+        world.run(400);
+    }
+    world.run(3000);
+    assert!(world.moved.iter().all(|&moves| moves == 0));
+
+    world.rebalance(&[("b", 100)], false).unwrap();
+    world.process("b").load.maxmemory = 100 << 20;
+    world.process("c").load.maxmemory = 400 << 20;
+    world.run(3000);
+    assert_eq!(world.weights(), [100, 100, 200]);
+    world.restart_name_node();
+    world.reconnect_all();
+    world.settle();
+    assert_eq!((world.weights(), world.owned("c").len()), (vec![100, 100, 200], SLOT_COUNT / 2));
 }

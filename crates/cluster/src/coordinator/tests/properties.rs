@@ -123,6 +123,60 @@ impl RandomCluster {
         self.world.withheld.pop_front().map(|commit| self.world.step(commit)).is_some()
     }
 
+    fn slot_bytes(&self, slot: Slot) -> u64 {
+        let database = slot.database().and_then(|db| self.facts.database_mib.get(&db));
+        database.map_or(self.facts.spread_mib * MIB / SLOT_COUNT as u64, |mib| mib * MIB)
+    }
+
+    fn limit_bytes(&self, id: &NodeId) -> u64 {
+        self.facts.nodes[NAMES.iter().position(|name| *name == id.as_str()).unwrap()].limit_mib
+            * MIB
+    }
+
+    fn used_bytes(&self, id: &NodeId) -> u64 {
+        self.world.coordinator.cluster.held_slots(id).iter().map(|slot| self.slot_bytes(slot)).sum()
+    }
+
+    /// Ends the batches that are held back. A target refuses a batch for which it has no memory, as a DataNode does.
+    fn end_batches(&mut self) {
+        while let Some(Event::Message { link, message }) = self.world.withheld.pop_front() {
+            let ToNameNode::Commit { attempt, .. } = message else { continue };
+            let order =
+                self.world.processes.values().flat_map(|it| &it.inbox).find_map(|it| match it {
+                    ToNode::Migrate(order) if order.attempt == attempt => Some(order),
+                    _ => None,
+                });
+            let MigrationOrder { kind, target, slots, overcommit_bytes, .. } = order.unwrap();
+            let limit = self.limit_bytes(&target.id) + overcommit_bytes;
+            let needed = self.used_bytes(&target.id)
+                + slots.iter().map(|it| self.slot_bytes(it)).sum::<u64>();
+            let fits = match kind {
+                MigrationKind::Switchover => true,
+                MigrationKind::Move => needed <= limit,
+                MigrationKind::FullSync => needed <= limit - limit / 16,
+            };
+            let refusal = ToNameNode::Abort {
+                attempt,
+                reason: "full".to_owned(),
+                cause: AbortCause::TargetFull,
+            };
+            self.world.step(Event::Message { link, message: if fits { message } else { refusal } });
+        }
+    }
+
+    /// Returns whether all copies fit on these nodes with a tenth to spare, if each copy goes to the node with the most room.
+    fn fits_on(&self, names: &[&str]) -> bool {
+        let room = |name: &&str| self.limit_bytes(&NodeId::new(name).unwrap()) / 10 * 9;
+        let mut rooms: Vec<u64> = names.iter().map(room).collect();
+        let mut sizes: Vec<u64> = Slot::all().map(|slot| self.slot_bytes(slot)).collect();
+        sizes.sort_unstable();
+        sizes.into_iter().rev().all(|bytes| {
+            rooms.sort_unstable();
+            let mut emptiest = rooms.iter_mut().rev().take(self.facts.replicas + 1);
+            emptiest.all(|room| room.checked_sub(bytes).map(|left| *room = left).is_some())
+        })
+    }
+
     fn holders(&self) -> Vec<Vec<NodeRef>> {
         self.world.stored.slots.iter().map(|it| it.holders().cloned().collect()).collect()
     }
@@ -141,13 +195,6 @@ proptest! {
             // An absence ends with the tick after its last migration.
             cluster.world.step(Event::Tick);
             if cluster.world.coordinator.looks_settled() {
-                // A plan that redirects slots for memory leaves uneven shares, which the next plan evens out (docs/known-issues.md).
-                if cluster.world.leader().plan.placement.redirected > 0 {
-                    cluster.replan();
-                    if !cluster.world.coordinator.looks_settled() {
-                        continue;
-                    }
-                }
                 let version = cluster.world.stored.version;
                 cluster.replan();
                 let notes = &cluster.world.notes;
@@ -173,6 +220,36 @@ proptest! {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_drain_succeeds_if_all_copies_fit_with_a_tenth_to_spare(mut facts in cluster_facts(), fill_percent in 70..=100_u64) {
+        // The other nodes get as full as the property allows, or nearly so.
+        let names = &NAMES[..facts.founders];
+        let mut cluster = RandomCluster::new(ClusterFacts { spread_mib: 0, ..facts.clone() });
+        while cluster.fits_on(&names[1..]) {
+            facts.spread_mib = cluster.facts.spread_mib * fill_percent / 100;
+            cluster.facts.spread_mib += 50;
+        }
+        let mut cluster = RandomCluster::new(facts);
+        let is_within_limit = |name: &&str| {
+            let id = NodeId::new(name).unwrap();
+            cluster.used_bytes(&id) <= cluster.limit_bytes(&id)
+        };
+        if !cluster.fits_on(&names[1..]) || !names.iter().all(is_within_limit) {
+            return Ok(());
+        }
+        cluster.world.hold_after(0);
+        cluster.world.drain("a", false).unwrap();
+        for _ in 0..100 {
+            cluster.end_batches();
+            cluster.report_sizes();
+            if cluster.world.state("a") != Some(MemberState::Draining) {
+                break;
+            }
+            cluster.world.run(500);
+        }
+        prop_assert_eq!(cluster.world.state("a"), None, "{:#?}", cluster.world.notes);
     }
 
     #[test]

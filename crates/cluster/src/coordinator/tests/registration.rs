@@ -201,8 +201,8 @@ fn registrations_that_make_no_sense_are_refused_with_what_to_do() {
         Refusal::Invalid,
         "announce host:port",
     );
-    refused(&|it| it.weight = 0, Refusal::Invalid, "a weight of 0");
-    refused(&|it| it.weight = u32::MAX, Refusal::Invalid, "choose 1 to 10000");
+    refused(&|it| it.weight = Some(0), Refusal::Invalid, "a weight of 0");
+    refused(&|it| it.weight = Some(u32::MAX), Refusal::Invalid, "choose 1 to 10000");
     refused(&|it| it.epoch_max = Epoch(u64::MAX), Refusal::Invalid, "was never issued");
     let unheard_of = SlotsConfig {
         slots: SlotSet::from_iter([Slot::FIRST]),

@@ -40,6 +40,8 @@ fn member() -> MemberInfo {
         addresses: addresses(),
         state: MemberState::Draining,
         weight: 100,
+        has_fixed_weight: false,
+        maxmemory: 0,
         domain: FailureDomain { zone: "east".into(), host: "h1".into() },
         pid: 4711,
     }
@@ -104,7 +106,8 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             cluster_id: Some("0".repeat(32)),
             node: node("a:1", 0),
             addresses: addresses(),
-            weight: 100,
+            weight: Some(100),
+            maxmemory: 0,
             domain: FailureDomain::default(),
             pid: 1,
             release: "0.1.0 \"quoted\" \u{1f980}".into(),

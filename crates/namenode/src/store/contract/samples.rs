@@ -26,6 +26,8 @@ pub(crate) fn member(id: &str) -> StoredMember {
         addresses,
         state: MemberState::Draining,
         weight: 3,
+        has_fixed_weight: true,
+        maxmemory: 1 << 30,
         pid: 9,
     };
     StoredMember { info, stay: true, synced_position: 7 }
