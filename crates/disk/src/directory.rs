@@ -55,6 +55,8 @@ pub struct DiskUsage {
     pub snapshot_bytes: u64,
     /// Free bytes of the file system.
     pub available_bytes: u64,
+    /// All bytes of the file system.
+    pub capacity_bytes: u64,
 }
 
 /// A data directory that this process has locked.
@@ -189,6 +191,8 @@ impl DataDirectory {
                 .into_iter()
                 .map(|it| size(self.snapshot_path(it)))
                 .sum(),
+            capacity_bytes: fs::capacity_bytes(&self.path)
+                .map_err(DiskError::io(&self.path, "read"))?,
             available_bytes: fs::available_bytes(&self.path)
                 .map_err(DiskError::io(&self.path, "read"))?,
         })

@@ -13,6 +13,6 @@ use self::real as system;
 use self::sim as system;
 
 pub use self::system::{
-    DirectoryLock, File, available_bytes, create_directory, list, lock_directory, remove, rename,
-    size, sync_directory,
+    DirectoryLock, File, available_bytes, capacity_bytes, create_directory, list, lock_directory,
+    remove, rename, size, sync_directory,
 };

@@ -51,7 +51,8 @@ fn check_members(cluster: &Cluster) {
         assert_eq!(cluster.links.get(&link), Some(id), "a member has the link of another one");
     }
     let demoted = cluster.members.values().filter(|member| member.demotion.is_some());
-    assert!(demoted.count() <= 1, "several members are demoted (R25)");
+    let zones: BTreeSet<_> = demoted.map(|member| &member.info.domain.zone).collect();
+    assert!(zones.len() <= 1, "members of several zones are demoted (R25)");
     for member in cluster.output.changed_members.iter().filter_map(|id| cluster.members.get(id)) {
         let node = member.node();
         assert!(cluster.departed.iter().all(|it| it.node != *node), "{node} has returned (R9)");

@@ -12,7 +12,8 @@ use crate::policy::ClusterPolicy;
 pub struct HealthReport {
     /// How long the present operation on the log or the spill file has taken, beyond what its size explains.
     pub disk_stall_ms: u64,
-    /// How long the log has been unwritable because of errors. A full disk does not count.
+    /// How long the disk has been refusing writes or failing reads, for example because it is full. Failures that follow each other
+    /// closely add up.
     pub disk_failure_ms: u64,
     /// How long the slowest worker thread has not taken a task.
     pub worker_stall_ms: u64,
@@ -26,11 +27,11 @@ pub struct HealthReport {
 pub enum HealthProblem {
     /// An operation on the node's disk does not end.
     DiskHung,
-    /// The node's disk returns errors. Reads are still served.
+    /// The node's disk is full or returns errors. Keys in memory can still be read.
     DiskFailed,
     /// A worker thread of the node takes no tasks.
     WorkerStuck,
-    /// The node has no connection with most of the other DataNodes.
+    /// Data does not get through between the node and several other DataNodes.
     Partitioned,
     /// The node stalls again and again, and serves between the stalls.
     Stalling,
@@ -68,12 +69,18 @@ impl HealthProblem {
         }
     }
 
+    /// Returns whether requests for the node's slots fail for as long as the problem lasts.
+    pub fn fails_requests(self) -> bool {
+        self.is_outage() || self == Self::DiskFailed
+    }
+
     /// Returns what an operator should do about the problem.
     pub fn advice(self) -> &'static str {
         match self {
-            Self::DiskHung | Self::DiskFailed => "check its disk",
+            Self::DiskHung => "check its disk",
+            Self::DiskFailed => "check its disk and the free space there",
             Self::WorkerStuck => "restart it",
-            Self::Partitioned => "check the network and the firewall of its peer port",
+            Self::Partitioned => "check the network, its MTU, and the firewall of the peer port",
             Self::Stalling | Self::Flapping => {
                 "check its machine for CPU limits, swapping and packet loss"
             }
@@ -85,9 +92,9 @@ impl fmt::Display for HealthProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::DiskHung => "its disk hangs",
-            Self::DiskFailed => "its disk has failed",
+            Self::DiskFailed => "its disk is full or has failed",
             Self::WorkerStuck => "a worker thread is stuck",
-            Self::Partitioned => "it cannot reach most of the other DataNodes",
+            Self::Partitioned => "it cannot reach several other DataNodes",
             Self::Stalling => "it stalls again and again",
             Self::Flapping => "it has fallen silent and rejoined several times",
         })

@@ -53,7 +53,7 @@ pub struct Load {
     /// Bytes that still fit before the node evicts keys; `None`: it has no limit, or its policies evict none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub free_bytes: Option<u64>,
-    /// Members that the node cannot reach, or some of them if there are many.
+    /// Members to which the node cannot send data reliably, or some of them if there are many.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<NodeId>,
     /// The node's wall clock, in milliseconds since 1970.
@@ -70,7 +70,7 @@ pub struct Load {
     pub sharding_refusals: Vec<ShardingRefusal>,
     /// Number of transactions of the node's clients that had keys in several slots, since the node started.
     pub split_transactions: u64,
-    /// OOM replies, if the latest one is recent.
+    /// The commands that the node has refused with `-OOM`, if the latest one is recent. Errors that it has only forwarded do not count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oom_errors: Option<RecentErrors>,
     /// The keys that the node cannot evict, and its room for such keys.
@@ -92,6 +92,9 @@ pub struct Load {
     /// Why the node cannot write to its data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_error: Option<String>,
+    /// Whether the disk of the node's data directory has too little free space to take over more slots.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_disk_nearly_full: bool,
     /// The position up to which the node's log is durable.
     pub synced_position: u64,
     /// The values of the settings for eviction and durability that should be the same on all nodes, by name.

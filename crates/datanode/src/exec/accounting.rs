@@ -121,7 +121,7 @@ fn record_refusal(node: &Node, client_id: u64, db: u8, names: &[&str]) {
 }
 
 /// Returns whether a reply says that a command or a transaction was refused by a full node.
-fn is_out_of_memory(reply: &[u8]) -> bool {
+pub(super) fn is_out_of_memory(reply: &[u8]) -> bool {
     reply.starts_with(b"-OOM")
         || reply.starts_with(b"-EXECABORT") && reply.windows(3).any(|word| word == b"OOM")
 }

@@ -285,6 +285,7 @@ fn make_room(
         !fits || node.durability.replication.is_replica_out_of_memory(slots, call.db.kind());
     // Scripts and transactions decide by their own commands and flags, before their first write.
     if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
+        node.stats.refusals.add("OOM", 1);
         return Err(Refusal::OutOfMemory);
     }
     Ok(is_full)

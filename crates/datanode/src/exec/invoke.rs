@@ -5,6 +5,7 @@ use annulet_commands::{Context, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
+use super::accounting::is_out_of_memory;
 use super::call::{Call, NotRun};
 use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
@@ -238,7 +239,15 @@ impl<'n> Invocation<'n> {
         reply: &mut Reply<'_>,
     ) -> Outcome {
         if call.spec.runs_other_commands() {
-            supervisor::run(self, call, context, reply)
+            let start = reply.position();
+            let outcome = supervisor::run(self, call, context, reply);
+            let is_refusal = |error: &Error| error.to_string().contains("OOM");
+            if self.is_out_of_memory
+                && (outcome.as_ref().is_err_and(is_refusal) || is_out_of_memory(reply.since(start)))
+            {
+                self.node.stats.refusals.add("OOM", 1);
+            }
+            outcome
         } else {
             annulet_commands::run(context, call.spec, call.args, reply)
         }

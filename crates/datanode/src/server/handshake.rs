@@ -104,7 +104,7 @@ async fn serve(
     }
 }
 
-/// Gives a connection of another node to a worker or to a thread for migrations. Leases are granted on this thread.
+/// Gives a connection of another node to a worker or to a thread for migrations. Leases and tests of the network stay on this thread.
 async fn pass_on(
     node: &Arc<Node>,
     socket: Socket,
@@ -125,6 +125,11 @@ async fn pass_on(
             // A node that leaves does not wait for this connection.
             drop(inbound);
             replication::leases::grant(node, socket, &greeting.node).await;
+            Ok(())
+        }
+        LinkPurpose::Echo => {
+            drop(inbound);
+            crate::peer::reachability::echo(socket).await;
             Ok(())
         }
         LinkPurpose::Link | LinkPurpose::Replication => {

@@ -102,6 +102,8 @@ pub(crate) struct Stats {
     pub(crate) watched_keys: AtomicU64,
     /// The boot time in milliseconds at which a client last got an OOM error; 0: never.
     pub(crate) oom_reply_at_ms: AtomicU64,
+    /// The commands that this node has refused as the owner of their keys. Only `-OOM` is counted.
+    pub(crate) refusals: ErrorCounts,
     /// Number of members that have left the cluster or died, as far as this node has seen them.
     pub(crate) departed_members: AtomicU64,
     pub(crate) slots_sent: AtomicU64,
@@ -256,6 +258,7 @@ impl Stats {
         *self.baseline() = counted;
         self.calls.reset();
         self.errors.reset();
+        self.refusals.reset();
         self.sharding_refusals.reset();
         self.stalls.iter().for_each(|count| count.store(0, Relaxed));
         self.lock_micros_max.store(0, Relaxed);

@@ -487,6 +487,7 @@ impl ControlLink<'_> {
             replication_lag_bytes: node.durability.replication.lag_bytes(),
             replicates_synchronously: node.durability.replication.is_synchronous(),
             disk_error: node.durability.log().and_then(LogQueue::error),
+            is_disk_nearly_full: super::watchdog::is_disk_nearly_full(node),
             synced_position: node.durability.log().map_or(0, LogQueue::synced),
             settings: settings::compared_values(node),
             has_unsynced_topology: node
@@ -506,7 +507,7 @@ impl ControlLink<'_> {
             databases,
             sharding_refusals: node.stats.sharding_refusals.recent(clock::boot_millis()),
             split_transactions: stats::get(&node.stats.split_transactions),
-            oom_errors: node.stats.errors.recent("OOM", clock::boot_millis()),
+            oom_errors: node.stats.refusals.recent("OOM", clock::boot_millis()),
         };
         ToNameNode::Heartbeat { sequence, version, load }
     }

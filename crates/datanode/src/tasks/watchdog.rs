@@ -10,8 +10,8 @@ use annulet_cluster::message::HealthReport;
 use annulet_net::clock;
 
 use crate::durability::log_queue::LogQueue;
-use crate::durability::positions::DiskFault;
 use crate::node::Node;
+use crate::state::stats;
 
 /// The time between two measurements, in milliseconds.
 const TICK_MS: u64 = 100;
@@ -19,6 +19,42 @@ const TICK_MS: u64 = 100;
 const PAUSE_MS_MIN: u64 = 100;
 /// A disk that writes this many bytes per millisecond, which is 20 MB/s, is slow and does not hang.
 const DISK_BYTES_PER_MS_MIN: u64 = 20_000;
+/// Failures of the disk add up until it has worked for this many milliseconds.
+const RECOVERY_MS: u64 = 2_000;
+/// A disk is nearly full if less than 1/5 of it is free, and less than `maxmemory`.
+const NEARLY_FULL_SHARE: u64 = 5;
+
+/// Measures for how long a disk has been failing. A disk that works for a moment between its failures has not recovered.
+#[derive(Debug, Default)]
+struct FailureTimer {
+    /// The time since the first failure, up to the latest one.
+    failing_ms: u64,
+    /// The time since the latest failure.
+    working_ms: u64,
+}
+
+impl FailureTimer {
+    /// Returns the length of the present series of failures in milliseconds.
+    fn tick(&mut self, has_failed: bool, elapsed_ms: u64) -> u64 {
+        self.working_ms += elapsed_ms;
+        if has_failed {
+            self.failing_ms += if self.failing_ms > 0 { self.working_ms } else { elapsed_ms };
+            self.working_ms = 0;
+        } else if self.working_ms >= RECOVERY_MS {
+            self.failing_ms = 0;
+        }
+        self.failing_ms
+    }
+}
+
+/// Returns whether the disk of the data directory has too little free space to take over more slots.
+pub(crate) fn is_disk_nearly_full(node: &Node) -> bool {
+    node.durability.persistence.as_ref().is_some_and(|persistence| {
+        let usage = persistence.snapshots.lock().usage;
+        let max = Some(node.memory.max()).filter(|&max| max > 0).unwrap_or(u64::MAX);
+        usage.available_bytes < max.min(usage.capacity_bytes / NEARLY_FULL_SHARE)
+    })
+}
 
 /// Measures for how long some work has made no progress.
 #[derive(Debug, Default)]
@@ -41,7 +77,8 @@ impl StallTimer {
 #[derive(Debug, Default)]
 struct Watchdog {
     log: StallTimer,
-    log_failure: StallTimer,
+    disk_failures: FailureTimer,
+    spill_read_errors: u64,
     spill_reads: StallTimer,
     spill_writes: StallTimer,
     workers: StallTimer,
@@ -74,17 +111,21 @@ impl Watchdog {
         let log = node.durability.log();
         let log_ms = self.log.tick(log.and_then(LogQueue::busy_since_ms), elapsed_ms);
         let mut disk_stall_ms = beyond(log_ms, log.map_or(0, LogQueue::unsynced_bytes));
+        // Any fault of the log refuses writes. An unwritable spill file does not count, since the eviction policy then applies.
+        let mut has_disk_failed = log.and_then(LogQueue::fault).is_some();
         if let Some(spill) = &node.memory.spill {
+            let read_errors = stats::get(&spill.store.counters.read_errors);
+            has_disk_failed |=
+                std::mem::replace(&mut self.spill_read_errors, read_errors) < read_errors;
             let reads = &spill.store.pending_reads;
             let writes = &spill.store.pending_writes;
             let read_ms = self.spill_reads.tick(reads.progress(), elapsed_ms);
             let write_ms = self.spill_writes.tick(writes.progress(), elapsed_ms);
             disk_stall_ms = disk_stall_ms.max(read_ms).max(beyond(write_ms, writes.bytes()));
         }
-        let has_log_failed = log.and_then(LogQueue::fault) == Some(DiskFault::Failed);
         HealthReport {
             disk_stall_ms,
-            disk_failure_ms: self.log_failure.tick(has_log_failed.then_some(0), elapsed_ms),
+            disk_failure_ms: self.disk_failures.tick(has_disk_failed, elapsed_ms),
             worker_stall_ms: self.workers.tick(node.workers.ping(), elapsed_ms),
             paused_ms: self.paused_ms,
         }
@@ -96,6 +137,14 @@ mod tests {
     use super::*;
     use crate::config::Config;
     use crate::tests::member::{Member, until};
+
+    #[test]
+    fn a_disk_that_fails_again_and_again_has_not_recovered_in_between() {
+        let mut timer = FailureTimer::default();
+        let series =
+            [true, false, true, false, false, true].map(|has_failed| timer.tick(has_failed, 1000));
+        assert_eq!(series, [1000, 1000, 3000, 3000, 0, 1000]);
+    }
 
     #[tokio::test]
     async fn a_stuck_worker_is_measured_and_a_pause_of_the_process_is_not_held_against_it() {

@@ -73,7 +73,9 @@ async fn a_node_that_cannot_reach_an_owner_names_it_until_it_can() {
 
     crate::server::handshake::listen(&owner.node, tcp::listen(&peer).expect("the same port"));
     client.receives(&b"$-1\r\n".repeat(3)).await;
-    assert!(member.node.network.unreachable.ids(&member.node.topology.view()).is_empty());
+    let is_reached =
+        || member.node.network.unreachable.ids(&member.node.topology.view()).is_empty();
+    super::member::until("a test passes", is_reached).await;
     let coalesced = stats::get(&member.node.stats.coalesced_reads);
     assert!(stats::get(&owner.node.stats.peer_commands_received) + coalesced >= 3);
 }

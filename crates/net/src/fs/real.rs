@@ -116,6 +116,12 @@ pub fn size(path: &Path) -> io::Result<u64> {
     Ok(std::fs::metadata(path)?.len())
 }
 
+/// Returns the size of the file system of a directory, in bytes.
+pub fn capacity_bytes(path: &Path) -> io::Result<u64> {
+    let figures = rustix::fs::statvfs(path)?;
+    Ok(figures.f_blocks.saturating_mul(figures.f_frsize))
+}
+
 /// Returns the bytes that are free for this user on the file system of a directory.
 pub fn available_bytes(path: &Path) -> io::Result<u64> {
     let figures = rustix::fs::statvfs(path)?;

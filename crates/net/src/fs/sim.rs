@@ -154,6 +154,11 @@ pub fn available_bytes(_path: &Path) -> io::Result<u64> {
     Ok(with_disk(sim::host(), |disk| disk.available_bytes()))
 }
 
+/// Returns the size of this host's disk, in bytes.
+pub fn capacity_bytes(_path: &Path) -> io::Result<u64> {
+    Ok(with_disk(sim::host(), |disk| disk.capacity_bytes()))
+}
+
 fn change_name(from: String, to: Option<String>) -> io::Result<()> {
     with_disk(sim::host(), |disk| {
         let inode = disk.find(&from)?;

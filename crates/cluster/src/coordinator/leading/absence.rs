@@ -132,7 +132,7 @@ fn is_absence_over(leader: &Leader<'_>, now_ms: u64, id: &NodeId) -> bool {
         !is_due || leader.cluster.members.get(&route.source).is_some_and(Member::is_reachable)
     };
     let has_work = leader.migrations.touches(id) || waiting.clone().any(can_start);
-    !has_work || is_due && waiting.any(|route| leader.migrations.backoffs.is_failing(route))
+    !has_work || is_due && waiting.any(|route| leader.is_failing(route))
 }
 
 /// Returns for how many more milliseconds the cluster waits for a node.

@@ -7,8 +7,9 @@
 //! involves all nodes.
 //!
 //! Invariants (R25)
-//! - At most one member is demoted.
-//! - A member is demoted only while slots have replicas and at least half of the other members are healthy.
+//! - The demoted members are in one [failure domain](shares_failure_domain), so a fault that spreads does not demote node after node.
+//! - A member is demoted only while slots have replicas and at least half of the other members are healthy. The unhealthy members of its
+//!   own failure domain are not counted.
 //! - A demotion empties no slot: a slot without a healthy in-sync copy stays with the member until it has migrated.
 
 use annulet_ring::{NodeId, NodeRef, SlotSet};
@@ -24,22 +25,23 @@ use crate::mutant::{self, Mutant};
 const DELAY_FIRST_MS: u64 = 5_000;
 const DELAY_MAX_MS: u64 = 60_000;
 
-/// Ends a demotion that is over, begins one if a member needs it, and replaces a demoted member that cannot serve.
+/// Ends the demotions that are over, begins those that are needed, and replaces the demoted members that cannot serve.
 pub(super) fn update_demotions(leader: &mut Leader<'_>, now_ms: u64) {
-    if let Some(id) = demoted(leader.cluster).map(|member| member.node().id.clone()) {
+    for id in Vec::from_iter(demoted(leader.cluster).map(|member| member.node().id.clone())) {
         continue_demotion(leader, now_ms, &id);
     }
-    let unhealthy = leader.cluster.members.values().filter(|it| it.has_share());
-    let candidate = unhealthy
+    let unhealthy =
+        leader.cluster.members.values().filter(|it| it.has_share() && !mutant::is(Mutant::M31));
+    let mut candidates: Vec<(NodeRef, HealthProblem)> = unhealthy
         .filter_map(|member| Some((member.node().clone(), member.health.problem()?)))
-        .filter(|(node, problem)| {
-            demotion_obstacle(leader.cluster, now_ms, &node.id, *problem).is_none()
-        })
-        .max_by_key(|(_, problem)| problem.is_outage());
-    if let Some((node, problem)) = candidate.filter(|_| !mutant::is(Mutant::M31)) {
-        let relapses = leader.cluster.observed.relapses.add(now_ms, &node);
-        demote(leader, now_ms, &node, problem, relapses);
-        replace_if_unable_to_serve(leader, &node.id);
+        .collect();
+    candidates.sort_by_key(|(_, problem)| (problem.is_outage(), problem.fails_requests()));
+    for (node, problem) in candidates.into_iter().rev() {
+        if demotion_obstacle(leader.cluster, now_ms, &node.id, problem).is_none() {
+            let relapses = leader.cluster.observed.relapses.add(now_ms, &node);
+            demote(leader, now_ms, &node, problem, relapses);
+            replace_if_unable_to_serve(leader, &node.id);
+        }
     }
     // These members leave anyway, so their failover is no cascade. Their migrations might never end.
     for id in leader.cluster.draining() {
@@ -64,18 +66,14 @@ fn update_service_states(cluster: &mut Cluster) {
     let changed: Vec<NodeId> =
         cluster.members.values().filter(has_changed).map(|it| it.node().id.clone()).collect();
     for id in changed {
-        let Some(member) = cluster.members.get_mut(&id) else { continue };
-        member.info.is_out_of_service = !member.info.is_out_of_service;
-        let info = member.info.clone();
-        let stay = member.stay;
-        cluster.put_member(&info, stay);
+        cluster.update_member(&id, |info| info.is_out_of_service = !info.is_out_of_service);
     }
 }
 
 /// Ends the demotion of a member that can serve, because the node `leaving` has no other node to give its slots to.
 pub(super) fn end_demotion_for_drain(cluster: &mut Cluster, leaving: &NodeId) {
     let has_target = cluster.members.iter().any(|(id, member)| id != leaving && member.has_share());
-    let demoted = demoted(cluster).filter(|it| it.node().id != *leaving && !it.is_impaired());
+    let demoted = demoted(cluster).find(|it| it.node().id != *leaving && !it.is_impaired());
     if let Some(id) = demoted.filter(|_| !has_target).map(|it| it.node().id.clone()) {
         end_demotion(cluster, cluster.last_tick_ms, &id);
     }
@@ -91,8 +89,19 @@ pub(crate) fn demote_if_flapping(leader: &mut Leader<'_>, now_ms: u64, node: &No
     }
 }
 
-fn demoted(cluster: &Cluster) -> Option<&Member> {
-    cluster.members.values().find(|member| member.demotion.is_some())
+fn demoted(cluster: &Cluster) -> impl Iterator<Item = &Member> {
+    cluster.members.values().filter(|member| member.demotion.is_some())
+}
+
+/// Returns a test for the members that one fault may hit together with `member`. These are the members of its zone if the cluster has
+/// several zones, else those of its machine if the cluster has several machines, else only `member` itself.
+fn shares_failure_domain<'a>(
+    cluster: &Cluster,
+    member: &'a Member,
+) -> impl Fn(&Member) -> bool + use<'a> {
+    let isolation = |other: &Member| other.info.domain.isolation_from(&member.info.domain);
+    let widest = cluster.members.values().map(isolation).max();
+    move |other| other.node() == member.node() || Some(isolation(other)) < widest
 }
 
 /// Returns why a member with a problem must keep its slots; `None` if it may be demoted.
@@ -105,25 +114,39 @@ pub(crate) fn demotion_obstacle(
     if cluster.policy().replicas == 0 {
         return Some("slots have no replicas".to_owned());
     }
+    let member = &cluster.members[id];
+    let is_neighbour = shares_failure_domain(cluster, member);
     // A member that only waits for the end of its delay gives way. One that stalls gives way to one that cannot serve.
     let keeps_place = |other: &&Member| match problem {
         HealthProblem::Stalling => !is_healthy(cluster, other),
         _ => other.is_impaired(),
     };
-    if let Some(other) = demoted(cluster).filter(keeps_place) {
+    if let Some(other) = demoted(cluster).filter(|it| !is_neighbour(it)).find(keeps_place) {
         return Some(format!("{} is demoted already", other.node().id));
     }
-    // When the whole cluster is overloaded, some node is the first to cross the limit.
-    let is_fit = |member: &&Member| {
-        is_healthy(cluster, member)
-            && (problem != HealthProblem::Stalling || runs_smoothly(cluster, now_ms, member))
+    // When all nodes are overloaded or all disks fill, some node is the first to cross the limit.
+    let is_fit = |other: &&Member| {
+        is_healthy(cluster, other)
+            && match problem {
+                HealthProblem::Stalling => runs_smoothly(cluster, now_ms, other),
+                HealthProblem::DiskFailed => {
+                    !(member.load.is_disk_nearly_full && other.load.is_disk_nearly_full)
+                }
+                _ => true,
+            }
     };
-    let others = cluster.members.values().filter(|member| member.node().id != *id);
+    let others = cluster
+        .members
+        .values()
+        .filter(|it| it.node().id != *id && (!is_neighbour(it) || is_fit(it)));
     let fit: Vec<&Member> = others.clone().filter(is_fit).collect();
     if 2 * fit.len() < others.count()
         || !fit.iter().any(|it| it.has_share() || it.demotion.is_some())
     {
-        return Some("too few other nodes are healthy".to_owned());
+        let are_disks_full =
+            member.load.is_disk_nearly_full && problem == HealthProblem::DiskFailed;
+        let condition = if are_disks_full { " and have free disk space" } else { "" };
+        return Some(format!("too few other nodes are healthy{condition}"));
     }
     let owned = cluster.owned_slots(id);
     (!owned.is_empty() && !has_successor(cluster, &owned, &fit))
@@ -146,9 +169,11 @@ fn demote(
     cause: HealthProblem,
     relapses: u32,
 ) {
-    if let Some(other) = demoted(leader.cluster).map(|member| member.node().id.clone()) {
-        end_demotion(leader.cluster, now_ms, &other);
-    }
+    let is_neighbour = shares_failure_domain(leader.cluster, &leader.cluster.members[&node.id]);
+    let others = demoted(leader.cluster).filter(|it| !is_neighbour(it));
+    let others = Vec::from_iter(others.map(|it| it.node().id.clone()));
+    drop(is_neighbour);
+    others.iter().for_each(|other| end_demotion(leader.cluster, now_ms, other));
     begin_absence(leader, &node.id);
     let factor = 2_u64.saturating_pow(relapses.saturating_sub(1));
     let delay_ms = DELAY_FIRST_MS.saturating_mul(factor).min(DELAY_MAX_MS);
@@ -170,7 +195,10 @@ fn continue_demotion(leader: &mut Leader<'_>, now_ms: u64, id: &NodeId) {
     let is_well = problem.is_none() && member.is_reachable();
     let Some(demotion) = &mut member.demotion else { return };
     demotion.cause = problem.unwrap_or(demotion.cause);
-    if !is_well {
+    // A node frees some space when it drops its slots, and would fill that again as soon as they are back.
+    let lacks_space =
+        demotion.cause == HealthProblem::DiskFailed && member.load.is_disk_nearly_full;
+    if !is_well || lacks_space {
         demotion.until_ms = now_ms + demotion.delay_ms;
     }
     if now_ms >= demotion.until_ms || must_end || is_leaving {

@@ -98,9 +98,9 @@ pub(super) fn fail_over(
         changed.insert(slot);
     }
     if promoted > 0 {
-        leader
-            .cluster
-            .log_info(format!("{failed}: failover: the replicas of {promoted} slots are promoted"));
+        leader.cluster.log_warning(format!(
+            "{failed}: failover: the replicas of {promoted} slots are promoted"
+        ));
     }
     leader.abort_where(|batch| batch.slots.intersects(&changed));
     !changed.is_empty()
@@ -149,7 +149,9 @@ pub(super) fn promote_where_ownerless(leader: &mut Leader<'_>) {
         }
     }
     if promoted > 0 {
-        leader.cluster.log_info(format!("failover: the replicas of {promoted} slots are promoted"));
+        leader
+            .cluster
+            .log_warning(format!("failover: the replicas of {promoted} slots are promoted"));
     }
 }
 

@@ -2,12 +2,12 @@
 //!
 //! | problem | evidence |
 //! |---|---|
-//! | the disk hangs or has failed, or a worker is stuck | the node's watchdog reports it for twice the node timeout |
-//! | the node is partitioned | it has had no connection with most of the other members for the node timeout |
+//! | the disk hangs, is full or has failed, or a worker is stuck | the node's watchdog reports it for twice the node timeout |
+//! | the node is partitioned | its connections with two or more members are broken for the node timeout, and the fault is not theirs |
 //! | the node stalls again and again | three or more stalls within 20 s add up to twice the node timeout |
 //!
-//! Nodes report the members that they fail to reach. Not all nodes talk to each other, so both ends of a broken connection become
-//! *suspects*, to which every member tries to connect.
+//! Nodes report the members to which their data does not get through. Not all nodes talk to each other, so both ends of a broken
+//! connection become *suspects*, which every member tests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,32 +56,38 @@ pub(super) fn record_stall(cluster: &mut Cluster, now_ms: u64, id: &NodeId, repo
 pub(crate) fn check_health(cluster: &mut Cluster, now_ms: u64) {
     let policy = cluster.policy();
     let limit_ms = HealthReport::stall_ms_max(policy);
-    let broken_links = broken_links(cluster);
+    let broken_links = broken_links(cluster, now_ms);
+    let count = |id: &NodeId| broken_links.get(id).map_or(0, BTreeSet::len);
     let witnesses = cluster.members.values().filter(|member| member.is_witness()).count();
     let mut changes = Vec::new();
     for (id, member) in &mut cluster.members {
         let is_connected = member.is_reachable();
         let others = witnesses - usize::from(member.is_witness());
-        let health = &mut member.health;
-        health.broken_links = broken_links.get(id).copied().unwrap_or(0);
+        let peers = broken_links.get(id).cloned().unwrap_or_default();
         // One broken connection does not say which of its ends is at fault.
-        let is_isolated = health.broken_links >= 2 && 2 * health.broken_links > others;
-        let since = |since_ms: Option<u64>| since_ms.unwrap_or(now_ms);
-        health.suspect_since_ms = (health.broken_links > 0).then(|| since(health.suspect_since_ms));
-        health.isolated_since_ms = is_isolated.then(|| since(health.isolated_since_ms));
+        let is_isolated = peers.len() >= 2
+            && (2 * peers.len() > others || peers.iter().all(|it| count(it) < peers.len()));
+        let health = &mut member.health;
+        if !peers.is_subset(&health.broken_links) {
+            health.suspect_since_ms = Some(now_ms);
+        }
+        health.suspect_since_ms.take_if(|_| peers.is_empty());
+        health.broken_links = peers;
+        health.isolated_since_ms = is_isolated.then(|| health.isolated_since_ms.unwrap_or(now_ms));
         let is_partitioned =
             health.isolated_since_ms.is_some_and(|ms| now_ms >= ms + policy.node_timeout_ms);
-        let problem = (member.load.health.problem(limit_ms))
+        // The fault that partitions a node may stop its heartbeats too, while the NameNode's small probes get through.
+        let problem = (member.load.health.problem(limit_ms).filter(|_| is_connected))
             .or(is_partitioned.then_some(HealthProblem::Partitioned))
-            .or(health.stalls.is_stalling(now_ms, limit_ms).then_some(HealthProblem::Stalling))
-            .filter(|_| is_connected);
+            .or((is_connected && health.stalls.is_stalling(now_ms, limit_ms))
+                .then_some(HealthProblem::Stalling));
         if problem != health.problem() {
             health.problem = problem.map(|problem| (problem, now_ms));
             changes.push((member.node().clone(), problem, is_connected));
         }
     }
     let mut ranked = Vec::from_iter(cluster.members.iter().filter(|_| !broken_links.is_empty()));
-    ranked.sort_by_key(|(_, member)| std::cmp::Reverse(member.health.broken_links));
+    ranked.sort_by_key(|(_, member)| std::cmp::Reverse(member.health.broken_links.len()));
     // One more, since a member is not asked to try itself.
     cluster.observed.suspects =
         ranked.into_iter().take(SUSPECTS_MAX + 1).map(|(id, _)| id.clone()).collect();
@@ -94,21 +100,40 @@ pub(crate) fn check_health(cluster: &mut Cluster, now_ms: u64) {
     }
 }
 
-/// Counts for each connected member the [witnesses](Member::is_witness) that it cannot reach, or that cannot reach it.
-fn broken_links(cluster: &Cluster) -> BTreeMap<NodeId, usize> {
-    let is_connected = |id: &NodeId| cluster.members.get(id).is_some_and(Member::is_reachable);
-    let mut pairs = BTreeSet::new();
-    for (from, member) in cluster.members.iter().filter(|(_, member)| member.is_reachable()) {
-        let others = member.load.unreachable.iter().filter(|to| *to != from && is_connected(to));
-        pairs.extend(others.map(|to| (from.min(to), from.max(to))));
-    }
-    let mut counts = BTreeMap::new();
-    for (id, other) in pairs.into_iter().flat_map(|(one, other)| [(one, other), (other, one)]) {
-        if cluster.members.get(other).is_some_and(Member::is_witness) {
-            *counts.entry(id.clone()).or_default() += 1;
+/// Returns for each running member the [witnesses](Member::is_witness) that it cannot reach, or that cannot reach it.
+fn broken_links(cluster: &Cluster, now_ms: u64) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+    let mut links: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
+    for from in cluster.members.values().filter(|member| member.is_reachable()) {
+        let others = from.load.unreachable.iter().filter_map(|id| cluster.members.get(id));
+        for to in others.filter(|to| to.node() != from.node() && to.is_running(now_ms)) {
+            for (member, other) in
+                [(from, to), (to, from)].into_iter().filter(|(_, other)| other.is_witness())
+            {
+                links.entry(member.node().id.clone()).or_default().insert(other.node().id.clone());
+            }
         }
     }
-    counts
+    links
+}
+
+/// Returns the pairs of a member and another member that it cannot reach. Members whose own problem explains that are left out.
+pub(crate) fn unexplained_broken_links(
+    cluster: &Cluster,
+) -> impl Iterator<Item = (&NodeId, &NodeId)> {
+    let is_unexplained = |id: &NodeId| {
+        cluster.members.get(id).is_some_and(|it| {
+            !it.info.is_out_of_service
+                && it.failure_checked_ms.is_none()
+                && it.health.problem() != Some(HealthProblem::Partitioned)
+        })
+    };
+    let reporters = cluster
+        .members
+        .iter()
+        .filter(|(_, it)| !it.load.unreachable.is_empty() && it.is_reachable());
+    let pairs =
+        reporters.flat_map(|(from, it)| it.load.unreachable.iter().map(move |to| (from, to)));
+    pairs.filter(move |(from, to)| is_unexplained(from) && is_unexplained(to))
 }
 
 /// Returns whether a member shows no sign of a problem, so that it may take over from an unhealthy one.
@@ -139,8 +164,9 @@ pub(crate) fn is_replica_protected(
     else {
         return false;
     };
-    let is_being_checked =
-        owner.health.suspect_since_ms.is_some_and(|ms| now_ms < ms + SUSPECT_CHECK_MS);
-    (owner.health.has_outage() || owner.health.isolated_since_ms.is_some() || is_being_checked)
-        && is_healthy(cluster, replica)
+    let is_being_checked = owner.health.suspect_since_ms.is_some_and(|ms| now_ms < ms + SUSPECT_CHECK_MS)
+        // The owner has reported the broken connection after the last tick.
+        || owner.load.unreachable.contains(&replica.node().id) && !owner.health.broken_links.contains(&replica.node().id);
+    let may_be_at_fault = owner.health.fails_requests() || owner.health.isolated_since_ms.is_some();
+    (may_be_at_fault || is_being_checked) && is_healthy(cluster, replica)
 }

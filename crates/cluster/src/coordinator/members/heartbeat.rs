@@ -48,17 +48,18 @@ pub(crate) fn grant(cluster: &Cluster, id: &NodeId, sequence: u64) -> ToNode {
     let member = cluster.members.get(id);
     // If the cluster is split in halves, each node serves half of the slots, and clients have no better one.
     let has_alternative = || cluster.members.values().any(|it| is_healthy(cluster, it));
-    let outage =
-        member.and_then(|it| it.health.problem()).filter(|it| it.is_outage() && has_alternative());
+    let outage = member
+        .and_then(|it| it.health.problem())
+        .filter(|it| it.fails_requests() && has_alternative());
     let problem = outage.or(member.and_then(|it| it.demotion).map(|it| it.cause));
     // A suspect tries all others, since a firewall may block only the connections that it opens.
-    let is_suspect = member.is_some_and(|it| it.health.broken_links > 0);
+    let is_suspect = member.is_some_and(|it| !it.health.broken_links.is_empty());
     let is_worth_trying = |other: &&NodeId| {
         *other != id
             && cluster
                 .members
                 .get(*other)
-                .is_some_and(|it| is_suspect || it.health.broken_links > 0)
+                .is_some_and(|it| is_suspect || !it.health.broken_links.is_empty())
     };
     let suspects = cluster
         .observed

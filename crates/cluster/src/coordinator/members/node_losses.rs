@@ -11,7 +11,7 @@ const LOSSES_MAX: usize = 10;
 /// How long the status shows a loss, in seconds.
 const LOSS_SHOWN_S: u64 = 24 * 60 * 60;
 
-/// Records the death of a member that had the last copy of the slots `lost`. Logs `text`, as a warning if slots are lost.
+/// Records the death of a member that had the last copy of the slots `lost`. Logs `text` as a warning.
 /// `stale_slots` is the number of further slots that went back to an older copy.
 ///
 /// Must be called before the lost slots are reassigned, because that resets their key counts.
@@ -37,8 +37,8 @@ pub(crate) fn record_death(
     let keys = lost_sharded_keys.saturating_add(total_keys(&databases));
     let emptied = format!("{text}; {slots} slots without another copy start again empty");
     match (slots, keys) {
-        (0, _) if stale_slots > 0 => cluster.log_info(text),
-        (0, _) => cluster.log_info(format!("{text}; no slot is lost")),
+        (0, _) if stale_slots > 0 => cluster.log_warning(text),
+        (0, _) => cluster.log_warning(format!("{text}; no slot is lost")),
         (_, 0) => cluster.log_warning(emptied),
         _ => cluster.log_warning(format!("{emptied}; about {keys} keys are lost")),
     }

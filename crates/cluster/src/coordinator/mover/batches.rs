@@ -46,6 +46,7 @@ fn next_route(leader: &Leader<'_>, now_ms: u64) -> Option<(Route, Reason)> {
         count(&leaving, source) < BATCHES_IN_FLIGHT_PER_SOURCE
             && count(&arriving, target) < BATCHES_IN_FLIGHT_PER_TARGET
             && !leader.migrations.backoffs.is_paused(now_ms, route)
+            && !leader.cluster.cannot_reach(source, target)
             && ready(source)
             && ready(target)
     };

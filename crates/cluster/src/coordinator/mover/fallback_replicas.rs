@@ -21,11 +21,8 @@ pub(super) struct FallbackSync {
 /// Returns a full sync to a fallback node that is needed and may start now.
 pub(super) fn next_fallback_sync(leader: &Leader<'_>, now_ms: u64) -> Option<FallbackSync> {
     leader.plan.replicas.as_ref()?;
-    let mut failing = leader
-        .migrations
-        .waiting
-        .iter()
-        .filter(|((route, _), _)| leader.migrations.backoffs.is_failing(route));
+    let mut failing =
+        leader.migrations.waiting.iter().filter(|((route, _), _)| leader.is_failing(route));
     failing.find_map(|(key @ (planned, _), waiting)| {
         let source = leader
             .cluster
@@ -79,6 +76,7 @@ fn choose_fallback(leader: &Leader<'_>, now_ms: u64, planned: &Route, slot: Slot
         member.has_share()
             && member.is_reachable()
             && **id != planned.target
+            && !leader.cluster.cannot_reach(&planned.source, id)
             && holders().all(|holder| holder.node().id != **id)
             && !backoffs.is_paused(now_ms, &route_to(id))
             && backoffs.of_fallback(route_to(id)).is_none_or(|it| now_ms >= it.until_ms)

@@ -13,6 +13,7 @@ use crate::coordinator::api::{
     DatabaseRow, DepartedNode, DepartedRow, HealthTotals, MigrationProgress, NodeRow, Overview,
     PendingMigration, ReplicationStatus, Status,
 };
+use crate::coordinator::members::health::unexplained_broken_links;
 use crate::coordinator::members::node_losses::recent_losses;
 use crate::coordinator::state::{Cluster, HaltCause, LeaderState, Member, Phase};
 use crate::message::{DatabaseLoad, Load, Traffic};
@@ -157,18 +158,26 @@ pub(crate) fn replication_status(cluster: &Cluster, phase: &Phase) -> Replicatio
         it.failure_checked_ms.is_some() || it.health.has_outage() || is_lost(&it.node().id)
     });
     let failed: BTreeSet<&NodeRef> = failed.map(Member::node).collect();
+    // These members have good copies, but some requests for their slots fail.
+    let is_refusing = |it: &&Member| it.request_problem().is_some();
+    let is_reliable =
+        |(from, _): &(&NodeId, &NodeId)| cluster.members[*from].health.isolated_since_ms.is_none();
+    let cut_off =
+        unexplained_broken_links(cluster).filter(is_reliable).map(|(_, to)| &cluster.members[to]);
+    let mut unserved = failed.clone();
+    unserved.extend(cluster.members.values().filter(is_refusing).chain(cut_off).map(Member::node));
     let mut in_sync_min = 0;
     let mut under_replicated_slots = 0;
     let mut unavailable_slots = 0;
     // This runs for each topology version, so a cluster without replicas must not pay for it.
-    if replicas > 0 || cluster.slots.has_replicas() || !failed.is_empty() {
+    if replicas > 0 || cluster.slots.has_replicas() || !unserved.is_empty() {
         in_sync_min = usize::MAX;
         for record in Slot::all().map(|slot| cluster.slots.get(slot)) {
             let copies = record.holders().filter(|it| !failed.contains(it)).count();
             in_sync_min = in_sync_min.min(copies.saturating_sub(1));
             under_replicated_slots += usize::from(copies.saturating_sub(1) < replicas);
             unavailable_slots += usize::from(match &record.owner {
-                Some(owner) => failed.contains(&owner),
+                Some(owner) => unserved.contains(&owner),
                 None => !record.replicas.is_empty(),
             });
         }

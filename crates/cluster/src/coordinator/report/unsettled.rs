@@ -9,7 +9,7 @@ use crate::coordinator::api::Absence;
 use crate::coordinator::leading::absence::absence_left_ms;
 use crate::coordinator::leading::demotion::{demotion_obstacle, has_successor};
 use crate::coordinator::leading::sharding::switch_unsettled_reason;
-use crate::coordinator::members::health::is_healthy;
+use crate::coordinator::members::health::{is_healthy, unexplained_broken_links};
 use crate::coordinator::recovery::data_loss::{ForgetOutcome, forget_outcome};
 use crate::coordinator::recovery::empty_store::{SURVIVOR_WAIT_REASON, awaits_survivors};
 use crate::coordinator::recovery::pause_reason;
@@ -142,7 +142,7 @@ fn absence_unsettled_reasons(cluster: &Cluster, plan: &Plan) -> Vec<String> {
     cluster.absent_nodes().filter(|_| plan.is_rebuild_delayed).filter_map(reason).collect()
 }
 
-/// Returns a sentence for each member that cannot serve or is demoted.
+/// Returns a sentence for each member that cannot serve or is demoted, and for each broken connection.
 fn health_unsettled_reasons(cluster: &Cluster) -> Vec<String> {
     let mut reasons = Vec::new();
     for (id, member) in &cluster.members {
@@ -153,14 +153,24 @@ fn health_unsettled_reasons(cluster: &Cluster) -> Vec<String> {
                     cause.advice(),
                     delay_ms / 1000
                 ),
+                None if cause == HealthProblem::DiskFailed && member.load.is_disk_nearly_full => format!(
+                    "{id} is demoted because its disk is nearly full; it gets its slots back when a fifth of the disk is free, or as much as its maxmemory"
+                ),
                 None => format!(
                     "{id} was demoted because {cause}; it gets its slots back in {} s if it stays healthy",
                     until_ms.saturating_sub(cluster.last_tick_ms).div_ceil(1000)
                 ),
             });
         }
-        if let Some(problem) = member.health.problem().filter(|it| it.is_outage()) {
+        if let Some(problem) = member.request_problem() {
             reasons.extend(outage_reason(cluster, member, problem));
+        }
+    }
+    for (from, to) in unexplained_broken_links(cluster) {
+        match cluster.cannot_reach(to, from) && cluster.members[to].is_reachable() {
+            true if from < to => reasons.push(format!("{from} and {to} cannot reach each other, so their clients get errors for the slots of the other; check the network between them")),
+            true => {}
+            false => reasons.push(format!("{from} cannot reach {to}, so its clients get errors for the slots of {to}; check the network between them")),
         }
     }
     reasons
@@ -185,7 +195,10 @@ fn outage_reason(cluster: &Cluster, member: &Member, problem: HealthProblem) -> 
         Some(_) => None,
         None => demotion_obstacle(cluster, cluster.last_tick_ms, id, problem),
     };
-    let obstacle = obstacle.as_deref().unwrap_or("they have no healthy in-sync replica");
+    let obstacle = obstacle.as_deref().unwrap_or(match member.health.problem() {
+        Some(_) => "they have no healthy in-sync replica",
+        None => "the problem has only just begun",
+    });
     let healthy: Vec<&Member> =
         cluster.members.values().filter(|it| is_healthy(cluster, it)).collect();
     let remedy = match problem {

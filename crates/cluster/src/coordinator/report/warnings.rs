@@ -14,11 +14,8 @@ use crate::message::{HealthProblem, Load, RecentErrors};
 /// A warning lists the nodes with the most common value of a setting only if they are at most this many.
 const LISTED_MAJORITY_MAX: usize = 3;
 
-/// Returns warnings about members that are full, refuse commands, run different releases, or cannot be reached by others.
+/// Returns warnings about members that are full, refuse commands, or run different releases.
 pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<String> {
-    let lost = |from: &NodeId, to: &NodeId| {
-        cluster.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
-    };
     let mut warnings = Vec::from_iter(too_few_nodes_warning(cluster));
     warnings.extend(disk_warnings(cluster));
     warnings.extend(settings_warnings(cluster));
@@ -43,20 +40,6 @@ pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<Stri
             warnings.push(format!(
                 "the cluster port of {from} is off: cluster clients cannot reach its keys"
             ));
-        }
-        // The reasons name a member that is out of service.
-        let is_in_service =
-            |id: &NodeId| cluster.members.get(id).is_some_and(|it| !it.info.is_out_of_service);
-        for to in
-            member.load.unreachable.iter().filter(|to| is_in_service(from) && is_in_service(to))
-        {
-            match lost(to, from) {
-                true if from < to => {
-                    warnings.push(format!("{from} and {to} cannot reach each other, so their clients get errors for the slots of the other; check the network between them"));
-                }
-                true => {}
-                false => warnings.push(format!("{from} cannot reach {to}, so its clients get errors for the slots of {to}; check the network between them")),
-            }
         }
     }
     warnings

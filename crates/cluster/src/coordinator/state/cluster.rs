@@ -160,6 +160,11 @@ impl Cluster {
         self.members.get(id).is_some_and(|member| member.clock.is_wrong)
     }
 
+    /// Returns whether the member `from` reports that it cannot send data to the member `to`.
+    pub(crate) fn cannot_reach(&self, from: &NodeId, to: &NodeId) -> bool {
+        self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
+    }
+
     /// Returns the members that are draining.
     pub(crate) fn draining(&self) -> Vec<NodeId> {
         let draining = |member: &Member| member.info.state == MemberState::Draining;
@@ -298,7 +303,7 @@ impl Cluster {
         self.then(Effect::LogInfo(text));
     }
 
-    /// Logs a warning: keys are lost, or an administrator has to act.
+    /// Logs a warning: a node has failed, keys are lost, or an administrator has to act.
     pub(crate) fn log_warning(&mut self, text: String) {
         self.then(Effect::LogWarning(text));
     }

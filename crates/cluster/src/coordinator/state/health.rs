@@ -1,6 +1,6 @@
 //! What the NameNode has observed about the health of a member.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 
 use annulet_ring::{NodeId, NodeRef};
@@ -21,11 +21,11 @@ const RELAPSE_WINDOW_MS: u64 = 300_000;
 pub(crate) struct MemberHealth {
     /// The member's present problem, and when it was found.
     pub(crate) problem: Option<(HealthProblem, u64)>,
-    /// The number of [witnesses](Member::is_witness) with which the member has a broken connection.
-    pub(crate) broken_links: usize,
-    /// Since when the member has had a broken connection.
+    /// The [witnesses](Member::is_witness) with which the member has a broken connection.
+    pub(crate) broken_links: BTreeSet<NodeId>,
+    /// When the latest of these connections broke.
     pub(crate) suspect_since_ms: Option<u64>,
-    /// Since when the member has had broken connections with most of the others.
+    /// Since when the member has had so many broken connections that the fault is its own.
     pub(crate) isolated_since_ms: Option<u64>,
     pub(crate) stalls: StallHistory,
 }
@@ -38,6 +38,11 @@ impl MemberHealth {
     /// Returns when the present problem was found, in milliseconds.
     pub(crate) fn problem_since_ms(&self) -> Option<u64> {
         self.problem.map(|(_, since_ms)| since_ms)
+    }
+
+    /// Returns whether requests for the member's slots fail.
+    pub(crate) fn fails_requests(&self) -> bool {
+        self.problem().is_some_and(HealthProblem::fails_requests)
     }
 
     /// Returns whether the member serves neither reads nor writes reliably.

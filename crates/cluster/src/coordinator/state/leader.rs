@@ -2,6 +2,7 @@
 
 use annulet_ring::{Epoch, NodeRef, Ring, Slot, SlotSet};
 
+use super::backoffs::Route;
 use super::cluster::Cluster;
 use super::member::Member;
 use super::migrations::{MigrationBatch, Migrations};
@@ -50,6 +51,12 @@ impl<'a> Leader<'a> {
     /// Notes that a fact has changed which the plan's [basis](super::PlanBasis) does not cover. The step then ends with a new plan.
     pub(crate) fn invalidate_plan(&mut self) {
         self.plan.is_valid = false;
+    }
+
+    /// Returns whether the migrations on a route are aborted again and again, or cannot start because its connection is broken.
+    pub(crate) fn is_failing(&self, route: &Route) -> bool {
+        self.migrations.backoffs.is_failing(route)
+            || self.cluster.cannot_reach(&route.source, &route.target)
     }
 
     /// Stores the target owners of all slots.

@@ -11,6 +11,9 @@ use crate::coordinator::api::{
 };
 use crate::message::{CopyVersion, HealthProblem, Load, MemberInfo, MemberState, Registration};
 
+/// An answer to a probe shows for this many milliseconds that a process runs. A member without a control link is probed every second.
+const ANSWER_AGE_MS_MAX: u64 = 3_000;
+
 /// Whether a member should have slots, or why it should not. If several causes apply, the first one counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Standing {
@@ -159,6 +162,23 @@ impl Member {
     /// Returns whether a broken connection with this member says something about its other end.
     pub(crate) fn is_witness(&self) -> bool {
         self.is_reachable() && !self.info.is_out_of_service
+    }
+
+    /// Returns whether the node's process is known to run: it is reachable, or at least answers the NameNode's probes.
+    pub(crate) fn is_running(&self, now_ms: u64) -> bool {
+        let answers = self.answered_ms.is_some_and(|ms| now_ms < ms + ANSWER_AGE_MS_MAX);
+        self.is_reachable()
+            || answers && self.health_check.as_ref().is_none_or(|it| it.failures == 0)
+    }
+
+    /// Returns the problem for which requests for the node's slots fail. A disk that refuses writes counts at once, although a
+    /// demotion waits.
+    pub(crate) fn request_problem(&self) -> Option<HealthProblem> {
+        let refuses_writes = self.is_reachable() && self.load.disk_error.is_some();
+        self.health
+            .problem()
+            .filter(|it| it.fails_requests())
+            .or(refuses_writes.then_some(HealthProblem::DiskFailed))
     }
 
     /// Whether the node has a link and a heartbeat within the last `silence_ms`.

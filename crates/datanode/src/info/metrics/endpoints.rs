@@ -64,8 +64,16 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
         Some(Ok(())) => {}
     }
     let view = node.topology.view();
-    if let Some(problem) = node.lifecycle.health.problem(view.policy()) {
+    if let Some(problem) = node.lifecycle.health.problem(view.policy(), node.network.has_namenode())
+    {
         return Some(format!("this node is unhealthy or demoted: {problem}"));
+    }
+    // One unreachable node may be at fault itself.
+    let unreachable = node.network.unreachable.broken(&view).len();
+    if !node.network.has_namenode() && unreachable >= 2 && 2 * unreachable >= view.members().len() {
+        return Some(
+            "this node reaches neither the NameNode nor most of the other DataNodes".to_owned(),
+        );
     }
     let is_joining =
         view.member(&node.topology.me().id).is_some_and(|it| it.state == MemberState::Joining);

@@ -335,7 +335,7 @@ impl PeerLink {
                 () = &mut sweep, if !self.is_idle() || self.state.borrow().is_suspect => {
                     self.sweep();
                     let heard = socket.traffic.reads != std::mem::replace(&mut reads, socket.traffic.reads);
-                    self.check_silence(&mut socket, heard)?;
+                    self.check_silence(node, &mut socket, heard)?;
                     sweep.set(tokio::time::sleep(SWEEP_INTERVAL));
                 }
                 () = &mut retired => return Ok(()),
@@ -528,7 +528,12 @@ impl PeerLink {
     ///
     /// A slow answer alone is no failure, because a command may be waiting for its slot. But a healthy node answers a `PROBE` at once.
     /// `heard` says whether bytes have arrived since the last check.
-    fn check_silence(&self, socket: &mut Socket, heard: bool) -> Result<(), LinkError> {
+    fn check_silence(
+        &self,
+        node: &Node,
+        socket: &mut Socket,
+        heard: bool,
+    ) -> Result<(), LinkError> {
         let mut state = self.state.borrow_mut();
         let now_ms = clock::boot_millis();
         if heard {
@@ -538,7 +543,10 @@ impl PeerLink {
         if silent_ms >= self.timeout_ms {
             return Err(LinkError::Silent { ms: silent_ms });
         }
-        if silent_ms >= self.timeout_ms / PROBE_AFTER_SHARE && !state.probed {
+        if state.probed {
+            // The network may be at fault, or a worker may be busy.
+            node.network.unreachable.note_stall(&self.to, now_ms);
+        } else if silent_ms >= self.timeout_ms / PROBE_AFTER_SHARE {
             state.probed = true;
             write_request(&mut socket.output, [b"PROBE".as_slice()]);
         }

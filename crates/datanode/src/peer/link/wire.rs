@@ -55,6 +55,8 @@ pub(crate) enum LinkPurpose {
     /// The owner of a slot uses the connection to renew its lease. A lease is a replica's promise not to take over the slot for a
     /// short time.
     Lease,
+    /// The node that connects sends some data and gets it back, to test the network.
+    Echo,
 }
 
 impl LinkPurpose {
@@ -64,6 +66,7 @@ impl LinkPurpose {
             Self::Migration => b"handoff",
             Self::Replication => b"replication",
             Self::Lease => b"lease",
+            Self::Echo => b"echo",
         }
     }
 }
@@ -101,6 +104,7 @@ impl PeerGreeting {
             b"handoff" => LinkPurpose::Migration,
             b"replication" => LinkPurpose::Replication,
             b"lease" => LinkPurpose::Lease,
+            b"echo" => LinkPurpose::Echo,
             _ => return None,
         };
         let cluster_id = text(args.at(2))?.to_owned();

@@ -15,8 +15,14 @@ pub(crate) struct Health {
 
 impl Health {
     /// Returns why clients should use another node. The node finds a stall of its own also without a NameNode.
-    pub(crate) fn problem(&self, policy: ClusterPolicy) -> Option<HealthProblem> {
+    ///
+    /// A node with a failed disk still serves reads, so it stays ready if the NameNode knows of no healthier node.
+    pub(crate) fn problem(
+        &self,
+        policy: ClusterPolicy,
+        has_namenode: bool,
+    ) -> Option<HealthProblem> {
         let measured = self.report.lock().problem(HealthReport::stall_ms_max(policy));
-        measured.filter(|problem| problem.is_outage()).or(*self.verdict.lock())
+        measured.filter(|problem| problem.is_outage() || !has_namenode).or(*self.verdict.lock())
     }
 }

@@ -1,6 +1,6 @@
 //! The other nodes that this one cannot reach: for error replies, for the log, and for `annulet status`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_cluster::message::MemberInfo;
 use annulet_cluster::view::View;
@@ -11,11 +11,15 @@ use tokio::sync::Notify;
 
 /// The largest number of nodes that a heartbeat names.
 const NAMED_MAX: usize = 16;
+/// A connection is tested for this many milliseconds after its latest stall or failed test.
+const TESTING_MS: u64 = 5_000;
 
 /// The members that could not be reached at the last attempt, with the reasons.
 #[derive(Debug, Default)]
 pub(crate) struct UnreachablePeers {
     nodes: Mutex<BTreeMap<NodeRef, Outage>>,
+    /// The members whose connections are being tested.
+    tests: Mutex<BTreeMap<NodeRef, TestResults>>,
     /// The members that the NameNode asks this node to try.
     suspects: Mutex<Vec<NodeId>>,
     /// Notified when there is a new member to try.
@@ -31,7 +35,60 @@ pub(crate) struct Outage {
     pub(crate) reason: String,
 }
 
+/// The recent tests of the connection to one member. All times are in milliseconds since boot.
+#[derive(Debug, Default)]
+struct TestResults {
+    /// When the testing ends, and these results are forgotten.
+    until_ms: u64,
+    passed_ms: Option<u64>,
+    failed_ms: Option<u64>,
+    /// Set if a test has failed, passed and failed again, as with heavy packet loss. Until this time, the connection counts as broken.
+    unreliable_until_ms: u64,
+}
+
+impl TestResults {
+    fn is_broken(&self, now_ms: u64) -> bool {
+        self.failed_ms > self.passed_ms || now_ms < self.unreliable_until_ms
+    }
+}
+
 impl UnreachablePeers {
+    /// Notes that requests or records for a node have stalled, so that its connection is tested.
+    pub(crate) fn note_stall(&self, node: &NodeRef, now_ms: u64) {
+        self.tests.lock().entry(node.clone()).or_default().until_ms = now_ms + TESTING_MS;
+        self.some.notify_one();
+    }
+
+    /// Records the result of a test. Returns whether the connection has just begun to count as broken.
+    pub(crate) fn record_test(&self, member: &MemberInfo, has_passed: bool, now_ms: u64) -> bool {
+        let mut tests = self.tests.lock();
+        let results = tests.entry(member.node.clone()).or_default();
+        if has_passed {
+            results.passed_ms = Some(now_ms);
+            return false;
+        }
+        let is_new = !results.is_broken(now_ms);
+        let is_relapse = results.failed_ms.is_some_and(|failed_ms| {
+            now_ms < failed_ms + TESTING_MS && Some(failed_ms) < results.passed_ms
+        });
+        if is_relapse {
+            results.unreliable_until_ms = now_ms + TESTING_MS;
+        }
+        (results.failed_ms, results.until_ms) = (Some(now_ms), now_ms + TESTING_MS);
+        drop(tests);
+        if is_new && self.outage(&member.node).is_none() {
+            let peer = &member.node.id;
+            tracing::warn!(%peer, "another node accepts connections, but data does not get through; check the network for packet loss and a wrong MTU");
+        }
+        is_new
+    }
+
+    /// Returns whether it is known if the network explains a stall of the connection to a node that began at `since_ms`.
+    pub(crate) fn is_diagnosed(&self, node: &NodeRef, since_ms: u64, now_ms: u64) -> bool {
+        let is_tested = |it: &TestResults| it.is_broken(now_ms) || it.passed_ms >= Some(since_ms);
+        self.outage(node).is_some() || self.tests.lock().get(node).is_some_and(is_tested)
+    }
+
     /// Notes that `member` cannot be reached, and logs it the first time. Returns whether this is the first time.
     pub(crate) fn add(&self, member: &MemberInfo, reason: &str) -> bool {
         let mut nodes = self.nodes.lock();
@@ -58,6 +115,7 @@ impl UnreachablePeers {
     /// Forgets the failures of an incarnation of this node that was declared dead.
     pub(crate) fn clear(&self) {
         self.nodes.lock().clear();
+        self.tests.lock().clear();
     }
 
     /// Sets the members that the NameNode asks this node to try.
@@ -68,13 +126,19 @@ impl UnreachablePeers {
         *self.suspects.lock() = suspects;
     }
 
-    /// Returns the members that are unreachable or suspected, and forgets the nodes that have left.
+    /// Returns the members that are unreachable, suspected or being tested, and forgets the nodes that have left.
     pub(crate) fn members_to_try(&self, view: &View) -> Vec<MemberInfo> {
         let mut nodes = self.nodes.lock();
         nodes.retain(|node, _| view.knows(node));
+        let mut tests = self.tests.lock();
+        let now_ms = clock::boot_millis();
+        tests.retain(|node, results| view.knows(node) && now_ms < results.until_ms);
         let suspects = self.suspects.lock();
-        let is_due =
-            |it: &&MemberInfo| nodes.contains_key(&it.node) || suspects.contains(&it.node.id);
+        let is_due = |it: &&MemberInfo| {
+            nodes.contains_key(&it.node)
+                || tests.contains_key(&it.node)
+                || suspects.contains(&it.node.id)
+        };
         view.members().iter().filter(is_due).cloned().collect()
     }
 
@@ -88,14 +152,22 @@ impl UnreachablePeers {
         self.nodes.lock().get(node).cloned()
     }
 
-    /// Returns the ids of the unreachable members, [`NAMED_MAX`] at most.
+    /// Returns the ids of the members to which data does not get through, [`NAMED_MAX`] at most.
     pub(crate) fn ids(&self, view: &View) -> Vec<NodeId> {
-        self.nodes
-            .lock()
-            .keys()
-            .filter(|node| view.knows(node))
-            .take(NAMED_MAX)
-            .map(|node| node.id.clone())
-            .collect()
+        self.broken(view).into_iter().take(NAMED_MAX).collect()
+    }
+
+    /// Returns the ids of all members to which data does not get through.
+    pub(crate) fn broken(&self, view: &View) -> BTreeSet<NodeId> {
+        let now_ms = clock::boot_millis();
+        let mut nodes = Vec::from_iter(self.nodes.lock().keys().cloned());
+        nodes.extend(
+            self.tests
+                .lock()
+                .iter()
+                .filter(|(_, it)| it.is_broken(now_ms))
+                .map(|(node, _)| node.clone()),
+        );
+        nodes.into_iter().filter(|node| view.knows(node)).map(|node| node.id).collect()
     }
 }

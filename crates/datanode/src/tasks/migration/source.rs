@@ -247,6 +247,9 @@ impl SourceTask<'_> {
         stream.backpressure.release();
         self.freeze_ticket.withdraw();
         stats::add(&node.stats.migrations_aborted, 1);
+        if cause == AbortCause::Other {
+            node.network.unreachable.note_stall(&stream.target, clock::boot_millis());
+        }
         tracing::info!(%reason, "aborted the migration of {} slots to {}; this node keeps them", self.slots, stream.target);
         let _ = node
             .network

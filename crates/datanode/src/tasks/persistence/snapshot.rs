@@ -28,6 +28,8 @@ use crate::state::stats;
 
 /// How often the size of the log is checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the free space is measured while the log does not grow, in milliseconds.
+const IDLE_MEASUREMENT_MS: u64 = 1_000;
 /// Pause after a snapshot has failed, before one starts by itself, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 2_000;
 /// How often a slot that is busy or migrates is tried.
@@ -60,7 +62,9 @@ pub(super) async fn run(node: Arc<Node>, rotations: mpsc::Sender<Rotation>) {
             let _ = tokio::time::timeout(CHECK_INTERVAL, persistence.snapshot_requested.notified())
                 .await;
             let position = persistence.log.position();
-            let usage = match measured_at.replace(position) == Some(position) {
+            // Other programs may fill or free the disk while the log stands still.
+            let moment = (position, clock::boot_millis() / IDLE_MEASUREMENT_MS);
+            let usage = match measured_at.replace(moment) == Some(moment) {
                 true => persistence.snapshots.lock().usage,
                 false => measure(persistence),
             };

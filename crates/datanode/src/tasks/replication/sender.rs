@@ -30,6 +30,10 @@ const FRAME_BYTES_MAX: usize = 256 * 1024;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(20);
 /// A replica whose disk has failed closes each connection.
 static BROKEN_STREAMS: LogRateLimiter = LogRateLimiter::new();
+/// The connection to a replica is tested when the replica has been silent for this many milliseconds.
+const TEST_AFTER_MS: u64 = 300;
+/// The removal of a replica waits at most this many milliseconds for the result of that test.
+const DIAGNOSIS_MS_MAX: u64 = 1_500;
 const TICK: Duration = Duration::from_millis(LEASE_RENEWAL_MS);
 
 /// Sends a stream until it is closed or the node stops.
@@ -72,7 +76,21 @@ async fn watch_replica(node: &Node, stream: &ReplicationStream, unanswered: &Ack
         ticks.tick().await;
         unanswered.tick.notify_one();
         let silent_ms = unanswered.ms.replace(unanswered.ms.get() + LEASE_RENEWAL_MS);
-        if silent_ms >= node.settings.initial.replica_timeout_ms && node.network.has_namenode() {
+        let timeout_ms = node.settings.initial.replica_timeout_ms;
+        if silent_ms >= TEST_AFTER_MS.min(timeout_ms) {
+            node.network.unreachable.note_stall(&stream.replica, clock::boot_millis());
+        }
+        // If the network is at fault, the NameNode has to hear that first. It may replace this node instead of the replica.
+        let is_diagnosed = || {
+            let now_ms = clock::boot_millis();
+            silent_ms >= timeout_ms + DIAGNOSIS_MS_MAX
+                || node.network.unreachable.is_diagnosed(
+                    &stream.replica,
+                    now_ms.saturating_sub(silent_ms),
+                    now_ms,
+                )
+        };
+        if silent_ms >= timeout_ms && node.network.has_namenode() && is_diagnosed() {
             let replica = stream.replica.clone();
             let slots = stream.slots.lock().clone();
             let reason =

@@ -181,6 +181,10 @@ impl SimDisk {
         io::ErrorKind::StorageFull.into()
     }
 
+    pub(super) fn capacity_bytes(&self) -> u64 {
+        self.faults.capacity_bytes.unwrap_or(CAPACITY_BYTES)
+    }
+
     pub(super) fn available_bytes(&self) -> u64 {
         self.faults.capacity_bytes.map_or(CAPACITY_BYTES, |it| it.saturating_sub(self.used_bytes()))
     }
