@@ -5,3 +5,4 @@
 pub(crate) mod assignment;
 pub(crate) mod credentials;
 pub(crate) mod settings;
+pub(crate) mod stale_replicas;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeId, Slot};
+use annulet_ring::{NodeId, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthReport, SpillStats, Traffic, Workload};
@@ -95,6 +95,9 @@ pub struct Load {
     /// Whether the disk of the node's data directory has too little free space to take over more slots.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_disk_nearly_full: bool,
+    /// The slots of which the node has kept its copy after it was removed from their replicas.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stale_replicas: Option<Box<SlotSet>>,
     /// The position up to which the node's log is durable.
     pub synced_position: u64,
     /// The values of the settings for eviction and durability that should be the same on all nodes, by name.

@@ -1,5 +1,6 @@
 //! Applies the NameNode's decisions, and the events of migrations, to the slots of a node.
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -17,7 +18,7 @@ use annulet_ring::{Epoch, NodeRef, Slot};
 use annulet_store::DetachedEntries;
 use annulet_store::Keyspace;
 
-use super::settings;
+use super::{settings, stale_replicas};
 use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
@@ -284,7 +285,10 @@ pub(crate) fn configure(
         has_changed_service || before.members_in_service().any(|it| !view.is_in_service(&it.node));
     invalidates_caches |= sharding.sharded != before.settings().sharded_databases();
     let has_read_leases = view.settings().has_read_leases();
+    // Measured once, and only if a slot lacks a replica.
+    let may_keep_stale = LazyCell::new(|| stale_replicas::may_keep(node, &view));
     for change in &topology.slots {
+        let keeps_stale = stale_replicas::lacks_replica(change, &view, &me) && *may_keep_stale;
         let is_new =
             |owner: &&NodeRef| change.slots.iter().any(|it| before.owner(it) != Some(owner));
         change
@@ -300,6 +304,9 @@ pub(crate) fn configure(
             if has_read_leases && decision.role == Role::Owner {
                 // A slot that starts empty waits like a promoted one, because near caches may still have its lost keys (R29).
                 decision.failover = decision.failover.max(decision.began);
+            }
+            if keeps_stale {
+                stale_replicas::keep(node, &mut guard, change);
             }
             dropped.extend(assign_slot(node, &mut guard, decision, view.version(), &mut effects));
             if !effects.is_empty() && guard.companion().may_write() {

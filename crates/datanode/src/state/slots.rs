@@ -11,8 +11,9 @@ use std::sync::OnceLock;
 use annulet_cluster::message::{AttemptId, CopyVersion};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotState};
 use annulet_resp::Error;
-use annulet_ring::{Epoch, Slot};
+use annulet_ring::{Epoch, Slot, SlotSet};
 use annulet_store::{Keyspace, SlotGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::busy::{BusySlots, busy_error};
@@ -34,6 +35,9 @@ pub(crate) struct LocalSlots {
     pub(crate) paused: PausedSlots,
     pub(crate) fence: OwnershipFence,
     pub(crate) read_leases: ReadLeases,
+    /// The slots of which this node has kept a [removed replica](crate::reconfiguration::stale_replicas). Heartbeats read this set, so no
+    /// slot may be locked while its lock is held.
+    pub(crate) stale_replicas: Mutex<SlotSet>,
     changes: watch::Sender<u64>,
     state_changes: watch::Sender<()>,
 }
@@ -148,6 +152,9 @@ impl LocalSlots {
         // A node has no keyspace before it knows its cluster.
         Slot::all().filter(|_| self.has_keyspace()).filter_map(|slot| {
             let mut guard = self.keyspace().lock(slot);
+            if self.stale_replicas.lock().contains(slot) {
+                return None;
+            }
             let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
             Some((slot, CopyVersion { term, sequence: guard.sequence() }))
         })

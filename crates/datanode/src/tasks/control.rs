@@ -488,6 +488,8 @@ impl ControlLink<'_> {
             replicates_synchronously: node.durability.replication.is_synchronous(),
             disk_error: node.durability.log().and_then(LogQueue::error),
             is_disk_nearly_full: super::watchdog::is_disk_nearly_full(node),
+            stale_replicas: Some(Box::new(node.slots.stale_replicas.lock().clone()))
+                .filter(|it| !it.is_empty()),
             synced_position: node.durability.log().map_or(0, LogQueue::synced),
             settings: settings::compared_values(node),
             has_unsynced_topology: node

@@ -16,6 +16,7 @@ use crate::memory::database_sizes;
 use crate::memory::largest_keys::LargestKeyScanner;
 use crate::node::Node;
 use crate::pubsub::broker::tracking::TrackingLimits;
+use crate::reconfiguration::stale_replicas;
 use crate::state::lifecycle::DrainState;
 use crate::state::lock_time::measured;
 use crate::state::stats;
@@ -91,6 +92,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             expire_next = expire(&node, expire_next).await;
             last_activity = None;
         }
+        stale_replicas::drop_unneeded(&node, false);
         access_reporter.step(&node.memory);
         largest_keys.step(&node.memory, clock::boot_millis());
         workload_window.end_if_due(&node);

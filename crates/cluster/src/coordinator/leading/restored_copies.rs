@@ -39,15 +39,25 @@ pub(crate) fn reported_copy(
     registration.disk.as_ref()?.copies.get(&slot).copied().filter(|it| it.term >= record.began)
 }
 
-/// Returns the copies of a slot that connected members have loaded from disk, unless they are from before it last became empty.
+/// Returns the copies of a slot that connected members have loaded from disk or have kept as removed replicas, unless they are from
+/// before the slot last became empty.
 pub(crate) fn stale_copies(
     cluster: &Cluster,
     slot: Slot,
 ) -> impl Iterator<Item = (CopyVersion, &NodeRef)> {
     let members = cluster.members.values().filter(|it| it.is_reachable());
     let began = cluster.slots.get(slot).began;
+    let version = move |member: &Member| {
+        // The version of a removed replica is not reported, so any copy from disk is preferred.
+        let is_kept = member.load.stale_replicas.as_ref().is_some_and(|it| it.contains(slot));
+        member
+            .restored
+            .get(&slot)
+            .copied()
+            .or(is_kept.then_some(CopyVersion { term: began, sequence: 0 }))
+    };
     members
-        .filter_map(move |it| Some((*it.restored.get(&slot)?, it.node())))
+        .filter_map(move |it| Some((version(it)?, it.node())))
         .filter(move |(it, _)| it.term >= began)
 }
 
@@ -263,7 +273,7 @@ pub(super) fn promote_stale_copies(
     }
     if lost.len() < before {
         leader.cluster.log_warning(format!(
-            "{} slots go back to older copies from disk; their later writes are lost",
+            "{} slots go back to older copies; their later writes are lost",
             before - lost.len()
         ));
     }

@@ -12,6 +12,7 @@ use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
 use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
+use crate::reconfiguration::stale_replicas;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
@@ -59,7 +60,8 @@ impl<'a> MemoryReservation<'a> {
             offer.bytes.saturating_sub(node.slots.stats(offer.slot).content_bytes)
         };
         let bytes = kept.map(growth).fold(0, u64::saturating_add);
-        if bytes > 0 {
+        if bytes > 0 && reservation.reserve(bytes, 0).is_err() {
+            stale_replicas::drop_unneeded(node, true);
             reservation.reserve(bytes, 0)?;
         }
         Ok(reservation)
