@@ -239,9 +239,11 @@ impl Coordinator {
         let Self { cluster, phase, recovery, detector, .. } = self;
         failure_detector::suspect(cluster, detector, now_ms);
         failure_detector::probe_takeovers(cluster, detector, now_ms);
+        let have_links_changed = health::update_unreached(cluster, now_ms);
         health::check_health(cluster, now_ms);
         clocks::check_clocks(cluster);
         if let Some(leader) = &mut phase.leader(cluster) {
+            leader.migrations.is_queue_outdated |= have_links_changed;
             leading::tick(leader, now_ms);
             second_cluster::establish_if_due(leader, recovery, now_ms);
         }

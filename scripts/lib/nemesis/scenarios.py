@@ -12,7 +12,7 @@ from .. import Failed, require, wait_until
 from . import now
 from .cluster import METRICS_PORT, Cluster, ThreeMachineCluster
 from .experiment import IDLE_KEYS, POLL_INTERVAL_S
-from .network import both_ways
+from .network import both_ways, lose
 from .probe import Probe
 
 # The replicas of a node that cannot serve take over within this time (docs/guarantees.md).
@@ -216,6 +216,31 @@ def owner_cut_from_peers(experiment):
         experiment.expect("CLUSTERDOWN" in str(reply), f"{owner} answers PUBLISH with {reply}, although it reaches no subscriber")
 
 
+def degrade_network(experiment, statement, description):
+    """Applies an nftables statement to the packets between one node and all other hosts of the cluster. Its replicas have to take over."""
+    cluster = experiment.cluster
+    sick, healthy, _ = cluster.nodes
+    with fault(experiment, f"{description} of {sick}", lambda: cluster.network.cut(cluster.network.around(sick.host), statement)):
+        with contextlib.suppress(Failed, OSError), contextlib.closing(cluster.connect(healthy, timeout_s=1)) as connection:
+            for number in range(20):
+                connection.call("SET", f"large:{number}", "x" * 4000)
+        watch(experiment, [Probe(cluster, healthy, cluster.nodes)], allows_errors=True)
+        experiment.expect(not cluster.slot_counts().get(sick.name), f"{sick} still owns slots")
+        experiment.expect(readiness(cluster, healthy) == 200, f"/readyz of {healthy} is not 200")
+
+
+@scenario()
+def large_packets_dropped(experiment):
+    """The network of a node drops only large packets, as with a wrong MTU. The other nodes serve all keys within 10 s."""
+    degrade_network(experiment, "meta length > 1200 drop", "drop the large packets")
+
+
+@scenario()
+def heavy_packet_loss(experiment):
+    """The network of a node drops a third of its packets. The other nodes serve all keys within 10 s."""
+    degrade_network(experiment, lose(33), "drop a third of the packets")
+
+
 def cut_link_and_expect_no_demotion(experiment, expected_status, is_expected):
     """Cuts the link between the first two nodes. Every node has to keep its slots, and to serve the keys of the nodes it reaches."""
     cluster = experiment.cluster
@@ -242,7 +267,7 @@ def cut_between_two(experiment):
 def cut_from_replica(experiment):
     """An owner cannot reach the node with all its replicas. No node loses its slots, and other nodes get the replicas."""
     def has_fallback_replicas(status):
-        return mentions(status, "was aborted") and not status["replication"]["under_replicated_slots"]
+        return mentions(status, "cannot reach") and not status["replication"]["under_replicated_slots"]
 
     cut_link_and_expect_no_demotion(experiment, "replicas on other nodes", has_fallback_replicas)
 

@@ -188,7 +188,10 @@ pub(super) fn next_migration<'a>(
     // A node that has returned does not wait for one that is still away.
     let may_start = |id: &&NodeId| !is_awaited || cluster.absences.contains_key(*id);
     let targets = plan.target_replicas(slot);
-    let target = targets.iter().filter(may_start).find(|id| !is_replica(id) && *id != source)?;
+    // A replica that its owner cannot reach counts as missing. So a fallback replica is made while the old one is still in sync.
+    let is_missing =
+        |id: &NodeId| id != source && (!is_replica(id) || cluster.cannot_reach(source, id));
+    let target = targets.iter().filter(may_start).find(|id| is_missing(id))?;
     let replicas_with = |standing| {
         record.replicas.iter().filter(|it| cluster.standing(&it.id) == Some(standing)).count()
     };
@@ -198,7 +201,7 @@ pub(super) fn next_migration<'a>(
         Reason::Drain
     } else if replicas_with(Standing::Demoted) + replicas_with(Standing::Failed) > 0 {
         Reason::Unhealthy
-    } else if replicas_with(Standing::Serving) < targets.len() {
+    } else if replicas_with(Standing::Serving) < targets.len() || is_replica(target) {
         Reason::MissingReplica
     } else if let reason @ (Reason::Memory | Reason::HotSlot | Reason::LargeDatabase) =
         owner_reason()

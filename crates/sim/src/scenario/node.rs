@@ -285,6 +285,13 @@ impl Node {
         runner::with(|it| it.faults.hang_disk(self.index(), runner::now() + duration));
     }
 
+    /// Lets another program take all free space of this node's disk, or give it back.
+    pub(super) fn set_disk_full(self, is_full: bool) {
+        annulet_net::fs::sim::with_disk(self.host(), |disk| {
+            disk.faults.capacity_bytes = is_full.then_some(0)
+        });
+    }
+
     /// Waits until the NameNode has removed this node from the cluster.
     #[track_caller]
     pub(super) fn wait_until_removed(self) {

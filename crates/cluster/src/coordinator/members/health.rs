@@ -56,7 +56,7 @@ pub(super) fn record_stall(cluster: &mut Cluster, now_ms: u64, id: &NodeId, repo
 pub(crate) fn check_health(cluster: &mut Cluster, now_ms: u64) {
     let policy = cluster.policy();
     let limit_ms = HealthReport::stall_ms_max(policy);
-    let broken_links = broken_links(cluster, now_ms);
+    let broken_links = broken_links(cluster);
     let count = |id: &NodeId| broken_links.get(id).map_or(0, BTreeSet::len);
     let witnesses = cluster.members.values().filter(|member| member.is_witness()).count();
     let mut changes = Vec::new();
@@ -100,16 +100,31 @@ pub(crate) fn check_health(cluster: &mut Cluster, now_ms: u64) {
     }
 }
 
+/// Notes for each member the running members that it cannot reach. Returns whether anything has changed.
+pub(crate) fn update_unreached(cluster: &mut Cluster, now_ms: u64) -> bool {
+    let unreached = |from: &Member| -> BTreeSet<NodeId> {
+        let is_running =
+            |id: &&NodeId| cluster.members.get(*id).is_some_and(|it| it.is_running(now_ms));
+        let reported =
+            from.load.unreachable.iter().filter(|id| from.is_reachable() && **id != from.node().id);
+        reported.filter(is_running).cloned().collect()
+    };
+    let all: Vec<_> = cluster.members.values().map(unreached).collect();
+    let mut has_changed = false;
+    for (member, unreached) in cluster.members.values_mut().zip(all) {
+        has_changed |= member.health.unreached != unreached;
+        member.health.unreached = unreached;
+    }
+    has_changed
+}
+
 /// Returns for each running member the [witnesses](Member::is_witness) that it cannot reach, or that cannot reach it.
-fn broken_links(cluster: &Cluster, now_ms: u64) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
+fn broken_links(cluster: &Cluster) -> BTreeMap<NodeId, BTreeSet<NodeId>> {
     let mut links: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
-    for from in cluster.members.values().filter(|member| member.is_reachable()) {
-        let others = from.load.unreachable.iter().filter_map(|id| cluster.members.get(id));
-        for to in others.filter(|to| to.node() != from.node() && to.is_running(now_ms)) {
-            for (member, other) in
-                [(from, to), (to, from)].into_iter().filter(|(_, other)| other.is_witness())
-            {
-                links.entry(member.node().id.clone()).or_default().insert(other.node().id.clone());
+    for (from, member) in &cluster.members {
+        for (id, other) in member.health.unreached.iter().flat_map(|to| [(from, to), (to, from)]) {
+            if cluster.members.get(other).is_some_and(Member::is_witness) {
+                links.entry(id.clone()).or_default().insert(other.clone());
             }
         }
     }

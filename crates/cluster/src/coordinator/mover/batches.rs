@@ -120,9 +120,15 @@ fn order_batch(
         && target.is_spill_unwritable()
         && slots.iter().any(|slot| are_all_holders_stopping(leader.cluster, slot));
     // A node that has returned gets only what it had before, so it may evict keys for that.
-    let may_evict = kind != MigrationKind::FullSync
-        || !leader.plan.is_rebuild_delayed
-        || leader.cluster.absences.contains_key(&target.node().id);
+    let is_delayed =
+        leader.plan.is_rebuild_delayed && !leader.cluster.absences.contains_key(&target.node().id);
+    // No keys are evicted to replace a replica that is still in sync, because its connection may be back in a moment.
+    let is_precaution = fallback_for.as_ref().is_some_and(|planned| {
+        slots
+            .iter()
+            .any(|slot| leader.cluster.slots.get(slot).replicas.iter().any(|it| it.id == *planned))
+    });
+    let may_evict = kind != MigrationKind::FullSync || !is_delayed && !is_precaution;
     leader.cluster.identity.attempts += 1;
     let attempt = AttemptId {
         generation: leader.cluster.identity.generation,

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use annulet_ring::{NodeId, Slot, SlotSet};
 
 use super::limits::{may_receive_batch, may_send_batch, slots_per_batch};
-use crate::coordinator::state::{Leader, Member, Reason, Route};
+use crate::coordinator::state::{Leader, Reason, Route};
 use crate::message::MigrationKind;
 
 /// A full sync to a node that stands in for the target of the plan.
@@ -29,7 +29,7 @@ pub(super) fn next_fallback_sync(leader: &Leader<'_>, now_ms: u64) -> Option<Fal
             .members
             .get(&planned.source)
             .filter(|_| may_send_batch(leader, &planned.source))?;
-        let lacking = waiting.iter().filter(|&slot| lacks_replica(leader, slot));
+        let lacking = waiting.iter().filter(|&slot| lacks_replica(leader, &planned.source, slot));
         // A large slot goes last and alone, so that it delays no others if it fits nowhere.
         let (large, ordinary): (Vec<Slot>, Vec<Slot>) =
             lacking.partition(|&slot| leader.plan.placement.large.contains(slot));
@@ -53,12 +53,13 @@ pub(super) fn next_fallback_sync(leader: &Leader<'_>, now_ms: u64) -> Option<Fal
     })
 }
 
-/// Returns whether a slot has too few replicas on nodes that stay.
-fn lacks_replica(leader: &Leader<'_>, slot: Slot) -> bool {
+/// Returns whether a slot of `owner` has too few replicas on nodes that stay and that the owner reaches.
+fn lacks_replica(leader: &Leader<'_>, owner: &NodeId, slot: Slot) -> bool {
     let replicas = leader.cluster.slots.get(slot).replicas.iter();
-    let staying =
-        replicas.filter(|it| leader.cluster.members.get(&it.id).is_some_and(Member::has_share));
-    staying.count() < leader.plan.target_replicas(slot).len()
+    let good = replicas.filter(|it| {
+        leader.cluster.has_share(&it.id) && !leader.cluster.cannot_reach(owner, &it.id)
+    });
+    good.count() < leader.plan.target_replicas(slot).len()
 }
 
 /// Returns the route to the node that is most isolated from a slot's copies and has the fewest replicas; `None` if that node is busy.

@@ -38,17 +38,28 @@ pub(crate) fn resume_trimming(leader: &mut Leader<'_>) {
     }
 }
 
-/// Removes replicas that the targets do not name, those on draining nodes first, while the slot has more than it should.
+/// Removes replicas while the slot has more than it should. First go those that the owner cannot reach, then those on draining nodes, and
+/// then the others that the targets do not name.
 pub(super) fn remove_surplus_replicas(leader: &Leader<'_>, slot: Slot, record: &mut SlotRecord) {
     let member = |node: &NodeRef| leader.cluster.members.get(&node.id);
     let targets = leader.plan.target_replicas(slot);
     let next_owner = leader.cluster.ring().owner(slot).filter(|_| leader.plan.replicas.is_some());
+    let owner = record.owner.clone();
+    let is_reached = |node: &NodeRef| {
+        owner.as_ref().is_none_or(|it| !leader.cluster.cannot_reach(&it.id, &node.id))
+    };
     while record.replicas.len() > targets.len() {
         let is_target = |id| targets.contains(id) || next_owner == Some(id);
-        let surplus = record.replicas.iter().enumerate().filter(|(_, it)| !is_target(&it.id));
+        let surplus = record
+            .replicas
+            .iter()
+            .enumerate()
+            .filter(|(_, it)| !is_target(&it.id) || !is_reached(it));
         // The copy of a restarting node has to follow the slot until the node stops.
         let surplus = surplus.filter(|(_, it)| !leader.cluster.is_restarting(it));
-        match surplus.min_by_key(|(_, it)| member(it).is_some_and(Member::has_share)) {
+        match surplus
+            .min_by_key(|(_, it)| (is_reached(it), member(it).is_some_and(Member::has_share)))
+        {
             Some((index, _)) => _ = record.replicas.remove(index),
             None => return,
         }

@@ -167,7 +167,7 @@ fn health_unsettled_reasons(cluster: &Cluster) -> Vec<String> {
         }
     }
     for (from, to) in unexplained_broken_links(cluster) {
-        match cluster.cannot_reach(to, from) && cluster.members[to].is_reachable() {
+        match cluster.members[to].load.unreachable.contains(from) && cluster.members[to].is_reachable() {
             true if from < to => reasons.push(format!("{from} and {to} cannot reach each other, so their clients get errors for the slots of the other; check the network between them")),
             true => {}
             false => reasons.push(format!("{from} cannot reach {to}, so its clients get errors for the slots of {to}; check the network between them")),

@@ -160,9 +160,9 @@ impl Cluster {
         self.members.get(id).is_some_and(|member| member.clock.is_wrong)
     }
 
-    /// Returns whether the member `from` reports that it cannot send data to the member `to`.
+    /// Returns whether the member `from` cannot send data to the member `to`, although that is running.
     pub(crate) fn cannot_reach(&self, from: &NodeId, to: &NodeId) -> bool {
-        self.members.get(from).is_some_and(|member| member.load.unreachable.contains(to))
+        self.members.get(from).is_some_and(|member| member.health.unreached.contains(to))
     }
 
     /// Returns the members that are draining.

@@ -23,7 +23,9 @@ pub(crate) struct MemberHealth {
     pub(crate) problem: Option<(HealthProblem, u64)>,
     /// The [witnesses](Member::is_witness) with which the member has a broken connection.
     pub(crate) broken_links: BTreeSet<NodeId>,
-    /// When the latest of these connections broke.
+    /// The running members that the member could not reach at the last tick.
+    pub(crate) unreached: BTreeSet<NodeId>,
+    /// When the latest of the broken connections broke.
     pub(crate) suspect_since_ms: Option<u64>,
     /// Since when the member has had so many broken connections that the fault is its own.
     pub(crate) isolated_since_ms: Option<u64>,

@@ -132,7 +132,7 @@ fn a_drain_avoids_a_node_whose_disk_has_failed() {
     world.process("b").load.disk_error = Some("No space left on device".to_owned());
     world.run(400);
     world.drain("a", false).unwrap();
-    world.settle();
+    world.run(1000);
     assert!(world.processes["a"].has_drained());
     assert!(
         world.processes["a"].migrations().iter().all(|(_, target, _)| target.id.as_str() == "c")

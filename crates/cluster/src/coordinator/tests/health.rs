@@ -200,7 +200,7 @@ fn a_node_is_not_blamed_for_peers_that_are_down() {
 }
 
 #[test]
-fn only_one_node_is_demoted_at_a_time_and_one_that_has_recovered_gives_way() {
+fn only_one_failure_domain_is_demoted_at_a_time_and_one_that_has_recovered_gives_way() {
     let mut world = TestCluster::replicated(&FIVE, 1);
     world.hold_after(0);
     let shared = world.shared("b", "a");
@@ -388,4 +388,109 @@ fn a_drain_ends_the_demotion_of_the_only_other_node() {
     world.drain("b", false).unwrap();
     world.stutter(&["a"], 2);
     assert!(world.process("b").has_drained() && world.emptied().is_empty());
+}
+
+/// Creates a cluster with one replica, whose nodes have these zones and machines.
+fn in_domains(nodes: &[(&'static str, &str, &str)]) -> TestCluster {
+    let replication = ClusterPolicy { replicas: 1, ..ClusterPolicy::default() };
+    let mut world = TestCluster::with(Options { replication, ..Options::default() });
+    for &(name, zone, host) in nodes {
+        let domain = FailureDomain { zone: zone.to_owned(), host: host.to_owned() };
+        world.node_settings.insert(name, (100, domain));
+        world.start(name);
+    }
+    world.settle();
+    world
+}
+
+#[test]
+fn all_unhealthy_nodes_of_one_zone_or_machine_are_demoted_together() {
+    let zones =
+        [("a", "x", "1"), ("b", "x", "2"), ("c", "x", "3"), ("d", "y", "4"), ("e", "y", "5")];
+    let machines = [("a", "", "1"), ("b", "", "1"), ("c", "", "1"), ("d", "", "2"), ("e", "", "3")];
+    for nodes in [zones, machines] {
+        let mut world = in_domains(&nodes);
+        world.hold_after(0);
+        THREE.into_iter().for_each(|name| world.report(name, HUNG_DISK));
+        world.run(600);
+        assert_eq!(world.demoted(), THREE);
+        assert_eq!(world.status().replication.unavailable_slots, 0);
+
+        world.report("d", HUNG_DISK);
+        world.run(600);
+        assert_eq!(world.demoted(), THREE, "the fault has spread");
+        FIVE.into_iter().for_each(|name| world.report(name, HEALTHY));
+        world.let_go();
+        world.settle();
+        world.assert_balanced(&FIVE);
+    }
+}
+
+impl TestCluster {
+    fn fill_disk(&mut self, name: &str, is_full: bool) {
+        let load = &mut self.process(name).load;
+        load.disk_error = is_full.then(|| "No space left on device".to_owned());
+        load.health.disk_failure_ms = if is_full { 3000 } else { 0 };
+        load.is_disk_nearly_full |= is_full;
+    }
+}
+
+#[test]
+fn a_node_with_a_full_disk_gets_its_slots_back_only_when_the_disk_has_room_for_them() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.fill_disk("a", true);
+    world.run(600);
+    assert_eq!(world.copies("a"), 0);
+    world.fill_disk("a", false);
+    world.run(20_000);
+    world.assert_reason(&["a is demoted because its disk is nearly full"]);
+    world.process("a").load.is_disk_nearly_full = false;
+    world.settle();
+    world.assert_replicated(&THREE, 1);
+}
+
+#[test]
+fn disks_that_fill_together_demote_no_node_and_the_status_says_that_slots_are_not_served() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    THREE.into_iter().for_each(|name| world.process(name).load.is_disk_nearly_full = true);
+    world.fill_disk("a", true);
+    world.run(5000);
+    assert!(world.demoted().is_empty());
+    world.assert_reason(&["not served by a", "free disk space"]);
+    assert_eq!(world.status().replication.unavailable_slots, world.owned("a").len());
+    let problems = THREE.map(|name| world.last_grant(name).0);
+    assert_eq!(problems, [Some(HealthProblem::DiskFailed), None, None]);
+}
+
+#[test]
+fn a_node_that_has_lost_more_connections_than_their_other_ends_is_demoted() {
+    let mut world = TestCluster::replicated(&FIVE, 1);
+    world.cannot_reach("a", &["b", "c"]);
+    world.run(2500);
+    assert_eq!((world.demoted(), world.copies("a")), (vec!["a".to_owned()], 0));
+}
+
+#[test]
+fn a_partitioned_node_is_demoted_although_it_answers_only_probes() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.process("a").mute = true;
+    ["b", "c"].into_iter().for_each(|name| world.cannot_reach(name, &["a"]));
+    world.run(4000);
+    assert_eq!((world.demoted(), world.copies("a")), (vec!["a".to_owned()], 0));
+}
+
+#[test]
+fn a_replica_that_its_owner_cannot_reach_is_replaced_before_it_is_removed() {
+    let mut world = TestCluster::replicated(&THREE, 1);
+    world.process("a").inbox.clear();
+    world.cannot_reach("a", &["b"]);
+    world.run(400);
+    assert_eq!((world.shared("a", "b").len(), world.copies_min), (0, 2));
+    let may_evict = |it: &ToNode| matches!(it, ToNode::Migrate(order) if order.may_evict);
+    assert!(!world.process("a").inbox.iter().any(may_evict));
+
+    world.cannot_reach("a", &[]);
+    world.settle();
+    world.assert_replicated(&THREE, 1);
+    assert!(!world.shared("a", "b").is_empty());
 }

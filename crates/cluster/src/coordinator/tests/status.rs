@@ -73,15 +73,15 @@ fn migrations_keep_it_from_being_settled() {
 }
 
 #[test]
-fn members_that_cannot_reach_each_other_are_named_while_the_cluster_is_settled() {
+fn members_that_cannot_reach_each_other_are_named_and_their_slots_do_not_count_as_served() {
     let mut world = TestCluster::of(&["a", "b", "c"]);
     let mut cut = |from: &str, to: &[&str]| {
         let unreachable = to.iter().map(|id| NodeId::new(id).expect("an id")).collect();
         let load = Load { unreachable, ..Load::default() };
         world.send(from, ToNameNode::Heartbeat { sequence: 1000, version: 2, load });
         let status = world.status();
-        assert!(status.settled);
-        status.warnings
+        assert_eq!(status.settled, status.replication.unavailable_slots == 0);
+        status.reasons
     };
     assert_eq!(
         cut("b", &["a", "gone"]),

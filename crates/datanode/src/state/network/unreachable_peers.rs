@@ -47,6 +47,18 @@ struct TestResults {
 }
 
 impl TestResults {
+    fn record(&mut self, has_passed: bool, now_ms: u64) {
+        if has_passed {
+            self.passed_ms = Some(now_ms);
+            return;
+        }
+        let is_recent = self.failed_ms.is_some_and(|failed_ms| now_ms < failed_ms + TESTING_MS);
+        if is_recent && self.failed_ms < self.passed_ms {
+            self.unreliable_until_ms = now_ms + TESTING_MS;
+        }
+        (self.failed_ms, self.until_ms) = (Some(now_ms), now_ms + TESTING_MS);
+    }
+
     fn is_broken(&self, now_ms: u64) -> bool {
         self.failed_ms > self.passed_ms || now_ms < self.unreliable_until_ms
     }
@@ -63,18 +75,8 @@ impl UnreachablePeers {
     pub(crate) fn record_test(&self, member: &MemberInfo, has_passed: bool, now_ms: u64) -> bool {
         let mut tests = self.tests.lock();
         let results = tests.entry(member.node.clone()).or_default();
-        if has_passed {
-            results.passed_ms = Some(now_ms);
-            return false;
-        }
-        let is_new = !results.is_broken(now_ms);
-        let is_relapse = results.failed_ms.is_some_and(|failed_ms| {
-            now_ms < failed_ms + TESTING_MS && Some(failed_ms) < results.passed_ms
-        });
-        if is_relapse {
-            results.unreliable_until_ms = now_ms + TESTING_MS;
-        }
-        (results.failed_ms, results.until_ms) = (Some(now_ms), now_ms + TESTING_MS);
+        let is_new = !has_passed && !results.is_broken(now_ms);
+        results.record(has_passed, now_ms);
         drop(tests);
         if is_new && self.outage(&member.node).is_none() {
             let peer = &member.node.id;
@@ -169,5 +171,22 @@ impl UnreachablePeers {
                 .map(|(node, _)| node.clone()),
         );
         nodes.into_iter().filter(|node| view.knows(node)).map(|node| node.id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_that_fails_twice_counts_as_broken_until_it_has_worked_for_a_while() {
+        let mut results = TestResults::default();
+        let tests =
+            [(0, false), (1000, true), (2000, false), (3000, true), (6000, true), (7000, true)];
+        let verdicts = tests.map(|(now_ms, has_passed)| {
+            results.record(has_passed, now_ms);
+            results.is_broken(now_ms)
+        });
+        assert_eq!(verdicts, [true, false, true, true, true, false]);
     }
 }

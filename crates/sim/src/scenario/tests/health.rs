@@ -46,3 +46,49 @@ fn the_node_timeout_is_a_setting_of_the_whole_cluster() {
     b.pause_for(Duration::from_secs(3));
     assert_eq!(cluster::members(), [a, b]);
 }
+
+#[test]
+fn the_replicas_of_an_owner_whose_disk_is_full_take_over_until_it_has_room() {
+    let [victim, b, _] = cluster::with().replicas(1).data_dirs().start();
+    let keys = fill(victim, 1000);
+    let (key, value) = (&victim.key(), &"x".repeat(100_000));
+    victim.set_disk_full(true);
+    wait_until("a write is refused", || b.call(["SET", key, value]).value != ok());
+    let began = now();
+    wait_until("a write is acknowledged", || b.call(["SET", key, "v"]).value == ok());
+    assert!(now() - began < Duration::from_secs(10), "{:?}", now() - began);
+    assert_eq!([victim, b].map(|it| it.info("annulet_healthy")), [0, 1]);
+
+    victim.set_disk_full(false);
+    cluster::settle();
+    cluster::assert_fair();
+    assert_holds(victim, &keys);
+}
+
+#[test]
+fn a_node_that_loses_its_links_one_by_one_leaves_a_copy_of_each_slot() {
+    let [victim, b, c] = cluster::with().replicas(1).start();
+    let keys = fill(victim, 1000);
+    victim.partition_from(b);
+    run_for(Duration::from_millis(2500));
+    victim.isolate();
+    victim.wait_until_removed();
+    assert_holds(c, &keys);
+}
+
+#[test]
+fn a_removed_replica_keeps_its_copy_for_forget() {
+    let [victim, b] = cluster::with().replicas(1).start();
+    let key = &victim.key();
+    b.call(["SET", key, "v"]).ok();
+    victim.partition_from(b);
+    wait_until("the replica is removed", || {
+        cluster::holders(Slot::of_key(key.as_bytes())) == [victim]
+    });
+    victim.kill();
+    wait_until("the status offers the copy", || {
+        cluster::status()["reasons"].to_string().contains(": 0 slots would start empty")
+    });
+    NAMENODE.call(["FORGET", &victim.id()]);
+    b.call(["GET", key]).is("v");
+}
