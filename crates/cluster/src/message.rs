@@ -14,7 +14,9 @@ use crate::settings::Settings;
 use crate::timeline::TimelineHistory;
 pub use disk_report::{CopyVersion, DiskReport};
 pub use health_report::{HealthProblem, HealthReport};
-pub use load::{DatabaseLoad, Load, RecentErrors, ShardingRefusal, SlotSize, UnevictableMemory};
+pub use load::{
+    DatabaseLoad, DiskSpace, Load, RecentErrors, ShardingRefusal, SlotSize, UnevictableMemory,
+};
 pub use member_update::MemberUpdate;
 pub use migration_order::MigrationOrder;
 pub use refusal::Refusal;

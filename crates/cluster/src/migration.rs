@@ -19,6 +19,8 @@ use annulet_ring::NodeRef;
 use crate::message::{AbortCause, AttemptId};
 use crate::mutant::{self, Mutant};
 
+/// A full sync leaves 1/16 of its target's memory limit free, because the workers of a job queue have to write in order to empty it.
+pub const FULL_SYNC_HEADROOM_SHARE: u64 = 16;
 /// How long the target may take to answer LEARN, including the connection.
 pub const ACCEPT_MS_MAX: u64 = 5_000;
 /// A batch is aborted when its target has received nothing for this long.

@@ -94,7 +94,7 @@ impl fmt::Display for HealthProblem {
             Self::DiskHung => "its disk hangs",
             Self::DiskFailed => "its disk is full or has failed",
             Self::WorkerStuck => "a worker thread is stuck",
-            Self::Partitioned => "it cannot reach several other DataNodes",
+            Self::Partitioned => "its connections with several other DataNodes are broken",
             Self::Stalling => "it stalls again and again",
             Self::Flapping => "it has fallen silent and rejoined several times",
         })

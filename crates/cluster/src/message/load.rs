@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use annulet_ring::{NodeId, Slot, SlotSet};
+use annulet_ring::{Epoch, NodeId, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthReport, SpillStats, Traffic, Workload};
@@ -92,12 +92,12 @@ pub struct Load {
     /// Why the node cannot write to its data directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk_error: Option<String>,
-    /// Whether the disk of the node's data directory has too little free space to take over more slots.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub is_disk_nearly_full: bool,
-    /// The slots of which the node has kept its copy after it was removed from their replicas.
+    /// The space on the disk of the node's data directory, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub stale_replicas: Option<Box<SlotSet>>,
+    pub disk_space: Option<DiskSpace>,
+    /// The slots of which the node has kept its copy after it was removed from their replicas, each with the term of that copy.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stale_replicas: Vec<(Epoch, SlotSet)>,
     /// The position up to which the node's log is durable.
     pub synced_position: u64,
     /// The values of the settings for eviction and durability that should be the same on all nodes, by name.
@@ -151,6 +151,15 @@ impl UnevictableMemory {
     pub fn is_unknown(&self) -> bool {
         self.limit_bytes == 0
     }
+}
+
+/// The space on a file system.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DiskSpace {
+    /// The bytes that the node may still write.
+    pub free_bytes: u64,
+    /// The size of the file system in bytes.
+    pub total_bytes: u64,
 }
 
 /// The size of a slot.

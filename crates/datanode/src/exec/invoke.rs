@@ -241,7 +241,7 @@ impl<'n> Invocation<'n> {
         if call.spec.runs_other_commands() {
             let start = reply.position();
             let outcome = supervisor::run(self, call, context, reply);
-            let is_refusal = |error: &Error| error.to_string().contains("OOM");
+            let is_refusal = |error: &Error| is_out_of_memory(format!("-{error}").as_bytes());
             if self.is_out_of_memory
                 && (outcome.as_ref().is_err_and(is_refusal) || is_out_of_memory(reply.since(start)))
             {

@@ -99,7 +99,7 @@ pub(crate) fn start_import(
 
 /// Applies an event to a locked slot, and carries out those of its `effects` that concern only the slot. Returns the entries that
 /// were dropped, to be freed after the unlock.
-fn step_slot(
+pub(super) fn step_slot(
     node: &Node,
     guard: &mut SlotLock<'_>,
     event: SlotEvent,

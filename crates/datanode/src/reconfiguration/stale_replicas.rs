@@ -10,30 +10,43 @@ use std::sync::atomic::Ordering::SeqCst;
 use annulet_cluster::message::{MemberState, SlotsConfig};
 use annulet_cluster::slot::{Slot as SlotRole, SlotEvent, SlotState};
 use annulet_cluster::view::View;
-use annulet_ring::NodeRef;
+use annulet_ring::{NodeRef, SlotSet};
 
-use super::assignment::slot_event;
+use super::assignment::step_slot;
 use crate::durability::replica::NO_SEQUENCE;
 use crate::memory::capacity::ImportCapacity;
 use crate::node::Node;
 use crate::state::slots::SlotLock;
+use crate::state::stats;
+use crate::util::lazy_free::free_here;
 
 /// Stale replicas are kept only while 1/8 of the node's memory is free.
 const HEADROOM_SHARE: u64 = 8;
 
-/// Returns whether this node keeps stale replicas: it stays in the cluster, and has memory to spare. No slot may be locked.
+/// Returns whether this node begins to keep stale replicas: it stays in the cluster, and has memory to spare. No slot may be locked.
 pub(super) fn may_keep(node: &Node, view: &View) -> bool {
     let member = view.member(&node.topology.me().id);
     let stays = member.is_some_and(|it| {
         matches!(it.state, MemberState::Joining | MemberState::Active) && !it.is_restarting
     });
-    let has_room = || {
-        let capacity = ImportCapacity::of(&node.memory).without_eviction();
-        let limit = capacity.limit_bytes(0);
-        capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst)
-            <= limit - limit / HEADROOM_SHARE
-    };
-    stays && has_room()
+    stays && has_room(node)
+}
+
+fn has_room(node: &Node) -> bool {
+    let capacity = ImportCapacity::of(&node.memory).without_eviction();
+    let limit = capacity.limit_bytes(0);
+    capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst)
+        <= limit - limit / HEADROOM_SHARE
+}
+
+/// Returns the bytes of all stale replicas. No slot may be locked.
+pub(crate) fn bytes(node: &Node) -> u64 {
+    let terms = node.slots.stale_replicas.by_term();
+    terms
+        .iter()
+        .flat_map(|(_, slots)| slots.iter())
+        .map(|slot| node.slots.stats(slot).content_bytes)
+        .sum()
 }
 
 /// Returns whether `decision` leaves its slots with too few replicas, none of which is the node `me`.
@@ -54,32 +67,43 @@ pub(super) fn keep(node: &Node, guard: &mut SlotLock<'_>, decision: &SlotsConfig
     {
         *guard.companion_mut() =
             SlotRole::new(epoch, SlotState::Restored { term, is_in_sync: false });
-        node.slots.stale_replicas.lock().insert(guard.slot());
+        node.slots.stale_replicas.insert(term, guard.slot());
     }
 }
 
 /// Drops the stale replicas of the slots that have their replicas again, or all of them if the node needs their memory. No slot may be
 /// locked.
 pub(crate) fn drop_unneeded(node: &Node, needs_memory: bool) {
-    if node.slots.stale_replicas.lock().is_empty() {
+    if node.slots.stale_replicas.by_term().is_empty() {
         return;
     }
+    let keeps = !needs_memory && has_room(node);
+    let mut dropped = Vec::new();
     // No configuration can add a stale replica or promote one meanwhile.
-    let _one_at_a_time = node.topology.configuring.lock();
+    let one_at_a_time = node.topology.configuring.lock();
     let view = node.topology.view();
-    let may_keep = !needs_memory && may_keep(node, &view);
-    let slots = node.slots.stale_replicas.lock().clone();
-    for slot in slots.iter() {
-        let is_replaced =
-            view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas;
-        let is_stale = || {
-            let guard = node.slots.keyspace().lock(slot);
-            matches!(guard.companion().state(), SlotState::Restored { is_in_sync: false, .. })
-        };
-        if is_replaced || !may_keep || !is_stale() {
-            // The slot refuses this event if an import or a promotion has taken the copy over.
-            slot_event(node, slot, SlotEvent::DiscardRestored);
-            node.slots.stale_replicas.lock().remove(slot);
+    for (term, slots) in node.slots.stale_replicas.by_term() {
+        let mut ended = SlotSet::new();
+        for slot in slots.iter() {
+            let mut guard = node.slots.keyspace().lock(slot);
+            let is_replaced =
+                view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas;
+            if *guard.companion().state() != (SlotState::Restored { term, is_in_sync: false }) {
+                // An import or a promotion has taken the copy over, or the slot has become empty.
+                ended.insert(slot);
+            } else if is_replaced || !keeps {
+                dropped.extend(step_slot(
+                    node,
+                    &mut guard,
+                    SlotEvent::DiscardRestored,
+                    &mut Vec::new(),
+                ));
+                ended.insert(slot);
+            }
         }
+        node.slots.stale_replicas.remove(term, &ended);
     }
+    drop(one_at_a_time);
+    stats::add(&node.migration.entries_dropped, dropped.iter().map(|it| it.len() as u64).sum());
+    free_here(dropped);
 }

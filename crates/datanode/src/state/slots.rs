@@ -5,15 +5,15 @@ pub(crate) mod fence;
 pub(crate) mod paused;
 mod read_leases;
 pub(crate) mod slot_stats;
+mod stale_replicas;
 
 use std::sync::OnceLock;
 
 use annulet_cluster::message::{AttemptId, CopyVersion};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotState};
 use annulet_resp::Error;
-use annulet_ring::{Epoch, Slot, SlotSet};
+use annulet_ring::{Epoch, Slot};
 use annulet_store::{Keyspace, SlotGuard};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use self::busy::{BusySlots, busy_error};
@@ -21,6 +21,7 @@ use self::fence::OwnershipFence;
 use self::paused::PausedSlots;
 use self::read_leases::ReadLeases;
 use self::slot_stats::SlotStats;
+use self::stale_replicas::StaleReplicas;
 use super::lifecycle::Lifecycle;
 
 /// The lock guard of a slot, with the slot's ownership state.
@@ -35,9 +36,7 @@ pub(crate) struct LocalSlots {
     pub(crate) paused: PausedSlots,
     pub(crate) fence: OwnershipFence,
     pub(crate) read_leases: ReadLeases,
-    /// The slots of which this node has kept a [removed replica](crate::reconfiguration::stale_replicas). Heartbeats read this set, so no
-    /// slot may be locked while its lock is held.
-    pub(crate) stale_replicas: Mutex<SlotSet>,
+    pub(crate) stale_replicas: StaleReplicas,
     changes: watch::Sender<u64>,
     state_changes: watch::Sender<()>,
 }
@@ -152,11 +151,9 @@ impl LocalSlots {
         // A node has no keyspace before it knows its cluster.
         Slot::all().filter(|_| self.has_keyspace()).filter_map(|slot| {
             let mut guard = self.keyspace().lock(slot);
-            if self.stale_replicas.lock().contains(slot) {
-                return None;
-            }
             let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
-            Some((slot, CopyVersion { term, sequence: guard.sequence() }))
+            let version = CopyVersion { term, sequence: guard.sequence() };
+            (!self.stale_replicas.contains(slot)).then_some((slot, version))
         })
     }
 }

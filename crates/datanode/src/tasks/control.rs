@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use annulet_cluster::coordinator::RECOVERY_WAIT_MS;
 use annulet_cluster::message::{
-    Config, DiskReport, Load, PROTOCOL_VERSION, RELEASE, Refusal, Registration, SlotsAtEpoch,
-    ToNameNode, ToNode,
+    Config, DiskReport, DiskSpace, Load, PROTOCOL_VERSION, RELEASE, Refusal, Registration,
+    SlotsAtEpoch, ToNameNode, ToNode,
 };
 use annulet_cluster::slot::SlotEvent;
 use annulet_cluster::view::ViewUpdateError;
@@ -487,9 +487,11 @@ impl ControlLink<'_> {
             replication_lag_bytes: node.durability.replication.lag_bytes(),
             replicates_synchronously: node.durability.replication.is_synchronous(),
             disk_error: node.durability.log().and_then(LogQueue::error),
-            is_disk_nearly_full: super::watchdog::is_disk_nearly_full(node),
-            stale_replicas: Some(Box::new(node.slots.stale_replicas.lock().clone()))
-                .filter(|it| !it.is_empty()),
+            disk_space: node.durability.persistence.as_ref().map(|it| {
+                let usage = it.snapshots.lock().usage;
+                DiskSpace { free_bytes: usage.available_bytes, total_bytes: usage.capacity_bytes }
+            }),
+            stale_replicas: node.slots.stale_replicas.by_term(),
             synced_position: node.durability.log().map_or(0, LogQueue::synced),
             settings: settings::compared_values(node),
             has_unsynced_topology: node
@@ -564,9 +566,13 @@ impl ControlLink<'_> {
                 let node = Arc::clone(self.node);
                 // Later configurations and registrations are queued behind it.
                 drop(self.job_thread.run(move || {
-                    slots.iter().for_each(|slot| {
-                        _ = assignment::slot_event(&node, slot, SlotEvent::DiscardRestored)
-                    });
+                    // The NameNode means copies from disk. This node decides itself about its stale replicas.
+                    slots
+                        .iter()
+                        .filter(|&slot| !node.slots.stale_replicas.contains(slot))
+                        .for_each(|slot| {
+                            _ = assignment::slot_event(&node, slot, SlotEvent::DiscardRestored)
+                        });
                 }));
             }
             ToNode::Changed { number, refused } => {

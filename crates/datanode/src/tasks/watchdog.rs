@@ -21,8 +21,6 @@ const PAUSE_MS_MIN: u64 = 100;
 const DISK_BYTES_PER_MS_MIN: u64 = 20_000;
 /// Failures of the disk add up until it has worked for this many milliseconds.
 const RECOVERY_MS: u64 = 2_000;
-/// A disk is nearly full if less than 1/5 of it is free, and less than `maxmemory`.
-const NEARLY_FULL_SHARE: u64 = 5;
 
 /// Measures for how long a disk has been failing. A disk that works for a moment between its failures has not recovered.
 #[derive(Debug, Default)]
@@ -45,15 +43,6 @@ impl FailureTimer {
         }
         self.failing_ms
     }
-}
-
-/// Returns whether the disk of the data directory has too little free space to take over more slots.
-pub(crate) fn is_disk_nearly_full(node: &Node) -> bool {
-    node.durability.persistence.as_ref().is_some_and(|persistence| {
-        let usage = persistence.snapshots.lock().usage;
-        let max = Some(node.memory.max()).filter(|&max| max > 0).unwrap_or(u64::MAX);
-        usage.available_bytes < max.min(usage.capacity_bytes / NEARLY_FULL_SHARE)
-    })
 }
 
 /// Measures for how long some work has made no progress.

@@ -16,7 +16,7 @@ use annulet_ring::{NodeId, NodeRef, SlotSet};
 
 use super::absence::begin_absence;
 use super::failover::fail_over;
-use crate::coordinator::members::health::{is_healthy, runs_smoothly};
+use crate::coordinator::members::health::{is_healthy, missing_disk_bytes, runs_smoothly};
 use crate::coordinator::state::{Cluster, Demotion, Leader, Member, Relapses, Route, Standing};
 use crate::message::{HealthProblem, HealthReport};
 use crate::mutant::{self, Mutant};
@@ -115,37 +115,34 @@ pub(crate) fn demotion_obstacle(
         return Some("slots have no replicas".to_owned());
     }
     let member = &cluster.members[id];
-    let is_neighbour = shares_failure_domain(cluster, member);
-    // A member that only waits for the end of its delay gives way. One that stalls gives way to one that cannot serve.
-    let keeps_place = |other: &&Member| match problem {
+    let is_in_same_domain = shares_failure_domain(cluster, member);
+    // The demotion of a member in another domain ends early if that member has recovered. It also ends if that member only stalls,
+    // and this one cannot serve.
+    let blocks_demotion = |other: &&Member| match problem {
         HealthProblem::Stalling => !is_healthy(cluster, other),
         _ => other.is_impaired(),
     };
-    if let Some(other) = demoted(cluster).filter(|it| !is_neighbour(it)).find(keeps_place) {
+    if let Some(other) = demoted(cluster).filter(|it| !is_in_same_domain(it)).find(blocks_demotion)
+    {
         return Some(format!("{} is demoted already", other.node().id));
     }
+    let is_disk_full =
+        problem == HealthProblem::DiskFailed && missing_disk_bytes(cluster, member) > 0;
     // When all nodes are overloaded or all disks fill, some node is the first to cross the limit.
     let is_fit = |other: &&Member| {
         is_healthy(cluster, other)
-            && match problem {
-                HealthProblem::Stalling => runs_smoothly(cluster, now_ms, other),
-                HealthProblem::DiskFailed => {
-                    !(member.load.is_disk_nearly_full && other.load.is_disk_nearly_full)
-                }
-                _ => true,
-            }
+            && (problem != HealthProblem::Stalling || runs_smoothly(cluster, now_ms, other))
+            && (!is_disk_full || missing_disk_bytes(cluster, other) == 0)
     };
     let others = cluster
         .members
         .values()
-        .filter(|it| it.node().id != *id && (!is_neighbour(it) || is_fit(it)));
+        .filter(|it| it.node().id != *id && (!is_in_same_domain(it) || is_fit(it)));
     let fit: Vec<&Member> = others.clone().filter(is_fit).collect();
     if 2 * fit.len() < others.count()
         || !fit.iter().any(|it| it.has_share() || it.demotion.is_some())
     {
-        let are_disks_full =
-            member.load.is_disk_nearly_full && problem == HealthProblem::DiskFailed;
-        let condition = if are_disks_full { " and have free disk space" } else { "" };
+        let condition = if is_disk_full { " and have free disk space" } else { "" };
         return Some(format!("too few other nodes are healthy{condition}"));
     }
     let owned = cluster.owned_slots(id);
@@ -169,10 +166,11 @@ fn demote(
     cause: HealthProblem,
     relapses: u32,
 ) {
-    let is_neighbour = shares_failure_domain(leader.cluster, &leader.cluster.members[&node.id]);
-    let others = demoted(leader.cluster).filter(|it| !is_neighbour(it));
+    let is_in_same_domain =
+        shares_failure_domain(leader.cluster, &leader.cluster.members[&node.id]);
+    let others = demoted(leader.cluster).filter(|it| !is_in_same_domain(it));
     let others = Vec::from_iter(others.map(|it| it.node().id.clone()));
-    drop(is_neighbour);
+    drop(is_in_same_domain);
     others.iter().for_each(|other| end_demotion(leader.cluster, now_ms, other));
     begin_absence(leader, &node.id);
     let factor = 2_u64.saturating_pow(relapses.saturating_sub(1));
@@ -189,6 +187,7 @@ fn demote(
 fn continue_demotion(leader: &mut Leader<'_>, now_ms: u64, id: &NodeId) {
     let must_end = leader.cluster.policy().replicas == 0
         || !leader.cluster.members.values().any(Member::has_share);
+    let is_disk_full = missing_disk_bytes(leader.cluster, &leader.cluster.members[id]) > 0;
     let Some(member) = leader.cluster.members.get_mut(id) else { return };
     let problem = member.health.problem();
     let is_leaving = member.standing() == Standing::Leaving;
@@ -196,8 +195,7 @@ fn continue_demotion(leader: &mut Leader<'_>, now_ms: u64, id: &NodeId) {
     let Some(demotion) = &mut member.demotion else { return };
     demotion.cause = problem.unwrap_or(demotion.cause);
     // A node frees some space when it drops its slots, and would fill that again as soon as they are back.
-    let lacks_space =
-        demotion.cause == HealthProblem::DiskFailed && member.load.is_disk_nearly_full;
+    let lacks_space = demotion.cause == HealthProblem::DiskFailed && is_disk_full;
     if !is_well || lacks_space {
         demotion.until_ms = now_ms + demotion.delay_ms;
     }

@@ -48,13 +48,13 @@ pub(crate) fn stale_copies(
     let members = cluster.members.values().filter(|it| it.is_reachable());
     let began = cluster.slots.get(slot).began;
     let version = move |member: &Member| {
-        // The version of a removed replica is not reported, so any copy from disk is preferred.
-        let is_kept = member.load.stale_replicas.as_ref().is_some_and(|it| it.contains(slot));
+        // A removed replica has an earlier term than the copies that stayed in sync, so the term is enough to compare it.
+        let kept = member.load.stale_replicas.iter().rfind(|(_, slots)| slots.contains(slot));
         member
             .restored
             .get(&slot)
             .copied()
-            .or(is_kept.then_some(CopyVersion { term: began, sequence: 0 }))
+            .or(kept.map(|&(term, _)| CopyVersion { term, sequence: 0 }))
     };
     members
         .filter_map(move |it| Some((version(it)?, it.node())))

@@ -24,6 +24,10 @@ const LATE_TICK_MS: u64 = 200;
 const SUSPECT_CHECK_MS: u64 = 1_500;
 /// The most suspects that a member is asked to try.
 pub(super) const SUSPECTS_MAX: usize = 16;
+/// A disk needs at most 1/5 of its size free to take over slots.
+const FREE_DISK_SHARE: u64 = 5;
+/// A disk needs this many free bytes for its log, beyond those for the keys.
+const LOG_SPACE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Keeps a pause of this NameNode from counting as a stall of its members. Must be called before an event is handled.
 pub(crate) fn excuse_late_heartbeats(cluster: &mut Cluster, now_ms: u64) {
@@ -65,8 +69,10 @@ pub(crate) fn check_health(cluster: &mut Cluster, now_ms: u64) {
         let others = witnesses - usize::from(member.is_witness());
         let peers = broken_links.get(id).cloned().unwrap_or_default();
         // One broken connection does not say which of its ends is at fault.
-        let is_isolated = peers.len() >= 2
-            && (2 * peers.len() > others || peers.iter().all(|it| count(it) < peers.len()));
+        let has_the_most = peers.iter().all(|it| count(it) < peers.len());
+        let has_the_fewest = peers.iter().all(|it| count(it) > peers.len());
+        let is_isolated =
+            peers.len() >= 2 && (has_the_most || 2 * peers.len() > others && !has_the_fewest);
         let health = &mut member.health;
         if !peers.is_subset(&health.broken_links) {
             health.suspect_since_ms = Some(now_ms);
@@ -161,6 +167,17 @@ pub(crate) fn is_healthy(cluster: &Cluster, member: &Member) -> bool {
         && member.load.health.problem(limit_ms).is_none()
 }
 
+/// Returns how many more bytes must be free on a member's disk before it takes over slots; 0 if it has enough room, or no disk.
+///
+/// The member needs room for a snapshot and a log of as many keys as the largest member has.
+pub(crate) fn missing_disk_bytes(cluster: &Cluster, member: &Member) -> u64 {
+    member.load.disk_space.map_or(0, |space| {
+        let key_bytes = cluster.members.values().map(|it| it.load.memory_bytes).max().unwrap_or(0);
+        let needed = key_bytes.saturating_mul(2).saturating_add(LOG_SPACE_BYTES);
+        needed.min(space.total_bytes / FREE_DISK_SHARE).saturating_sub(space.free_bytes)
+    })
+}
+
 /// Returns whether a member has stalled far less than a stalling node does.
 pub(crate) fn runs_smoothly(cluster: &Cluster, now_ms: u64, member: &Member) -> bool {
     let (_, stalled_ms) = member.health.stalls.recent(now_ms);
@@ -182,6 +199,13 @@ pub(crate) fn is_replica_protected(
     let is_being_checked = owner.health.suspect_since_ms.is_some_and(|ms| now_ms < ms + SUSPECT_CHECK_MS)
         // The owner has reported the broken connection after the last tick.
         || owner.load.unreachable.contains(&replica.node().id) && !owner.health.broken_links.contains(&replica.node().id);
-    let may_be_at_fault = owner.health.fails_requests() || owner.health.isolated_since_ms.is_some();
+    // A partitioned owner that keeps its slots serves them only without the replica. That is worth it if most members reach the owner.
+    let keeps_serving = owner.health.problem() == Some(HealthProblem::Partitioned)
+        && owner.has_share()
+        && 2 * owner.health.broken_links.len()
+            < cluster.members.values().filter(|it| it.is_witness()).count();
+    let may_be_at_fault = (owner.health.fails_requests()
+        || owner.health.isolated_since_ms.is_some())
+        && !keeps_serving;
     (may_be_at_fault || is_being_checked) && is_healthy(cluster, replica)
 }

@@ -123,12 +123,12 @@ fn order_batch(
     let is_delayed =
         leader.plan.is_rebuild_delayed && !leader.cluster.absences.contains_key(&target.node().id);
     // No keys are evicted to replace a replica that is still in sync, because its connection may be back in a moment.
-    let is_precaution = fallback_for.as_ref().is_some_and(|planned| {
+    let replaces_in_sync_replica = fallback_for.as_ref().is_some_and(|planned| {
         slots
             .iter()
             .any(|slot| leader.cluster.slots.get(slot).replicas.iter().any(|it| it.id == *planned))
     });
-    let may_evict = kind != MigrationKind::FullSync || !is_delayed && !is_precaution;
+    let may_evict = kind != MigrationKind::FullSync || !(is_delayed || replaces_in_sync_replica);
     leader.cluster.identity.attempts += 1;
     let attempt = AttemptId {
         generation: leader.cluster.identity.generation,

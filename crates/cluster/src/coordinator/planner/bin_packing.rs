@@ -10,12 +10,12 @@ use std::cmp::Reverse;
 
 use annulet_ring::{FailureDomain, SLOT_COUNT, Slot};
 
+use crate::migration::FULL_SYNC_HEADROOM_SHARE;
+
 /// If possible, a tenth of a node's memory is left free, so that the node still takes writes.
 const HEADROOM_SHARE: u64 = 10;
-/// A full sync leaves 1/16 of its target's memory free, except during a drain.
-const FULL_SYNC_HEADROOM_SHARE: u64 = 16;
 /// A drain may be planned to exceed a limit by 1/32: a node that answers OOM is just above its own.
-const OVERCOMMIT_SHARE: u64 = 32;
+const PLANNED_OVERCOMMIT_SHARE: u64 = 32;
 /// Small slots that are redirected go to one node in runs of about this length, which keeps the ring short.
 const RUN_SLOTS: u64 = SLOT_COUNT.div_ceil(256) as u64;
 /// How often the wanted moves are tried, because one move can make room for another.
@@ -183,7 +183,7 @@ impl<'a> BinPacking<'a> {
             let from = from.filter(|_| item.missing_copies() == 0);
             let bin = &self.bins[node];
             let limit_bytes = match bin.has_returned {
-                true => bin.limit_bytes + bin.limit_bytes / OVERCOMMIT_SHARE,
+                true => bin.limit_bytes + bin.limit_bytes / PLANNED_OVERCOMMIT_SHARE,
                 false => bin.limit_with_headroom(),
             };
             let fits = !bin.is_refusing && self.used_bytes[node] + item.bytes <= limit_bytes;
@@ -245,6 +245,7 @@ impl<'a> BinPacking<'a> {
         let bytes = item.bytes;
         let may_displace = |node: &usize| {
             self.options.may_displace
+                && self.cursors[*node] < self.items.len()
                 && !self.bins[*node].is_poor_target
                 && bytes <= self.limit_bytes(*node, level)
         };
@@ -322,9 +323,9 @@ impl<'a> BinPacking<'a> {
         match (level, self.options.drain_excess_bytes) {
             (FillLevel::WithHeadroom, _) => self.bins[node].limit_with_headroom(),
             (_, None) => limit - limit / FULL_SYNC_HEADROOM_SHARE,
-            (FillLevel::Full, Some(_)) => limit + limit / OVERCOMMIT_SHARE,
+            (FillLevel::Full, Some(_)) => limit + limit / PLANNED_OVERCOMMIT_SHARE,
             (FillLevel::Overfull | FillLevel::LastResort, Some(excess_bytes)) => {
-                limit + limit / OVERCOMMIT_SHARE + excess_bytes.min(limit)
+                limit + limit / PLANNED_OVERCOMMIT_SHARE + excess_bytes.min(limit)
             }
         }
     }

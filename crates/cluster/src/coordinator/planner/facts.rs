@@ -81,7 +81,8 @@ impl Facts<'_> {
         nodes.map(|node| &node.id).collect()
     }
 
-    /// Returns whether memory has limited the last plan, and nothing speaks against carrying that plan out to its end.
+    /// Returns whether memory has limited the last plan, and that plan should go on. It has room for all copies and still has migrations,
+    /// the members have not changed, and no target keeps refusing slots.
     pub(super) fn is_limited_plan_current(&self) -> bool {
         let Plan { placement, basis, .. } = self.previous;
         placement.is_limited

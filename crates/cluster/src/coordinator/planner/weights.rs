@@ -22,8 +22,13 @@ pub(crate) fn changed_weights(cluster: &Cluster) -> Vec<(NodeId, u32)> {
         staying.clone().map(|it| it.maxmemory).filter(|&bytes| bytes > 0).collect();
     limits.sort_unstable();
     // Fixed steps would separate two nearly equal limits that lie on both sides of a step. So the steps are the gaps between the limits.
-    let groups = limits.chunk_by(|lower, higher| higher - lower <= lower / EQUAL_LIMITS_SHARE);
-    let steps: Vec<u64> = groups.map(|group| group[0]).collect();
+    let mut steps = Vec::from_iter(limits.first().copied());
+    for pair in limits.windows(2) {
+        let is_gap = pair[1] - pair[0] > pair[0] / EQUAL_LIMITS_SHARE;
+        // Many small differences must not add up to a large one.
+        let is_far_above = steps.last().is_some_and(|step| pair[1] - step > step / 2);
+        steps.extend((is_gap || is_far_above).then_some(pair[1]));
+    }
     let step =
         |bytes: u64| steps.iter().rfind(|&&step| step <= bytes).map(|&step| u128::from(step));
     let median = limits.get(limits.len().saturating_sub(1) / 2).and_then(|&bytes| step(bytes));

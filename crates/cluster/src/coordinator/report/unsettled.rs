@@ -9,7 +9,9 @@ use crate::coordinator::api::Absence;
 use crate::coordinator::leading::absence::absence_left_ms;
 use crate::coordinator::leading::demotion::{demotion_obstacle, has_successor};
 use crate::coordinator::leading::sharding::switch_unsettled_reason;
-use crate::coordinator::members::health::{is_healthy, unexplained_broken_links};
+use crate::coordinator::members::health::{
+    is_healthy, missing_disk_bytes, unexplained_broken_links,
+};
 use crate::coordinator::recovery::data_loss::{ForgetOutcome, forget_outcome};
 use crate::coordinator::recovery::empty_store::{SURVIVOR_WAIT_REASON, awaits_survivors};
 use crate::coordinator::recovery::pause_reason;
@@ -153,8 +155,9 @@ fn health_unsettled_reasons(cluster: &Cluster) -> Vec<String> {
                     cause.advice(),
                     delay_ms / 1000
                 ),
-                None if cause == HealthProblem::DiskFailed && member.load.is_disk_nearly_full => format!(
-                    "{id} is demoted because its disk is nearly full; it gets its slots back when a fifth of the disk is free, or as much as its maxmemory"
+                None if cause == HealthProblem::DiskFailed && missing_disk_bytes(cluster, member) > 0 => format!(
+                    "{id} is demoted because its disk is nearly full; it gets its slots back when you have freed {} MB there",
+                    missing_disk_bytes(cluster, member).div_ceil(1_000_000)
                 ),
                 None => format!(
                     "{id} was demoted because {cause}; it gets its slots back in {} s if it stays healthy",
@@ -195,10 +198,13 @@ fn outage_reason(cluster: &Cluster, member: &Member, problem: HealthProblem) -> 
         Some(_) => None,
         None => demotion_obstacle(cluster, cluster.last_tick_ms, id, problem),
     };
-    let obstacle = obstacle.as_deref().unwrap_or(match member.health.problem() {
-        Some(_) => "they have no healthy in-sync replica",
-        None => "the problem has only just begun",
-    });
+    if member.health.problem().is_none() && obstacle.is_none() {
+        return Some(format!(
+            "{} slots ({ranges}) are not served by {id} because {problem}; if that lasts, their replicas take over; {advice}",
+            owned.len()
+        ));
+    }
+    let obstacle = obstacle.as_deref().unwrap_or("they have no healthy in-sync replica");
     let healthy: Vec<&Member> =
         cluster.members.values().filter(|it| is_healthy(cluster, it)).collect();
     let remedy = match problem {

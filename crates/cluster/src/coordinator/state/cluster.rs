@@ -235,7 +235,8 @@ impl Cluster {
         let before = member.info.clone();
         change(&mut member.info);
         if member.info != before {
-            let (info, stay) = (member.info.clone(), member.stay);
+            let info = member.info.clone();
+            let stay = member.stay;
             self.put_member(&info, stay);
         }
     }

@@ -3,7 +3,7 @@
 use super::failover::forget;
 use super::failure_detector::silence;
 use super::*;
-use crate::message::{HealthProblem, HealthReport};
+use crate::message::{DiskSpace, HealthProblem, HealthReport};
 use crate::policy::ReplicationMode;
 
 const THREE: [&str; 3] = ["a", "b", "c"];
@@ -431,7 +431,12 @@ impl TestCluster {
         let load = &mut self.process(name).load;
         load.disk_error = is_full.then(|| "No space left on device".to_owned());
         load.health.disk_failure_ms = if is_full { 3000 } else { 0 };
-        load.is_disk_nearly_full |= is_full;
+        self.set_free_disk_mb(name, if is_full { 0 } else { 10 });
+    }
+
+    fn set_free_disk_mb(&mut self, name: &str, free_mb: u64) {
+        self.process(name).load.disk_space =
+            Some(DiskSpace { free_bytes: free_mb * 1_000_000, total_bytes: 1 << 40 });
     }
 }
 
@@ -443,8 +448,8 @@ fn a_node_with_a_full_disk_gets_its_slots_back_only_when_the_disk_has_room_for_t
     assert_eq!(world.copies("a"), 0);
     world.fill_disk("a", false);
     world.run(20_000);
-    world.assert_reason(&["a is demoted because its disk is nearly full"]);
-    world.process("a").load.is_disk_nearly_full = false;
+    world.assert_reason(&["a is demoted because its disk is nearly full", "freed 58 MB"]);
+    world.set_free_disk_mb("a", 100);
     world.settle();
     world.assert_replicated(&THREE, 1);
 }
@@ -452,7 +457,7 @@ fn a_node_with_a_full_disk_gets_its_slots_back_only_when_the_disk_has_room_for_t
 #[test]
 fn disks_that_fill_together_demote_no_node_and_the_status_says_that_slots_are_not_served() {
     let mut world = TestCluster::replicated(&THREE, 1);
-    THREE.into_iter().for_each(|name| world.process(name).load.is_disk_nearly_full = true);
+    THREE.into_iter().for_each(|name| world.set_free_disk_mb(name, 10));
     world.fill_disk("a", true);
     world.run(5000);
     assert!(world.demoted().is_empty());
@@ -493,4 +498,27 @@ fn a_replica_that_its_owner_cannot_reach_is_replaced_before_it_is_removed() {
     world.settle();
     world.assert_replicated(&THREE, 1);
     assert!(!world.shared("a", "b").is_empty());
+}
+
+#[test]
+fn healthy_nodes_are_not_blamed_when_half_of_the_nodes_are_cut_off() {
+    let mut world =
+        in_domains(&[("a", "x", "1"), ("b", "x", "2"), ("c", "y", "3"), ("d", "y", "4")]);
+    world.cannot_reach("a", &["b", "c", "d"]);
+    world.cannot_reach("b", &["a", "c", "d"]);
+    world.run(2500);
+    assert_eq!(world.demoted(), ["a", "b"]);
+}
+
+#[test]
+fn an_owner_that_cannot_be_demoted_goes_on_without_the_few_replicas_that_it_cannot_reach() {
+    let mut world = TestCluster::replicated(&["a", "b", "c", "d", "e", "f"], 1);
+    world.report("f", HUNG_DISK);
+    world.run(600);
+    world.hold_after(0);
+    let replica = ["b", "c"].into_iter().find(|it| !world.shared("a", it).is_empty()).unwrap();
+    world.cannot_reach("a", &["b", "c"]);
+    world.run(2500);
+    world.remove_replica("a", replica, &SlotSet::all());
+    assert_eq!((world.demoted(), world.shared("a", replica).len()), (vec!["f".to_owned()], 0));
 }

@@ -27,7 +27,7 @@ pub(super) const ANNULET: &[MetricRow] = &[
     MetricRow::unlisted(|it| f64::from(u8::from(is_linked(it))))
         .exported("annulet_namenode_link_up", "Whether the link to the NameNode is up"),
     MetricRow::gauge("annulet_healthy", |it| {
-        it.node.lifecycle.health.problem(it.node.topology.view().policy(), it.node.network.has_namenode()).is_none().into()
+        it.node.lifecycle.health.problem(it.node.topology.view().policy()).is_none().into()
     })
     .exported("annulet_healthy", "Whether the node can serve and is not demoted"),
     MetricRow::gauge("annulet_disk_stall_usec", |it| {

@@ -64,13 +64,12 @@ fn not_ready_reason(node: &Node, opened: &PortsOpenFlag) -> Option<String> {
         Some(Ok(())) => {}
     }
     let view = node.topology.view();
-    if let Some(problem) = node.lifecycle.health.problem(view.policy(), node.network.has_namenode())
-    {
+    if let Some(problem) = node.lifecycle.health.problem(view.policy()) {
         return Some(format!("this node is unhealthy or demoted: {problem}"));
     }
     // One unreachable node may be at fault itself.
     let unreachable = node.network.unreachable.broken(&view).len();
-    if !node.network.has_namenode() && unreachable >= 2 && 2 * unreachable >= view.members().len() {
+    if !node.network.has_namenode() && unreachable >= 2 && 2 * unreachable > view.members().len() {
         return Some(
             "this node reaches neither the NameNode nor most of the other DataNodes".to_owned(),
         );

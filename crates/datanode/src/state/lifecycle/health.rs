@@ -16,13 +16,9 @@ pub(crate) struct Health {
 impl Health {
     /// Returns why clients should use another node. The node finds a stall of its own also without a NameNode.
     ///
-    /// A node with a failed disk still serves reads, so it stays ready if the NameNode knows of no healthier node.
-    pub(crate) fn problem(
-        &self,
-        policy: ClusterPolicy,
-        has_namenode: bool,
-    ) -> Option<HealthProblem> {
+    /// A node with a failed disk still serves reads, so it stays ready unless the NameNode knows of a healthy node.
+    pub(crate) fn problem(&self, policy: ClusterPolicy) -> Option<HealthProblem> {
         let measured = self.report.lock().problem(HealthReport::stall_ms_max(policy));
-        measured.filter(|problem| problem.is_outage() || !has_namenode).or(*self.verdict.lock())
+        measured.filter(|problem| problem.is_outage()).or(*self.verdict.lock())
     }
 }

@@ -156,7 +156,11 @@ impl UnreachablePeers {
 
     /// Returns the ids of the members to which data does not get through, [`NAMED_MAX`] at most.
     pub(crate) fn ids(&self, view: &View) -> Vec<NodeId> {
-        self.broken(view).into_iter().take(NAMED_MAX).collect()
+        let mut ids = Vec::from_iter(self.broken(view));
+        // The NameNode already knows about the members that are out of service.
+        ids.sort_by_key(|id| view.member(id).is_none_or(|it| it.is_out_of_service));
+        ids.truncate(NAMED_MAX);
+        ids
     }
 
     /// Returns the ids of all members to which data does not get through.

@@ -6,6 +6,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{AbortCause, MigrationKind};
+use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
 use annulet_ring::Slot;
 
 use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
@@ -16,9 +17,6 @@ use crate::reconfiguration::stale_replicas;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
-
-/// A full sync leaves 1/16 of the limit free: the workers of a queue have to write in order to empty it.
-const FULL_SYNC_HEADROOM_SHARE: u64 = 16;
 
 /// The memory that one batch has reserved. Dropping it releases what is left.
 pub(super) struct MemoryReservation<'a> {
@@ -59,10 +57,18 @@ impl<'a> MemoryReservation<'a> {
         let growth = |offer: &SlotOffer| {
             offer.bytes.saturating_sub(node.slots.stats(offer.slot).content_bytes)
         };
-        let bytes = kept.map(growth).fold(0, u64::saturating_add);
-        if bytes > 0 && reservation.reserve(bytes, 0).is_err() {
+        let needed = || kept.clone().map(growth).fold(0, u64::saturating_add);
+        let bytes = needed();
+        if bytes > 0
+            && let Err(refusal) = reservation.reserve(bytes, 0)
+        {
+            // Stale replicas may be the last copies of their slots, so they are dropped only if that makes enough room.
+            let used = capacity.used_bytes().saturating_sub(stale_replicas::bytes(node));
+            if used.saturating_add(bytes) > capacity.limit_bytes(learn.overcommit_bytes) {
+                return Err(refusal);
+            }
             stale_replicas::drop_unneeded(node, true);
-            reservation.reserve(bytes, 0)?;
+            reservation.reserve(needed(), 0)?;
         }
         Ok(reservation)
     }

@@ -51,7 +51,8 @@ fn the_node_timeout_is_a_setting_of_the_whole_cluster() {
 fn the_replicas_of_an_owner_whose_disk_is_full_take_over_until_it_has_room() {
     let [victim, b, _] = cluster::with().replicas(1).data_dirs().start();
     let keys = fill(victim, 1000);
-    let (key, value) = (&victim.key(), &"x".repeat(100_000));
+    let key = &victim.key();
+    let value = &"x".repeat(100_000);
     victim.set_disk_full(true);
     wait_until("a write is refused", || b.call(["SET", key, value]).value != ok());
     let began = now();
@@ -89,6 +90,6 @@ fn a_removed_replica_keeps_its_copy_for_forget() {
     wait_until("the status offers the copy", || {
         cluster::status()["reasons"].to_string().contains(": 0 slots would start empty")
     });
-    NAMENODE.call(["FORGET", &victim.id()]);
+    NAMENODE.call(["FORGET", &victim.id()]).succeeds();
     b.call(["GET", key]).is("v");
 }
