@@ -141,20 +141,17 @@ impl Coordinator {
         events: impl IntoIterator<Item = Event>,
         effects: &mut Vec<Effect>,
     ) {
-        let is_heartbeat = |event: &Event| {
-            matches!(event, Event::Message { message: ToNameNode::Heartbeat { .. }, .. })
-        };
         let mut events = events.into_iter().peekable();
         while let Some(event) = events.next() {
             health::excuse_late_heartbeats(&mut self.cluster, now_ms);
             failure_detector::detect_stall(&mut self.cluster, now_ms);
             let was_halted = self.phase.is_halted();
             let is_tick = matches!(event, Event::Tick);
-            let is_shared = is_heartbeat(&event);
+            let is_shared = event.is_heartbeat();
             self.handle(now_ms, event);
             while is_shared
                 && !self.cluster.output.is_topology_change()
-                && let Some(heartbeat) = events.next_if(is_heartbeat)
+                && let Some(heartbeat) = events.next_if(Event::is_heartbeat)
             {
                 self.handle(now_ms, heartbeat);
             }

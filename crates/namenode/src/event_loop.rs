@@ -104,6 +104,8 @@ struct PendingEffects {
     effects: Vec<Effect>,
     /// Requested documents; they show the state after the group.
     reads: Vec<(StateQuery, oneshot::Sender<Bytes>)>,
+    /// Whether all events of the group were heartbeats.
+    has_only_heartbeats: bool,
     now_ms: u64,
 }
 
@@ -334,20 +336,15 @@ impl EventLoop {
             };
             events.push(event);
         }
+        let has_only_heartbeats = events.iter().all(Event::is_heartbeat);
         self.coordinator.record_wall_clock(clock::boot_millis(), clock::unix_millis());
         self.coordinator.step_all(now_ms, events, &mut effects);
-        PendingEffects { effects, reads, now_ms }
+        PendingEffects { effects, reads, now_ms, has_only_heartbeats }
     }
 
-    /// Carries out the effects of durable decisions.
-    fn perform(&mut self, decided: PendingEffects) {
-        let PendingEffects { effects, reads, now_ms } = decided;
-        let committed_us = clock::unix_micros();
-        self.publisher.set_cluster_id(self.coordinator.cluster_id());
-        for effect in effects {
-            self.run_effect(effect, committed_us);
-        }
-        // It reads every slot, which is too slow for each heartbeat.
+    /// Updates the figures for INFO and the metrics.
+    fn publish_stats(&mut self, now_ms: u64) {
+        // It reads every slot, which is too slow for each tick.
         let counted_at = (self.coordinator.version(), now_ms / 1000);
         let counted_before = self.replication_counted_at.replace(counted_at);
         let published = self.publisher.summary().progress;
@@ -374,6 +371,20 @@ impl EventLoop {
             slots_assigned: self.coordinator.slots_assigned(),
             looks_settled: self.coordinator.looks_settled(),
         });
+    }
+
+    /// Carries out the effects of durable decisions.
+    fn perform(&mut self, decided: PendingEffects) {
+        let PendingEffects { effects, reads, now_ms, has_only_heartbeats } = decided;
+        let committed_us = clock::unix_micros();
+        self.publisher.set_cluster_id(self.coordinator.cluster_id());
+        for effect in effects {
+            self.run_effect(effect, committed_us);
+        }
+        // The figures visit every member several times. After heartbeats, the next tick is soon enough for them.
+        if !has_only_heartbeats {
+            self.publish_stats(now_ms);
+        }
         for (what, answer) in reads {
             let document = match what {
                 StateQuery::Nodes => json(&self.coordinator.nodes(now_ms)),

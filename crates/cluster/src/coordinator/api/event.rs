@@ -112,6 +112,13 @@ pub enum Event {
     },
 }
 
+impl Event {
+    /// Returns whether the event is the heartbeat of a node.
+    pub fn is_heartbeat(&self) -> bool {
+        matches!(self, Self::Message { message: ToNameNode::Heartbeat { .. }, .. })
+    }
+}
+
 /// What the NameNode has to do. Effects are carried out in order; those after a [`Effect::Persist`] wait until it is
 /// durable.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
