@@ -55,8 +55,11 @@ pub(crate) async fn run(args: &DrainArgs) -> CliResult {
             }
             MemberState::Draining => {}
             MemberState::Joining | MemberState::Active => {
+                // A NameNode that has started since does not know the reason.
+                let reason =
+                    node.drain_error.as_deref().unwrap_or("the NameNode's log has the reason");
                 return Err(CliError::Failed(format!(
-                    "the drain was aborted, and {} is {} again; its keys are safe, and the NameNode's log has the reason{stall}",
+                    "the drain was aborted, and {} is {} again; its keys are safe; {reason}",
                     node.id,
                     node.state.as_str()
                 )));

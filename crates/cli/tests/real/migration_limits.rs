@@ -51,6 +51,8 @@ fn a_newcomer_without_memory_for_its_share_takes_what_fits_and_nothing_is_harmed
         &[
             ("ANNULET_DATANODE__MAXMEMORY", memory_max.as_str()),
             ("ANNULET_DATANODE__MAXMEMORY_POLICY", "noeviction"),
+            // By its memory it would get a share that fits.
+            ("ANNULET_DATANODE__WEIGHT", "10000"),
         ],
     );
     cluster.settle();
@@ -91,7 +93,7 @@ fn a_node_is_not_drained_when_the_others_cannot_evict_enough_for_its_keys() {
         }
         let output = cluster.annulet(&["drain", &address(ports[1])]);
         assert!(!output.status.success(), "{policy}: {}", text(&output));
-        assert!(text(&output).contains("it has no memory for"), "{}", text(&output));
+        assert!(text(&output).contains("MB are missing"), "{}", text(&output));
         let keys = |db: &str| {
             let mut client = Client::connect(ports[0]);
             assert_eq!(client.call(&["SELECT", db]), Value::ok());

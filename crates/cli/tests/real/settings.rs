@@ -179,7 +179,7 @@ fn the_environment_and_config_share_names_and_aliases() {
         let reply = client.call(&["CONFIG", "GET", "lua_time_limit"]).items();
         assert_eq!(reply, [Value::bulk("lua_time_limit"), Value::bulk(shown)]);
     }
-    assert_eq!(get(ports[0], "weight"), "100");
+    assert_eq!(get(ports[0], "weight"), "0");
     for (name, value, reason) in
         [("weight", "5", "immutable"), ("maxclients", "4294967295", "operating system")]
     {

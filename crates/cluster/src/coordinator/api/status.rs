@@ -194,6 +194,9 @@ pub struct NodeRow {
     /// Whether the node has lost its share of the slots because it is or was unhealthy.
     #[serde(default)]
     pub is_demoted: bool,
+    /// Why the node's latest drain was cancelled, if it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain_error: Option<String>,
     /// Number of slots that the node owns.
     pub slots: usize,
     /// Number of slots of which the node is an in-sync replica.

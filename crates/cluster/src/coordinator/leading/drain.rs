@@ -35,6 +35,7 @@ pub(crate) fn begin_drain(
     }
     member.info.state = MemberState::Draining;
     member.stay = stay;
+    member.drain_error = None;
     member.empty_at_version = None;
     let info = member.info.clone();
     cluster.put_member(&info, stay);
@@ -148,7 +149,7 @@ pub(super) fn cancel_drain_without_room(leader: &mut Leader<'_>, now_ms: u64) ->
         return false;
     }
     let reason = format!(
-        "the other nodes have no memory for its keys: about {} MB are missing for the keys that cannot be evicted and their replicas; add a node, raise maxmemory or delete keys",
+        "the other nodes have no memory for its keys that cannot be evicted, or for their replicas: about {} MB are missing; add a node, raise maxmemory or delete keys",
         missing_bytes.div_ceil(1_000_000)
     );
     cancel_drain(cluster, &id, &reason);
@@ -201,6 +202,7 @@ fn cancel_drain(cluster: &mut Cluster, id: &NodeId, reason: &str) {
     let Some(member) = cluster.members.get_mut(id) else { return };
     member.info.state = MemberState::Active;
     member.empty_at_version = None;
+    member.drain_error = Some(reason.to_owned());
     let stay = std::mem::take(&mut member.stay);
     let info = member.info.clone();
     let link = member.link;

@@ -206,6 +206,7 @@ pub(crate) fn nodes(cluster: &Cluster, now_ms: u64) -> Vec<NodeRow> {
         state: member.info.state,
         problem: member.health.problem(),
         is_demoted: member.demotion.is_some(),
+        drain_error: member.drain_error.clone(),
         slots: cluster.slots.owned(&member.info.node.id),
         replica_slots: cluster.slots.replicated(&member.info.node.id),
         load: Load { databases: databases_of(&member.info.node.id), ..member.load.clone() },

@@ -67,6 +67,8 @@ pub(crate) struct Member {
     pub(crate) slots_at_last_heartbeat: usize,
     /// The topology version at which a node that drains had no slots any more.
     pub(crate) empty_at_version: Option<u64>,
+    /// Why the node's latest drain was cancelled, if it was.
+    pub(crate) drain_error: Option<String>,
     /// The position up to which the node is known to have synced its log, and the one that is stored.
     pub(crate) synced_position: u64,
     pub(crate) stored_position: u64,
@@ -111,6 +113,7 @@ impl Member {
             failure_checked_ms: None,
             slots_at_last_heartbeat: 0,
             empty_at_version: None,
+            drain_error: None,
             synced_position: stored.synced_position,
             stored_position: stored.synced_position,
             restored: BTreeMap::new(),
