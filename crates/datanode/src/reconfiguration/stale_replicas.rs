@@ -3,11 +3,12 @@
 //! If the owner fails before that, the copy is all that is left of the slot. It may lack acknowledged writes, so it is never promoted
 //! by itself. But `annulet forget` then goes back to this copy, and not to an empty slot.
 //!
-//! A *stale replica* has the state of a copy from disk that is not in sync. It takes only memory that nothing else needs.
+//! A *stale replica* has the state of a copy from disk that is not in sync. It is dropped when keys of clients need its memory.
 
 use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{MemberState, SlotsConfig};
+use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
 use annulet_cluster::slot::{Slot as SlotRole, SlotEvent, SlotState};
 use annulet_cluster::view::View;
 use annulet_ring::{NodeRef, SlotSet};
@@ -20,8 +21,10 @@ use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::util::lazy_free::free_here;
 
-/// Stale replicas are kept only while 1/8 of the node's memory is free.
-const HEADROOM_SHARE: u64 = 8;
+/// Stale replicas are kept only while 1/20 of the node's memory is free. They may be the last copies of their slots, so the new replicas
+/// of other slots, which leave more memory free, must not displace them.
+const HEADROOM_SHARE: u64 = 20;
+const _: () = assert!(HEADROOM_SHARE > FULL_SYNC_HEADROOM_SHARE);
 
 /// Returns whether this node begins to keep stale replicas: it stays in the cluster, and has memory to spare. No slot may be locked.
 pub(super) fn may_keep(node: &Node, view: &View) -> bool {

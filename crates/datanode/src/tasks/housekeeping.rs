@@ -46,6 +46,8 @@ const DEFRAG_MS_MAX: u64 = 3_600_000;
 const IDLE_ROUNDS_PER_MEASUREMENT: u32 = 50;
 /// Rounds of expiry between two measurements.
 const ROUNDS_PER_MEASUREMENT: u32 = 10;
+/// The sizes are measured early if the keys have grown or shrunk by 1/32 of `maxmemory`.
+const RESIZE_SHARE: u64 = 32;
 /// How long the watchers (WATCH) of a node stay after it has left, in milliseconds: a drained node still finishes the
 /// transactions of its clients.
 const ORPHANED_WATCHERS_MS: u64 = 60_000;
@@ -64,6 +66,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut last_activity = None;
     let mut expire_next = Slot::FIRST;
     let mut version = node.topology.view().version();
+    let mut measured_bytes = 0;
     let mut last_seen_ms = BTreeMap::new();
     let mut access_reporter = AccessReporter::default();
     let mut largest_keys = LargestKeyScanner::default();
@@ -101,8 +104,13 @@ pub(crate) async fn run(node: Arc<Node>) {
         let is_leaving =
             !matches!(*node.lifecycle.drain.borrow(), DrainState::Staying | DrainState::Refused(_));
         let latest = node.topology.view().version();
-        if is_leaving || latest != version {
+        // The NameNode places slots by these sizes, so it has to hear of a large change at once.
+        let used_bytes = node.slots.keyspace().used_bytes();
+        let has_resized = node.memory.max() > 0
+            && used_bytes.abs_diff(measured_bytes) > node.memory.max() / RESIZE_SHARE;
+        if is_leaving || latest != version || has_resized {
             version = latest;
+            measured_bytes = used_bytes;
             measure(&node);
         }
         if round % ROUNDS_PER_MEASUREMENT == 0 {

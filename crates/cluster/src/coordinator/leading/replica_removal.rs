@@ -45,6 +45,8 @@ pub(crate) fn replica_removal_requested(
         }
     }
     if !removed.is_empty() {
+        // Earlier fallback syncs may have failed only because they waited for this replica's acknowledgements.
+        leader.migrations.backoffs.reset_fallbacks(&sender.id);
         begin_absence(leader, &replica.id);
         let count = removed.len();
         leader.cluster.log_warning(format!("{replica}: out of sync for {count} slots: {reason}"));

@@ -79,6 +79,13 @@ impl Backoffs {
         self.0.remove(&BackoffScope::Route(route));
     }
 
+    /// Removes the back-offs of the full syncs from `source` to fallback nodes.
+    pub(crate) fn reset_fallbacks(&mut self, source: &NodeId) {
+        self.0.retain(
+            |scope, _| !matches!(scope, BackoffScope::Fallback(route) if route.source == *source),
+        );
+    }
+
     /// Removes the back-offs of the nodes that are no members.
     pub(crate) fn retain_members(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.0.retain(|scope, _| match scope {

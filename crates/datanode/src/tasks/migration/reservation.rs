@@ -62,9 +62,11 @@ impl<'a> MemoryReservation<'a> {
         if bytes > 0
             && let Err(refusal) = reservation.reserve(bytes, 0)
         {
-            // Stale replicas may be the last copies of their slots, so they are dropped only if that makes enough room.
+            // Stale replicas may be the last copies of their slots, so they are dropped only if that makes enough room for a new owner.
             let used = capacity.used_bytes().saturating_sub(stale_replicas::bytes(node));
-            if used.saturating_add(bytes) > capacity.limit_bytes(learn.overcommit_bytes) {
+            if learn.kind == MigrationKind::FullSync
+                || used.saturating_add(bytes) > capacity.limit_bytes(learn.overcommit_bytes)
+            {
                 return Err(refusal);
             }
             stale_replicas::drop_unneeded(node, true);
