@@ -3,7 +3,7 @@
 //! If the owner fails before that, the copy is all that is left of the slot. It may lack acknowledged writes, so it is never promoted
 //! by itself. But `annulet forget` then goes back to this copy, and not to an empty slot.
 //!
-//! A *stale replica* has the state of a copy from disk that is not in sync. It is dropped when keys of clients need its memory.
+//! A *stale replica* has the state of a copy from disk that is not in sync. It is dropped when the node is nearly full.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -21,8 +21,8 @@ use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::util::lazy_free::free_here;
 
-/// Stale replicas are kept only while 1/20 of the node's memory is free. They may be the last copies of their slots, so the new replicas
-/// of other slots, which leave more memory free, must not displace them.
+/// Stale replicas are kept only while 1/20 of the node's memory is free. A full sync normally leaves more free, unless it may evict keys.
+/// So the new replica of another slot does not displace what may be the last copy of a slot.
 const HEADROOM_SHARE: u64 = 20;
 const _: () = assert!(HEADROOM_SHARE > FULL_SYNC_HEADROOM_SHARE);
 
@@ -40,16 +40,6 @@ fn has_room(node: &Node) -> bool {
     let limit = capacity.limit_bytes(0);
     capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst)
         <= limit - limit / HEADROOM_SHARE
-}
-
-/// Returns the bytes of all stale replicas. No slot may be locked.
-pub(crate) fn bytes(node: &Node) -> u64 {
-    let terms = node.slots.stale_replicas.by_term();
-    terms
-        .iter()
-        .flat_map(|(_, slots)| slots.iter())
-        .map(|slot| node.slots.stats(slot).content_bytes)
-        .sum()
 }
 
 /// Returns whether `decision` leaves its slots with too few replicas, none of which is the node `me`.
@@ -74,13 +64,13 @@ pub(super) fn keep(node: &Node, guard: &mut SlotLock<'_>, decision: &SlotsConfig
     }
 }
 
-/// Drops the stale replicas of the slots that have their replicas again, or all of them if the node needs their memory. No slot may be
+/// Drops the stale replicas of the slots that have their replicas again, or all of them if the node is nearly full. No slot may be
 /// locked.
-pub(crate) fn drop_unneeded(node: &Node, needs_memory: bool) {
+pub(crate) fn drop_unneeded(node: &Node) {
     if node.slots.stale_replicas.by_term().is_empty() {
         return;
     }
-    let keeps = !needs_memory && has_room(node);
+    let keeps = has_room(node);
     let mut dropped = Vec::new();
     // No configuration can add a stale replica or promote one meanwhile.
     let one_at_a_time = node.topology.configuring.lock();

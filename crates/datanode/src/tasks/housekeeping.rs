@@ -95,7 +95,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             expire_next = expire(&node, expire_next).await;
             last_activity = None;
         }
-        stale_replicas::drop_unneeded(&node, false);
+        stale_replicas::drop_unneeded(&node);
         access_reporter.step(&node.memory);
         largest_keys.step(&node.memory, clock::boot_millis());
         workload_window.end_if_due(&node);

@@ -169,11 +169,13 @@ pub(crate) fn is_healthy(cluster: &Cluster, member: &Member) -> bool {
 
 /// Returns how many more bytes must be free on a member's disk before it takes over slots; 0 if it has enough room, or no disk.
 ///
-/// The member needs room for a snapshot and a log of as many keys as the largest member has.
+/// The member needs room for the keys of the largest member. A demoted member has no files for its slots yet, so it needs that room twice:
+/// for a snapshot, and for a log.
 pub(crate) fn missing_disk_bytes(cluster: &Cluster, member: &Member) -> u64 {
     member.load.disk_space.map_or(0, |space| {
         let key_bytes = cluster.members.values().map(|it| it.load.memory_bytes).max().unwrap_or(0);
-        let needed = key_bytes.saturating_mul(2).saturating_add(LOG_SPACE_BYTES);
+        let files = if member.demotion.is_some() { 2 } else { 1 };
+        let needed = key_bytes.saturating_mul(files).saturating_add(LOG_SPACE_BYTES);
         needed.min(space.total_bytes / FREE_DISK_SHARE).saturating_sub(space.free_bytes)
     })
 }

@@ -1,7 +1,7 @@
 //! Gives each node a share of the slots in proportion to its weight.
 //!
 //! Unless a weight was set, it follows the node's `maxmemory`. A node with the median limit has the weight 100, and a node with twice as
-//! much memory has 200. Limits that differ by a fifth or less count as equal.
+//! much memory has 200. A limit that is at most a fifth above the next lower one normally counts as equal to it.
 
 use std::collections::BTreeSet;
 

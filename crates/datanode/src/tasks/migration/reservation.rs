@@ -13,7 +13,6 @@ use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
 use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
-use crate::reconfiguration::stale_replicas;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
@@ -57,20 +56,9 @@ impl<'a> MemoryReservation<'a> {
         let growth = |offer: &SlotOffer| {
             offer.bytes.saturating_sub(node.slots.stats(offer.slot).content_bytes)
         };
-        let needed = || kept.clone().map(growth).fold(0, u64::saturating_add);
-        let bytes = needed();
-        if bytes > 0
-            && let Err(refusal) = reservation.reserve(bytes, 0)
-        {
-            // Stale replicas may be the last copies of their slots, so they are dropped only if that makes enough room for a new owner.
-            let used = capacity.used_bytes().saturating_sub(stale_replicas::bytes(node));
-            if learn.kind == MigrationKind::FullSync
-                || used.saturating_add(bytes) > capacity.limit_bytes(learn.overcommit_bytes)
-            {
-                return Err(refusal);
-            }
-            stale_replicas::drop_unneeded(node, true);
-            reservation.reserve(needed(), 0)?;
+        let bytes = kept.map(growth).fold(0, u64::saturating_add);
+        if bytes > 0 {
+            reservation.reserve(bytes, 0)?;
         }
         Ok(reservation)
     }
