@@ -169,6 +169,8 @@ pub(crate) fn abort(
         MIGRATION_BACKOFF_MAX_MS
     };
     let error = error.escape_debug().to_string();
+    // Batches that were in flight together are refused together, and one new plan is enough for them.
+    let is_newly_full = is_target_full && !migrations.backoffs.is_full(now_ms, &batch.target.id);
     let backoff = migrations.backoffs.begin(now_ms, scope, max_ms, &error);
     let is_first = backoff.failures == 1;
     cluster.log_info(format!(
@@ -181,7 +183,7 @@ pub(crate) fn abort(
     }
     migrations.may_drain_be_stuck = has_drain;
     leader.abort_slots_where(|number, _| number == attempt);
-    if is_target_full {
+    if is_newly_full {
         leader.invalidate_plan();
     }
 }

@@ -27,14 +27,18 @@ pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layo
     let excess_bytes = drain_excess_bytes(facts, &sizes);
     let mut placement =
         Placement { excess_bytes: excess_bytes.unwrap_or(0), ..Placement::default() };
-    if sizes.large.is_empty()
-        && cluster.members.values().all(|it| it.load.unevictable.slot_bytes == 0)
-    {
-        return placement;
-    }
     let members: Vec<&Member> = cluster.members.values().filter(|it| it.has_share()).collect();
     let ids: Vec<&NodeId> = members.iter().map(|it| &it.node().id).collect();
     let bins: Vec<NodeBin<'_>> = members.iter().map(|it| node_bin(facts, it)).collect();
+    placement.large = sizes.large.keys().copied().collect();
+    // Packing takes longer than the rest of a plan. It is needless if any node could hold all slots, unless a drain has to choose the
+    // nodes that evict the least.
+    let total_bytes = sizes.total_bytes();
+    let takes_all =
+        |bin: &NodeBin<'_>| !bin.is_refusing && total_bytes <= bin.limit_with_headroom();
+    if total_bytes == 0 || excess_bytes.is_none() && bins.iter().all(takes_all) {
+        return placement;
+    }
     let item = |slot| sized_slot(facts, &sizes, &ids, earlier, layout, slot);
     let options = PackingOptions {
         drain_excess_bytes: excess_bytes,
@@ -48,7 +52,6 @@ pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layo
         packing.items.iter().filter(|it| it.missing_copies() > 0).map(|it| it.slot).collect();
     placement.missing_bytes = packing.missing_bytes();
     packing.add_without_room();
-    placement.large = sizes.large.keys().copied().collect();
     placement.displaced = packing.displaced.iter().copied().collect();
     placement.vacating = vacating_nodes(facts, &ids, &bins, &packing.items);
 
@@ -88,6 +91,18 @@ impl<'a> SlotSizes<'a> {
         Self { cluster, large: large.map(|size| (size.slot, *size)).collect() }
     }
 
+    /// Returns the bytes of one copy of all slots. Each member counts with one slot at least, because it may be about to get some.
+    fn total_bytes(&self) -> u64 {
+        let small = self.cluster.members.iter().map(|(id, member)| {
+            member
+                .load
+                .unevictable
+                .slot_bytes
+                .saturating_mul(self.cluster.slots.owned(id).max(1) as u64)
+        });
+        small.chain(self.large.values().map(SlotSize::total_bytes)).fold(0, u64::saturating_add)
+    }
+
     /// Returns the size of a large slot, or else the average of the owner's slots.
     fn get(&self, slot: Slot) -> SlotSize {
         let average = || {
@@ -115,11 +130,14 @@ impl<'a> SlotSizes<'a> {
 
 fn node_bin<'a>(facts: &Facts<'_>, member: &'a Member) -> NodeBin<'a> {
     let id = &member.node().id;
+    // While new replicas take only free memory, every full cache refuses them. That says nothing about its room for unevictable keys.
+    let is_refusing =
+        facts.migrations.backoffs.is_refusing(id) && !is_rebuild_delayed(facts.cluster);
     NodeBin {
         limit_bytes: limit_bytes(member),
         free_bytes: member.load.free_bytes.unwrap_or(u64::MAX),
         domain: &member.info.domain,
-        is_refusing: facts.migrations.backoffs.is_refusing(id) || member.is_spill_unwritable(),
+        is_refusing: is_refusing || member.is_spill_unwritable(),
         is_poor_target: member.is_poor_target(),
         has_returned: facts.cluster.absences.contains_key(id),
     }
