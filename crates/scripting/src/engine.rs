@@ -204,6 +204,13 @@ impl Engine {
         if let Err(error) = outcome {
             reply.truncate(start);
             HOST.set(&mut *host, || self.state.end_load(false));
+            // A tail call to a Lua function of the sandbox removes the script from the stack. With one line, the location is still known.
+            if let Some(raised) = &mut *self.state.failure.borrow_mut()
+                && raised.location.is_none()
+                && memchr::memchr2(b'\r', b'\n', script.body().trim_ascii_end()).is_none()
+            {
+                raised.location = Some(format!("{}:1", sandbox::CHUNK_NAME));
+            }
             let mut error = self.take_error(&error);
             if interrupt::has_exceeded_limit() {
                 // A host that refuses slow steps has lowered the memory limit; the script may succeed under another.

@@ -188,7 +188,17 @@ fn a_script_with_long_commands_and_one_without_each_get_their_own_redis_call() {
     };
     for _ in 0..2 {
         // Only the version for short commands knows the line of a tail call.
-        assert!(run("return redis.call('fail')").contains("on @user_script:1"));
+        assert!(run("\nreturn redis.call('fail')").contains("on @user_script:2"));
         assert_eq!(run("return redis.call(unpack({('x'):rep(7995):byte(1, -1)}))"), "+OK\\r\\n");
+    }
+}
+
+#[test]
+fn the_error_of_a_one_line_script_is_the_same_when_it_is_offloaded() {
+    for refuses_slow_steps in [true, false] {
+        let mut host = RecordingHost { refuses_slow_steps, ..RecordingHost::default() };
+        let script = b"return redis.call(unpack({}))\n";
+        let reply = evaluate_on(&mut engine(), &mut host, script, Version::Resp2);
+        assert!(reply.contains("on @user_script:1."), "{reply}");
     }
 }
