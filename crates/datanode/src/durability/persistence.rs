@@ -35,6 +35,7 @@ pub(crate) struct Persistence {
     pub(crate) loaded_view: Mutex<Arc<View>>,
     /// The log position at which the record of the latest topology change ends.
     pub(crate) topology_position: AtomicU64,
+    /// Heartbeats take this lock, so nothing may block while it is held.
     pub(crate) snapshots: Mutex<SnapshotStatus>,
     /// Wakes the snapshot writer when a snapshot has been requested.
     pub(crate) snapshot_requested: Notify,

@@ -126,22 +126,22 @@ async fn save(node: &Arc<Node>, persistence: &Persistence, rotator: &mut LogRota
     let usage = measure(persistence);
     let duration_ms = clock::boot_millis() - started_ms;
     pause_writes_at(node, space_limit(persistence.log.position(), usage));
-    let mut status = persistence.snapshots.lock();
+    // Logging may block, so it happens without the lock.
+    let had_failed = persistence.snapshots.lock().has_last_failed();
     match &outcome {
-        Ok(()) => {
-            tracing::info!(
-                "wrote a snapshot of {} MB in {duration_ms} ms, and removed the log before it",
-                usage.snapshot_bytes / 1_000_000
-            );
-            (status.succeeded, status.success_count) = (status.started, status.success_count + 1);
-            (status.saved_at_s, status.saved_changes) = (clock::unix_millis() / 1000, changes);
-        }
-        Err(error) if status.has_last_failed() => {
-            tracing::debug!("the snapshot has failed again: {error}")
-        }
+        Ok(()) => tracing::info!(
+            "wrote a snapshot of {} MB in {duration_ms} ms, and removed the log before it",
+            usage.snapshot_bytes / 1_000_000
+        ),
+        Err(error) if had_failed => tracing::debug!("the snapshot has failed again: {error}"),
         Err(error) => {
             tracing::error!("the snapshot has failed, so the log is not compacted: {error}")
         }
+    }
+    let mut status = persistence.snapshots.lock();
+    if outcome.is_ok() {
+        (status.succeeded, status.success_count) = (status.started, status.success_count + 1);
+        (status.saved_at_s, status.saved_changes) = (clock::unix_millis() / 1000, changes);
     }
     (status.ended, status.duration_ms) = (status.started, Some(duration_ms));
     outcome.is_ok()
