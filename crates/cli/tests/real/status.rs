@@ -63,6 +63,33 @@ fn status_warns_of_crossslot_errors_and_of_a_full_database() {
     }
 }
 
+#[test]
+fn oom_errors_count_at_the_full_node_and_not_at_the_node_that_forwards_them() {
+    let cluster = Cluster::start(2);
+    let mut ports = cluster.ports();
+    let mut queue = Client::connect(unsharded(ports[0]));
+    let job = "x".repeat(50_000);
+    assert!((0..400).all(|_| !queue.call(&["RPUSH", "jobs", &job]).is_error()));
+    ports.sort_by_key(|&port| info(port, "used_memory"));
+    let [forwarder, owner] = ports[..] else { panic!("two nodes") };
+    assert_eq!(queue.call(&["CONFIG", "SET", "maxmemory", "16mb"]), Value::ok());
+    wait_for_status(&cluster, &format!("{} is full", address(owner)));
+
+    let mut client = Client::connect(unsharded(forwarder));
+    let cases =
+        ["RPUSH jobs x", "EVAL redis.call('rpush','jobs','x') 0", "MULTI, RPUSH jobs x, EXEC"];
+    for (count, requests) in (1..).zip(cases) {
+        send(&mut client, requests);
+        let owner = address(owner);
+        wait_for_status(
+            &cluster,
+            &format!("{owner} was full and refused writes (OOM errors: {count},"),
+        );
+    }
+    let warnings = cluster.ask("STATUS")["warnings"].to_string();
+    assert!(!warnings.contains(&format!("{} was full", address(forwarder))), "{warnings}");
+}
+
 /// Sends requests in one pipeline. Commas separate the requests, and single spaces their arguments.
 fn send(client: &mut Client, requests: &str) {
     let requests: Vec<Vec<_>> = requests.split(", ").map(|it| it.split(' ').collect()).collect();
