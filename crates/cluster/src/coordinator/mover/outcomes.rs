@@ -169,8 +169,11 @@ pub(crate) fn abort(
         MIGRATION_BACKOFF_MAX_MS
     };
     let error = error.escape_debug().to_string();
-    // Batches that were in flight together are refused together, and one new plan is enough for them.
-    let is_newly_full = is_target_full && !migrations.backoffs.is_full(now_ms, &batch.target.id);
+    // Batches that were in flight together are refused together, and a plan for each would cost too much. The plan after the first
+    // refusal redirects the slots that wait. It leaves batches in flight alone, so the last refusal needs a plan too.
+    let is_last = migrations.under_way.values().filter(|it| it.target == batch.target).count() == 1;
+    let needs_plan =
+        is_target_full && (is_last || !migrations.backoffs.is_full(now_ms, &batch.target.id));
     let backoff = migrations.backoffs.begin(now_ms, scope, max_ms, &error);
     let is_first = backoff.failures == 1;
     cluster.log_info(format!(
@@ -183,7 +186,7 @@ pub(crate) fn abort(
     }
     migrations.may_drain_be_stuck = has_drain;
     leader.abort_slots_where(|number, _| number == attempt);
-    if is_newly_full {
+    if needs_plan {
         leader.invalidate_plan();
     }
 }

@@ -1,7 +1,7 @@
 //! Corrects a layout so that every node has memory for the unevictable keys of its slots and of its replicas (decision 0043).
 //!
-//! Sizes come from heartbeats and may be out of date. That is safe: a target checks its memory itself, and each refusal
-//! leads to a new plan.
+//! Sizes come from heartbeats and may be out of date. That is safe: a target checks its memory itself, and refusals
+//! lead to a new plan.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

@@ -17,6 +17,8 @@ struct SizedCluster {
     is_stopping: bool,
     /// The node whose spill file is unwritable. The others are then full of cache keys.
     unwritable: Option<&'static str>,
+    /// The node that refuses every batch, although its heartbeats show room.
+    full: Option<&'static str>,
     refusals: usize,
 }
 
@@ -32,7 +34,15 @@ impl SizedCluster {
                 |(slot, percent)| SlotSize { slot, bytes: percent * PERCENT, evictable_bytes: 0 };
             large.extend(world.owned(name).iter().zip(sizes.iter().copied()).map(size));
         }
-        Self { world, large, slot_bytes: 0, is_stopping: false, unwritable: None, refusals: 0 }
+        Self {
+            world,
+            large,
+            slot_bytes: 0,
+            is_stopping: false,
+            unwritable: None,
+            full: None,
+            refusals: 0,
+        }
     }
 
     /// Makes this percentage of every large slot evictable.
@@ -97,9 +107,10 @@ impl SizedCluster {
         large.extend(arriving.map(|size| SlotSize { bytes: size.total_bytes(), ..*size }));
         let count = (self.world.coordinator.cluster.slots.owned(&target.id) + slots.len()) as u64;
         let bytes = large.iter().map(|size| size.bytes).sum::<u64>() + count * self.slot_bytes;
+        let is_full = self.full.is_some_and(|name| self.world.node(name) == target);
         let answer = if self.unwritable.is_some_and(|name| self.world.node(name) == target) {
             ToNameNode::Abort { attempt, reason: "unwritable".to_owned(), cause: AbortCause::Other }
-        } else if is_empty || bytes <= 100 * PERCENT + overcommit_bytes {
+        } else if !is_full && (is_empty || bytes <= 100 * PERCENT + overcommit_bytes) {
             ToNameNode::Commit { attempt, target, slots: self.world.process(name).at_epoch(&slots) }
         } else {
             self.refusals += 1;
@@ -161,6 +172,15 @@ fn small_slots_make_room_for_a_database() {
     cluster.slot_bytes = 84 * PERCENT / SLOT_COUNT as u64;
     assert_eq!((cluster.drain(), cluster.refusals), (None, 0));
     assert!(cluster.world.has_logged(state::Reason::Memory));
+}
+
+#[test]
+fn all_batches_that_a_node_keeps_refusing_go_to_another_node() {
+    let mut cluster = SizedCluster { full: Some("b"), ..SizedCluster::new(&[&[], &[], &[]]) };
+    cluster.slot_bytes = 30 * PERCENT / SLOT_COUNT as u64;
+    assert_eq!(cluster.drain(), None, "{:#?}", cluster.world.notes);
+    // The second round of refusals changes the plan, so there is no third one.
+    assert!(cluster.refusals <= 2 * BATCHES_IN_FLIGHT_PER_SOURCE, "{}", cluster.refusals);
 }
 
 #[test]
