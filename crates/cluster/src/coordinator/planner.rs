@@ -56,7 +56,7 @@ pub(super) fn plan(facts: &Facts<'_>) -> (Ring, Plan) {
     };
 
     // While a node restarts as planned, no new replicas are made. After a crash, they take only free memory.
-    let is_rebuild_delayed = absence::is_rebuild_delayed(cluster);
+    let is_rebuild_delayed = cluster.is_rebuild_delayed();
     let awaited = cluster.absent_nodes().map(|(_, it)| it).filter(|_| is_rebuild_delayed);
     let (restarts, crashes): (Vec<_>, Vec<_>) = awaited.partition(|it| it.is_restart);
     if !crashes.is_empty() {

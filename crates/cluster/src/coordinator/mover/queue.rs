@@ -6,7 +6,6 @@ use annulet_ring::{Slot, SlotSet};
 
 use super::surplus_replicas::trim_replicas;
 use crate::coordinator::planner;
-use crate::coordinator::planner::absence::is_rebuild_delayed;
 use crate::coordinator::planner::facts::Facts;
 use crate::coordinator::planner::weights::changed_weights;
 use crate::coordinator::planner::{NextMigration, next_migration};
@@ -20,7 +19,7 @@ pub(crate) fn update_plan(leader: &mut Leader<'_>) -> bool {
     }
     let is_current = leader.plan.is_valid
         && leader.plan.basis.holds(leader.cluster)
-        && leader.plan.is_rebuild_delayed == is_rebuild_delayed(leader.cluster);
+        && leader.plan.is_rebuild_delayed == leader.cluster.is_rebuild_delayed();
     if !is_current {
         review_migrations(leader);
         for (id, weight) in changed_weights(leader.cluster) {
@@ -47,7 +46,7 @@ fn review_migrations(leader: &mut Leader<'_>) {
     // When the cluster stops waiting for a node, targets that had no free memory may evict keys.
     let mut should_retry =
         basis.absences.keys().any(|id| !leader.cluster.absences.contains_key(id))
-            || (leader.plan.is_rebuild_delayed && !is_rebuild_delayed(leader.cluster));
+            || (leader.plan.is_rebuild_delayed && !leader.cluster.is_rebuild_delayed());
     for (id, before, now) in Vec::from_iter(changed) {
         // A drain or a handover may have less time than a back-off lasts, and a node that has recovered need not wait.
         should_retry |= (now.is_restarting && !before.is_restarting)

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use annulet_ring::{NodeId, Ring};
 
 use super::facts::{Facts, Owners, with_owners};
-use crate::coordinator::state::Cluster;
 
 /// Returns the shares during absences, and the slots that go back to returned nodes. Returns `None` if there is no absence, or if a join
 /// or a drain needs the `balanced` shares anyway.
@@ -35,14 +34,4 @@ pub(super) fn during_absences<'a>(
     let owners = with_owners(ring.clone(), &returns).nodes();
     let mut sharing = cluster.members.iter().filter(|(_, it)| it.has_share() && !it.clock.is_wrong);
     sharing.all(|(id, _)| owners.contains(id)).then_some((ring, returns))
-}
-
-/// Returns whether new replicas wait for the return of a node.
-pub(crate) fn is_rebuild_delayed(cluster: &Cluster) -> bool {
-    if cluster.absences.is_empty() {
-        return false;
-    }
-    let required = cluster.members.values().map(|it| it.load.min_replicas_to_write).max();
-    let remaining = cluster.policy().replicas.saturating_sub(cluster.absences.len());
-    required <= Some(remaining) && cluster.draining().is_empty()
 }

@@ -90,7 +90,13 @@ impl Facts<'_> {
             && !self.migrations.is_idle()
             && !self.requests.is_rebalance
             && basis.holds(self.cluster)
-            && !self.cluster.members.keys().any(|id| self.migrations.backoffs.is_refusing(id))
+            && !self.cluster.members.keys().any(|id| self.is_refusing(id))
+    }
+
+    /// Returns whether a node keeps refusing slots because it has no room for their unevictable keys.
+    pub(super) fn is_refusing(&self, id: &NodeId) -> bool {
+        // While new replicas take only free memory, every full cache refuses them. That says nothing about its room for unevictable keys.
+        self.migrations.backoffs.is_refusing(id) && !self.cluster.is_rebuild_delayed()
     }
 
     /// Returns the new owners of the slots that are swapped for their load.

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::{NodeId, Slot, SlotSet};
 
-use super::absence::is_rebuild_delayed;
 use super::bin_packing::{BinPacking, NodeBin, PackingOptions, SizedSlot};
 use super::facts::{Facts, Layout, Owners, with_owners};
 use crate::coordinator::state::{Cluster, Member, Placement, Reason};
@@ -43,7 +42,7 @@ pub(super) fn fit(facts: &Facts<'_>, earlier: Option<&Layout>, layout: &mut Layo
     let options = PackingOptions {
         drain_excess_bytes: excess_bytes,
         // A short absence must move no slot between the other nodes.
-        may_displace: !is_rebuild_delayed(cluster),
+        may_displace: !cluster.is_rebuild_delayed(),
         is_best_fit: false,
     };
     let mut packing = pack(Slot::all().filter_map(item).collect(), &sizes, &bins, options);
@@ -130,14 +129,11 @@ impl<'a> SlotSizes<'a> {
 
 fn node_bin<'a>(facts: &Facts<'_>, member: &'a Member) -> NodeBin<'a> {
     let id = &member.node().id;
-    // While new replicas take only free memory, every full cache refuses them. That says nothing about its room for unevictable keys.
-    let is_refusing =
-        facts.migrations.backoffs.is_refusing(id) && !is_rebuild_delayed(facts.cluster);
     NodeBin {
         limit_bytes: limit_bytes(member),
         free_bytes: member.load.free_bytes.unwrap_or(u64::MAX),
         domain: &member.info.domain,
-        is_refusing: is_refusing || member.is_spill_unwritable(),
+        is_refusing: facts.is_refusing(id) || member.is_spill_unwritable(),
         is_poor_target: member.is_poor_target(),
         has_returned: facts.cluster.absences.contains_key(id),
     }

@@ -191,6 +191,16 @@ impl Cluster {
         away.map(|(id, it)| (id, &it.absence))
     }
 
+    /// Returns whether new replicas wait for the return of a node.
+    pub(crate) fn is_rebuild_delayed(&self) -> bool {
+        if self.absences.is_empty() {
+            return false;
+        }
+        let required = self.members.values().map(|it| it.load.min_replicas_to_write).max();
+        let remaining = self.policy().replicas.saturating_sub(self.absences.len());
+        required <= Some(remaining) && self.draining().is_empty()
+    }
+
     /// Returns the health check of a member if it has failed, whether it may be declared dead or not.
     fn failed_health_check(&self, id: &NodeId) -> Option<&HealthCheck> {
         match self.takeovers.get(id) {
