@@ -86,6 +86,9 @@ fn oom_errors_count_at_the_full_node_and_not_at_the_node_that_forwards_them() {
             &format!("{owner} was full and refused writes (OOM errors: {count},"),
         );
     }
+    // When status shows this refusal, it has a heartbeat that the forwarder has sent after the errors.
+    assert!(Client::connect(forwarder).call(&["BRPOP", "a", "b", "1"]).is_crossing());
+    wait_for_status(&cluster, "refused requests: 1)");
     let warnings = cluster.ask("STATUS")["warnings"].to_string();
     assert!(!warnings.contains(&format!("{} was full", address(forwarder))), "{warnings}");
 }
