@@ -169,8 +169,8 @@ pub(crate) fn abort(
         MIGRATION_BACKOFF_MAX_MS
     };
     let error = error.escape_debug().to_string();
-    // Batches that were in flight together are refused together, and a plan for each would cost too much. The plan after the first
-    // refusal redirects the slots that wait. It leaves batches in flight alone, so the last refusal needs a plan too.
+    // Batches that were in flight together are refused together, and a plan for each would cost too much. So only two refusals
+    // of such a round lead to a plan: the first for the slots that wait, and the last for those that were still in flight.
     let is_last = migrations.under_way.values().filter(|it| it.target == batch.target).count() == 1;
     let needs_plan =
         is_target_full && (is_last || !migrations.backoffs.is_full(now_ms, &batch.target.id));

@@ -96,6 +96,7 @@ impl Facts<'_> {
     /// Returns whether a node keeps refusing slots because it has no room for their unevictable keys.
     pub(super) fn is_refusing(&self, id: &NodeId) -> bool {
         // While new replicas take only free memory, every full cache refuses them. That says nothing about its room for unevictable keys.
+        // Back-offs do not record the kind of the migration, so a refused move also gets another target only after the wait.
         self.migrations.backoffs.is_refusing(id) && !self.cluster.is_rebuild_delayed()
     }
 

@@ -95,6 +95,16 @@ fn full_nodes_evict_nothing_for_a_node_that_returns_even_if_the_name_node_restar
 }
 
 #[test]
+fn refusals_during_the_wait_do_not_discard_a_plan_that_memory_has_limited() {
+    let mut world = full_after_a_crash();
+    // The slots have no sizes here, so a new packing would reset this mark.
+    world.leader().plan.placement.is_limited = true;
+    world.run(8 * MIGRATION_BACKOFF_FIRST_MS);
+    assert!(world.migrations().backoffs.is_refusing(&world.node("b").id));
+    assert!(world.leader().plan.placement.is_limited);
+}
+
+#[test]
 fn the_wait_ends_after_the_delay() {
     let mut world = full_after_a_crash();
     change(&mut world, "b", &[("replica-rebuild-delay", "1000")]);
