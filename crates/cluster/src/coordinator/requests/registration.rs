@@ -188,31 +188,18 @@ impl Registrar<'_> {
     /// are aborted, which the raised epochs in its WELCOME show.
     fn readmit(&mut self, now_ms: u64, link: LinkId, registration: &Registration) {
         let node = &registration.node;
-        let Some(member) = self.cluster.members.get_mut(&node.id) else { return };
-        // The weight may have changed since the process started.
-        let MemberInfo {
-            state,
-            weight,
-            has_fixed_weight,
-            maxmemory,
-            is_out_of_service,
-            is_restarting,
-            ..
-        } = member.info;
-        let fresh = MemberInfo {
-            state,
-            weight,
-            has_fixed_weight,
-            maxmemory,
-            is_out_of_service,
-            is_restarting,
-            ..member_info(registration)
-        };
-        if member.info != fresh {
-            member.info = fresh.clone();
-            let stay = member.stay;
-            self.cluster.put_member(&fresh, stay);
-        }
+        // The state and the weight may have changed since the process started, so the registration must not reset them.
+        self.cluster.update_member(&node.id, |info| {
+            *info = MemberInfo {
+                state: info.state,
+                weight: info.weight,
+                has_fixed_weight: info.has_fixed_weight,
+                maxmemory: info.maxmemory,
+                is_out_of_service: info.is_out_of_service,
+                is_restarting: info.is_restarting,
+                ..member_info(registration)
+            }
+        });
         if let Some(leader) = &mut self.phase.leader(self.cluster) {
             leader.abort_where(|batch| batch.source == *node);
         }
