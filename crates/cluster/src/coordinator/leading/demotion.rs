@@ -116,8 +116,8 @@ pub(crate) fn demotion_obstacle(
     }
     let member = &cluster.members[id];
     let is_in_same_domain = shares_failure_domain(cluster, member);
-    // The demotion of a member in another domain ends early if that member has recovered. It also ends if that member only stalls,
-    // and this one cannot serve.
+    // Only one failure domain is demoted at a time. A demoted member of another domain gives way if it has recovered. It also gives
+    // way if it only stalls while this member cannot serve.
     let blocks_demotion = |other: &&Member| match problem {
         HealthProblem::Stalling => !is_healthy(cluster, other),
         _ => other.is_impaired(),

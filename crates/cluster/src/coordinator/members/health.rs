@@ -24,7 +24,7 @@ const LATE_TICK_MS: u64 = 200;
 const SUSPECT_CHECK_MS: u64 = 1_500;
 /// The most suspects that a member is asked to try.
 pub(super) const SUSPECTS_MAX: usize = 16;
-/// A disk needs at most 1/5 of its size free to take over slots.
+/// A node whose disk is 1/5 free may always take over slots, however many keys the members have.
 const FREE_DISK_SHARE: u64 = 5;
 /// A disk needs this many free bytes for its log, beyond those for the keys.
 const LOG_SPACE_BYTES: u64 = 64 * 1024 * 1024;

@@ -180,7 +180,8 @@ fn sized_slot(
     })
 }
 
-/// Returns the first packing that has room for all copies, or else the one that lacks the least memory.
+/// Returns the first packing that has room for all copies. If there is none, returns a packing that spreads the copies and counts only
+/// their unevictable keys.
 fn pack<'a>(
     mut items: Vec<SizedSlot>,
     sizes: &SlotSizes<'_>,
