@@ -57,7 +57,7 @@ use self::leading::{
 };
 use self::members::failure_detector::{FailureDetector, ProbePurpose};
 pub use self::members::failure_detector::{PROCESS_STALL_MS, RECHECK_MS, SILENCE_MS};
-use self::members::{clocks, failure_detector, health, heartbeat, key_counts};
+use self::members::{clocks, failure_detector, health, heartbeat, key_counts, links};
 pub use self::mover::limits::*;
 use self::mover::outcomes;
 use self::recovery::Recovery;
@@ -236,7 +236,7 @@ impl Coordinator {
         let Self { cluster, phase, recovery, detector, .. } = self;
         failure_detector::suspect(cluster, detector, now_ms);
         failure_detector::probe_takeovers(cluster, detector, now_ms);
-        let have_links_changed = health::update_unreached(cluster, now_ms);
+        let have_links_changed = links::update_links(cluster, now_ms);
         health::check_health(cluster, now_ms);
         clocks::check_clocks(cluster);
         if let Some(leader) = &mut phase.leader(cluster) {

@@ -5,4 +5,5 @@ pub(super) mod failure_detector;
 pub(super) mod health;
 pub(super) mod heartbeat;
 pub(super) mod key_counts;
+pub(super) mod links;
 pub(super) mod node_losses;

@@ -3,9 +3,14 @@
 use annulet_ring::{NodeRef, SlotSet};
 
 use super::absence::begin_absence;
-use crate::coordinator::members::health::is_replica_protected;
-use crate::coordinator::state::{BackoffScope, DRAIN_BACKOFF_MAX_MS, Leader, Member, Route};
-use crate::message::MigrationKind;
+use crate::coordinator::members::health::is_healthy;
+use crate::coordinator::state::{
+    BackoffScope, Cluster, DRAIN_BACKOFF_MAX_MS, Leader, Member, Route,
+};
+use crate::message::{HealthProblem, MigrationKind};
+
+/// How long the other members need to try a new suspect and to report the outcome, in milliseconds.
+const SUSPECT_CHECK_MS: u64 = 1_500;
 
 /// Handles the request of an owner, or of the replica itself, to take a replica out of the in-sync set of some slots (R6).
 pub(crate) fn replica_removal_requested(
@@ -16,7 +21,14 @@ pub(crate) fn replica_removal_requested(
     slots: &SlotSet,
     reason: &str,
 ) {
-    if sender != replica && is_replica_protected(leader.cluster, now_ms, &sender.id, &replica.id) {
+    let cluster = &*leader.cluster;
+    // Ignore the request if the owner may be at fault: it would keep the only copy of slots that it cannot serve. The owner repeats
+    // the request.
+    if sender != replica
+        && let [Some(owner), Some(other)] = [sender, replica].map(|it| cluster.members.get(&it.id))
+        && is_healthy(cluster, other)
+        && may_owner_be_at_fault(cluster, now_ms, owner, replica)
+    {
         return;
     }
     let reason = reason.escape_debug().to_string();
@@ -51,5 +63,28 @@ pub(crate) fn replica_removal_requested(
         let count = removed.len();
         leader.cluster.log_warning(format!("{replica}: out of sync for {count} slots: {reason}"));
         leader.remove_replicas(replica, &removed);
+    }
+}
+
+/// Returns whether the replica's lag may be the owner's fault.
+fn may_owner_be_at_fault(
+    cluster: &Cluster,
+    now_ms: u64,
+    owner: &Member,
+    replica: &NodeRef,
+) -> bool {
+    let links = &owner.health.links;
+    // A link has only just broken, and the other members have not tested its two ends yet.
+    let is_new =
+        owner.load.unreachable.contains(&replica.id) && !links.broken.contains(&replica.id);
+    if is_new || links.last_broke_ms.is_some_and(|ms| now_ms < ms + SUSPECT_CHECK_MS) {
+        return true;
+    }
+    match owner.health.problem() {
+        // The owner was not demoted, so its writes succeed only without the replica. Allow the removal if most members reach the owner.
+        Some(HealthProblem::Partitioned) if owner.has_share() => {
+            2 * links.broken.len() >= cluster.witnesses()
+        }
+        _ => owner.health.fails_requests() || links.isolated_since_ms.is_some(),
     }
 }

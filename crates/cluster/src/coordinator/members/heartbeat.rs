@@ -2,8 +2,9 @@
 
 use annulet_ring::{NodeId, NodeRef};
 
-use super::health::{SUSPECTS_MAX, is_healthy, record_stall};
+use super::health::{is_healthy, record_stall};
 use super::key_counts::record_database_counts;
+use super::links::SUSPECTS_MAX;
 use crate::coordinator::state::{Cluster, Member};
 use crate::message::{Load, ToNode};
 use crate::settings::SENTINEL_CLIENTS;
@@ -53,13 +54,13 @@ pub(crate) fn grant(cluster: &Cluster, id: &NodeId, sequence: u64) -> ToNode {
         .filter(|it| it.fails_requests() && has_alternative());
     let problem = outage.or(member.and_then(|it| it.demotion).map(|it| it.cause));
     // A suspect tries all others, since a firewall may block only the connections that it opens.
-    let is_suspect = member.is_some_and(|it| !it.health.broken_links.is_empty());
+    let is_suspect = member.is_some_and(|it| !it.health.links.broken.is_empty());
     let is_worth_trying = |other: &&NodeId| {
         *other != id
             && cluster
                 .members
                 .get(*other)
-                .is_some_and(|it| is_suspect || !it.health.broken_links.is_empty())
+                .is_some_and(|it| is_suspect || !it.health.links.broken.is_empty())
     };
     let suspects = cluster
         .observed

@@ -13,7 +13,7 @@ use crate::coordinator::api::{
     DatabaseRow, DepartedNode, DepartedRow, HealthTotals, MigrationProgress, NodeRow, Overview,
     PendingMigration, ReplicationStatus, Status,
 };
-use crate::coordinator::members::health::unexplained_broken_links;
+use crate::coordinator::members::links::unexplained_broken_links;
 use crate::coordinator::members::node_losses::recent_losses;
 use crate::coordinator::state::{Cluster, HaltCause, LeaderState, Member, Phase};
 use crate::message::{DatabaseLoad, Load, Traffic};
@@ -160,8 +160,9 @@ pub(crate) fn replication_status(cluster: &Cluster, phase: &Phase) -> Replicatio
     let failed: BTreeSet<&NodeRef> = failed.map(Member::node).collect();
     // These members have good copies, but some requests for their slots fail.
     let is_refusing = |it: &&Member| it.request_problem().is_some();
-    let is_reliable =
-        |(from, _): &(&NodeId, &NodeId)| cluster.members[*from].health.isolated_since_ms.is_none();
+    let is_reliable = |(from, _): &(&NodeId, &NodeId)| {
+        cluster.members[*from].health.links.isolated_since_ms.is_none()
+    };
     let cut_off =
         unexplained_broken_links(cluster).filter(is_reliable).map(|(_, to)| &cluster.members[to]);
     let mut unserved = failed.clone();

@@ -9,9 +9,8 @@ use crate::coordinator::api::Absence;
 use crate::coordinator::leading::absence::absence_left_ms;
 use crate::coordinator::leading::demotion::{demotion_obstacle, has_successor};
 use crate::coordinator::leading::sharding::switch_unsettled_reason;
-use crate::coordinator::members::health::{
-    is_healthy, missing_disk_bytes, unexplained_broken_links,
-};
+use crate::coordinator::members::health::{is_healthy, missing_disk_bytes};
+use crate::coordinator::members::links::unexplained_broken_links;
 use crate::coordinator::recovery::data_loss::{ForgetOutcome, forget_outcome};
 use crate::coordinator::recovery::empty_store::{SURVIVOR_WAIT_REASON, awaits_survivors};
 use crate::coordinator::recovery::pause_reason;

@@ -162,7 +162,12 @@ impl Cluster {
 
     /// Returns whether the member `from` cannot send data to the member `to`, although that is running.
     pub(crate) fn cannot_reach(&self, from: &NodeId, to: &NodeId) -> bool {
-        self.members.get(from).is_some_and(|member| member.health.unreached.contains(to))
+        self.members.get(from).is_some_and(|member| member.health.links.unreached.contains(to))
+    }
+
+    /// Returns the number of members that are [witnesses](Member::is_witness) of broken links.
+    pub(crate) fn witnesses(&self) -> usize {
+        self.members.values().filter(|member| member.is_witness()).count()
     }
 
     /// Returns the members that are draining.

@@ -21,14 +21,7 @@ const RELAPSE_WINDOW_MS: u64 = 300_000;
 pub(crate) struct MemberHealth {
     /// The member's present problem, and when it was found.
     pub(crate) problem: Option<(HealthProblem, u64)>,
-    /// The [witnesses](Member::is_witness) with which the member has a broken connection.
-    pub(crate) broken_links: BTreeSet<NodeId>,
-    /// The running members that the member could not reach at the last tick.
-    pub(crate) unreached: BTreeSet<NodeId>,
-    /// When the latest of the broken connections broke.
-    pub(crate) suspect_since_ms: Option<u64>,
-    /// Since when the member has had so many broken connections that the fault is its own.
-    pub(crate) isolated_since_ms: Option<u64>,
+    pub(crate) links: MemberLinks,
     pub(crate) stalls: StallHistory,
 }
 
@@ -51,6 +44,19 @@ impl MemberHealth {
     pub(crate) fn has_outage(&self) -> bool {
         self.problem().is_some_and(HealthProblem::is_outage)
     }
+}
+
+/// The state of a member's links to the other members, as of the last tick.
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct MemberLinks {
+    /// The running members that the member cannot reach.
+    pub(crate) unreached: BTreeSet<NodeId>,
+    /// The [witnesses](super::Member::is_witness) that the member cannot reach, or that cannot reach it.
+    pub(crate) broken: BTreeSet<NodeId>,
+    /// When the latest of the broken links broke.
+    pub(crate) last_broke_ms: Option<u64>,
+    /// Since when the member has had so many broken links that the fault is its own.
+    pub(crate) isolated_since_ms: Option<u64>,
 }
 
 /// The recent stalls of a member.
