@@ -23,10 +23,14 @@ use crate::coordinator::state::Leader;
 
 /// Does the work that depends on time.
 pub(super) fn tick(leader: &mut Leader<'_>, now_ms: u64) {
-    // These three rely on the plan, so they run before a failover or a demotion makes it outdated.
+    // The first three steps rely on the plan, so they run before a failover or a demotion makes it outdated.
     resume_trimming(leader);
     absence::end_absences(leader, now_ms);
-    drain::cancel_stuck_drains(leader);
+    // Plan once for all refusals since the last tick. A drain counts as stuck only in a later tick, since the plan may redirect it.
+    match std::mem::take(&mut leader.migrations.has_new_refusal) {
+        true => leader.invalidate_plan(),
+        false => drain::cancel_stuck_drains(leader),
+    }
     demotion::update_demotions(leader, now_ms);
     handover::remove_restarting_replicas(leader);
     restored_copies::store_synced_positions(leader, now_ms);

@@ -169,11 +169,6 @@ pub(crate) fn abort(
         MIGRATION_BACKOFF_MAX_MS
     };
     let error = error.escape_debug().to_string();
-    // Batches that were in flight together are refused together, and a plan for each would cost too much. So only two refusals
-    // of such a round lead to a plan: the first for the slots that wait, and the last for those that were still in flight.
-    let is_last = migrations.under_way.values().filter(|it| it.target == batch.target).count() == 1;
-    let needs_plan =
-        is_target_full && (is_last || !migrations.backoffs.is_full(now_ms, &batch.target.id));
     let backoff = migrations.backoffs.begin(now_ms, scope, max_ms, &error);
     let is_first = backoff.failures == 1;
     cluster.log_info(format!(
@@ -185,10 +180,8 @@ pub(crate) fn abort(
         migrations.record_failure(attempt, &batch.slots.clone(), is_first);
     }
     migrations.may_drain_be_stuck = has_drain;
+    migrations.has_new_refusal |= is_target_full;
     leader.abort_slots_where(|number, _| number == attempt);
-    if needs_plan {
-        leader.invalidate_plan();
-    }
 }
 
 /// Handles a source that is in doubt, or has aborted after the freeze. The slots that it still owns get a higher epoch, which

@@ -20,8 +20,10 @@ pub(crate) struct Migrations {
     /// Slots of migrations that were aborted, with the number of the last attempt. They move after all others of their
     /// route, one by one, and those that failed last at the end, so that a slot that cannot move does not delay others.
     pub(crate) failed_slots: BTreeMap<Slot, u64>,
-    /// Whether a source has aborted a migration during a drain, since the last tick.
+    /// Whether a source has aborted a migration during a drain, since that was last checked.
     pub(crate) may_drain_be_stuck: bool,
+    /// Whether a target has refused a migration for lack of memory, since the last tick.
+    pub(crate) has_new_refusal: bool,
     /// Whether some slots have surplus replicas that could not be removed yet.
     pub(crate) is_trimming_deferred: bool,
     /// The reasons that the log has named since the queue was last empty.
