@@ -3,7 +3,8 @@
 //! If the owner fails before that, the copy is all that is left of the slot. It may lack acknowledged writes, so it is never promoted
 //! by itself. But `annulet forget` then goes back to this copy, and not to an empty slot.
 //!
-//! A *stale replica* has the state of a copy from disk that is not in sync. It is dropped when the node is nearly full.
+//! A *stale replica* has the state of a copy from disk that is not in sync. A restarted node keeps its outdated copies from disk in the
+//! same way. A stale replica is dropped early if the node is nearly full, or if an import from the slot's owner needs its memory.
 
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -11,7 +12,7 @@ use annulet_cluster::message::{MemberState, SlotsConfig};
 use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
 use annulet_cluster::slot::{Slot as SlotRole, SlotEvent, SlotState};
 use annulet_cluster::view::View;
-use annulet_ring::{NodeRef, SlotSet};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use super::assignment::step_slot;
 use crate::durability::replica::NO_SEQUENCE;
@@ -19,7 +20,7 @@ use crate::memory::capacity::ImportCapacity;
 use crate::node::Node;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
-use crate::util::lazy_free::free_here;
+use crate::util::lazy_free::free;
 
 /// Stale replicas are kept only while 1/20 of the node's memory is free. A full sync normally leaves more free, unless it may evict keys.
 /// So the new replica of another slot does not displace what may be the last copy of a slot.
@@ -64,13 +65,48 @@ pub(super) fn keep(node: &Node, guard: &mut SlotLock<'_>, decision: &SlotsConfig
     }
 }
 
+/// Turns the copies from disk of `slots` into stale replicas, and drops those that are not needed. No slot may be locked.
+pub(crate) fn mark_outdated(node: &Node, slots: &SlotSet) {
+    for slot in slots.iter() {
+        let guard = node.slots.keyspace().lock(slot);
+        if let SlotState::Restored { term, is_in_sync: false } = *guard.companion().state() {
+            node.slots.stale_replicas.insert(term, slot);
+        }
+    }
+    drop_unneeded(node);
+}
+
 /// Drops the stale replicas of the slots that have their replicas again, or all of them if the node is nearly full. No slot may be
 /// locked.
 pub(crate) fn drop_unneeded(node: &Node) {
     if node.slots.stale_replicas.by_term().is_empty() {
         return;
     }
-    let keeps = has_room(node);
+    let is_full = !has_room(node);
+    drop_where(node, |view, slot| {
+        is_full || view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas
+    });
+}
+
+/// Frees `bytes` for an import from `source` by dropping stale replicas of its slots. That node is running, so none of them is the last
+/// copy of its slot. Returns false, and drops nothing, if they are too small. No slot may be locked.
+pub(crate) fn make_room(node: &Node, source: &NodeRef, mut bytes: u64) -> bool {
+    let view = node.topology.view();
+    let mut chosen = SlotSet::new();
+    for (_, slots) in node.slots.stale_replicas.by_term() {
+        for slot in slots.iter().filter(|&slot| view.owner(slot) == Some(source)) {
+            bytes = bytes.saturating_sub(node.slots.stats(slot).content_bytes);
+            chosen.insert(slot);
+            if bytes == 0 {
+                drop_where(node, |_, slot| chosen.contains(slot));
+                return true;
+            }
+        }
+    }
+    false
+}
+
+fn drop_where(node: &Node, is_unneeded: impl Fn(&View, Slot) -> bool) {
     let mut dropped = Vec::new();
     // No configuration can add a stale replica or promote one meanwhile.
     let one_at_a_time = node.topology.configuring.lock();
@@ -79,18 +115,12 @@ pub(crate) fn drop_unneeded(node: &Node) {
         let mut ended = SlotSet::new();
         for slot in slots.iter() {
             let mut guard = node.slots.keyspace().lock(slot);
-            let is_replaced =
-                view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas;
             if *guard.companion().state() != (SlotState::Restored { term, is_in_sync: false }) {
                 // An import or a promotion has taken the copy over, or the slot has become empty.
                 ended.insert(slot);
-            } else if is_replaced || !keeps {
-                dropped.extend(step_slot(
-                    node,
-                    &mut guard,
-                    SlotEvent::DiscardRestored,
-                    &mut Vec::new(),
-                ));
+            } else if is_unneeded(&view, slot) {
+                let event = SlotEvent::DiscardRestored;
+                dropped.extend(step_slot(node, &mut guard, event, &mut Vec::new()));
                 ended.insert(slot);
             }
         }
@@ -98,5 +128,5 @@ pub(crate) fn drop_unneeded(node: &Node) {
     }
     drop(one_at_a_time);
     stats::add(&node.migration.entries_dropped, dropped.iter().map(|it| it.len() as u64).sum());
-    free_here(dropped);
+    free(dropped);
 }

@@ -146,14 +146,13 @@ impl LocalSlots {
         slots_in_doubt
     }
 
-    /// Returns the copies that are still as they were loaded from disk. Locks each slot.
+    /// Returns the copies that are still as they were loaded from disk, and the stale replicas. Locks each slot.
     pub(crate) fn restored_copies(&self) -> impl Iterator<Item = (Slot, CopyVersion)> {
         // A node has no keyspace before it knows its cluster.
         Slot::all().filter(|_| self.has_keyspace()).filter_map(|slot| {
             let mut guard = self.keyspace().lock(slot);
             let SlotState::Restored { term, .. } = *guard.companion().state() else { return None };
-            let version = CopyVersion { term, sequence: guard.sequence() };
-            (!self.stale_replicas.contains(slot)).then_some((slot, version))
+            Some((slot, CopyVersion { term, sequence: guard.sequence() }))
         })
     }
 }

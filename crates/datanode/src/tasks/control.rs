@@ -12,7 +12,6 @@ use annulet_cluster::message::{
     Config, DiskReport, DiskSpace, Load, PROTOCOL_VERSION, RELEASE, Refusal, Registration,
     SlotsAtEpoch, ToNameNode, ToNode,
 };
-use annulet_cluster::slot::SlotEvent;
 use annulet_cluster::view::ViewUpdateError;
 use annulet_disk::ClusterIdentity;
 use annulet_net::secret::ClientHandshake;
@@ -31,7 +30,7 @@ use super::persistence;
 use crate::durability::log_queue::LogQueue;
 use crate::memory::{self, database_sizes};
 use crate::node::Node;
-use crate::reconfiguration::{assignment, settings};
+use crate::reconfiguration::{assignment, settings, stale_replicas};
 use crate::state::lifecycle::{DrainState, SuspensionCause};
 use crate::state::network::ControlLinkState;
 use crate::state::stats;
@@ -565,15 +564,7 @@ impl ControlLink<'_> {
             ToNode::Discard { slots } => {
                 let node = Arc::clone(self.node);
                 // Later configurations and registrations are queued behind it.
-                drop(self.job_thread.run(move || {
-                    // The NameNode means copies from disk. This node decides itself about its stale replicas.
-                    slots
-                        .iter()
-                        .filter(|&slot| !node.slots.stale_replicas.contains(slot))
-                        .for_each(|slot| {
-                            _ = assignment::slot_event(&node, slot, SlotEvent::DiscardRestored)
-                        });
-                }));
+                drop(self.job_thread.run(move || stale_replicas::mark_outdated(&node, &slots)));
             }
             ToNode::Changed { number, refused } => {
                 self.node.network.config_changes.answer(number, refused)

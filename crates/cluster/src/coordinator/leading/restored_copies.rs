@@ -1,8 +1,8 @@
 //! Copies that members have loaded from disk (R19). A disk never makes an owner: the NameNode promotes a copy, as in a failover.
 //!
 //! A new process with the data directory of a member takes that member's place among the in-sync replicas. Then, for each slot:
-//! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded. After a planned restart
-//!   they stay until their migrations, which send only the missed changes.
+//! - If a node has kept the slot in memory, that node serves it, and the copies from disk are discarded when the slot has its
+//!   replicas again. After a planned restart they stay until their migrations, which send only the missed changes.
 //! - Else it waits for all in-sync copies, and the one with the highest version is promoted. Equal ones stay replicas. No timeout ends
 //!   that wait, only `annulet forget`: a copy cannot tell whether it has lost the end of its log, or was put back from a backup.
 //! - An owner may attach an in-sync copy from disk at any time, and write to it. So when a member is gone, the others are asked which of
@@ -48,7 +48,7 @@ pub(crate) fn stale_copies(
     let members = cluster.members.values().filter(|it| it.is_reachable());
     let began = cluster.slots.get(slot).began;
     let version = move |member: &Member| {
-        // A removed replica has an earlier term than the copies that stayed in sync, so the term is enough to compare it.
+        // Heartbeats name only the term of a kept copy. That is enough to rank it below the copies that stayed in sync.
         let kept = member.load.stale_replicas.iter().rfind(|(_, slots)| slots.contains(slot));
         member
             .restored
@@ -173,7 +173,7 @@ pub(super) fn settle_restored_copies(
     outdated_copies
 }
 
-/// Has the outdated copies from disk discarded, except those that the plan brings up to date by a partial sync.
+/// Tells nodes which of their copies from disk are outdated, except the copies that await a partial sync.
 pub(super) fn discard_outdated_copies(
     leader: &mut Leader<'_>,
     outdated: BTreeMap<NodeId, SlotSet>,
@@ -185,7 +185,7 @@ pub(super) fn discard_outdated_copies(
         member.has_kept_copies |= slots != copies;
         if let Some(link) = member.link.filter(|_| !slots.is_empty()) {
             leader.cluster.log_info(format!(
-                "{id}: its copies of {} slots from disk are discarded; other nodes serve them",
+                "{id}: its copies of {} slots from disk are outdated; other nodes serve them",
                 slots.len()
             ));
             leader.cluster.send(link, ToNode::Discard { slots });

@@ -1,4 +1,4 @@
-//! The slots of which this node has kept a [removed replica](crate::reconfiguration::stale_replicas).
+//! The slots of which this node keeps an [outdated copy](crate::reconfiguration::stale_replicas).
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,6 @@ impl StaleReplicas {
         let mut terms = self.0.lock();
         terms.entry(term).or_default().difference_with(slots);
         terms.retain(|_, slots| !slots.is_empty());
-    }
-
-    pub(crate) fn contains(&self, slot: Slot) -> bool {
-        self.0.lock().values().any(|slots| slots.contains(slot))
     }
 
     pub(crate) fn by_term(&self) -> Vec<(Epoch, SlotSet)> {

@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{AbortCause, MigrationKind};
 use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
-use annulet_ring::Slot;
+use annulet_ring::{NodeRef, Slot};
 
 use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
 use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
+use crate::reconfiguration::stale_replicas;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
@@ -20,6 +21,8 @@ const GROWTH_SHARE: u64 = 256;
 /// The memory that one batch has reserved. Dropping it releases what is left.
 pub(super) struct MemoryReservation<'a> {
     node: &'a Node,
+    /// The owner of the slots, as far as this node knows.
+    source: Option<NodeRef>,
     kind: MigrationKind,
     /// Bytes by which the node may exceed its limit for this batch.
     overcommit_bytes: u64,
@@ -39,8 +42,10 @@ impl<'a> MemoryReservation<'a> {
     /// # Errors
     /// When they do not fit beside the unevictable keys and the other reservations.
     pub(super) fn new(node: &'a Node, learn: &ImportOfferFrame) -> Result<Self, ImportRefusal> {
+        let view = node.topology.view();
         let mut reservation = Self {
             node,
+            source: learn.offers.first().and_then(|offer| view.owner(offer.slot)).cloned(),
             kind: learn.kind,
             overcommit_bytes: learn.overcommit_bytes,
             may_evict: learn.may_evict,
@@ -120,9 +125,16 @@ impl<'a> MemoryReservation<'a> {
         let capacity = self.capacity();
         self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
         let mut limit = capacity.limit_bytes(self.overcommit_bytes);
-        let used = capacity.used_bytes();
         if self.kind == MigrationKind::FullSync {
             limit -= limit / FULL_SYNC_HEADROOM_SHARE;
+        }
+        let mut used = capacity.used_bytes();
+        // Other reservations do not count here, since the batch can wait for them to end.
+        let missing = used.saturating_add(needed).saturating_sub(limit);
+        if let Some(source) = self.source.as_ref().filter(|_| missing > 0)
+            && stale_replicas::make_room(self.node, source, missing)
+        {
+            used = capacity.used_bytes();
         }
         let mut granted = 0;
         // The source may have sent any number, so the arithmetic is checked.

@@ -77,19 +77,69 @@ fn a_node_that_loses_its_links_one_by_one_leaves_a_copy_of_each_slot() {
     assert_holds(c, &keys);
 }
 
+/// Sets a key of `owner`, and cuts the link to its `replica` until that is removed. Returns the key.
+fn remove_replica(owner: Node, replica: Node) -> String {
+    let key = owner.key();
+    replica.call(["SET", &key, "v"]).ok();
+    owner.partition_from(replica);
+    wait_until("the replica is removed", || {
+        cluster::holders(Slot::of_key(key.as_bytes())) == [owner]
+    });
+    key
+}
+
+/// Gives up a dead node, whose slots all have an outdated copy.
+fn forget_with_copies(node: Node) {
+    wait_until("the status offers the copies", || {
+        cluster::status()["reasons"].to_string().contains(": 0 slots would start empty")
+    });
+    NAMENODE.call(["FORGET", &node.id()]).succeeds();
+}
+
 #[test]
 fn a_removed_replica_keeps_its_copy_for_forget() {
     let [victim, b] = cluster::with().replicas(1).start();
-    let key = &victim.key();
-    b.call(["SET", key, "v"]).ok();
-    victim.partition_from(b);
-    wait_until("the replica is removed", || {
-        cluster::holders(Slot::of_key(key.as_bytes())) == [victim]
-    });
+    let key = &remove_replica(victim, b);
     victim.kill();
-    wait_until("the status offers the copy", || {
-        cluster::status()["reasons"].to_string().contains(": 0 slots would start empty")
-    });
-    NAMENODE.call(["FORGET", &victim.id()]).succeeds();
+    forget_with_copies(victim);
     b.call(["GET", key]).is("v");
+}
+
+#[test]
+fn a_removed_replica_keeps_its_copy_when_it_restarts() {
+    let [victim, b] = cluster::with().replicas(1).data_dirs().start();
+    let key = &remove_replica(victim, b);
+    b.kill();
+    b.start();
+    wait_until("the NameNode has compared the copies", || NAMENODE.log().contains("are outdated"));
+    victim.kill();
+    forget_with_copies(victim);
+    b.call(["GET", key]).is("v");
+}
+
+#[test]
+fn kept_copies_make_room_for_the_new_replicas_of_their_owner() {
+    let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
+    let [a, b] = options.setting("maxmemory-policy", "noeviction").start();
+    // More than a full sync may fill, and less than the level at which kept copies are dropped.
+    let mut client = a.connect();
+    let value = "x".repeat(10_000);
+    let mut count = 0;
+    while b.info("used_memory") < 7_650_000 {
+        client.call(["SET", &format!("key:{count}"), &value]).ok();
+        count += 1;
+        run_for(Duration::from_millis(5));
+    }
+    let key = &remove_replica(a, b);
+    a.call(["SET", key, &value]).ok();
+    cluster::heal();
+    let replicated = || {
+        let slots = (0..count).map(|it| Slot::of_key(format!("key:{it}").as_bytes()));
+        slots.filter(|&slot| cluster::holders(slot).len() == 2).count()
+    };
+    wait_until("most keys have a replica", || {
+        run_for(Duration::from_secs(1));
+        replicated() > count * 3 / 4
+    });
+    b.call("DBSIZE").is(count as i64 + 1);
 }
