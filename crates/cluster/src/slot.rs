@@ -158,7 +158,7 @@ pub enum SlotEvent {
     Config(Assignment),
     /// The leases that this node granted before its promotion have ended.
     Activate,
-    /// The NameNode says that another node serves the slot, so that a copy from disk is of no use.
+    /// A copy that is not in sync is no longer needed, or has to make room.
     DiscardRestored,
     /// The NameNode asks to move the slot.
     StartExport {

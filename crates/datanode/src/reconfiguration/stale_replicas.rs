@@ -12,7 +12,7 @@ use annulet_cluster::message::{MemberState, SlotsConfig};
 use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
 use annulet_cluster::slot::{Slot as SlotRole, SlotEvent, SlotState};
 use annulet_cluster::view::View;
-use annulet_ring::{NodeRef, Slot, SlotSet};
+use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
 
 use super::assignment::step_slot;
 use crate::durability::replica::NO_SEQUENCE;
@@ -83,35 +83,46 @@ pub(crate) fn drop_unneeded(node: &Node) {
         return;
     }
     let is_full = !has_room(node);
-    drop_where(node, |view, slot| {
+    drop_where(node, node.slots.stale_replicas.by_term(), |view, slot| {
         is_full || view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas
     });
 }
 
-/// Frees `bytes` for an import from `source` by dropping stale replicas of its slots. That node is running, so none of them is the last
-/// copy of its slot. Returns false, and drops nothing, if they are too small. No slot may be locked.
-pub(crate) fn make_room(node: &Node, source: &NodeRef, mut bytes: u64) -> bool {
+/// Drops stale replicas of the slots of `source`, so that an import from that node gets `bytes` more. `source` is running, so none of
+/// them is the last copy of its slot. `size` returns the bytes that the import gains from a slot.
+///
+/// Returns false, and drops nothing, if all these stale replicas together are smaller than `bytes`. No slot may be locked.
+pub(crate) fn make_room(
+    node: &Node,
+    source: &NodeRef,
+    mut bytes: u64,
+    size: impl Fn(Slot) -> u64,
+) -> bool {
     let view = node.topology.view();
-    let mut chosen = SlotSet::new();
-    for (_, slots) in node.slots.stale_replicas.by_term() {
-        for slot in slots.iter().filter(|&slot| view.owner(slot) == Some(source)) {
-            bytes = bytes.saturating_sub(node.slots.stats(slot).content_bytes);
-            chosen.insert(slot);
-            if bytes == 0 {
-                drop_where(node, |_, slot| chosen.contains(slot));
-                return true;
-            }
-        }
+    let mut is_needed = |&slot: &Slot| {
+        let gained = if bytes > 0 && view.owner(slot) == Some(source) { size(slot) } else { 0 };
+        bytes = bytes.saturating_sub(gained);
+        gained > 0
+    };
+    let mut chosen = node.slots.stale_replicas.by_term();
+    chosen.iter_mut().for_each(|(_, slots)| *slots = slots.iter().filter(&mut is_needed).collect());
+    if bytes == 0 {
+        drop_where(node, chosen, |_, _| true);
     }
-    false
+    bytes == 0
 }
 
-fn drop_where(node: &Node, is_unneeded: impl Fn(&View, Slot) -> bool) {
+/// Drops those of the `candidates`, which are stale replicas by their terms, that are unneeded.
+fn drop_where(
+    node: &Node,
+    candidates: Vec<(Epoch, SlotSet)>,
+    is_unneeded: impl Fn(&View, Slot) -> bool,
+) {
     let mut dropped = Vec::new();
     // No configuration can add a stale replica or promote one meanwhile.
     let one_at_a_time = node.topology.configuring.lock();
     let view = node.topology.view();
-    for (term, slots) in node.slots.stale_replicas.by_term() {
+    for (term, slots) in candidates {
         let mut ended = SlotSet::new();
         for slot in slots.iter() {
             let mut guard = node.slots.keyspace().lock(slot);

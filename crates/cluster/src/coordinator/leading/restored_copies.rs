@@ -48,7 +48,7 @@ pub(crate) fn stale_copies(
     let members = cluster.members.values().filter(|it| it.is_reachable());
     let began = cluster.slots.get(slot).began;
     let version = move |member: &Member| {
-        // Heartbeats name only the term of a kept copy. That is enough to rank it below the copies that stayed in sync.
+        // Heartbeats name only the term of a kept copy. The copies that stayed in sync have later terms, so they rank higher.
         let kept = member.load.stale_replicas.iter().rfind(|(_, slots)| slots.contains(slot));
         member
             .restored

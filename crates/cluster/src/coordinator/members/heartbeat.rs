@@ -33,6 +33,13 @@ pub(crate) fn record_heartbeat(
         let delay_ms = if member.acknowledged == 0 { 0 } else { MAXMEMORY_DELAY_MS };
         cluster.observed.maxmemory_due_ms = Some(now_ms + delay_ms);
     }
+    // A registration reports stale replicas like copies from disk, and the node may have dropped some since.
+    for (_, kept) in
+        member.load.stale_replicas.iter().filter(|it| !load.stale_replicas.contains(it))
+    {
+        let is_kept = |slot| load.stale_replicas.iter().any(|(_, slots)| slots.contains(slot));
+        member.restored.retain(|&slot, _| !kept.contains(slot) || is_kept(slot));
+    }
     member.acknowledged = version;
     member.synced_position = member.synced_position.max(load.synced_position);
     member.load = load;

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{AbortCause, MigrationKind};
 use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
-use annulet_ring::{NodeRef, Slot};
+use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
 use crate::memory::capacity::ImportCapacity;
@@ -21,8 +21,9 @@ const GROWTH_SHARE: u64 = 256;
 /// The memory that one batch has reserved. Dropping it releases what is left.
 pub(super) struct MemoryReservation<'a> {
     node: &'a Node,
-    /// The owner of the slots, as far as this node knows.
+    /// The node that sends the batch; `None` if this node has not yet received the decision that made it the owner.
     source: Option<NodeRef>,
+    slots: SlotSet,
     kind: MigrationKind,
     /// Bytes by which the node may exceed its limit for this batch.
     overcommit_bytes: u64,
@@ -43,9 +44,11 @@ impl<'a> MemoryReservation<'a> {
     /// When they do not fit beside the unevictable keys and the other reservations.
     pub(super) fn new(node: &'a Node, learn: &ImportOfferFrame) -> Result<Self, ImportRefusal> {
         let view = node.topology.view();
+        let known = learn.offers.iter().find(|offer| view.epoch(offer.slot) == offer.epoch);
         let mut reservation = Self {
             node,
-            source: learn.offers.first().and_then(|offer| view.owner(offer.slot)).cloned(),
+            source: known.and_then(|offer| view.owner(offer.slot)).cloned(),
+            slots: learn.offers.iter().map(|offer| offer.slot).collect(),
             kind: learn.kind,
             overcommit_bytes: learn.overcommit_bytes,
             may_evict: learn.may_evict,
@@ -131,8 +134,13 @@ impl<'a> MemoryReservation<'a> {
         let mut used = capacity.used_bytes();
         // Other reservations do not count here, since the batch can wait for them to end.
         let missing = used.saturating_add(needed).saturating_sub(limit);
+        // The memory of the batch's own stale replicas is already counted for the batch.
+        let size = |slot| match self.slots.contains(slot) {
+            true => 0,
+            false => capacity.slot_size(slot, &self.node.slots.stats(slot)).bytes,
+        };
         if let Some(source) = self.source.as_ref().filter(|_| missing > 0)
-            && stale_replicas::make_room(self.node, source, missing)
+            && stale_replicas::make_room(self.node, source, missing, size)
         {
             used = capacity.used_bytes();
         }
