@@ -104,6 +104,8 @@ pub(crate) struct Memory {
     shortage: Notify,
     /// Whether a migration has brought entries since the background thread last measured the growth.
     has_imported: AtomicBool,
+    /// Set when keys have to be evicted or a write has to be refused. Housekeeping resets it.
+    pub(crate) has_run_short: AtomicBool,
     /// Number of evicted keys.
     pub(crate) evicted: AtomicU64,
     /// Bytes of the evicted keys.
@@ -193,6 +195,7 @@ impl Memory {
             awaits_expiry: AtomicBool::new(false),
             accesses_reported_until: AtomicU64::new(clock::unix_millis()),
             has_imported: AtomicBool::new(false),
+            has_run_short: AtomicBool::new(false),
             evicted: AtomicU64::new(0),
             evicted_bytes: AtomicU64::new(0),
             resident: ResidentMemory::default(),
@@ -467,6 +470,7 @@ impl Memory {
         if bytes == 0 {
             return true;
         }
+        self.has_run_short.store(true, Relaxed);
         let eviction = &self.evictions[kind as usize];
         let Some(rule) = policy.rule() else { return false };
         let volatile_only = rule.volatile_only && !mutant::is(Mutant::M39);

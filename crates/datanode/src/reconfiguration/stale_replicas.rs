@@ -79,10 +79,12 @@ pub(crate) fn mark_outdated(node: &Node, slots: &SlotSet) {
 /// Drops the stale replicas of the slots that have their replicas again, or all of them if the node is nearly full. No slot may be
 /// locked.
 pub(crate) fn drop_unneeded(node: &Node) {
+    // A burst of writes, or a spill file, can make the node evict keys while it seems to have room.
+    let has_run_short = node.memory.has_run_short.swap(false, SeqCst);
     if node.slots.stale_replicas.by_term().is_empty() {
         return;
     }
-    let is_full = !has_room(node);
+    let is_full = has_run_short || !has_room(node);
     drop_where(node, node.slots.stale_replicas.by_term(), |view, slot| {
         is_full || view.owner(slot).is_some() && view.replicas(slot).len() >= view.policy().replicas
     });
