@@ -113,15 +113,18 @@ fn order_batch(
         return;
     };
     let Some(link) = source.link else { return };
-    let overcommit_bytes =
-        overcommit_bytes(leader.cluster, &leader.plan.placement, [source, target], reason, &slots);
+    let overcommit_bytes = overcommit_bytes(
+        leader.cluster,
+        &leader.plan.placement,
+        [source, target],
+        (kind, reason),
+        &slots,
+    );
     // A target whose fault is not known here yet should refuse: the next plan may have a better one.
     let is_urgent = kind == MigrationKind::Move
         && target.is_spill_unwritable()
         && slots.iter().any(|slot| are_all_holders_stopping(leader.cluster, slot));
-    // A node that has returned gets only what it had before, so it may evict keys for that.
-    let is_delayed =
-        leader.plan.is_rebuild_delayed && !leader.cluster.absences.contains_key(&target.node().id);
+    let is_delayed = leader.cluster.takes_only_free_memory(&target.node().id);
     // No keys are evicted to replace a replica that is still in sync, because its connection may be back in a moment.
     let replaces_in_sync_replica = fallback_for.as_ref().is_some_and(|planned| {
         slots

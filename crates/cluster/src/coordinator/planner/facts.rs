@@ -97,7 +97,7 @@ impl Facts<'_> {
     pub(super) fn is_refusing(&self, id: &NodeId) -> bool {
         // While new replicas take only free memory, every full cache refuses them. That says nothing about its room for unevictable keys.
         // Back-offs do not record the kind of the migration, so a refused move also gets another target only after the wait.
-        self.migrations.backoffs.is_refusing(id) && !self.cluster.is_rebuild_delayed()
+        self.migrations.backoffs.is_refusing(id) && !self.cluster.takes_only_free_memory(id)
     }
 
     /// Returns the new owners of the slots that are swapped for their load.

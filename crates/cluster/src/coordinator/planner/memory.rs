@@ -11,7 +11,8 @@ use annulet_ring::{NodeId, Slot, SlotSet};
 use super::bin_packing::{BinPacking, NodeBin, PackingOptions, SizedSlot};
 use super::facts::{Facts, Layout, Owners, with_owners};
 use crate::coordinator::state::{Cluster, Member, Placement, Reason};
-use crate::message::SlotSize;
+use crate::message::{MigrationKind, SlotSize};
+use crate::migration::FULL_SYNC_HEADROOM_SHARE;
 
 /// During a drain a target tolerates 1/8 above its limit: slots grow, and a copy may be laid out less tightly.
 const OVERCOMMIT_SHARE: u64 = 8;
@@ -251,19 +252,24 @@ fn drain_excess_bytes(facts: &Facts<'_>, sizes: &SlotSizes<'_>) -> Option<u64> {
     facts.cluster.draining().into_iter().map(excess).max()
 }
 
-/// Returns by how many bytes `target` may exceed its limit for `slots` of `source`: only in a drain that can
-/// succeed, or whose keys would be lost otherwise.
+/// Returns by how many bytes `target` may exceed its limit for `slots` of `source`. That is allowed in a drain that can succeed, or
+/// whose keys would be lost otherwise. A node that has returned may also use the headroom that a full sync normally leaves.
 pub(crate) fn overcommit_bytes(
     cluster: &Cluster,
     placement: &Placement,
     [source, target]: [&Member; 2],
-    reason: Reason,
+    (kind, reason): (MigrationKind, Reason),
     slots: &SlotSet,
 ) -> u64 {
     // The drain has to wait for these migrations, or competes with them for the same memory.
     let is_needed = reason <= Reason::MissingReplica && !cluster.draining().is_empty();
     if !is_needed || !placement.unplaced.is_empty() && !source.load.is_stopping {
-        return 0;
+        let headroom = target.load.unevictable.limit_bytes / (FULL_SYNC_HEADROOM_SHARE - 1);
+        return if (kind, reason) == (MigrationKind::FullSync, Reason::Return) {
+            headroom
+        } else {
+            0
+        };
     }
     // The limit for unevictable keys includes the spill file. If that is unwritable, all overcommit stays in memory.
     let limit = match target.is_spill_unwritable() {

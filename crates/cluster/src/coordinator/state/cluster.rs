@@ -206,6 +206,12 @@ impl Cluster {
         required <= Some(remaining) && self.draining().is_empty()
     }
 
+    /// Returns whether new replicas on a node may take only its free memory. A node that has returned gets only what it had before, so
+    /// it may evict keys for that.
+    pub(crate) fn takes_only_free_memory(&self, id: &NodeId) -> bool {
+        !self.absences.contains_key(id) && self.is_rebuild_delayed()
+    }
+
     /// Returns the health check of a member if it has failed, whether it may be declared dead or not.
     fn failed_health_check(&self, id: &NodeId) -> Option<&HealthCheck> {
         match self.takeovers.get(id) {

@@ -3,6 +3,7 @@
 use super::failover::forget;
 use super::settings::change;
 use super::*;
+use crate::message::UnevictableMemory;
 
 const FIVE: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -102,6 +103,21 @@ fn refusals_during_the_wait_do_not_discard_a_plan_that_memory_has_limited() {
     world.run(8 * MIGRATION_BACKOFF_FIRST_MS);
     assert!(world.migrations().backoffs.is_refusing(&world.node("b").id));
     assert!(world.leader().plan.placement.is_limited);
+}
+
+#[test]
+fn a_returned_node_that_refuses_its_former_copies_does_not_stay_joining() {
+    let mut world = TestCluster::replicated(&FIVE[..3], 1);
+    for name in &FIVE[..3] {
+        world.process(name).load.unevictable =
+            UnevictableMemory { limit_bytes: 1 << 40, slot_bytes: 1000, large_slots: Vec::new() };
+    }
+    world.kill("a");
+    world.settle();
+    world.start("a");
+    world.failing_targets.insert(world.node("a"), AbortCause::TargetFull);
+    world.run(16 * MIGRATION_BACKOFF_FIRST_MS);
+    assert!(world.status().settled, "{:?}", world.status().reasons);
 }
 
 #[test]

@@ -194,6 +194,22 @@ fn a_nearly_full_cache_loses_no_key_when_a_node_crashes_or_is_cut_off_for_a_whil
 }
 
 #[test]
+fn a_nearly_full_node_without_eviction_gets_all_its_replicas_back_after_a_crash() {
+    let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
+    let [a, b] = options.setting("maxmemory-policy", "noeviction").start();
+    let mut client = a.connect();
+    let value = "x".repeat(10_000);
+    // This is 97 %, and a new replica normally leaves a sixteenth free.
+    for number in (0..).take_while(|_| b.info("used_memory") < 8_140_000) {
+        client.call(["SET", &format!("key:{number}"), &value]).ok();
+        run_for(Duration::from_millis(5));
+    }
+    b.kill();
+    b.restart();
+    cluster::settle();
+}
+
+#[test]
 fn a_node_evicts_nothing_of_the_full_database_that_it_gets_back() {
     let options = cluster::with().sharded_databases("none").replicas(1).setting("maxmemory", "8mb");
     let [a, b] = options.setting("unsharded-maxmemory-policy", "allkeys-lru").start();
