@@ -104,7 +104,7 @@ pub(crate) struct Memory {
     shortage: Notify,
     /// Whether a migration has brought entries since the background thread last measured the growth.
     has_imported: AtomicBool,
-    /// Set when keys have to be evicted or a write has to be refused. Housekeeping resets it.
+    /// Set when keys are evicted, or a write finds no free memory. Housekeeping resets it.
     pub(crate) has_run_short: AtomicBool,
     /// Number of evicted keys.
     pub(crate) evicted: AtomicU64,
@@ -379,6 +379,7 @@ impl Memory {
     pub(crate) fn evict_to_fit(&self, db: Db, request: Option<Args<'_>>) -> bool {
         let kind = db.kind();
         self.note_shortage();
+        self.has_run_short.store(true, Relaxed);
         let mut has_retried = false;
         let started_ms = clock::boot_millis();
         loop {
@@ -470,9 +471,9 @@ impl Memory {
         if bytes == 0 {
             return true;
         }
-        self.has_run_short.store(true, Relaxed);
         let eviction = &self.evictions[kind as usize];
         let Some(rule) = policy.rule() else { return false };
+        self.has_run_short.store(true, Relaxed);
         let volatile_only = rule.volatile_only && !mutant::is(Mutant::M39);
         let rule =
             EvictionRule { volatile_only, skips_spilled: spill::is_unwritable(self), ..rule };

@@ -22,8 +22,8 @@ use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::util::lazy_free::free;
 
-/// Stale replicas are kept only while 1/20 of the node's memory is free. A full sync normally leaves more free, unless it may evict keys.
-/// So the new replica of another slot does not displace what may be the last copy of a slot.
+/// Stale replicas are kept only while 1/20 of the node's memory is free. An ordinary full sync leaves more free, so it does not displace
+/// what may be the last copy of another slot. A drain, the return of this node, and an import that may evict keys can displace it.
 const HEADROOM_SHARE: u64 = 20;
 const _: () = assert!(HEADROOM_SHARE > FULL_SYNC_HEADROOM_SHARE);
 

@@ -21,7 +21,7 @@ const GROWTH_SHARE: u64 = 256;
 /// The memory that one batch has reserved. Dropping it releases what is left.
 pub(super) struct MemoryReservation<'a> {
     node: &'a Node,
-    /// The node that sends the batch; `None` if this node has not yet received the decision that made it the owner.
+    /// The node that sends the batch; `None` if this node has not yet received the decision that made the sender the owner.
     source: Option<NodeRef>,
     slots: SlotSet,
     kind: MigrationKind,
@@ -134,7 +134,7 @@ impl<'a> MemoryReservation<'a> {
         let mut used = capacity.used_bytes();
         // Other reservations do not count here, since the batch can wait for them to end.
         let missing = used.saturating_add(needed).saturating_sub(limit);
-        // The memory of the batch's own stale replicas is already counted for the batch.
+        // Dropping a copy that this batch replaces gains nothing.
         let size = |slot| match self.slots.contains(slot) {
             true => 0,
             false => capacity.slot_size(slot, &self.node.slots.stats(slot)).bytes,
