@@ -201,7 +201,8 @@ fn is_known_process(
     }
     // Another process uses its address, so the known one is gone and has no data.
     rebuild.reporters.insert(node.id.clone());
-    if *version == 0 {
+    // A process that an earlier report has replaced stays dead (R9).
+    if *version == 0 || cluster.departed.iter().any(|it| it.node == *node) {
         return false;
     }
     insert_reported_member(cluster, rebuild, &member_info(registration), now_ms);

@@ -101,6 +101,29 @@ fn a_process_that_took_the_place_of_another_meanwhile_speaks_for_it() {
 }
 
 #[test]
+fn a_process_that_a_later_report_has_replaced_does_not_become_a_member_again() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    let backup = world.stored.clone();
+    world.start("c");
+    world.settle();
+    world.kill("c");
+    // Only the restored NameNode knows the new process. The other nodes still name its predecessor.
+    restore(&mut world, backup, 1);
+    world.start("c");
+    world.lose_store();
+    for name in ["c", "a", "c", "b"] {
+        world.connect(name);
+    }
+    world.run(2 * RECOVERY_WAIT_MS);
+    world.process("c").inbox.clear();
+    world.connect("c");
+    assert_eq!(world.process("c").refusal(), Some(Refusal::DeclaredDead));
+    world.start("c");
+    world.settle();
+    world.assert_balanced(&["a", "b", "c"]);
+}
+
+#[test]
 fn a_newcomer_is_waited_for_even_if_no_other_node_knows_that_it_owns_something() {
     let mut world = TestCluster::of(&["a", "c"]);
     for name in ["a", "c"] {
