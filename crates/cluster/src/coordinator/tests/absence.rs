@@ -114,8 +114,9 @@ fn a_returned_node_that_refuses_its_former_copies_does_not_stay_joining() {
     }
     world.kill("a");
     world.settle();
-    world.start("a");
+    world.add_process("a");
     world.failing_targets.insert(world.node("a"), AbortCause::TargetFull);
+    world.connect("a");
     world.run(16 * MIGRATION_BACKOFF_FIRST_MS);
     assert!(world.status().settled, "{:?}", world.status().reasons);
 }

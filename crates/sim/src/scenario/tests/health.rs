@@ -121,11 +121,13 @@ fn a_removed_replica_keeps_its_copy_when_it_restarts() {
 fn kept_copies_make_room_for_the_new_replicas_of_their_owner() {
     let options = cluster::with().replicas(1).setting("maxmemory", "8mb");
     let [a, b] = options.setting("maxmemory-policy", "noeviction").start();
-    // More than a full sync may fill, and less than the level at which kept copies are dropped.
+    // Otherwise `b` counts as a returning node, whose full syncs may fill all its memory.
+    cluster::config_set("replica-rebuild-delay", "0");
     let mut client = a.connect();
     let value = "x".repeat(10_000);
     let mut count = 0;
-    while b.info("used_memory") < 7_650_000 {
+    // A full sync may fill 93.75 % of the memory, and kept copies are dropped above 95 %. This level is between the two.
+    while b.info("used_memory") < 7_930_000 {
         client.call(["SET", &format!("key:{count}"), &value]).ok();
         count += 1;
         run_for(Duration::from_millis(5));
@@ -137,9 +139,10 @@ fn kept_copies_make_room_for_the_new_replicas_of_their_owner() {
         let slots = (0..count).map(|it| Slot::of_key(format!("key:{it}").as_bytes()));
         slots.filter(|&slot| cluster::holders(slot).len() == 2).count()
     };
+    // The last batch of each owner does not fit below 93.75 %.
     wait_until("most keys have a replica", || {
         run_for(Duration::from_secs(1));
-        replicated() > count * 3 / 4
+        replicated() > count / 2
     });
     b.call("DBSIZE").is(count as i64 + 1);
 }
