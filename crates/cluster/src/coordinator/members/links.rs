@@ -1,8 +1,8 @@
 //! Finds the broken links between members, and decides which member is at fault.
 //!
 //! Each node reports the members to which its data does not get through. A link is *broken* if either end reports the other.
-//! One broken link does not say which end is at fault. So both ends become *suspects*, which every member tests. A member that turns out
-//! to have several broken links is [*isolated*](is_isolated).
+//! One broken link does not say which end is at fault. So both ends become *suspects*, which every member tests. A member is
+//! [*isolated*](is_isolated) if the tests show that its broken links are its own fault.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};

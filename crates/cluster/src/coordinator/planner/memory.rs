@@ -264,7 +264,7 @@ pub(crate) fn overcommit_bytes(
     // The drain has to wait for these migrations, or competes with them for the same memory.
     let is_needed = reason <= Reason::MissingReplica && !cluster.draining().is_empty();
     if !is_needed || !placement.unplaced.is_empty() && !source.load.is_stopping {
-        // The target takes its headroom off the sum, which leaves exactly its limit.
+        // The target adds these bytes to its limit and then subtracts 1/16, so it may fill exactly its limit.
         let headroom = target.load.unevictable.limit_bytes / (FULL_SYNC_HEADROOM_SHARE - 1);
         return if (kind, reason) == (MigrationKind::FullSync, Reason::Return) {
             headroom

@@ -201,7 +201,7 @@ fn is_known_process(
     }
     // Another process uses its address, so the known one is gone and has no data.
     rebuild.reporters.insert(node.id.clone());
-    // A process that an earlier report has replaced stays dead (R9).
+    // A process stays dead once another node's report has replaced it (R9).
     if *version == 0 || cluster.departed.iter().any(|it| it.node == *node) {
         return false;
     }
