@@ -132,17 +132,17 @@ fn kept_copies_make_room_for_the_new_replicas_of_their_owner() {
         count += 1;
         run_for(Duration::from_millis(5));
     }
-    let key = &remove_replica(a, b);
-    a.call(["SET", key, &value]).ok();
+    remove_replica(a, b);
+    // The slots of `a` grow, so that every batch needs more memory than the copies that it replaces.
+    let mut keys = keys::numbered(1000);
+    keys.iter_mut().for_each(|key| key.insert_str(0, "new:"));
+    keys.retain(|key| cluster::owner(key) == a);
+    keys::set_all(a.connect(), &keys);
     cluster::heal();
-    let replicated = || {
-        let slots = (0..count).map(|it| Slot::of_key(format!("key:{it}").as_bytes()));
-        slots.filter(|&slot| cluster::holders(slot).len() == 2).count()
-    };
-    // The last batch of each owner does not fit below 93.75 %.
-    wait_until("most keys have a replica", || {
-        run_for(Duration::from_secs(1));
-        replicated() > count / 2
+    // The last batch does not fit below 93.75 %.
+    wait_until("most of the new keys have a replica", || {
+        let slots = keys.iter().map(|key| Slot::of_key(key.as_bytes()));
+        slots.filter(|&slot| cluster::holders(slot).len() == 2).count() > keys.len() / 2
     });
-    b.call("DBSIZE").is(count as i64 + 1);
+    assert_holds(b, &keys);
 }
