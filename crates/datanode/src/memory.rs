@@ -50,7 +50,7 @@ pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::durability::Durability;
 use crate::pubsub::PubSub;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
-use crate::state::buffer_budget::{AUTO_PERCENT, BufferBudget, BufferClass};
+use crate::state::buffer_budget::{AUTO_PERCENT, BudgetInputs, BufferBudget, BufferClass};
 use crate::state::clients::Clients;
 use crate::state::settings::NodeSettings;
 use crate::state::slots::LocalSlots;
@@ -87,8 +87,10 @@ pub(crate) struct Memory {
     nominal_max: AtomicU64,
     /// The bytes in use below which every write fits.
     ample_below: AtomicU64,
-    /// The limits for buffers, which follow from the memory that `max` leaves.
+    /// The limits for buffers, which follow from the memory that the keys leave.
     pub(crate) budget: Arc<BufferBudget>,
+    /// Locked while the limits are computed and passed on, so that the last change wins in all of them.
+    budget_inputs: Mutex<BudgetInputs>,
     pub(crate) lazy_free: LazyFree,
     /// The limits that commands read.
     pub(crate) commands: CommandLimits,
@@ -164,7 +166,11 @@ impl EvictionState {
 
 impl Memory {
     /// Creates the limit that the settings name. "auto" means none until [`Self::set_limit`] has worked it out.
-    pub(crate) fn new(dependencies: MemoryDependencies, spill: Option<Spill>) -> Self {
+    pub(crate) fn new(
+        dependencies: MemoryDependencies,
+        workers: usize,
+        spill: Option<Spill>,
+    ) -> Self {
         let MemoryDependencies {
             budget,
             settings,
@@ -177,9 +183,16 @@ impl Memory {
         } = dependencies;
         let config = &settings.initial;
         let max = config.maxmemory_bytes().unwrap_or(0);
-        let maxmemory_clients = config.maxmemory_clients;
+        let budget_inputs = Mutex::new(BudgetInputs {
+            node_bytes: process::memory_limit_bytes(),
+            maxmemory: max,
+            maxmemory_clients: config.maxmemory_clients,
+            workers: workers as u64,
+            ..BudgetInputs::default()
+        });
         let memory = Self {
             budget,
+            budget_inputs,
             lazy_free: LazyFree::default(),
             max: AtomicU64::new(max),
             nominal_max: AtomicU64::new(nominal_max(config)),
@@ -209,7 +222,7 @@ impl Memory {
             durability,
             pubsub,
         };
-        memory.set_budget(process::memory_limit_bytes(), maxmemory_clients);
+        memory.update_budget(|_| {});
         memory
     }
 
@@ -249,12 +262,13 @@ impl Memory {
         self.has_imported.store(true, Relaxed);
     }
 
-    /// Sets the limit, and from it the limit for the buffers of clients.
+    /// Sets the limit in bytes; 0: none.
     pub(crate) fn set_max(&self, bytes: u64) {
         self.max.store(bytes, Relaxed);
         self.ample_below.store(ample_below(bytes), Relaxed);
         self.commands.maxmemory.store(usable(bytes), Relaxed);
-        self.clients.follow_memory_limit(usable(bytes));
+        self.clients.set_maxmemory(usable(bytes));
+        self.update_budget(|inputs| inputs.maxmemory = bytes);
     }
 
     /// Returns the eviction policy of a kind of database.
@@ -280,7 +294,7 @@ impl Memory {
         self.slots.keyspace().track_frequency(kind, policy.is_lfu());
     }
 
-    /// Sets the limit to `maxmemory`, and the buffer budget to the memory that this leaves.
+    /// Sets the limit to `maxmemory`.
     ///
     /// With "auto" the DataNodes on this machine share its memory. That depends on the members that the node knows now, and stays
     /// when others start later.
@@ -290,18 +304,36 @@ impl Memory {
         let nodes = if is_shared { self.nodes_on_this_machine() } else { 1 };
         self.nominal_max.store(nominal_max(config), Relaxed);
         self.set_max(self.nominal_max() / nodes);
-        self.set_budget(process_bytes / nodes, config.maxmemory_clients);
+        self.update_budget(|inputs| inputs.node_bytes = process_bytes / nodes);
+        // Writes that wait for memory may fit under the new limit.
+        self.slots.changed();
     }
 
-    /// Derives the buffer budget from `node_bytes`, the memory that the node may use in all, and passes it on to commands and clients.
-    pub(crate) fn set_budget(&self, node_bytes: u64, maxmemory_clients: u64) {
-        let budget = &self.budget;
-        budget.set_memory(node_bytes, self.max());
-        self.commands.string_bytes_max.store(budget.request_bytes_max(), Relaxed);
-        self.commands.temporary_bytes_max.store(budget.command_bytes_max(), Relaxed);
-        self.clients.follow_budget(budget, maxmemory_clients);
-        // Commands that wait at a limit may fit under the new one.
-        self.slots.changed();
+    /// Logs a warning if a full node would have too little memory for buffers.
+    pub(crate) fn warn_of_little_room(&self) {
+        let inputs = *self.budget_inputs.lock();
+        if inputs.maxmemory > inputs.safe_maxmemory() {
+            tracing::warn!(
+                "maxmemory is {} MiB, and the node has {} MiB in all. Once it is full, large requests may be refused, and the system may kill the node. Set maxmemory to at most {} MiB, or give the node more memory",
+                inputs.maxmemory >> 20,
+                inputs.node_bytes >> 20,
+                inputs.safe_maxmemory() >> 20,
+            );
+        }
+    }
+
+    /// Changes the inputs of the buffer budget, and passes the new limits on to commands.
+    pub(crate) fn update_budget(&self, change: impl FnOnce(&mut BudgetInputs)) {
+        let mut inputs = self.budget_inputs.lock();
+        change(&mut inputs);
+        let has_risen = self.budget.set(*inputs);
+        self.commands.string_bytes_max.store(self.budget.request_bytes_max(), Relaxed);
+        self.commands.temporary_bytes_max.store(self.budget.command_bytes_max(), Relaxed);
+        drop(inputs);
+        if has_risen {
+            // Commands that wait at a limit may fit under the new one.
+            self.slots.changed();
+        }
     }
 
     /// Returns the number of members on this machine, which is at least 1.

@@ -21,7 +21,7 @@ use crate::memory::spill::Spill;
 use crate::memory::{Memory, MemoryDependencies};
 use crate::pubsub::PubSub;
 use crate::state::acl::Acl;
-use crate::state::buffer_budget::{BufferBudget, BufferClass};
+use crate::state::buffer_budget::BufferBudget;
 use crate::state::clients::Clients;
 use crate::state::lifecycle::Lifecycle;
 use crate::state::migration::SharedMigrationState;
@@ -76,11 +76,11 @@ impl Node {
         let settings = Arc::new(NodeSettings::new(config, resolved));
         let config = &settings.initial;
         let stats = Arc::new(Stats::new(workers.count()));
-        let budget = Arc::new(BufferBudget::new(workers.count()));
+        let budget = Arc::new(BufferBudget::default());
         let clients = Arc::new(Clients::new(
             config.maxclients,
             process::connections_max(),
-            budget.limit(BufferClass::Clients) as usize,
+            Arc::clone(&budget),
         ));
         let slots = Arc::new(LocalSlots::default());
         let persistence = data_directory.map(|it| Persistence::new(it, budget.clone()));
@@ -105,7 +105,7 @@ impl Node {
         let spill = spill_store
             .map(|store| Spill::new(store, config.spill_min_value_size, blocked.clone()));
         Self {
-            memory: Memory::new(dependencies, spill),
+            memory: Memory::new(dependencies, workers.count(), spill),
             blocked,
             pubsub,
             durability,

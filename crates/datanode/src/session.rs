@@ -32,6 +32,7 @@ mod batch;
 mod commands;
 mod connection;
 mod dispatch;
+mod large_request;
 mod parking;
 mod retry;
 mod routing;
@@ -40,7 +41,6 @@ use std::cell::RefCell;
 use std::io;
 use std::io::ErrorKind::{BrokenPipe, ConnectionReset};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -55,13 +55,14 @@ use self::batch::WorkerBuffers;
 use self::commands::{client_pause, tracking, user_refresh};
 use self::connection::Connection;
 use self::connection::features::Cork;
-use self::connection::large_request::{self, LargeRequest};
 use self::dispatch::RequestDispatcher;
+use self::large_request::LargeRequest;
 use self::parking::ParkedConnection;
 use self::routing::start;
-use crate::state::clients::BufferUsage;
+use crate::state::clients::admission::SMALL_REQUEST_BYTES;
+use crate::state::clients::buffers::BufferUsage;
 use crate::state::clients::graceful_close::CloseProgress;
-use crate::state::stats::{self, ConnectionCounters};
+use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::{IoCounters, IoOutcome, ReadTarget};
 
@@ -73,10 +74,6 @@ const WAITING_COMMANDS_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// While a connection cannot start its next request, it reads ahead at most this many bytes of further requests.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
-/// The most bytes of pending requests that a connection buffers while this node is short of memory for client buffers. It then
-/// replaces [`WAITING_BYTES_MAX`] and [`READ_AHEAD_BYTES_MAX`], so that requests stay in the sockets and no client is disconnected for
-/// them.
-const REQUEST_BYTES_SHORT: usize = 32 * 1024;
 /// How often a connection measures its memory again while its unsent replies share large values, for example with the store. Once the
 /// store drops such a value, the value's memory counts against this connection.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
@@ -133,8 +130,7 @@ struct ConnectionLoop {
     parser: RequestParser,
     /// The number of bytes that are still missing from the request that is being received.
     missing_bytes: usize,
-    /// The admission of the request that is being received, if that request is large.
-    large_request: Option<Box<LargeRequest>>,
+    large_request: LargeRequest,
     counters: ConnectionCounters,
     /// True if the next request has to wait for earlier requests of this connection.
     must_wait: bool,
@@ -208,7 +204,6 @@ impl ConnectionLoop {
             }
             let read = !self.connection.shared.has_hung_up()
                 && if ending { self.discard_input() } else { self.may_read(has_room) };
-            self.update_admission(read && !ending && has_room);
             let limit = match self.connection.shared.has_hung_up()
                 || ending && self.connection.shared.is_idle()
             {
@@ -238,35 +233,7 @@ impl ConnectionLoop {
                 Err(_) => return,
             }
         }
-        self.large_request = None;
         self.finish().await;
-    }
-
-    /// Asks for admission if the connection is about to read a large request that can start as soon as it is complete. `may_start` is
-    /// true if the socket will be read, and the connection has room for another command.
-    ///
-    /// A request that cannot start leaves the queue, and only [`may_read`](Self::may_read) limits how much of it is read. For example,
-    /// a blocked client has to be read so that the end of its connection is noticed.
-    #[inline(always)]
-    fn update_admission(&mut self, may_start: bool) {
-        if self.missing_bytes < large_request::MISSING_BYTES_MIN {
-            return;
-        }
-        let shared = &self.connection.shared;
-        let received_bytes =
-            self.connection.socket.input.len() + self.parser.large_received_bytes();
-        if !may_start || self.must_wait || shared.barrier.is_running.get() {
-            self.large_request.take_if(|request| request.is_waiting());
-        } else if self.large_request.is_none()
-            && self.connection.session.authenticated
-            && received_bytes >= large_request::RECEIVED_BYTES_MIN
-        {
-            let node = Arc::clone(&shared.node);
-            let waiting_bytes = move || stats::get(&node.stats.client_waiting_bytes) as usize;
-            let request =
-                LargeRequest::new(&shared.node.clients, self.missing_bytes, waiting_bytes);
-            self.large_request = Some(Box::new(request));
-        }
     }
 
     /// Returns whether a client whose connection has failed may have sent writes that should still run. Returns false if replies are
@@ -302,6 +269,7 @@ impl ConnectionLoop {
 
     /// Closes the connection after its last reply has been sent.
     async fn finish(&mut self) {
+        self.discard_input();
         match self.connection.record.lingers() {
             true => Box::pin(self.connection.socket.linger()).await,
             false => self.connection.socket.finish().await,
@@ -312,7 +280,10 @@ impl ConnectionLoop {
     /// Discards the requests that a closing connection has received and will not run. Returns true if the socket should still be read:
     /// some clients read their replies only after they have sent all of their requests.
     fn discard_input(&mut self) -> bool {
-        self.connection.socket.input.clear();
+        self.connection.socket.input = BytesMut::new();
+        self.dispatcher.transaction.drop_queue();
+        self.large_request = LargeRequest::default();
+        self.missing_bytes = 0;
         self.parser = RequestParser::new(limits(&self.connection.session));
         self.connection.record.lingers()
     }
@@ -336,7 +307,7 @@ impl ConnectionLoop {
         (self.idle_timeout_s > 0
             && self.connection.shared.is_idle()
             && !self.dispatcher.subscriber.is_active()
-            && !self.large_request.as_ref().is_some_and(|it| it.is_waiting()))
+            && !self.large_request.is_waiting())
         .then(|| Duration::from_secs(self.idle_timeout_s.into()))
     }
 
@@ -356,11 +327,11 @@ impl ConnectionLoop {
     fn poll_wait(&mut self, cx: &mut Context<'_>, mut read: bool) -> Poll<io::Result<IoOutcome>> {
         client_pause::confirm(&self.connection);
         // This comes before every early return, because the large requests of other connections may queue behind this one.
-        if let Some(request) = &mut self.large_request {
-            let was_waiting = request.is_waiting();
-            read &= request.poll_admitted(cx).is_ready();
-            if was_waiting && !request.is_waiting() {
-                // The wait begins again, now with the idle timeout.
+        if self.usage.bytes >= SMALL_REQUEST_BYTES || self.large_request.is_active() {
+            let was_waiting = self.large_request.is_waiting();
+            read = self.poll_admission(cx, read);
+            if was_waiting != self.large_request.is_waiting() {
+                // The wait begins again, because the idle timeout does not apply to the wait for a turn.
                 return Poll::Ready(Ok(IoOutcome::Progress));
             }
         }
@@ -430,10 +401,10 @@ impl ConnectionLoop {
     }
 
     /// Returns whether the connection may buffer more requests that cannot run yet. `bytes` is the size of those already buffered. The
-    /// limit is `bytes_max`, or a much lower one while this node is short of memory for client buffers.
+    /// limit is `bytes_max`, or a much lower one while this node is short of memory for client buffers. The requests then stay in the socket.
     #[inline(always)]
     fn may_buffer(&self, bytes: usize, bytes_max: usize) -> bool {
-        bytes < REQUEST_BYTES_SHORT
+        bytes < SMALL_REQUEST_BYTES
             || bytes < bytes_max && !self.connection.shared.node.clients.is_memory_short()
     }
 
@@ -471,12 +442,17 @@ impl ConnectionLoop {
         self.connection.has_written &=
             unsent_bytes > 0 || !replies.is_empty() || self.dispatcher.transaction.is_open();
         let reply_bytes = output_bytes + replies.memory_bytes();
-        let usage = BufferUsage {
+        let mut usage = BufferUsage {
             bytes,
             reply_bytes,
-            unsent_bytes,
+            admitted_bytes: 0,
+            progress: unsent_bytes,
+            awaits_client: unsent_bytes > 0,
             answers_writes: self.connection.has_written,
         };
+        if bytes >= SMALL_REQUEST_BYTES {
+            self.measure_large_request(&mut usage);
+        }
         if usage != self.usage {
             self.usage = usage;
             self.connection.shared.node.clients.measured(
@@ -490,15 +466,18 @@ impl ConnectionLoop {
     /// Closes a connection that was evicted to free memory, and tells the client why. The error is left out while replies are
     /// outstanding, because the client would take it for a part of them.
     async fn close_evicted(&mut self) {
-        self.large_request = None;
-        self.connection.socket.input = BytesMut::new();
+        self.discard_input();
         if self.connection.socket.unsent_bytes() > 0 || !self.connection.shared.is_idle() {
             return;
         }
-        let reason = "ERR connection closed: the buffers of all clients take too much memory, and those of this one the most";
+        let reason = "ERR connection closed: the buffers of all clients take too much memory, and this client does not read its replies or does not finish its request";
         Reply::new(&mut self.connection.socket.output, self.connection.session.version)
             .error(&Error::Other(reason.to_owned()));
-        self.connection.socket.finish().await;
+        if self.connection.session.authenticated {
+            // Most clients read the error only after they have sent their whole request.
+            self.connection.record.close_lingering();
+        }
+        self.finish().await;
     }
 
     /// Runs the requests in the input buffer batch by batch, and writes their replies. Returns true if work is left, but the

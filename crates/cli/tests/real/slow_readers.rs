@@ -1,9 +1,11 @@
-//! Clients that read their replies late, or not at all.
+//! Clients that together need more memory than the buffers have, and clients that read their replies late or not at all.
 
 use std::io::ErrorKind;
 use std::time::Duration;
 
-use crate::support::cluster::{Cluster, info};
+use rustix::process::Signal;
+
+use crate::support::cluster::{Cluster, info, key_of_each};
 use crate::support::resp::request;
 use crate::support::{Client, Value, unsharded, wait};
 
@@ -60,28 +62,129 @@ fn clients_that_read_nothing_are_closed_when_their_requests_fill_the_room_of_all
     assert!(held <= 64_000_000, "{held} bytes");
 }
 
-#[test]
-fn clients_that_write_large_values_at_the_same_moment_take_turns_and_none_is_closed() {
-    let mut cluster = Cluster::start(1);
-    let port = cluster.next_port();
-    let limit = ("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "8000000");
-    let namenode = cluster.namenode_address();
-    cluster.start_node_by(port, &namenode, &[limit]);
-    let value = "v".repeat(2_000_000);
-    let start = std::sync::Barrier::new(20);
+/// Sets `maxmemory-clients` on all nodes.
+fn limit_buffers(cluster: &Cluster, bytes: u64) {
+    let ports = cluster.ports();
+    let reply =
+        Client::connect(ports[0]).call(&["CONFIG", "SET", "maxmemory-clients", &bytes.to_string()]);
+    assert_eq!(reply, Value::ok());
+    wait::until("every node knows its limit", Duration::from_secs(30), || {
+        ports.iter().all(|port| info(*port, "buffer_clients_max_bytes") == bytes)
+    });
+}
+
+/// Lets `count` clients run `work` at the same moment. Each gets its number.
+fn together(port: u16, count: usize, work: impl Fn(usize, &mut Client) + Sync) {
+    let start = std::sync::Barrier::new(count);
     std::thread::scope(|threads| {
-        for number in 0..20 {
-            let value = &value;
-            let start = &start;
+        for number in 0..count {
+            let (work, start) = (&work, &start);
             threads.spawn(move || {
                 let mut client = Client::connect(port);
-                let set = request(&["SET", &format!("key:{number}"), value]);
                 start.wait();
-                client.send(&set).expect("the connection stays open");
-                assert_eq!(client.read().expect("a reply"), Value::ok());
+                work(number, &mut client);
             });
         }
     });
+}
+
+#[test]
+fn clients_with_large_requests_of_any_shape_take_turns_and_none_is_closed() {
+    let cluster = Cluster::start_patient(2);
+    let port = cluster.ports()[0];
+    limit_buffers(&cluster, 4 * MIB);
+    let (small, large) = ("v".repeat(1000), "v".repeat(500_000));
+    together(port, 120, |number, client| {
+        // A quarter of the clients use several slots.
+        let tag = if number / 3 % 4 == 0 { "none".to_owned() } else { format!("{{{number}}}") };
+        let keys: Vec<String> = (0..500).map(|key| format!("{tag}:{number}:{key}")).collect();
+        let pairs = || keys.iter().map(|key| [key.as_str(), small.as_str()]);
+        let requests = match number % 3 {
+            0 => vec![request(&["SET", &keys[0], &large])],
+            1 => vec![request(&["MSET"].into_iter().chain(pairs().flatten()).collect::<Vec<_>>())],
+            _ => {
+                let sets = pairs().map(|[key, value]| request(&["SET", key, value]));
+                [request(&["MULTI"])].into_iter().chain(sets).chain([request(&["EXEC"])]).collect()
+            }
+        };
+        client.send(&requests.concat()).expect("the connection stays open");
+        for _ in &requests {
+            let reply = client.read().expect("a reply");
+            assert!(!matches!(reply, Value::Error(_)), "client {number}: {reply:?}");
+        }
+    });
+    assert_eq!(Client::connect(port).call(&["DBSIZE"]), Value::Integer(40 + 80 * 500));
+    assert_eq!(info(port, "evicted_clients"), 0);
+}
+
+#[test]
+fn large_requests_for_a_stalled_node_do_not_delay_those_for_a_healthy_one() {
+    let timeouts = [
+        ("ANNULET_DATANODE__FORWARD_TIMEOUT_MS", "600000"),
+        ("ANNULET_DATANODE__PEER_TIMEOUT_MS", "600000"),
+    ];
+    let mut cluster = Cluster::start_with(2, &timeouts);
+    let [entry, stalled] = cluster.ports()[..] else { panic!("two nodes") };
+    let keys = key_of_each(&cluster);
+    let mut healthy = Client::connect(entry);
+    assert_eq!(healthy.call(&["CONFIG", "SET", "cluster-node-timeout", "600000"]), Value::ok());
+    limit_buffers(&cluster, 4 * MIB);
+    cluster.node(stalled).pause();
+    let value = "v".repeat(500_000);
+    std::thread::scope(|threads| {
+        threads.spawn(|| {
+            together(entry, 30, |_, client| {
+                assert_eq!(client.call(&["SET", &keys[&stalled], &value]), Value::ok());
+            })
+        });
+        wait::until("memory is short", Duration::from_secs(60), || {
+            info(entry, "buffer_clients_bytes") > 2 * MIB
+        });
+        for _ in 0..20 {
+            assert_eq!(healthy.call(&["SET", &keys[&entry], &value]), Value::ok());
+        }
+        assert!(info(entry, "buffer_clients_bytes") < 8 * MIB, "the others wait in their sockets");
+        cluster.node(stalled).signal(Signal::CONT);
+    });
+    assert_eq!(info(entry, "evicted_clients"), 0);
+}
+
+#[test]
+fn a_client_that_does_not_finish_its_request_is_closed_with_an_error_and_the_others_go_on() {
+    let cluster = Cluster::start_patient(1);
+    let port = cluster.ports()[0];
+    limit_buffers(&cluster, 4 * MIB);
+    let set = request(&["SET", "key", &"v".repeat(3_000_000)]);
+    let mut stalled = Client::connect(port);
+    stalled.send(&set[..2_900_000]).expect("a connection");
+    wait::until("memory is short", Duration::from_secs(60), || {
+        info(port, "buffer_clients_bytes") > 2 * MIB
+    });
+    assert_eq!(Client::connect(port).call(&["SET", "key", &"v".repeat(100_000)]), Value::ok());
+    let reply = stalled.read().expect("an error");
+    assert!(matches!(&reply, Value::Error(text) if text.contains("does not finish")), "{reply:?}");
+}
+
+#[test]
+fn clients_that_read_large_replies_at_the_same_moment_take_turns_and_none_is_closed() {
+    let cluster = Cluster::start_patient(2);
+    let port = cluster.ports()[0];
+    let value = "v".repeat(100_000);
+    let all = Value::Array(vec![Value::bulk(&value); 80]);
+    limit_buffers(&cluster, 32 * MIB);
+    for key in key_of_each(&cluster).values() {
+        let mut client = Client::connect(port);
+        (1..=80).for_each(|len| assert_eq!(client.call(&["RPUSH", key, &value]).integer(), len));
+        // The clients read one after the other, so most replies would have to wait in the node.
+        let reading = std::sync::Mutex::new(());
+        together(port, 30, |number, client| {
+            let end = (100 + number).to_string();
+            client.send(&request(&["LRANGE", key, "0", &end])).expect("a connection");
+            client.socket().peek(&mut [0]).expect("the beginning of the reply");
+            let _alone = reading.lock();
+            assert!(client.read().expect("a reply") == all);
+        });
+    }
     assert_eq!(info(port, "evicted_clients"), 0);
 }
 
@@ -94,6 +197,7 @@ fn large_replies_arrive_through_every_node_and_evict_nothing() {
     wait::until("every node knows its limit", Duration::from_secs(30), || {
         ports.iter().all(|port| info(*port, "maxmemory") == 32 * MIB)
     });
+    limit_buffers(&cluster, 8 * MIB);
     let value = "v".repeat(100_000);
     for key in 0..80 {
         assert_eq!(cache.call(&["SET", &key.to_string(), &value]), Value::ok());

@@ -204,6 +204,7 @@ impl MissedChanges {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::buffer_budget::BudgetInputs;
 
     const BASE: CopyVersion = CopyVersion { term: Epoch(5), sequence: 10 };
 
@@ -241,8 +242,8 @@ mod tests {
 
     #[test]
     fn a_busy_slot_loses_its_backlog_at_the_limit_and_the_others_keep_theirs() {
-        let budget = Arc::new(BufferBudget::new(1));
-        budget.set_memory(0, 0);
+        let budget =
+            Arc::new(BufferBudget::new(BudgetInputs { node_bytes: 0, ..Default::default() }));
         let limit = budget.limit(BufferClass::ResyncBacklog);
         let backlogs = ResyncBacklogs::new(budget);
         start(&backlogs, Slot::FIRST);

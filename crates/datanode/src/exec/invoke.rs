@@ -13,6 +13,7 @@ use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::pubsub::broker::Publication;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
+use crate::state::clients::admission::LARGE_REPLY_BYTES;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats::{CallReport, Lookups};
@@ -196,8 +197,16 @@ impl<'n> Invocation<'n> {
         }
         let start = reply.position();
         let began = node.stats.calls.start_timer(spec, call.args);
+        // While there is no room for a large reply, such a read is offloaded, because it can wait there.
+        let mut defers_large_reply = false;
         if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
-            reply.limit(node.memory.read_reply_bytes_max());
+            defers_large_reply = !node.clients.has_room_for_large_replies()
+                && self.offloaded.is_none()
+                && spec.is_coalescable();
+            reply.limit(match defers_large_reply {
+                true => LARGE_REPLY_BYTES,
+                false => node.memory.read_reply_bytes_max(),
+            });
         }
         let mut outcome = if node.memory.spill.is_some() {
             self.load_and_run(call, context, reply)
@@ -210,6 +219,9 @@ impl<'n> Invocation<'n> {
         }
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
+        }
+        if defers_large_reply && outcome == Err(reply_too_large()) {
+            outcome = Err(Error::NeedsOffload);
         }
         if context.collects_events() {
             self.collect_events(call, context, outcome == Err(Error::NeedsOffload));

@@ -55,6 +55,9 @@ pub(crate) async fn run(
         call.head.spec.reads_whole_values() && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
+        if call.head.spec.is_coalescable() {
+            node.clients.wait_for_reply_room().await;
+        }
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;
         // The keys may have got new leases during the wait. If admission refused the command for them, it would lose its turn.

@@ -15,7 +15,7 @@ use crate::state::stats;
 use crate::util::notify;
 
 impl Memory {
-    /// Keeps memory free for writes, until the node stops.
+    /// Keeps memory free for writes, and the buffer budget up to date, until the node stops.
     pub(crate) async fn run_background_eviction(&self, lifecycle: &Lifecycle) {
         if !self.slots.joined(lifecycle).await {
             return;
@@ -39,6 +39,11 @@ impl Memory {
                 () = self.clients.large_requests() => {}
             }
             woken_at = clock::boot_millis();
+            let before = std::mem::replace(&mut key_bytes, self.slots.keyspace().used_bytes());
+            if key_bytes != before {
+                active_at = woken_at;
+                self.update_budget(|inputs| inputs.key_bytes = key_bytes);
+            }
             if self.clients.pause.is_on(clock::unix_millis()) {
                 continue;
             }
@@ -55,11 +60,8 @@ impl Memory {
                 headroom = EvictionHeadroom::default();
             }
             self.check_resident_memory(max);
-            let before = std::mem::replace(&mut key_bytes, self.slots.keyspace().used_bytes());
-            if key_bytes != before {
-                active_at = woken_at;
-            }
-            let target = max - headroom.bytes(key_bytes + stats::get(&self.evicted_bytes), max);
+            let written = self.slots.keyspace().used_bytes() + stats::get(&self.evicted_bytes);
+            let target = max - headroom.bytes(written, max);
             expiry_grace.update(self, target);
             let started_ms = clock::boot_millis();
             while !spill::is_active(self) && !self.awaits_expiry.load(Relaxed) {

@@ -57,9 +57,14 @@ fn apply_hook(setting: &Setting<Config>) -> Option<fn(&Node, &Config)> {
         "maxclients" => {
             |node, new| node.clients.set_max(new.maxclients.min(node.clients.ceiling()))
         }
-        "maxmemory" => |node, new| node.memory.set_limit(new),
+        "maxmemory" => |node, new| {
+            node.memory.set_limit(new);
+            if !node.lifecycle.is_loading() {
+                node.memory.warn_of_little_room();
+            }
+        },
         "maxmemory-clients" => {
-            |node, new| node.clients.follow_budget(&node.memory.budget, new.maxmemory_clients)
+            |node, new| node.memory.update_budget(|it| it.maxmemory_clients = new.maxmemory_clients)
         }
         "maxmemory-policy" => {
             |node, new| node.memory.set_policy(DbKind::Sharded, &new.maxmemory_policy)

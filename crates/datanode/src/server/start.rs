@@ -445,6 +445,7 @@ async fn open(
             }
         }
         node.memory.set_limit(&node.settings.current.lock());
+        node.memory.warn_of_little_room();
         settings::warn_of_overrides(&node);
         credentials::start(&node).await;
         let syncing = Arc::clone(&node);

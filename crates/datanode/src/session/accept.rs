@@ -14,7 +14,8 @@ use annulet_net::{ConnectionLimiter, Stream, clock};
 use annulet_resp::{Error, Reply, Version};
 
 use crate::node::Node;
-use crate::state::clients::{BufferUsage, Client};
+use crate::state::clients::Client;
+use crate::state::clients::buffers::BufferUsage;
 use crate::state::stats;
 use crate::util::socket::Socket;
 

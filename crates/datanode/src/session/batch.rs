@@ -168,8 +168,6 @@ impl ConnectionLoop {
         buffers.requests.clear();
         input.advance(used_bytes);
         if ran > 0 {
-            // If a large request was being received, it is complete now. The next one needs its own admission.
-            self.large_request = None;
             self.counters.commands += ran as u64;
             self.connection.session.active_at_micros = now_micros;
         }
@@ -291,9 +289,11 @@ impl ConnectionLoop {
         let bytes_max = self.connection.shared.node.memory.budget.request_bytes_max();
         if (bytes + self.parser.memory_bytes()) as u64 > bytes_max {
             let text = format!(
-                "ERR the request is larger than {bytes_max} bytes. Send less at a time, give the node more memory, or lower 'maxmemory' to leave more for buffers"
+                "ERR the request is larger than {bytes_max} bytes, for which the node has memory. Send less at a time, give the node more memory, or lower 'maxmemory'. See INFO buffers"
             );
             self.dispatcher.reject(&mut self.connection, None, &Error::Other(text));
+            // Most clients read the error only after they have sent the whole request.
+            self.connection.record.close_lingering();
             self.connection.session.closing = true;
         }
     }

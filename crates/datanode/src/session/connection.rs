@@ -7,7 +7,6 @@ pub(super) mod failover;
 pub(super) mod features;
 pub(super) mod frame;
 pub(super) mod held_replies;
-pub(super) mod large_request;
 pub(super) mod order;
 pub(super) mod replies;
 mod reply_sizes;

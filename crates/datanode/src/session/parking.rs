@@ -27,7 +27,8 @@ use super::connection::state::ConnectionState;
 use super::connection::unconfirmed_writes::WriteTrackers;
 use super::dispatch::RequestDispatcher;
 use super::{ConnectionLoop, limits};
-use crate::state::clients::{BufferUsage, Client};
+use crate::state::clients::Client;
+use crate::state::clients::buffers::BufferUsage;
 use crate::state::stats::ConnectionCounters;
 use crate::state::workers::Worker;
 use crate::util::socket::Socket;
@@ -100,7 +101,7 @@ impl ConnectionLoop {
             dispatcher: RequestDispatcher::default(),
             buffers: worker.local(),
             missing_bytes: 0,
-            large_request: None,
+            large_request: Default::default(),
             counters: ConnectionCounters::default(),
             must_wait: false,
             full: false,
@@ -124,7 +125,7 @@ impl ConnectionLoop {
             && shared.replies.borrow().is_empty()
             && socket.unsent_bytes() == 0;
         let has_no_request =
-            socket.input.is_empty() && self.large_request.is_none() && !self.must_wait;
+            socket.input.is_empty() && !self.large_request.is_active() && !self.must_wait;
         let has_no_feature = !self.dispatcher.transaction.is_open()
             && !self.dispatcher.subscriber.is_active()
             && shared.watched.borrow().is_none()

@@ -23,6 +23,8 @@ pub(crate) enum WaitReason {
     Overloaded,
     /// The command's connection has too many replies that the client has not read.
     UnreadReplies,
+    /// The command is a forwarded read whose large reply was dropped, because the clients of this node have too many unread replies.
+    NoRoomForReply,
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
     AwaitingCommit,
@@ -60,7 +62,7 @@ impl WaitReason {
             Self::Overloaded => {
                 Self::Unreachable("too many commands wait there".to_owned()).plain_error(slot)
             }
-            Self::UnreadReplies => Error::TryAgain {
+            Self::UnreadReplies | Self::NoRoomForReply => Error::TryAgain {
                 reason: "Earlier replies are unread; the command did not run".to_owned(),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
@@ -125,7 +127,7 @@ impl<'a> Retry<'a> {
                 self.renewals += 1;
                 self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
-            WaitReason::Overloaded | WaitReason::UnreadReplies => true,
+            WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::NoRoomForReply => true,
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         if !ends_by_itself {

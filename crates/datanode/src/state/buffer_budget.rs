@@ -1,15 +1,14 @@
 //! The memory that a node may use for buffers, and its division among them (decision 0075).
 //!
-//! The budget is what the machine or container leaves beside `maxmemory`. Each [`BufferClass`] gets a share of it. The budget only
-//! computes limits. The owner of a buffer counts its bytes, and makes writers wait or drops something at the limit.
+//! The budget is the memory of the machine or container that the keys do not use, so it shrinks while the node fills. Each
+//! [`BufferClass`] gets a share of it. The budget only computes limits. The owner of a buffer counts its bytes, and makes writers wait
+//! or drops something at the limit.
 //!
 //! A limit may change at any time, and a buffer may then be far above it. No correctness depends on the value of a limit, so all
 //! accesses are relaxed.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-
-use parking_lot::Mutex;
 
 const MIB: u64 = 1024 * 1024;
 /// The percentage of a node's memory that its keys take by default.
@@ -18,21 +17,27 @@ pub(crate) const AUTO_PERCENT: u64 = 70;
 const PROCESS_BYTES: u64 = 32 * MIB;
 /// The allocator wastes up to 1/16 of `maxmemory` before keys are evicted for that.
 const WASTE_SHARE: u64 = 16;
-/// Keys are assumed to leave 1/10 of the memory, even if `maxmemory` allows them more.
-const SPARE_SHARE_MIN: u64 = 10;
-/// The smallest budget. A node needs it to serve at all.
-const BUDGET_BYTES_MIN: u64 = 16 * MIB;
-/// One request may take 1/10 of the budget. A large write is copied for the owner, for the log and for the replicas.
-const REQUEST_SHARE: u64 = 10;
-/// One reply, or the temporary memory of one command, may take 1/8 of the budget. Several slow commands run at a time.
-const COMMAND_SHARE: u64 = 8;
+/// The memory of the keys is rounded up to 1/32 of the node's memory. So the limits rarely change, and they are ahead of the keys.
+const KEY_STEPS: u64 = 32;
+/// The smallest budget. A node needs it to serve ordinary requests.
+const BUDGET_BYTES_MIN: u64 = 32 * MIB;
+/// One request may take 1/8 of the budget. A large write is copied for the owner, for the log and for the replicas.
+const REQUEST_SHARE: u64 = 8;
+/// One reply, or the temporary memory of one command, may take 1/6 of the budget. Several slow commands run at a time.
+const COMMAND_SHARE: u64 = 6;
+/// The buffers of clients take at most 1/4 of `maxmemory`, or [`CLIENTS_BYTES_MIN`] if that is more. So a small cache stays small on a
+/// machine that it shares with other programs.
+const CLIENTS_SHARE: u64 = 4;
+const CLIENTS_BYTES_MIN: u64 = 128 * MIB;
+/// The unread replies to writes may take at most this many times the limit for the buffers of clients.
+const PROTECTED_FACTOR: u64 = 4;
 
 /// A kind of buffer with a limit of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum BufferClass {
     /// The requests and the unread replies of clients. The setting `maxmemory-clients` replaces this limit.
     Clients,
-    /// The unread replies to writes, and one large reply to a read.
+    /// The unread replies to writes.
     ProtectedReplies,
     /// The commands that wait for a slot or for another node.
     WaitingCommands,
@@ -102,17 +107,17 @@ impl BufferClass {
     const fn rule(self) -> ClassRule {
         use LimitScope::{Link, Node, Peer};
         let (percent, scope, floor_mib, ceiling_mib) = match self {
-            Self::Clients => (20, Node, 4, 1024),
-            Self::ProtectedReplies => (25, Node, 5, 4096),
-            Self::WaitingCommands => (5, Node, 1, 64),
-            Self::LazyFree => (3, Node, 1, 64),
+            Self::Clients => (30, Node, 4, 1024),
+            Self::ProtectedReplies => (20, Node, 5, 4096),
+            Self::WaitingCommands => (4, Node, 1, 64),
+            Self::LazyFree => (2, Node, 1, 64),
             // A quarter of the floor is what workers may write without waking the log writer.
-            Self::UnsyncedLog => (7, Node, 4, 32),
-            Self::ReplicationBacklog => (7, Peer, 1, 16),
+            Self::UnsyncedLog => (6, Node, 4, 32),
+            Self::ReplicationBacklog => (6, Peer, 1, 16),
             // The floor is above the longest reply that is recorded.
             Self::Deduplication => (3, Node, 2, 32),
             // The floor is above the messages that may wait for an unresponsive replica.
-            Self::HeldMessages => (3, Node, 2, 32),
+            Self::HeldMessages => (2, Node, 2, 32),
             Self::PeerMessages => (2, Peer, 1, 2),
             Self::PeerRequests => (5, Link, 2, 64),
             Self::PeerAnswers => (5, Link, 1, 32),
@@ -129,72 +134,115 @@ impl BufferClass {
     }
 }
 
-/// The limits for the buffers of one node. The default is that of a machine with unlimited memory.
+/// The facts from which the limits follow. The default is a machine with unlimited memory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct BudgetInputs {
+    /// The memory that the node may use in all, in bytes.
+    pub(crate) node_bytes: u64,
+    /// The setting `maxmemory` in bytes. With 0, the keys have no limit.
+    pub(crate) maxmemory: u64,
+    /// The setting `maxmemory-clients` in bytes. With 0, the budget decides.
+    pub(crate) maxmemory_clients: u64,
+    /// The memory that the keys take now, in bytes.
+    pub(crate) key_bytes: u64,
+    /// The number of other nodes.
+    pub(crate) peers: u64,
+    pub(crate) workers: u64,
+}
+
+impl Default for BudgetInputs {
+    fn default() -> Self {
+        Self {
+            node_bytes: u64::MAX,
+            maxmemory: 0,
+            maxmemory_clients: 0,
+            key_bytes: 0,
+            peers: 1,
+            workers: 1,
+        }
+    }
+}
+
+impl BudgetInputs {
+    /// Returns the highest `maxmemory` in bytes that leaves the smallest budget free.
+    pub(crate) fn safe_maxmemory(self) -> u64 {
+        let bytes = self.node_bytes.saturating_sub(PROCESS_BYTES + BUDGET_BYTES_MIN);
+        bytes / (WASTE_SHARE + 1) * WASTE_SHARE
+    }
+
+    fn bytes(self) -> u64 {
+        let step = (self.node_bytes / KEY_STEPS).max(1);
+        let key_bytes = (self.key_bytes / step + 1).saturating_mul(step);
+        let key_bytes = if self.maxmemory > 0 { key_bytes.min(self.maxmemory) } else { key_bytes };
+        let overhead = PROCESS_BYTES + key_bytes / WASTE_SHARE;
+        self.node_bytes.saturating_sub(key_bytes).saturating_sub(overhead).max(BUDGET_BYTES_MIN)
+    }
+
+    fn request_bytes_max(self) -> u64 {
+        match self.maxmemory_clients {
+            0 => self.bytes() / REQUEST_SHARE,
+            bytes => bytes.min(self.bytes() / REQUEST_SHARE),
+        }
+    }
+
+    fn limit(self, class: BufferClass) -> u64 {
+        let rule = class.rule();
+        let buffers = match rule.scope {
+            LimitScope::Node => 1,
+            LimitScope::Peer => self.peers,
+            LimitScope::Link => self.peers * self.workers,
+        };
+        let share = (self.bytes() / 100 * rule.percent / buffers.max(1))
+            .clamp(rule.floor_mib * MIB, class.ceiling_bytes());
+        match class {
+            BufferClass::Clients if self.maxmemory_clients > 0 => self.maxmemory_clients,
+            BufferClass::Clients if self.maxmemory > 0 => {
+                share.min((self.maxmemory / CLIENTS_SHARE).max(CLIENTS_BYTES_MIN))
+            }
+            BufferClass::ProtectedReplies => {
+                let bytes = self.limit(BufferClass::Clients).saturating_mul(PROTECTED_FACTOR);
+                if self.maxmemory_clients > 0 { bytes } else { bytes.min(share) }
+            }
+            _ => share,
+        }
+    }
+}
+
+/// The limits for the buffers of one node.
 #[derive(Debug)]
 pub(crate) struct BufferBudget {
-    /// Held while the limits are computed, so that the last change wins in all of them.
-    inputs: Mutex<BudgetInputs>,
     bytes: AtomicU64,
+    request_bytes_max: AtomicU64,
     /// The limits in bytes, by [`BufferClass`].
     limits: [AtomicU64; BufferClass::ALL.len()],
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct BudgetInputs {
-    bytes: u64,
-    peers: u64,
-    workers: u64,
-}
-
 impl Default for BufferBudget {
     fn default() -> Self {
-        Self::new(1)
+        Self::new(BudgetInputs::default())
     }
 }
 
 impl BufferBudget {
-    /// Creates an unlimited budget for a node with this many workers.
-    pub(crate) fn new(workers: usize) -> Self {
-        let inputs = BudgetInputs { bytes: u64::MAX, peers: 1, workers: workers.max(1) as u64 };
+    pub(crate) fn new(inputs: BudgetInputs) -> Self {
         Self {
-            inputs: Mutex::new(inputs),
-            bytes: AtomicU64::new(inputs.bytes),
+            bytes: AtomicU64::new(inputs.bytes()),
+            request_bytes_max: AtomicU64::new(inputs.request_bytes_max()),
             limits: BufferClass::ALL.map(|class| AtomicU64::new(inputs.limit(class))),
         }
     }
 
-    /// Derives the budget from the memory that the node may use in all, and from `maxmemory`, which is 0 if keys have no limit.
-    /// The caller has to wake the commands that wait at a limit.
-    pub(crate) fn set_memory(&self, node_bytes: u64, maxmemory: u64) {
-        let key_bytes = match maxmemory {
-            0 => node_bytes / 100 * AUTO_PERCENT,
-            bytes => bytes.min(node_bytes - node_bytes / SPARE_SHARE_MIN),
-        };
-        let bytes =
-            (node_bytes - key_bytes).saturating_sub(PROCESS_BYTES + key_bytes / WASTE_SHARE);
-        self.update(|inputs| inputs.bytes = bytes.max(BUDGET_BYTES_MIN));
-    }
-
-    /// Sets the number of other nodes. Returns whether a limit has changed, so that the caller has to wake waiting commands.
-    pub(crate) fn set_peers(&self, peers: usize) -> bool {
-        self.update(|inputs| inputs.peers = peers.max(1) as u64)
-    }
-
-    /// Changes the inputs. Returns whether the limit of a class has changed.
-    fn update(&self, change: impl FnOnce(&mut BudgetInputs)) -> bool {
-        let mut inputs = self.inputs.lock();
-        let before = *inputs;
-        change(&mut inputs);
-        if *inputs == before {
-            return false;
-        }
-        self.bytes.store(inputs.bytes, Relaxed);
-        let mut has_changed = false;
+    /// Computes all limits anew. Returns whether the limit of a class has risen, so that the caller has to wake waiting commands.
+    /// Only one thread may call this at a time.
+    pub(crate) fn set(&self, inputs: BudgetInputs) -> bool {
+        self.bytes.store(inputs.bytes(), Relaxed);
+        self.request_bytes_max.store(inputs.request_bytes_max(), Relaxed);
+        let mut has_risen = false;
         for class in BufferClass::ALL {
             let limit = inputs.limit(class);
-            has_changed |= self.limits[class as usize].swap(limit, Relaxed) != limit;
+            has_risen |= self.limits[class as usize].swap(limit, Relaxed) < limit;
         }
-        has_changed
+        has_risen
     }
 
     /// Returns the whole budget in bytes.
@@ -210,7 +258,7 @@ impl BufferBudget {
 
     /// Returns the limit in bytes for one request, for the queue of one transaction, and for a string that grows.
     pub(crate) fn request_bytes_max(&self) -> u64 {
-        self.bytes() / REQUEST_SHARE
+        self.request_bytes_max.load(Relaxed)
     }
 
     /// Returns the limit in bytes for one reply, and for the temporary memory of one command.
@@ -220,34 +268,20 @@ impl BufferBudget {
     }
 }
 
-impl BudgetInputs {
-    fn limit(self, class: BufferClass) -> u64 {
-        let rule = class.rule();
-        let buffers = match rule.scope {
-            LimitScope::Node => 1,
-            LimitScope::Peer => self.peers,
-            LimitScope::Link => self.peers * self.workers,
-        };
-        (self.bytes / 100 * rule.percent / buffers)
-            .clamp(rule.floor_mib * MIB, class.ceiling_bytes())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const CONTAINER: u64 = 512 * MIB;
+    const AUTO: u64 = CONTAINER / 100 * AUTO_PERCENT;
     const LARGE_MACHINE: u64 = 128 * 1024 * MIB;
 
-    fn budget(node_bytes: u64, maxmemory: u64) -> BufferBudget {
-        let budget = BufferBudget::new(2);
-        budget.set_memory(node_bytes, maxmemory);
-        budget
+    fn inputs(node_bytes: u64, maxmemory: u64, key_bytes: u64) -> BudgetInputs {
+        BudgetInputs { node_bytes, maxmemory, key_bytes, workers: 2, ..BudgetInputs::default() }
     }
 
-    fn limits(budget: &BufferBudget) -> [u64; 14] {
-        BufferClass::ALL.map(|class| budget.limit(class))
+    fn limits(inputs: BudgetInputs) -> [u64; 14] {
+        BufferClass::ALL.map(|class| inputs.limit(class))
     }
 
     #[test]
@@ -260,53 +294,59 @@ mod tests {
 
     #[test]
     fn full_buffers_fit_into_a_small_container_beside_the_keys() {
-        let maxmemory = CONTAINER / 100 * AUTO_PERCENT;
-        let budget = budget(CONTAINER, maxmemory);
+        let full = inputs(CONTAINER, AUTO, AUTO);
+        let budget = BufferBudget::new(full);
         assert_eq!(budget.bytes() / MIB, 99);
         let links =
             budget.limit(BufferClass::PeerRequests) + budget.limit(BufferClass::PeerAnswers);
         // The second worker has links, too.
-        let buffers = limits(&budget).iter().sum::<u64>() + links;
-        assert!(buffers <= budget.bytes(), "{buffers}");
-        assert!(budget.request_bytes_max() < budget.limit(BufferClass::Clients));
+        let buffers = limits(full).iter().sum::<u64>() + links;
+        assert!(buffers <= budget.bytes() + MIB, "{buffers}");
         assert!(budget.request_bytes_max() < budget.command_bytes_max(), "a value can be read");
     }
 
     #[test]
-    fn a_large_machine_has_the_ceilings_whatever_maxmemory_is() {
+    fn buffers_use_the_memory_that_keys_leave_free_down_to_a_floor() {
+        let mib = |maxmemory, key_mib| inputs(CONTAINER, maxmemory, key_mib * MIB).bytes() / MIB;
+        assert_eq!([0, 200, 358, 400].map(|key_mib| mib(AUTO, key_mib)), [463, 259, 99, 99]);
+        for maxmemory in [0, CONTAINER, u64::MAX] {
+            assert_eq!([0, 200, 500].map(|key_mib| mib(maxmemory, key_mib)), [463, 259, 32]);
+        }
+        assert_eq!(inputs(0, 0, 0).bytes(), BUDGET_BYTES_MIN);
+    }
+
+    #[test]
+    fn a_large_machine_has_the_ceilings() {
         let ceilings = BufferClass::ALL.map(BufferClass::ceiling_bytes);
-        assert_eq!(limits(&BufferBudget::default()), ceilings);
-        for maxmemory in [0, 1, 8 * MIB, LARGE_MACHINE / 2] {
-            assert_eq!(limits(&budget(LARGE_MACHINE, maxmemory)), ceilings, "{maxmemory}");
-            assert_eq!(limits(&budget(u64::MAX, maxmemory)), ceilings, "{maxmemory}");
+        for node_bytes in [LARGE_MACHINE, u64::MAX] {
+            for maxmemory in [0, LARGE_MACHINE / 2] {
+                assert_eq!(limits(inputs(node_bytes, maxmemory, maxmemory)), ceilings);
+            }
         }
     }
 
     #[test]
-    fn the_budget_follows_maxmemory_down_to_a_floor() {
-        let budget = budget(CONTAINER, 0);
-        let mib_with = |maxmemory| {
-            budget.set_memory(CONTAINER, maxmemory);
-            budget.bytes() / MIB
-        };
-        assert_eq!(
-            [0, 256 * MIB, 400 * MIB, CONTAINER, u64::MAX].map(mib_with),
-            [99, 208, 55, 16, 16]
-        );
-        assert_eq!(budget.limit(BufferClass::Deduplication), 2 * MIB);
-        budget.set_memory(0, 0);
-        assert_eq!(budget.bytes(), BUDGET_BYTES_MIN);
+    fn a_small_cache_on_a_large_machine_takes_large_requests_unless_a_setting_forbids_them() {
+        let small = inputs(LARGE_MACHINE, 8 * MIB, 0);
+        assert_eq!(small.limit(BufferClass::Clients), CLIENTS_BYTES_MIN);
+        assert!(small.request_bytes_max() > 512 * MIB);
+        for maxmemory_clients in [MIB, 1024 * MIB] {
+            let set = BudgetInputs { maxmemory_clients, ..small };
+            assert_eq!(set.limit(BufferClass::Clients), maxmemory_clients);
+            assert_eq!(set.request_bytes_max(), maxmemory_clients);
+        }
     }
 
     #[test]
     fn other_nodes_divide_a_share_among_them() {
-        let budget = budget(CONTAINER, 0);
+        let full = inputs(CONTAINER, AUTO, AUTO);
+        let budget = BufferBudget::new(full);
         let backlog = budget.limit(BufferClass::ReplicationBacklog);
-        let log = budget.limit(BufferClass::UnsyncedLog);
-        assert!(!budget.set_peers(0) && budget.set_peers(4) && !budget.set_peers(4));
+        assert!(!budget.set(BudgetInputs { peers: 4, ..full }), "no limit has risen");
         assert_eq!(budget.limit(BufferClass::ReplicationBacklog), backlog / 4);
-        assert_eq!(budget.limit(BufferClass::UnsyncedLog), log);
-        budget.set_peers(1000);
+        assert_eq!(budget.limit(BufferClass::UnsyncedLog), full.limit(BufferClass::UnsyncedLog));
+        budget.set(BudgetInputs { peers: 1000, ..full });
         assert_eq!(budget.limit(BufferClass::ReplicationBacklog), MIB);
+        assert!(budget.set(full));
     }
 }

@@ -1,10 +1,10 @@
 //! The registry of client connections: for CLIENT LIST and CLIENT KILL, and for the limits on their number and memory.
 
+pub(crate) mod admission;
+pub(crate) mod buffers;
 pub(crate) mod graceful_close;
-mod output_limit_exemptions;
 mod parking;
 pub(crate) mod pause;
-pub(crate) mod request_admission;
 mod unblock;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,32 +14,17 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, AtomicUsize,
 use std::task::Waker;
 
 use annulet_commands::{ClientSnapshot, Session};
-use annulet_net::{LogRateLimiter, clock, random};
+use annulet_net::random;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
 
+use self::admission::BufferAdmission;
+use self::buffers::{BufferTotals, ClientBuffers};
 use self::graceful_close::GracefulClose;
-pub(crate) use self::output_limit_exemptions::BufferUsage;
-use self::request_admission::RequestAdmission;
 use self::unblock::BlockState;
-use super::buffer_budget::{BufferBudget, BufferClass};
-use super::stats;
+use super::buffer_budget::BufferBudget;
 
-/// A client that has not read its replies for this long is closed before others.
-const STUCK_MS: u64 = 500;
-/// How often all clients are examined while their buffers take too much.
-const CHECK_INTERVAL_MS: u64 = 50;
-/// Buffers that grow by this much at a time hold a large request.
-const LARGE_GROWTH_BYTES: usize = 64 * 1024;
-/// Large requests are signalled once they add up to 1/128 of the node's memory limit: a wake-up takes as long as a SET of 64 KiB.
-const LARGE_REQUESTS_SHARE: usize = 128;
 /// Ids begin at a random number, so that one does not name a client of another node. They stay exact as numbers of JavaScript.
 const FIRST_ID_MAX: u64 = 1 << 49;
-static EVICTED: LogRateLimiter = LogRateLimiter::new();
-/// The buffers of all clients may take 1/4 of the node's memory limit.
-const MEMORY_SHARE: u64 = 4;
-/// The buffers of all clients that have not authenticated may take 1/8 of what all clients may.
-const UNAUTHENTICATED_SHARE: usize = 8;
 
 /// One connection as other threads see it: its session, and requests to close or wake it.
 #[derive(Debug)]
@@ -63,27 +48,6 @@ pub(crate) struct Client {
     pub(crate) acl_generation: AtomicU32,
     /// The generation of the pause that the connection has confirmed; the maximum until it begins to read requests.
     pause_generation: AtomicU32,
-}
-
-/// The memory of one connection's buffers.
-#[derive(Debug, Default)]
-struct ClientBuffers {
-    /// Bytes of the buffers when the connection last measured them, without `protected_bytes`.
-    bytes: usize,
-    /// Bytes of [protected](protected_replies) replies.
-    protected_bytes: usize,
-    /// The part of `bytes` that is not for replies.
-    request_bytes: usize,
-    /// Some of the unread replies answer writes.
-    answers_writes: bool,
-    /// The client has unread replies.
-    has_unread: bool,
-    /// When the client last read replies or its buffers changed, in boot milliseconds.
-    changed_ms: u64,
-    /// The client has not authenticated.
-    is_unauthenticated: bool,
-    /// The connection was closed to free its buffers.
-    is_evicted: bool,
 }
 
 impl Client {
@@ -169,8 +133,8 @@ impl Client {
 pub(crate) struct Clients {
     /// The state of CLIENT PAUSE.
     pub(crate) pause: pause::PauseState,
-    /// Makes large requests wait in their sockets while there is no memory for them.
-    pub(crate) request_admission: Arc<RequestAdmission>,
+    /// Makes large requests and large reads wait while the buffers are short of memory.
+    pub(crate) admission: BufferAdmission,
     issued: AtomicU64,
     /// The setting `maxclients`.
     max: AtomicUsize,
@@ -184,50 +148,8 @@ pub(crate) struct Clients {
     blocked: AtomicUsize,
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
     closes_consumers: AtomicBool,
-    /// Buffers of clients that have authenticated or need no password.
-    authenticated: BufferAccount,
-    /// Buffers of the other clients.
-    unauthenticated: BufferAccount,
-    /// Bytes of the [protected](protected_replies) replies of all clients.
-    protected_bytes: AtomicU64,
-    /// The share of the buffer budget for protected replies, in bytes.
-    protected_budget_bytes: AtomicUsize,
-    /// Number of connections closed to free their buffers.
-    evicted: AtomicU64,
-    /// When all clients may be examined again because of the limit, in boot milliseconds.
-    next_check_ms: AtomicU64,
-    /// Bytes of large requests since `large_requests` was last raised.
-    large_request_bytes: AtomicUsize,
-    large_requests: Notify,
-}
-
-/// The memory of the buffers of many connections.
-#[derive(Debug)]
-struct BufferAccount {
-    bytes: AtomicU64,
-    bytes_max: AtomicUsize,
-    /// The part of the node's memory limit that is for buffers, in bytes.
-    ceiling: AtomicUsize,
-}
-
-impl BufferAccount {
-    fn new(bytes_max: usize) -> Self {
-        let ceiling = AtomicUsize::new(usize::MAX);
-        Self { bytes: AtomicU64::new(0), bytes_max: AtomicUsize::new(bytes_max), ceiling }
-    }
-
-    fn bytes_max(&self) -> usize {
-        self.bytes_max.load(Ordering::Relaxed).min(self.ceiling.load(Ordering::Relaxed))
-    }
-
-    /// Whether the limit is exceeded by so much that clients are closed although they may be about to read.
-    fn is_urgent(&self) -> bool {
-        stats::get(&self.bytes) > self.bytes_max() as u64 / 4 * 5
-    }
-
-    fn is_over(&self) -> bool {
-        stats::get(&self.bytes) > self.bytes_max() as u64
-    }
+    buffers: BufferTotals,
+    budget: Arc<BufferBudget>,
 }
 
 #[derive(Debug, Default)]
@@ -240,9 +162,8 @@ struct OpenClients {
 }
 
 impl Clients {
-    /// Creates an empty registry for `clients_max` clients, or `ceiling` if that is less. Their buffers may take
-    /// `buffers_max` bytes together, those of clients that have not authenticated a part of it.
-    pub(crate) fn new(clients_max: usize, ceiling: usize, buffers_max: usize) -> Self {
+    /// Creates an empty registry for `clients_max` clients, or `ceiling` if that is less.
+    pub(crate) fn new(clients_max: usize, ceiling: usize, budget: Arc<BufferBudget>) -> Self {
         if clients_max > ceiling {
             tracing::warn!(
                 "at most {ceiling} clients instead of {clients_max}: the system allows this process no more open files (ulimit -n, LimitNOFILE)"
@@ -250,7 +171,7 @@ impl Clients {
         }
         Self {
             pause: pause::PauseState::default(),
-            request_admission: Arc::default(),
+            admission: BufferAdmission::default(),
             issued: AtomicU64::new(random::u64() % FIRST_ID_MAX),
             max: AtomicUsize::new(clients_max.min(ceiling)),
             ceiling,
@@ -258,200 +179,9 @@ impl Clients {
             open_count: AtomicUsize::new(0),
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
-            authenticated: BufferAccount::new(buffers_max),
-            unauthenticated: BufferAccount::new(buffers_max / UNAUTHENTICATED_SHARE),
-            protected_bytes: AtomicU64::new(0),
-            protected_budget_bytes: AtomicUsize::new(usize::MAX),
-            evicted: AtomicU64::new(0),
-            next_check_ms: AtomicU64::new(0),
-            large_request_bytes: AtomicUsize::new(0),
-            large_requests: Notify::new(),
+            buffers: BufferTotals::default(),
+            budget,
         }
-    }
-
-    /// Bytes of the buffers of all clients.
-    pub(crate) fn buffer_bytes(&self) -> u64 {
-        stats::get(&self.authenticated.bytes)
-            + stats::get(&self.unauthenticated.bytes)
-            + stats::get(&self.protected_bytes)
-    }
-
-    /// The limit in bytes for the buffers of all clients.
-    pub(crate) fn buffer_bytes_max(&self) -> usize {
-        self.authenticated.bytes_max()
-    }
-
-    /// Takes the limits for buffers from the budget, unless the setting `maxmemory_clients` is above 0. Clients above a limit are
-    /// closed when buffers are measured next.
-    pub(crate) fn follow_budget(&self, budget: &BufferBudget, maxmemory_clients: u64) {
-        let (buffers_max, protected_max) = match maxmemory_clients {
-            0 => (budget.limit(BufferClass::Clients), budget.limit(BufferClass::ProtectedReplies)),
-            bytes => (bytes, u64::MAX),
-        };
-        let buffers_max = buffers_max as usize;
-        self.protected_budget_bytes.store(protected_max as usize, Ordering::Relaxed);
-        self.authenticated.bytes_max.store(buffers_max, Ordering::Relaxed);
-        self.unauthenticated
-            .bytes_max
-            .store(buffers_max / UNAUTHENTICATED_SHARE, Ordering::Relaxed);
-    }
-
-    /// Whether buffers take more than half of their limit, so that clients should get fewer replies ahead of their
-    /// reading.
-    pub(crate) fn is_memory_short(&self) -> bool {
-        stats::get(&self.authenticated.bytes) + stats::get(&self.protected_bytes)
-            > self.authenticated.bytes_max() as u64 / 2
-    }
-
-    /// Limits buffers to a part of the node's memory limit. 0: there is no limit.
-    pub(crate) fn follow_memory_limit(&self, memory_max: u64) {
-        let ceiling = match memory_max {
-            0 => usize::MAX,
-            max => (max / MEMORY_SHARE) as usize,
-        };
-        self.authenticated.ceiling.store(ceiling, Ordering::Relaxed);
-        self.unauthenticated.ceiling.store(ceiling / UNAUTHENTICATED_SHARE, Ordering::Relaxed);
-    }
-
-    /// The number of connections that were closed to free their buffers.
-    pub(crate) fn evicted(&self) -> u64 {
-        stats::get(&self.evicted)
-    }
-
-    /// Notes how many bytes a client's buffers take now, and whether it has unread replies. If all clients' buffers
-    /// take too much together, connections are closed: see [`keep_to_limit`](Self::keep_to_limit).
-    pub(crate) fn measured(&self, client: &Client, usage: BufferUsage, is_unauthenticated: bool) {
-        let has_grown;
-        let account = {
-            let mut buffers = client.buffers.lock();
-            if buffers.is_evicted {
-                return;
-            }
-            if buffers.is_unauthenticated && !is_unauthenticated {
-                self.release(&mut buffers);
-                *buffers = ClientBuffers::default();
-            }
-            let account = self.account(buffers.is_unauthenticated);
-            let protected_bytes = self.bytes_to_protect(&buffers, usage);
-            has_grown = protected_bytes >= buffers.protected_bytes + LARGE_GROWTH_BYTES;
-            stats::adjust(&self.protected_bytes, buffers.protected_bytes, protected_bytes);
-            buffers.protected_bytes = protected_bytes;
-            buffers.answers_writes = usage.answers_writes;
-            if !buffers.is_unauthenticated {
-                self.set_request_bytes(&mut buffers, usage.bytes - usage.reply_bytes);
-            }
-            let bytes = usage.bytes - protected_bytes;
-            stats::adjust(&account.bytes, buffers.bytes, bytes);
-            if bytes >= buffers.bytes + LARGE_GROWTH_BYTES {
-                self.note_large_request(bytes - buffers.bytes);
-            }
-            (buffers.bytes, buffers.has_unread) = (bytes, usage.unsent_bytes > 0);
-            buffers.changed_ms = clock::boot_millis();
-            account
-        };
-        if has_grown {
-            self.limit_protected();
-        }
-        // Examining all clients takes long: not for each measurement, unless a client has to be closed at once.
-        let now_ms = clock::boot_millis();
-        if account.is_over()
-            && (account.is_urgent() || now_ms >= self.next_check_ms.load(Ordering::Relaxed))
-        {
-            self.next_check_ms.store(now_ms + CHECK_INTERVAL_MS, Ordering::Relaxed);
-            self.keep_to_limit();
-        }
-    }
-
-    fn set_request_bytes(&self, buffers: &mut ClientBuffers, bytes: usize) {
-        stats::adjust(&self.request_admission.request_bytes, buffers.request_bytes, bytes);
-        buffers.request_bytes = bytes;
-    }
-
-    fn note_large_request(&self, bytes: usize) {
-        let ceiling = self.authenticated.ceiling.load(Ordering::Relaxed);
-        let step = ceiling / LARGE_REQUESTS_SHARE * MEMORY_SHARE as usize;
-        if self.large_request_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes >= step {
-            // What another worker adds just now is not counted, and is covered by this wake-up.
-            self.large_request_bytes.store(0, Ordering::Relaxed);
-            self.large_requests.notify_one();
-        }
-    }
-
-    /// Waits until large values are arriving that will need a noticeable part of the node's memory. For one task only.
-    pub(crate) async fn large_requests(&self) {
-        self.large_requests.notified().await;
-    }
-
-    fn account(&self, is_unauthenticated: bool) -> &BufferAccount {
-        if is_unauthenticated { &self.unauthenticated } else { &self.authenticated }
-    }
-
-    /// Closes clients while the buffers of all take too much: those that have not read for a while, the largest first.
-    /// Others are closed only when the limit is exceeded by a quarter.
-    pub(crate) fn keep_to_limit(&self) {
-        self.limit_protected();
-        for unauthenticated in [false, true] {
-            while self.account(unauthenticated).is_over() && self.evict_largest(unauthenticated) {}
-        }
-    }
-
-    /// Closes the connection with the largest buffers among those that may be closed now. False: there is none.
-    fn evict_largest(&self, unauthenticated: bool) -> bool {
-        let account = self.account(unauthenticated);
-        let is_urgent = account.is_urgent();
-        let open = self.open.lock();
-        let now_ms = clock::boot_millis();
-        let candidates = open.clients.values().filter_map(|client| {
-            let buffers = client.buffers.lock();
-            let is_stuck = buffers.has_unread
-                && buffers.protected_bytes == 0
-                && now_ms >= buffers.changed_ms + STUCK_MS;
-            let counts = buffers.is_unauthenticated == unauthenticated && !buffers.is_evicted;
-            let may_go = counts && buffers.bytes > 0 && (is_stuck || is_urgent);
-            may_go.then_some((is_stuck, buffers.bytes, client))
-        });
-        let largest = candidates.max_by_key(|(is_stuck, bytes, _)| (*is_stuck, *bytes));
-        let Some((_, _, largest)) = largest else { return false };
-        let largest = Arc::clone(largest);
-        // Heartbeats take this lock to count the clients: a slow log must not hold them up.
-        drop(open);
-        self.evict_and_log(&largest, account.bytes_max())
-    }
-
-    /// Closes a connection because buffers exceed `limit` bytes. False: its buffers were freed already.
-    fn evict_and_log(&self, largest: &Client, limit: usize) -> bool {
-        let bytes = self.evict(largest);
-        if bytes > 0 {
-            let client = largest.session().remote.clone();
-            EVICTED.log(|others| tracing::warn!(
-                %client,
-                bytes,
-                limit,
-                others,
-                "closed the client with the largest buffers: all clients together have too many unread replies or unfinished requests"
-            ));
-        }
-        bytes > 0
-    }
-
-    /// Closes a connection at once; returns how many bytes its buffers take.
-    fn evict(&self, client: &Client) -> usize {
-        let bytes = {
-            let mut buffers = client.buffers.lock();
-            buffers.is_evicted = true;
-            self.release(&mut buffers)
-        };
-        stats::add(&self.evicted, 1);
-        client.close();
-        bytes
-    }
-
-    /// Removes the buffers of a connection from the totals; returns their bytes.
-    fn release(&self, buffers: &mut ClientBuffers) -> usize {
-        stats::adjust(&self.account(buffers.is_unauthenticated).bytes, buffers.bytes, 0);
-        stats::adjust(&self.protected_bytes, buffers.protected_bytes, 0);
-        self.set_request_bytes(buffers, 0);
-        std::mem::take(&mut buffers.bytes) + std::mem::take(&mut buffers.protected_bytes)
     }
 
     /// The setting `maxclients`.
@@ -511,10 +241,7 @@ impl Clients {
             has_invalidations: AtomicBool::new(false),
             parks_left: AtomicU8::new(parking::FIRST_PARKS),
             waker: Mutex::new(None),
-            buffers: Mutex::new(ClientBuffers {
-                is_unauthenticated: !session.authenticated,
-                ..ClientBuffers::default()
-            }),
+            buffers: Mutex::new(ClientBuffers::new(!session.authenticated)),
             unblock: Mutex::default(),
             acl_generation: AtomicU32::new(0),
             pause_generation: AtomicU32::new(u32::MAX),
@@ -531,7 +258,7 @@ impl Clients {
         self.open_count.store(open.clients.len(), Ordering::Relaxed);
         drop(open);
         if let Some(client) = client {
-            self.release(&mut client.buffers.lock());
+            self.buffers.release(&mut client.buffers.lock());
         }
     }
 

@@ -76,9 +76,8 @@ pub(crate) async fn run(node: Arc<Node>) {
             _ = ticks.tick() => {}
             _ = stop.wait_for(|stop| *stop) => return,
         }
-        if node.memory.budget.set_peers(node.topology.view().members().len().saturating_sub(1)) {
-            node.slots.changed();
-        }
+        let peers = node.topology.view().members().len().saturating_sub(1);
+        node.memory.update_budget(|inputs| inputs.peers = peers as u64);
         node.pubsub.broker.limit_tracking(TrackingLimits {
             keys_max: node.settings.tracked_keys_max.load(Relaxed) as usize,
             bytes_max: node.clients.buffer_bytes_max() / 2,

@@ -168,7 +168,7 @@ pub(crate) fn decision(
 /// Subscribes a new client to the channel `news`.
 pub(crate) fn subscribe(channels: &PubSubBroker) -> Arc<Mailbox> {
     let session = Session::new(1, String::new(), String::new(), 0);
-    let client = Clients::new(1, 1, 1 << 20).admit(&session).expect("a free connection");
+    let client = Clients::new(1, 1, Arc::default()).admit(&session).expect("a free connection");
     let subscriber = Arc::new(Mailbox::new(client, Mode::Standalone));
     channels.subscribe(ChannelKind::Named, b"news", &subscriber);
     subscriber

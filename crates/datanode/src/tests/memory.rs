@@ -225,11 +225,11 @@ async fn the_close_of_a_blocked_client_is_seen_behind_a_long_pipeline_while_buff
     other.receives(b"+OK\r\n:1\r\n:1\r\n").await;
 }
 
-/// Returns a member whose buffer budget is the smallest, 16 MiB.
+/// Returns a member whose buffer budget is the smallest, 32 MiB.
 fn member_in_a_small_container() -> Member {
     let member = Member::new();
     member.thaw();
-    member.node.memory.set_budget(64 << 20, 0);
+    member.node.memory.update_budget(|inputs| inputs.node_bytes = 64 << 20);
     member
 }
 
@@ -237,26 +237,34 @@ fn member_in_a_small_container() -> Member {
 async fn a_request_beyond_the_buffer_budget_is_refused_before_it_has_arrived() {
     let member = member_in_a_small_container();
     let mut client = Wire::to(&member.client).await;
-    client.send(&request(&["SET", "b", &"x".repeat(1_600_000)])).await;
+    client.send(&request(&["SET", "b", &"x".repeat(4_100_000)])).await;
     client.receives(b"+OK\r\n").await;
-    client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$1700000\r\n").await;
-    client.receives(b"-ERR the request is larger than 1677721 bytes.").await;
+    client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$4200000\r\n").await;
+    client.receives(b"-ERR the request is larger than 4194304 bytes").await;
+}
+
+#[tokio::test]
+async fn a_client_that_sends_all_of_a_request_beyond_the_buffer_budget_gets_the_error() {
+    let member = member_in_a_small_container();
+    let mut client = Wire::to(&member.client).await;
+    client.send(&request(&["SET", "b", &"x".repeat(40_000_000)])).await;
+    client.receives(b"-ERR the request is larger than").await;
 }
 
 #[tokio::test]
 async fn commands_beyond_the_buffer_budget_fail_and_change_nothing() {
     let member = member_in_a_small_container();
     let mut client = Wire::to(&member.client).await;
-    client.send(&request(&["SETRANGE", "b", "999999", "x"])).await;
-    client.receives(b":1000000\r\n").await;
-    let too_long = "-ERR the string would be longer than 1677721 bytes.";
+    client.send(&request(&["SETRANGE", "b", "1999999", "x"])).await;
+    client.receives(b":2000000\r\n").await;
+    let too_long = "-ERR the string would be longer than 4194304 bytes.";
     let large_reply =
         "local b = redis.call('GET', KEYS[1]) redis.call('DEL', KEYS[1]) return {b, b, b, b}";
-    let large_string = "redis.call('DEL', KEYS[1]) return #string.rep('x', 4e6)";
+    let large_string = "redis.call('DEL', KEYS[1]) return #string.rep('x', 8e6)";
     let many_reads = [&["MGET"], &["b"; 1001][..]].concat();
     let cases: [(&[&str], &str); 5] = [
-        (&["SETRANGE", "b", "1700000", "x"], too_long),
-        (&["APPEND", "b", &"x".repeat(700_000)], too_long),
+        (&["SETRANGE", "b", "4200000", "x"], too_long),
+        (&["APPEND", "b", &"x".repeat(2_200_000)], too_long),
         (&many_reads, "-ERR the reply is larger"),
         (&["EVAL", large_reply, "1", "b"], "-ERR "),
         (&["EVAL", large_string, "1", "b"], "-ERR not enough memory"),
@@ -266,7 +274,7 @@ async fn commands_beyond_the_buffer_budget_fail_and_change_nothing() {
         refused.send(&request(words)).await;
         refused.receives(error.as_bytes()).await;
         client.send(&request(&["STRLEN", "b"])).await;
-        client.receives(b":1000000\r\n").await;
+        client.receives(b":2000000\r\n").await;
     }
 }
 
@@ -278,7 +286,7 @@ async fn the_waiting_commands_of_an_evicted_client_are_freed_at_once() {
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SET", "a", &"x".repeat(10_000)])).await;
     member.waits(1).await;
-    clients.follow_budget(&member.node.memory.budget, 1000);
+    member.node.memory.update_budget(|inputs| inputs.maxmemory_clients = 1000);
     until("the client is evicted", || {
         clients.keep_to_limit();
         clients.evicted() == 1

@@ -151,6 +151,11 @@ impl Socket {
         self.output_queue.is_shared()
     }
 
+    /// Makes the next read no longer than a first read, unless more of the current argument is missing.
+    pub(crate) fn shorten_next_read(&mut self) {
+        self.reads_more = false;
+    }
+
     /// Returns a reply that is appended to the output.
     pub(crate) fn reply(&mut self, version: Version) -> Reply<'_> {
         Reply::attaching(&mut self.output, &mut self.attached, version)
@@ -342,15 +347,20 @@ impl Socket {
     /// Sends the rest of the output and closes the sending side, within [`FINAL_FLUSH_TIMEOUT`].
     pub(crate) async fn finish(&mut self) {
         let last_words = async {
-            while self.unsent_bytes() > 0 && self.turn(false, 0).await.is_ok() {}
+            self.flush().await;
             let _ = self.stream.shutdown().await;
         };
         let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, last_words).await;
     }
 
-    /// Closes a connection whose output is written and whose peer may still send, and discards what arrives meanwhile.
+    async fn flush(&mut self) {
+        while self.unsent_bytes() > 0 && self.turn(false, 0).await.is_ok() {}
+    }
+
+    /// Closes a connection whose peer may still send, and discards what arrives meanwhile.
     /// Input for a closed socket would reset the connection, which destroys the replies that the kernel has not sent.
     pub(crate) async fn linger(&mut self) {
+        let _ = tokio::time::timeout(FINAL_FLUSH_TIMEOUT, self.flush()).await;
         let sent = tokio::time::timeout(LINGER_SEND_TIMEOUT, tcp::all_sent(self.stream.tcp()));
         tokio::select! {
             biased;

@@ -153,6 +153,12 @@ impl RequestParser {
         }
     }
 
+    /// Returns the arguments of an incomplete request that have arrived whole. A [large](RequestParser::large) argument is empty.
+    pub fn received_args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
+        let is_incomplete = !self.completed && self.form == RequestFormat::Multibulk;
+        Args::new(input, if is_incomplete { &self.spans } else { &[] })
+    }
+
     /// Returns the name of the current command, once it has arrived, and the length of the current argument, when it is
     /// large and could be read into a buffer of its own; see [`RequestParser::set_apart`].
     pub fn large_argument<'a>(&self, input: &'a [u8]) -> Option<(&'a [u8], usize)> {

@@ -9,7 +9,10 @@ use super::{File, Finding};
 /// The order of the modules inside a layer, from top to bottom. A listed module may import only from listed modules to its right.
 /// Modules that `|` joins may not import from each other. A layer with several folders has to list all of them.
 const FOLDER_ORDERS: &[(&str, &str)] = &[
-    ("session", "parking accept|batch dispatch commands routing barrier connection retry"),
+    (
+        "session",
+        "parking accept|batch|large_request dispatch commands routing barrier connection retry",
+    ),
     ("tasks", "control drain|migration|persistence|replication"),
     ("peer", "server forwarded requests link"),
     ("durability", "replica|replication gate|log_queue positions"),

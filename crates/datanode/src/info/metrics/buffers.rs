@@ -22,7 +22,7 @@ macro_rules! limit {
 }
 
 pub(super) const BUFFERS: &[MetricRow] = &[
-    row!("budget", "Memory for buffers beside maxmemory", |it| it.node.memory.budget.bytes()),
+    row!("budget", "Memory that the keys leave for buffers", |it| it.node.memory.budget.bytes()),
     row!("request_max", "Limit for one request", |it| it.node.memory.budget.request_bytes_max()),
     row!("command_max", "Limit for one reply, and for the memory of one script", |it| {
         it.node.memory.budget.command_bytes_max()
@@ -34,9 +34,7 @@ pub(super) const BUFFERS: &[MetricRow] = &[
         it.node.clients.buffer_bytes_max() as u64
     }),
     row!("protected_replies", "Unread replies to writes", |it| it.node.clients.protected_bytes()),
-    row!("protected_replies_max", "Limit for the unread replies to writes", |it| {
-        it.node.clients.protected_bytes_max() as u64
-    }),
+    limit!("protected_replies", ProtectedReplies, "the unread replies to writes"),
     row!("waiting_commands", "Commands that wait", |it| it.node.stats.waiting_bytes()),
     limit!("waiting_commands", WaitingCommands, "the commands that wait"),
     row!("lazy_free", "Removed values that are not freed yet", |it| {

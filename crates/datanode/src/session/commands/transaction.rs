@@ -32,7 +32,7 @@ use crate::session::routing::{chunked, split, start};
 use crate::state::stats::{self, CallReport};
 
 /// The queued commands of a transaction may take at most this many bytes, because they may have to be forwarded to another node in one
-/// message. They also count towards `maxmemory-clients`.
+/// message.
 const BYTES_MAX: usize = 512 * 1024 * 1024;
 /// The most bytes of replies that keyless commands, such as INFO, may produce in one transaction. Beyond this limit, the remaining
 /// commands still run, but an error replaces each long reply.
@@ -138,11 +138,21 @@ impl TransactionState {
         watch::release(&connection.shared, watch::take(&connection.shared));
     }
 
+    /// Frees the queued commands of a connection that runs no more requests.
+    pub(crate) fn drop_queue(&mut self) {
+        self.queue = None;
+    }
+
+    /// Returns the memory that the queued commands take, in bytes.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.queue.as_ref().map_or(0, |queue| queue.bytes)
+    }
+
     /// Returns the memory that the queued commands and the watched keys take, in bytes.
     pub(crate) fn memory_bytes(&self, connection: &Connection) -> usize {
         let watched =
             connection.shared.watched.borrow().as_ref().map_or(0, |watched| watched.bytes);
-        self.queue.as_ref().map_or(0, |queue| queue.bytes) + watched
+        self.queued_bytes() + watched
     }
 
     /// Replies with an error instead of running a request. The open transaction then fails at EXEC. If the request is that EXEC, the

@@ -94,6 +94,15 @@ impl TransactionQueue {
             && self.commands.iter().all(|queued| matches!(queued, QueuedCommand::Keys { .. }))
     }
 
+    /// Returns one key of each queued command that has keys.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.commands.iter().filter_map(|queued| match queued {
+            QueuedCommand::Keys { key, .. } => key.as_deref(),
+            QueuedCommand::Split(split) => split.requests.first().map(|(key, _)| &key[..]),
+            QueuedCommand::Session(..) | QueuedCommand::Denied(_) => None,
+        })
+    }
+
     /// Calls `visit` for each queued command, in order. If a multi-key command was split by slot, `visit` is called once for each
     /// part.
     pub(crate) fn for_each_command(&self, mut visit: impl FnMut(&Spec, Args<'_>)) {
@@ -225,15 +234,11 @@ impl TransactionQueue {
     /// Packs the watched keys and the queued commands with keys into one internal request, which EXEC sends to the nodes that own the
     /// keys. The encoded commands are moved out of the queue.
     pub(super) fn take_request(&mut self, node: &Node, watched: &[WatchRegistration]) -> OwnedArgs {
-        let keys = self.commands.iter().filter_map(|queued| match queued {
-            QueuedCommand::Keys { key, .. } => key.as_ref(),
-            QueuedCommand::Split(split) => split.requests.first().map(|(key, _)| key),
-            QueuedCommand::Session(..) | QueuedCommand::Denied(_) => None,
-        });
-        let first_key = keys.chain(watched.iter().map(|it| &it.key)).next();
+        let first_key = self.keys().chain(watched.iter().map(|it| &it.key[..])).next();
         // Stands for the first key, which may be long and would be repeated.
-        let mut anywhere = first_key.filter(|key| key.len() <= ROUTING_KEY_BYTES_MAX).cloned();
-        let slot = first_key.map(|key| Slot::of_key(key));
+        let mut anywhere =
+            first_key.filter(|key| key.len() <= ROUTING_KEY_BYTES_MAX).map(<[u8]>::to_vec);
+        let slot = first_key.map(Slot::of_key);
         let mut args =
             OwnedArgs::with_capacity(1 + 2 * self.commands.len(), self.bytes.min(FIRST_BYTES_MAX));
         args.push(PARTS.name.as_bytes());

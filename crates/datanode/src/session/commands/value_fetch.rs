@@ -102,7 +102,7 @@ impl<'a> ValueFetch<'a> {
         let large_bytes = self.slots.values().map(|values| large_bytes(values)).sum();
         if large_bytes > 0 {
             self.check_room(large_bytes)?;
-            let admission = &self.shared.node.clients.request_admission;
+            let admission = &self.shared.node.clients.admission;
             self.reservation = admission.fetches.reserve(large_bytes, self.bytes_max).await;
             self.count(large_bytes)?;
         }

@@ -272,10 +272,20 @@ impl ConnectionState {
 
     /// Returns the memory that the connection's unfinished commands and queued replies take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.queued().1
+        self.running_bytes()
             + self.replies.borrow().memory_bytes()
-            + self.barrier.bytes.get()
             + self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
+    }
+
+    /// Returns the memory that the connection's unfinished commands take, in bytes.
+    pub(crate) fn running_bytes(&self) -> usize {
+        self.queued().1 + self.barrier.bytes.get()
+    }
+
+    /// Returns the part of [`running_bytes`](Self::running_bytes) that holds requests. A barrier command that only reads is left out,
+    /// because most of its memory may be its reply.
+    pub(crate) fn running_request_bytes(&self) -> usize {
+        if self.barrier.is_writing.get() { self.running_bytes() } else { self.queued().1 }
     }
 
     /// Records the memory of the barrier command (a command that runs as a task while later requests wait), in bytes. This memory

@@ -3,7 +3,7 @@
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
 use annulet_net::clock;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{MutexGuard, Notify, Semaphore, SemaphorePermit};
 
 use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
@@ -106,6 +106,20 @@ pub(super) async fn wait_for_window<'a>(
         }
     }
     None
+}
+
+/// Waits until the node has room for the large reply to a read, and returns the right to ask for it. The wait does not count towards
+/// the command's timeout.
+pub(super) async fn wait_for_reply_room<'a>(
+    shared: &'a ConnectionState,
+    command: &PendingCommand,
+) -> MutexGuard<'a, ()> {
+    let turn = shared.node.clients.admission.repeated_reads.lock().await;
+    if !shared.is_abandoned() {
+        shared.node.clients.wait_for_reply_room().await;
+    }
+    shared.order().extend(command, new_deadline(shared));
+    turn
 }
 
 fn new_deadline(shared: &ConnectionState) -> u64 {

@@ -10,7 +10,7 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::backpressure::{self, SendWindow};
-use super::response::change;
+use super::response::{change, is_repeatable};
 use super::{offload, outbox, split, timeout};
 use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
@@ -73,10 +73,13 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
 }
 
-/// Starts the task of a command that is slow or has several slots.
+/// Starts the task of a command that is slow, has several slots, or is a forwarded read that waits for room for its reply.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
-    match command.slots.len() {
-        0 | 1 => offload::spawn(shared, command),
+    match command.slots[..] {
+        [slot] if is_repeatable(command.head.spec) && shared.node.topology.is_remote(slot) => {
+            split::spawn(shared, command)
+        }
+        [] | [_] => offload::spawn(shared, command),
         _ => split::spawn(shared, command),
     }
 }
@@ -123,9 +126,10 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
         }
         WaitReason::NoOwner => deadline,
         WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
-        WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::Unreachable(_) => {
-            deadline.min(soon)
-        }
+        WaitReason::Overloaded
+        | WaitReason::UnreadReplies
+        | WaitReason::NoRoomForReply
+        | WaitReason::Unreachable(_) => deadline.min(soon),
     });
     tries.min()
 }
@@ -158,6 +162,9 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             // later write of the same client on a new connection.
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
             return AttemptOutcome::Settled;
+        }
+        if last == Some(&WaitReason::NoRoomForReply) && node.topology.is_remote(slot) {
+            return AttemptOutcome::NeedsOffload;
         }
         if !shared.has_room_at(command.reply_index)
             && node.topology.view().owner(slot) == Some(&node.topology.me())

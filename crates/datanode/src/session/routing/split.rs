@@ -14,7 +14,7 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::backpressure::wait_for_window;
+use super::backpressure::{wait_for_reply_room, wait_for_window};
 use super::merge::MergedReply;
 use super::owners::sort_by_owner;
 use super::timeout::check_outages;
@@ -43,6 +43,8 @@ const EXTENSION_MS_MIN: u64 = 100;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished.
+///
+/// A command with one slot is a read whose reply was dropped for lack of memory. Such reads are repeated one at a time.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
@@ -51,6 +53,10 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
         if permit.is_none() {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
         } else if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
+            let _turn = match command.slots.len() {
+                1 => Some(wait_for_reply_room(&shared, &command).await),
+                _ => None,
+            };
             let args = parser.args(&command.request);
             run(&shared, &command, args).await;
         }

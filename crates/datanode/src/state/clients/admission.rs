@@ -1,0 +1,254 @@
+//! Makes clients take turns while their buffers are short of memory (decision 0075).
+//!
+//! The size of a request or a transaction is not known in advance, so nothing is reserved. Instead, a connection with a large
+//! unfinished request asks before each read whether it may go on. If not, the rest stays in the socket, and TCP makes the client wait.
+//!
+//! | The buffers take | Which large requests are read |
+//! |---|---|
+//! | up to half of their limit | All. |
+//! | up to the largest allowed request more | One for each owner of keys, so that requests for a stalled node delay no others. |
+//! | still more | One in all. |
+//!
+//! A connection keeps its [`Turn`] until its request has been answered. It waits only for the owner's queue and then for the common
+//! queue, and in the common queue it waits for no other connection. So clients never wait for each other in a circle.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
+use tokio::time::{Instant, Sleep};
+
+use super::Clients;
+
+/// A request below this size never waits for a turn. It is also the size of one read, so that the read which completes a large request
+/// leaves less than this of the next one.
+pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * 1024;
+/// A reply of at least this many bytes is large.
+pub(crate) const LARGE_REPLY_BYTES: usize = 64 * 1024;
+/// The number of queues for owners. In a larger cluster, several owners share a queue.
+const OWNER_QUEUES: usize = 64;
+/// How often a connection that has or awaits a turn checks the memory and the clock.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A client loses its turn if it sends less than [`SMALL_REQUEST_BYTES`] in this time.
+const TURN_IDLE_MAX: Duration = Duration::from_secs(2);
+/// A read waits at most this long for room for its reply. The replies that are still unread then count as those of slow readers.
+const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
+/// How often such a read checks for room.
+const REPLY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
+
+/// The queues in which the connections of a node wait for memory. All of them are first in, first out.
+#[derive(Debug)]
+pub(crate) struct BufferAdmission {
+    /// The queues of large requests: one for each owner, and a last one for the requests whose keys have several owners or none.
+    by_owner: [Arc<Mutex<()>>; OWNER_QUEUES + 1],
+    common: Arc<Mutex<()>>,
+    /// The queue of forwarded reads that are repeated because there was no room for their large replies.
+    pub(crate) repeated_reads: Mutex<()>,
+    pub(crate) fetches: FetchAdmission,
+}
+
+impl Default for BufferAdmission {
+    fn default() -> Self {
+        Self {
+            by_owner: std::array::from_fn(|_| Arc::default()),
+            common: Arc::default(),
+            repeated_reads: Mutex::default(),
+            fetches: FetchAdmission::default(),
+        }
+    }
+}
+
+/// The queue of the commands that fetch large values from other slots (decision 0090). Their limit may change, so each permit stands
+/// for a fixed share of it.
+#[derive(Debug)]
+pub(crate) struct FetchAdmission(Semaphore);
+
+impl Default for FetchAdmission {
+    fn default() -> Self {
+        Self(Semaphore::new(Self::SHARES))
+    }
+}
+
+impl FetchAdmission {
+    const SHARES: usize = 1 << 16;
+
+    /// Waits until `bytes` fit within `limit_bytes` together with the earlier reservations, and reserves them. Cancel safe.
+    pub(crate) async fn reserve(
+        &self,
+        bytes: usize,
+        limit_bytes: usize,
+    ) -> Option<SemaphorePermit<'_>> {
+        let shares = bytes.saturating_mul(Self::SHARES).div_ceil(limit_bytes.max(1));
+        self.0.acquire_many(shares.min(Self::SHARES) as u32).await.ok()
+    }
+}
+
+impl Clients {
+    /// Returns in how many queues a large request has to be first, before more of it is read.
+    fn queues_to_pass(&self) -> usize {
+        match self.shortage_bytes() {
+            0 => 0,
+            bytes if bytes <= self.budget.request_bytes_max() => 1,
+            _ => 2,
+        }
+    }
+
+    /// Waits until there is [room for a large reply](Self::has_room_for_large_replies), but only for a limited time. Cancel safe.
+    pub(crate) async fn wait_for_reply_room(&self) {
+        let began = Instant::now();
+        while !self.has_room_for_large_replies() {
+            if began.elapsed() >= REPLY_WAIT_MAX {
+                return self.note_slow_readers();
+            }
+            tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// What a connection may do about its large request now.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TurnState {
+    /// The connection may read.
+    Admitted,
+    /// The connection must not read.
+    Waiting,
+    /// The client has stopped sending, so the connection has to drop its turn.
+    Expired,
+}
+
+/// The place of one connection in the queues of large requests. Dropping it lets the next connection go on.
+pub(crate) struct Turn {
+    /// The position of the request's queue in [`BufferAdmission::by_owner`].
+    queue: usize,
+    /// The locks of the queues in which the connection is first: the owner's queue, and then the common queue.
+    locks: Vec<OwnedMutexGuard<()>>,
+    next_lock: Option<Pin<Box<dyn Future<Output = OwnedMutexGuard<()>>>>>,
+    timer: Pin<Box<Sleep>>,
+    /// How far the client has got, and since when the node has waited for more. It is `None` while the connection does not read.
+    progress: Option<(usize, Instant)>,
+}
+
+impl Turn {
+    /// Creates a turn that is in no queue yet. `owner` is the position of the request's owner among the members, if it has exactly one.
+    pub(crate) fn new(owner: Option<usize>) -> Self {
+        Self {
+            queue: owner.map_or(OWNER_QUEUES, |owner| owner % OWNER_QUEUES),
+            locks: Vec::new(),
+            next_lock: None,
+            timer: Box::pin(tokio::time::sleep(CHECK_INTERVAL)),
+            progress: None,
+        }
+    }
+
+    /// Returns whether the connection waited in a queue when it last [polled](Self::poll).
+    pub(crate) fn is_waiting(&self) -> bool {
+        self.next_lock.is_some()
+    }
+
+    /// Notes that the connection does not want to read now. It keeps the turn that it has, but no longer waits for one.
+    pub(crate) fn pause(&mut self) {
+        (self.next_lock, self.progress) = (None, None);
+    }
+
+    /// Returns whether the connection may read, and has the task woken when that may have changed. `received_bytes` is the size of
+    /// its unfinished requests.
+    ///
+    /// The connection has to call this or [`pause`](Self::pause) whenever it waits, because other connections queue behind it.
+    pub(crate) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+        clients: &Clients,
+        received_bytes: usize,
+    ) -> TurnState {
+        while self.timer.as_mut().poll(cx).is_ready() {
+            self.timer.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+        }
+        while self.locks.len() < clients.queues_to_pass() {
+            let queues = [&clients.admission.by_owner[self.queue], &clients.admission.common];
+            let queue = queues[self.locks.len()];
+            let lock =
+                self.next_lock.get_or_insert_with(|| Box::pin(Arc::clone(queue).lock_owned()));
+            let Poll::Ready(lock) = lock.as_mut().poll(cx) else {
+                self.progress = None;
+                return TurnState::Waiting;
+            };
+            self.locks.push(lock);
+            self.next_lock = None;
+        }
+        self.next_lock = None;
+        let step = received_bytes / SMALL_REQUEST_BYTES;
+        self.progress.take_if(|(before, _)| *before != step);
+        let (_, since) = self.progress.get_or_insert_with(|| (step, Instant::now()));
+        if since.elapsed() < TURN_IDLE_MAX { TurnState::Admitted } else { TurnState::Expired }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::super::buffers::BufferUsage;
+    use super::super::tests::{client, registry};
+    use super::TurnState::{Admitted, Expired, Waiting};
+    use super::*;
+
+    const LIMIT: usize = 1 << 20;
+
+    fn poll<const N: usize>(clients: &Clients, turns: [&mut Turn; N]) -> [TurnState; N] {
+        turns.map(|turn| turn.poll(&mut Context::from_waker(Waker::noop()), clients, 0))
+    }
+
+    fn admitted(bytes: usize) -> BufferUsage {
+        BufferUsage { bytes, admitted_bytes: bytes, ..BufferUsage::default() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_shorter_memory_is_the_fewer_requests_are_read_but_always_one() {
+        let clients = registry(1, LIMIT);
+        let all = client(&clients, true);
+        let [mut first, mut same_owner, mut other] = [0, 0, 1].map(|it| Turn::new(Some(it)));
+        for (bytes, expected) in [
+            (LIMIT / 2, [Admitted; 3]),
+            (LIMIT, [Admitted, Waiting, Admitted]),
+            (100 * LIMIT, [Admitted, Waiting, Waiting]),
+        ] {
+            clients.measured(&all, admitted(bytes), false);
+            assert_eq!(poll(&clients, [&mut first, &mut same_owner, &mut other]), expected);
+        }
+        drop(first);
+        assert_eq!(poll(&clients, [&mut same_owner, &mut other]), [Waiting, Admitted]);
+        clients.measured(&all, admitted(0), false);
+        assert_eq!(poll(&clients, [&mut same_owner]), [Admitted]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_readers_delay_large_reads_only_once() {
+        let clients = registry(2, LIMIT);
+        let unread = BufferUsage { bytes: LIMIT / 2, reply_bytes: LIMIT / 2, ..Default::default() };
+        for _ in 0..2 {
+            clients.measured(&client(&clients, true), unread, false);
+        }
+        let began = Instant::now();
+        for _ in 0..3 {
+            clients.wait_for_reply_room().await;
+            assert_eq!(began.elapsed(), REPLY_WAIT_MAX);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_turn_expires_only_while_the_node_waits_for_the_client() {
+        let clients = registry(1, LIMIT);
+        clients.measured(&client(&clients, true), admitted(LIMIT), false);
+        let [mut first, mut second] = [None; 2].map(Turn::new);
+        assert_eq!(poll(&clients, [&mut first, &mut second]), [Admitted, Waiting]);
+        first.pause();
+        tokio::time::advance(TURN_IDLE_MAX).await;
+        assert_eq!(poll(&clients, [&mut first, &mut second]), [Admitted, Waiting]);
+        tokio::time::advance(TURN_IDLE_MAX).await;
+        assert_eq!(poll(&clients, [&mut first]), [Expired]);
+        drop(first);
+        assert_eq!(poll(&clients, [&mut second]), [Admitted]);
+    }
+}

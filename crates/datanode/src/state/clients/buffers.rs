@@ -1,0 +1,417 @@
+//! Counts the memory of the buffers of all clients, and closes the clients that do not read their replies or do not finish their
+//! requests (decisions 0046 and 0075).
+//!
+//! | The buffers take | What happens |
+//! |---|---|
+//! | more than half of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
+//! | more than their limit, without the admitted requests and the largest reply | The client with the largest buffers is closed. |
+//!
+//! The reply to a write may be the only copy of what it has popped. Such replies are *protected*: a stall does not close their client,
+//! and they have a limit of their own. Clients that have not authenticated share a small limit.
+//!
+//! Nothing is published through the counters, so all accesses are relaxed.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_net::{LogRateLimiter, clock};
+use tokio::sync::Notify;
+
+use super::admission::SMALL_REQUEST_BYTES;
+use super::{Client, Clients};
+use crate::state::buffer_budget::BufferClass;
+use crate::state::stats;
+
+/// While memory is short, a client is closed when the node has waited for it for this many milliseconds.
+const STALL_MS_MAX: u64 = 5000;
+/// At a limit, a client for which the node has waited this many milliseconds is closed before the others.
+const SUSPECT_MS: u64 = 500;
+/// While memory is short, all clients are examined this often, and whenever their buffers have grown by 1/32 of their limit.
+const CHECK_INTERVAL_MS: u64 = 50;
+const CHECK_GROWTH_SHARE: u64 = 32;
+/// Buffers that grow by this much at a time hold a large request.
+const LARGE_GROWTH_BYTES: usize = 64 * 1024;
+/// Large requests are signalled once they add up to 1/128 of `maxmemory`, because a wake-up takes as long as a SET of 64 KiB.
+const LARGE_REQUESTS_SHARE: u64 = 128;
+/// The clients that have not authenticated may together take 1/8 of the limit.
+const UNAUTHENTICATED_SHARE: usize = 8;
+
+/// One measurement of a connection's buffers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct BufferUsage {
+    /// The memory of all buffers, in bytes.
+    pub(crate) bytes: usize,
+    /// The part of `bytes` that replies take.
+    pub(crate) reply_bytes: usize,
+    /// The part of `bytes` that [admission](super::admission) limits. The client is not closed for it unless it stalls.
+    pub(crate) admitted_bytes: usize,
+    /// A number that changes while the client reads its replies or sends a large request.
+    pub(crate) progress: usize,
+    /// Whether the node waits for the client to read replies, or to send the rest of a large request.
+    pub(crate) awaits_client: bool,
+    /// Whether some of the replies answer writes.
+    pub(crate) answers_writes: bool,
+}
+
+impl BufferUsage {
+    fn protected_bytes(self) -> usize {
+        if self.answers_writes { self.reply_bytes } else { 0 }
+    }
+}
+
+/// What the registry knows about the buffers of one connection.
+#[derive(Debug)]
+pub(super) struct ClientBuffers {
+    usage: BufferUsage,
+    /// When `usage` last changed, in boot milliseconds.
+    changed_ms: u64,
+    pub(super) is_unauthenticated: bool,
+    /// Whether the connection was closed to free its buffers.
+    pub(super) is_evicted: bool,
+}
+
+impl ClientBuffers {
+    pub(super) fn new(is_unauthenticated: bool) -> Self {
+        Self { usage: BufferUsage::default(), changed_ms: 0, is_unauthenticated, is_evicted: false }
+    }
+}
+
+/// The sums over the buffers of all connections, in bytes.
+#[derive(Debug, Default)]
+pub(super) struct BufferTotals {
+    unauthenticated_bytes: AtomicU64,
+    /// The buffers of the clients that have authenticated or need no password.
+    bytes: AtomicU64,
+    /// The part of `bytes` that replies take.
+    reply_bytes: AtomicU64,
+    /// The part of `reply_bytes` that is protected.
+    protected_bytes: AtomicU64,
+    /// The part of `reply_bytes` for which no read waits. It is the largest reply, or what slow readers have left unread.
+    lasting_reply_bytes: AtomicU64,
+    /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
+    next_check_ms: AtomicU64,
+    next_check_bytes: AtomicU64,
+    /// The number of connections that were closed to free their buffers.
+    evicted: AtomicU64,
+    /// The bytes of large requests since `large_requests` was last raised.
+    large_request_bytes: AtomicU64,
+    /// The setting `maxmemory` in bytes, or 0.
+    maxmemory: AtomicU64,
+    large_requests: Notify,
+}
+
+impl BufferTotals {
+    /// Replaces the measurement of one connection, and returns the earlier one.
+    fn replace(&self, buffers: &mut ClientBuffers, usage: BufferUsage) -> BufferUsage {
+        let before = std::mem::replace(&mut buffers.usage, usage);
+        if buffers.is_unauthenticated {
+            stats::adjust(&self.unauthenticated_bytes, before.bytes, usage.bytes);
+        } else {
+            stats::adjust(&self.bytes, before.bytes, usage.bytes);
+            stats::adjust(&self.reply_bytes, before.reply_bytes, usage.reply_bytes);
+            stats::adjust(&self.protected_bytes, before.protected_bytes(), usage.protected_bytes());
+        }
+        before
+    }
+
+    /// Removes the buffers of a connection from the totals, and returns their bytes.
+    pub(super) fn release(&self, buffers: &mut ClientBuffers) -> usize {
+        self.replace(buffers, BufferUsage::default()).bytes
+    }
+
+    fn note_large_request(&self, bytes: u64) {
+        let step = self.maxmemory.load(Relaxed) / LARGE_REQUESTS_SHARE;
+        if step > 0 && self.large_request_bytes.fetch_add(bytes, Relaxed) + bytes >= step {
+            // What another worker adds just now is not counted, and is covered by this wake-up.
+            self.large_request_bytes.store(0, Relaxed);
+            self.large_requests.notify_one();
+        }
+    }
+}
+
+/// The buffers that count towards one limit, and the client that is closed first if they exceed it.
+#[derive(Default)]
+struct LimitUsage<'a> {
+    bytes: usize,
+    /// The most that the replies of one client take. They do not count, so that a reply of any allowed size can be sent.
+    largest_reply_bytes: usize,
+    /// The client with its rank: whether it is suspected of a stall, and then its bytes.
+    victim: Option<((bool, usize), &'a Arc<Client>)>,
+}
+
+impl<'a> LimitUsage<'a> {
+    fn add(&mut self, client: &'a Arc<Client>, stall_ms: u64, bytes: usize, reply_bytes: usize) {
+        self.bytes += bytes;
+        self.largest_reply_bytes = self.largest_reply_bytes.max(reply_bytes);
+        let rank = (stall_ms >= SUSPECT_MS && bytes >= SMALL_REQUEST_BYTES, bytes);
+        if self.victim.is_none_or(|(highest, _)| rank > highest) {
+            self.victim = Some((rank, client));
+        }
+    }
+
+    fn victim_above(&self, limit: usize) -> Option<Arc<Client>> {
+        let (_, client) = self.victim.filter(|_| self.bytes - self.largest_reply_bytes > limit)?;
+        Some(Arc::clone(client))
+    }
+}
+
+impl Clients {
+    /// Returns the bytes of the buffers of all clients.
+    pub(crate) fn buffer_bytes(&self) -> u64 {
+        stats::get(&self.buffers.bytes) + stats::get(&self.buffers.unauthenticated_bytes)
+    }
+
+    /// Returns the limit in bytes for the buffers of all clients.
+    pub(crate) fn buffer_bytes_max(&self) -> usize {
+        self.budget.limit(BufferClass::Clients) as usize
+    }
+
+    /// Returns the bytes of the protected replies of all clients.
+    pub(crate) fn protected_bytes(&self) -> u64 {
+        stats::get(&self.buffers.protected_bytes)
+    }
+
+    /// Returns by how many bytes the buffers exceed half of their limit.
+    pub(super) fn shortage_bytes(&self) -> u64 {
+        stats::get(&self.buffers.bytes).saturating_sub(self.buffer_bytes_max() as u64 / 2)
+    }
+
+    /// Returns whether the buffers take more than half of their limit. Connections then buffer as little as they can.
+    pub(crate) fn is_memory_short(&self) -> bool {
+        self.shortage_bytes() > 0
+    }
+
+    /// Returns whether the unread replies leave room for more large ones. One client alone cannot take that room.
+    #[inline]
+    pub(crate) fn has_room_for_large_replies(&self) -> bool {
+        let room = self.buffer_bytes_max() as u64 / 4;
+        stats::get(&self.buffers.reply_bytes)
+            <= room + stats::get(&self.buffers.lasting_reply_bytes)
+    }
+
+    /// Notes that the present unread replies belong to slow readers, so that no read waits for them any more.
+    pub(super) fn note_slow_readers(&self) {
+        self.buffers.lasting_reply_bytes.store(stats::get(&self.buffers.reply_bytes), Relaxed);
+    }
+
+    /// Returns the number of connections that were closed to free their buffers.
+    pub(crate) fn evicted(&self) -> u64 {
+        stats::get(&self.buffers.evicted)
+    }
+
+    /// Sets `maxmemory` in bytes, which decides when [large requests](Self::large_requests) are signalled. With 0 they are not.
+    pub(crate) fn set_maxmemory(&self, bytes: u64) {
+        self.buffers.maxmemory.store(bytes, Relaxed);
+    }
+
+    /// Waits until large values are arriving that will need a noticeable part of the node's memory. For one task only.
+    pub(crate) async fn large_requests(&self) {
+        self.buffers.large_requests.notified().await;
+    }
+
+    /// Records a new measurement of a client's buffers. This may [close](Self::keep_to_limit) any client.
+    pub(crate) fn measured(&self, client: &Client, usage: BufferUsage, is_unauthenticated: bool) {
+        let totals = &self.buffers;
+        let now_ms = clock::boot_millis();
+        let before = {
+            let mut buffers = client.buffers.lock();
+            if buffers.is_evicted {
+                return;
+            }
+            if buffers.is_unauthenticated && !is_unauthenticated {
+                totals.release(&mut buffers);
+                buffers.is_unauthenticated = false;
+            }
+            buffers.changed_ms = now_ms;
+            totals.replace(&mut buffers, usage)
+        };
+        if usage.bytes >= before.bytes + LARGE_GROWTH_BYTES {
+            totals.note_large_request((usage.bytes - before.bytes) as u64);
+        }
+        // Examining all clients takes too long to do it for each measurement.
+        if now_ms >= totals.next_check_ms.load(Relaxed)
+            || self.buffer_bytes() >= totals.next_check_bytes.load(Relaxed)
+        {
+            totals.next_check_ms.store(now_ms + CHECK_INTERVAL_MS, Relaxed);
+            self.keep_to_limit();
+        }
+    }
+
+    /// Closes clients by the rules of this module, until no rule applies any more.
+    pub(crate) fn keep_to_limit(&self) {
+        static LOG: LogRateLimiter = LogRateLimiter::new();
+        let limit = self.buffer_bytes_max();
+        while let Some(victim) = self.next_victim() {
+            let bytes = self.evict(&victim);
+            let client = victim.session().remote.clone();
+            LOG.log(|others| tracing::warn!(
+                %client,
+                bytes,
+                limit,
+                others,
+                "closed a client to free its buffers: it does not read its replies, or does not finish its request"
+            ));
+        }
+        self.buffers.lasting_reply_bytes.fetch_min(stats::get(&self.buffers.reply_bytes), Relaxed);
+        let next_bytes = self.buffer_bytes() + limit as u64 / CHECK_GROWTH_SHARE;
+        self.buffers.next_check_bytes.store(next_bytes, Relaxed);
+    }
+
+    /// Returns the client that has to be closed next, if there is one.
+    fn next_victim(&self) -> Option<Arc<Client>> {
+        let limit = self.buffer_bytes_max();
+        let unauthenticated_limit = limit / UNAUTHENTICATED_SHARE;
+        let is_short = self.is_memory_short();
+        if stats::get(&self.buffers.bytes) <= limit as u64 / 4
+            && stats::get(&self.buffers.unauthenticated_bytes) <= unauthenticated_limit as u64
+        {
+            return None;
+        }
+        let open = self.open.lock();
+        let now_ms = clock::boot_millis();
+        let [mut unauthenticated, mut ordinary, mut protected]: [LimitUsage<'_>; 3] =
+            Default::default();
+        for client in open.clients.values() {
+            let ClientBuffers { usage, changed_ms, is_unauthenticated, .. } =
+                *client.buffers.lock();
+            let stall_ms = if usage.awaits_client { now_ms.saturating_sub(changed_ms) } else { 0 };
+            let protected_bytes = usage.protected_bytes();
+            if is_unauthenticated {
+                unauthenticated.add(client, stall_ms, usage.bytes, 0);
+            } else if is_short
+                && stall_ms >= STALL_MS_MAX
+                && usage.bytes >= SMALL_REQUEST_BYTES
+                && protected_bytes == 0
+            {
+                return Some(Arc::clone(client));
+            } else {
+                let bytes = usage.bytes - usage.admitted_bytes - protected_bytes;
+                ordinary.add(client, stall_ms, bytes, usage.reply_bytes - protected_bytes);
+                protected.add(client, stall_ms, protected_bytes, protected_bytes);
+            }
+        }
+        let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
+        self.buffers.lasting_reply_bytes.fetch_max(largest_reply_bytes as u64, Relaxed);
+        let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
+        unauthenticated
+            .victim_above(unauthenticated_limit)
+            .or_else(|| ordinary.victim_above(limit))
+            .or_else(|| protected.victim_above(protected_limit))
+    }
+
+    /// Closes a connection at once, and returns how many bytes its buffers take.
+    pub(super) fn evict(&self, client: &Client) -> usize {
+        let mut buffers = client.buffers.lock();
+        // Two threads may have chosen the same client.
+        let is_first = !std::mem::replace(&mut buffers.is_evicted, true);
+        let bytes = self.buffers.release(&mut buffers);
+        drop(buffers);
+        stats::add(&self.buffers.evicted, u64::from(is_first));
+        client.close();
+        bytes
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{client, registry};
+    use super::*;
+
+    const LIMIT: usize = 1 << 20;
+
+    fn backlog(bytes: usize) -> BufferUsage {
+        BufferUsage { bytes, ..BufferUsage::default() }
+    }
+
+    fn large_request(bytes: usize, awaits_client: bool) -> BufferUsage {
+        BufferUsage { admitted_bytes: bytes, awaits_client, ..backlog(bytes) }
+    }
+
+    fn replies(bytes: usize, answers_writes: bool) -> BufferUsage {
+        BufferUsage { reply_bytes: bytes, awaits_client: true, answers_writes, ..backlog(bytes) }
+    }
+
+    #[test]
+    fn the_client_with_the_largest_buffers_is_closed_when_all_together_take_too_much() {
+        let clients = registry(10, LIMIT);
+        let [small, large, last] = [(); 3].map(|()| client(&clients, true));
+        clients.measured(&small, backlog(LIMIT / 4), false);
+        clients.measured(&large, backlog(LIMIT / 4 * 3), false);
+        assert_eq!(clients.evicted(), 0);
+        clients.measured(&last, backlog(LIMIT / 2), false);
+        assert!(large.is_evicted() && !small.is_evicted() && !last.is_evicted());
+        assert_eq!(clients.buffer_bytes(), (LIMIT / 4 + LIMIT / 2) as u64);
+        clients.measured(&large, backlog(LIMIT), false);
+        assert_eq!(clients.evicted(), 1, "its buffers are as good as freed");
+    }
+
+    #[test]
+    fn a_stall_closes_a_client_only_while_memory_is_short_and_no_reply_to_a_write_is_unread() {
+        let clients = registry(10, LIMIT);
+        let usages = [
+            large_request(LIMIT / 16, true),
+            replies(LIMIT / 16, false),
+            replies(LIMIT / 16, true),
+            large_request(LIMIT / 16, false),
+        ];
+        let all = usages.map(|usage| {
+            let client = client(&clients, true);
+            clients.measured(&client, usage, false);
+            client.buffers.lock().changed_ms -= STALL_MS_MAX;
+            client
+        });
+        let sender = client(&clients, true);
+        clients.measured(&sender, large_request(LIMIT / 8, true), false);
+        assert_eq!(clients.evicted(), 0);
+        clients.measured(&sender, large_request(2 * LIMIT, true), false);
+        assert_eq!(all.map(|client| client.is_evicted()), [true, true, false, false]);
+        assert!(!sender.is_evicted());
+    }
+
+    #[test]
+    fn unauthenticated_clients_have_a_small_limit_of_their_own() {
+        let clients = registry(10, LIMIT);
+        let authenticated = client(&clients, true);
+        let [anonymous, other] = [(); 2].map(|()| client(&clients, false));
+        clients.measured(&authenticated, backlog(LIMIT - 10), false);
+        clients.measured(&other, backlog(LIMIT / 10), true);
+        clients.measured(&anonymous, backlog(LIMIT / 5), true);
+        assert!(anonymous.is_evicted() && !authenticated.is_evicted() && !other.is_evicted());
+        clients.measured(&other, backlog(10), false);
+        assert_eq!(clients.buffer_bytes(), LIMIT as u64, "it has shown the password");
+        clients.forget(other.session().id);
+        assert_eq!(clients.buffer_bytes(), LIMIT as u64 - 10);
+    }
+
+    #[test]
+    fn one_large_read_is_sent_and_replies_to_writes_have_a_higher_limit() {
+        let clients = registry(10, LIMIT);
+        let [reader, second, poppers @ .., last] = [(); 6].map(|()| client(&clients, true));
+        clients.measured(&reader, replies(2 * LIMIT, false), false);
+        assert!(clients.has_room_for_large_replies());
+        clients.measured(&second, replies(3 * LIMIT, false), false);
+        assert!(second.is_evicted());
+        for (popper, bytes) in poppers.iter().zip([10 * LIMIT, 2 * LIMIT, 2 * LIMIT]) {
+            clients.measured(popper, replies(bytes, true), false);
+        }
+        assert_eq!((clients.evicted(), clients.buffer_bytes()), (1, 16 * LIMIT as u64));
+        assert!(!clients.has_room_for_large_replies());
+        clients.measured(&last, replies(LIMIT, true), false);
+        assert_eq!(clients.protected_bytes(), 5 * LIMIT as u64, "they have a limit, too");
+    }
+
+    #[test]
+    fn large_requests_wake_the_evictor_once_they_matter_to_the_memory_limit() {
+        let clients = registry(10, LIMIT);
+        clients.set_maxmemory(4 * LARGE_GROWTH_BYTES as u64 * LARGE_REQUESTS_SHARE);
+        let writer = client(&clients, true);
+        let wakes = [(); 8].map(|()| {
+            clients.measured(&writer, backlog(LARGE_GROWTH_BYTES), false);
+            clients.measured(&writer, backlog(0), false);
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            std::pin::pin!(clients.large_requests()).poll(&mut context).is_ready()
+        });
+        assert_eq!(wakes, [false, false, false, true, false, false, false, true]);
+    }
+}
