@@ -44,14 +44,15 @@ use tokio::sync::Notify;
 use self::expiry::ExpiredSearch;
 use self::resident::ResidentMemory;
 use self::spill::Spill;
-use self::usage::{MemoryUsage, RESERVE_SHARE};
+use self::usage::MemoryUsage;
 use crate::config::Config;
 pub(crate) use crate::config::eviction_policy::EvictionPolicy;
 use crate::durability::Durability;
 use crate::pubsub::PubSub;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
-use crate::state::buffer_budget::{AUTO_PERCENT, BudgetInputs, BufferBudget, BufferClass};
+use crate::state::buffer_budget::{BudgetInputs, BufferBudget, BufferClass};
 use crate::state::clients::Clients;
+use crate::state::memory_levels::{self as levels, MemoryLevel};
 use crate::state::settings::NodeSettings;
 use crate::state::slots::LocalSlots;
 use crate::state::slots::SlotLock;
@@ -64,10 +65,6 @@ use crate::util::lazy_free::{LazyFree, free_here};
 const INTERVAL: Duration = Duration::from_millis(10);
 /// How often the background thread checks while the memory of the keys does not change.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// Writes may exceed the limit by 1/8 while the keys that would be evicted are in busy or migrating slots.
-const OVERDRAFT_SHARE: u64 = 8;
-/// A request counts as at most 1/8 of the limit: see [`Memory::limit_for`].
-const REQUEST_SHARE: u64 = 8;
 /// How long the background thread evicts before its other tasks run, in milliseconds.
 const TIME_SLICE_MS: u64 = 5;
 /// A write that has evicted for this long runs even if no memory is free, in milliseconds.
@@ -372,10 +369,10 @@ impl Memory {
         self.slots.keyspace().used_bytes() + self.resident.wasted()
     }
 
-    /// Returns whether the keys alone exceed the limit by more than `1 / share` of it.
-    fn exceeds_limit_by(&self, share: u64) -> bool {
+    /// Returns whether the keys alone are above a level of the limit.
+    fn is_above(&self, level: MemoryLevel) -> bool {
         let max = self.max();
-        max > 0 && self.slots.keyspace().used_bytes() > max.saturating_add(max / share)
+        max > 0 && self.slots.keyspace().used_bytes() > level.of(max)
     }
 
     /// Returns the limit in bytes up to which a request is admitted.
@@ -387,7 +384,8 @@ impl Memory {
         if usage.evicts(db.kind()) {
             return max;
         }
-        max - (2 * request.map_or(0, request_bytes) as u64).min(max / REQUEST_SHARE)
+        max - (2 * request.map_or(0, request_bytes) as u64)
+            .min(levels::LARGE_WRITE_REFUSAL.margin(max))
     }
 
     /// Returns whether a command that needs memory in `db` may run without evicting.
@@ -438,7 +436,7 @@ impl Memory {
                         && usage.excess_bytes(kind, max) > 0
                         && self.evictions[kind as usize].has_skipped.load(Relaxed)
                 });
-                let max = max.saturating_add(if evicts_later { max / OVERDRAFT_SHARE } else { 0 });
+                let max = if evicts_later { levels::OVERDRAFT.of(max) } else { max };
                 // Memory that is resident but unused does not count: no client could free it.
                 let fits = |usage| MemoryUsage { wasted: 0, ..usage }.excess_bytes(kind, max) == 0;
                 if fits(usage) || fits(MemoryUsage::of(self)) {
@@ -477,10 +475,7 @@ impl Memory {
         let is_busy = usage.evicts(DbKind::Unsharded)
             && self.evictions[DbKind::Unsharded as usize].has_skipped.load(Relaxed);
         let max = usage.max;
-        evict(
-            DbKind::Sharded,
-            if is_busy { max.saturating_add(max / OVERDRAFT_SHARE) } else { target },
-        )
+        evict(DbKind::Sharded, if is_busy { levels::OVERDRAFT.of(max) } else { target })
     }
 
     /// Removes some expired keys, or else runs one round of eviction in a kind of database that should lose `bytes`. False: none of its keys has
@@ -577,7 +572,7 @@ fn nominal_max(config: &Config) -> u64 {
     config.maxmemory_bytes().unwrap_or_else(|| match process::memory_limit_bytes() {
         // The memory of the machine is unknown.
         u64::MAX => 0,
-        bytes => bytes / 100 * AUTO_PERCENT,
+        bytes => levels::AUTO_MAXMEMORY.of(bytes),
     })
 }
 
@@ -593,7 +588,11 @@ fn usable(max: u64) -> u64 {
 
 /// Returns the bytes in use below which every write fits under the limit `max`.
 fn ample_below(max: u64) -> u64 {
-    if is_always_full(max) { 0 } else { max - max / RESERVE_SHARE - max / REQUEST_SHARE }
+    if is_always_full(max) {
+        0
+    } else {
+        levels::LARGE_WRITE_REFUSAL.of(max) - levels::RESERVE.of(max)
+    }
 }
 
 fn request_bytes(request: Args<'_>) -> usize {

@@ -11,6 +11,7 @@ pub(crate) mod buffer_budget;
 pub(crate) mod clients;
 pub(crate) mod lifecycle;
 pub(crate) mod lock_time;
+pub(crate) mod memory_levels;
 pub(crate) mod migration;
 pub(crate) mod near_cache;
 pub(crate) mod network;

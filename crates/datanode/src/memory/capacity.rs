@@ -8,15 +8,9 @@ use annulet_store::{Db, DbKind, EvictionRule};
 
 use super::Memory;
 use super::spill;
+use crate::state::memory_levels::{self as levels, MemoryLevel};
 use crate::state::slots::slot_stats::SlotStats;
 
-/// Percentage of the system's memory that slots may fill on a node without an effective `maxmemory`. The rest is for
-/// clients, and for memory that the allocator cannot use.
-const SYSTEM_DEFAULT_PERCENT: u64 = 75;
-/// The highest percentage of the system's memory that `maxmemory` and overcommit can give to slots.
-const SYSTEM_LIMIT_PERCENT: u64 = 90;
-/// Percentage of the system's memory above which the process accepts no keys at all, evictable or not.
-const SYSTEM_EXHAUSTED_PERCENT: u64 = 95;
 /// The NameNode is told the size of a slot that has this many bytes, if it holds an unsharded database or
 /// 1/[`LARGE_SLOT_SHARE`] of the node's unevictable keys.
 const LARGE_SLOT_BYTES_MIN: u64 = 256 * 1024;
@@ -39,11 +33,11 @@ impl<'a> ImportCapacity<'a> {
     pub(crate) fn of(memory: &'a Memory) -> Self {
         let max = memory.max();
         // Else the system runs out of memory before anything is evicted.
-        let is_effective = max > 0 && max <= system_bytes(SYSTEM_LIMIT_PERCENT);
+        let is_effective = max > 0 && max <= system_bytes(levels::SYSTEM_LIMIT);
         let rule = |kind| memory.policy(kind).rule().filter(|_| is_effective);
         Self {
             memory,
-            limit_bytes: if is_effective { max } else { system_bytes(SYSTEM_DEFAULT_PERCENT) },
+            limit_bytes: if is_effective { max } else { system_bytes(levels::SYSTEM_DEFAULT) },
             spill_bytes: if is_effective {
                 spill::capacity_bytes(memory)
             } else {
@@ -64,7 +58,7 @@ impl<'a> ImportCapacity<'a> {
     pub(crate) fn is_system_exhausted(memory: &Memory) -> bool {
         // The allocator counts everything, but its figure may be a second old.
         let allocated = process::allocator().map_or(0, |stats| stats.allocated_bytes);
-        allocated.max(memory.used_bytes()) > system_bytes(SYSTEM_EXHAUSTED_PERCENT)
+        allocated.max(memory.used_bytes()) > system_bytes(levels::SYSTEM_EXHAUSTED)
     }
 
     /// Returns the bytes that unevictable keys may take, with as many of `overcommit_bytes` as the system has. Must not
@@ -73,7 +67,7 @@ impl<'a> ImportCapacity<'a> {
         let memory = self
             .limit_bytes
             .saturating_add(overcommit_bytes)
-            .min(system_bytes(SYSTEM_LIMIT_PERCENT));
+            .min(system_bytes(levels::SYSTEM_LIMIT));
         memory.saturating_add(self.disk_limit_bytes())
     }
 
@@ -163,7 +157,7 @@ impl<'a> ImportCapacity<'a> {
     }
 }
 
-/// Returns a percentage of the memory that the machine or container gives to the process, in bytes.
-fn system_bytes(percent: u64) -> u64 {
-    process::memory_limit_bytes() / 100 * percent
+/// Returns a level of the memory that the machine or container gives to the process, in bytes.
+fn system_bytes(level: MemoryLevel) -> u64 {
+    level.of(process::memory_limit_bytes())
 }

@@ -8,11 +8,9 @@ use serde::{Deserialize, Serialize};
 use super::Memory;
 use super::spill;
 use crate::config::eviction_policy::EvictionPolicy;
+use crate::state::memory_levels as levels;
 use crate::state::slots::slot_stats::{KeyCounts, SlotStats};
 use crate::state::stats;
-
-/// Percentage of the memory limit from which a node is reported as full.
-const FULL_PERCENT: u64 = 90;
 
 /// The key counts of the unsharded databases by number; `None` for a database that has not been counted.
 #[derive(Debug, Default, Clone, Serialize, Deserialize)]
@@ -74,5 +72,5 @@ pub(crate) fn is_full(memory: &Memory, databases: &[DatabaseLoad]) -> bool {
     };
     let kept = kept(DbKind::Unsharded, unsharded) + kept(DbKind::Sharded, sharded);
     let max = memory.max();
-    max > 0 && kept >= max / 100 * FULL_PERCENT && !spill::is_active(memory)
+    max > 0 && kept >= levels::REPORTED_AS_FULL.of(max) && !spill::is_active(memory)
 }

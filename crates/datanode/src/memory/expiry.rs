@@ -13,8 +13,9 @@ use annulet_net::clock;
 use annulet_ring::Slot;
 use annulet_store::{Entries, ExpiryProgress, UnixMillis};
 
-use super::{Memory, replicas};
+use super::Memory;
 use crate::state::lock_time::measured;
+use crate::state::memory_levels as levels;
 
 /// Buckets of a slot's table that are examined under one lock.
 const BUCKETS_PER_LOCK_MAX: usize = 256;
@@ -82,7 +83,7 @@ impl ExpiryGrace {
     pub(super) fn update(&mut self, memory: &Memory, target: u64) {
         let now_ms = clock::boot_millis();
         let bytes = memory.counted_bytes();
-        let is_asking = bytes > replicas::soft_limit(memory.max());
+        let is_asking = bytes > levels::SHARED_EVICTION.of(memory.max());
         self.asked_ms = is_asking.then(|| self.asked_ms.unwrap_or(now_ms));
         let is_over = self.asked_ms.is_some_and(|it| now_ms >= it + GRACE_MS);
         if is_over || now_ms < self.evicts_until_ms && (is_asking || bytes > target) {

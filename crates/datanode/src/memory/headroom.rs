@@ -1,9 +1,7 @@
 //! How much memory the background eviction keeps free, so that writes do not have to wait for it.
 
-/// At least 1/100 of the limit is kept free.
-const SHARE_MIN: u64 = 100;
-/// At most 1/16 of the limit is kept free, however much is written.
-const SHARE_MAX: u64 = 16;
+use crate::state::memory_levels as levels;
+
 /// The remembered growth shrinks by 1/32 with each measurement.
 const DECAY_DIVISOR: u64 = 32;
 
@@ -26,7 +24,8 @@ impl EvictionHeadroom {
         };
         self.written = written;
         self.growth = growth.max(self.growth - self.growth.div_ceil(DECAY_DIVISOR));
-        (2 * self.growth).clamp(max / SHARE_MIN, max / SHARE_MAX)
+        (2 * self.growth)
+            .clamp(levels::EVICTION_TARGET_MAX.margin(max), levels::EVICTION_TARGET_MIN.margin(max))
     }
 }
 
@@ -38,11 +37,11 @@ mod tests {
     fn the_headroom_follows_the_writes_within_bounds() {
         const MAX: u64 = 100_000_000;
         let mut headroom = EvictionHeadroom::default();
-        assert_eq!(headroom.bytes(90_000_000, MAX), MAX / SHARE_MIN, "nothing was written yet");
+        assert_eq!(headroom.bytes(90_000_000, MAX), MAX / 100, "nothing was written yet");
         assert_eq!(headroom.bytes(91_500_000, MAX), 3_000_000);
         assert!((2_000_000..3_000_000).contains(&headroom.bytes(91_500_000, MAX)), "it fades");
-        assert_eq!(headroom.bytes(191_500_000, MAX), MAX / SHARE_MAX);
+        assert_eq!(headroom.bytes(191_500_000, MAX), MAX / 16);
         let later = (0..1000).map(|_| headroom.bytes(100_000_000, MAX)).last();
-        assert_eq!(later, Some(MAX / SHARE_MIN), "also when much was deleted");
+        assert_eq!(later, Some(MAX / 100), "also when much was deleted");
     }
 }

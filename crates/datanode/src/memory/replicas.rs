@@ -11,15 +11,13 @@ use annulet_store::{DbKind, EvictionRule, Evictor};
 use super::Memory;
 use super::capacity::ImportCapacity;
 use super::usage::MemoryUsage;
-use super::{EvictionPolicy, OVERDRAFT_SHARE, TIME_SLICE_MS, spill};
+use super::{EvictionPolicy, TIME_SLICE_MS, spill};
 use crate::durability::replication::memory_pressure::MemoryPressure;
-
-/// A node that holds replicas shares its excess from 1/32 below its limit on, and is full 1/32 above it.
-const MARGIN_SHARE: u64 = 32;
+use crate::state::memory_levels as levels;
 
 /// Returns whether the node has no room for a new replica.
 pub(crate) fn is_too_full_for_replica(memory: &Memory) -> bool {
-    memory.exceeds_limit_by(MARGIN_SHARE) && !spill::is_active(memory)
+    memory.is_above(levels::REPLICAS_FULL) && !spill::is_active(memory)
 }
 
 /// Evicts keys of this node's own slots for the changes of other owners, if those do not evict fast enough. Returns false if the
@@ -27,7 +25,7 @@ pub(crate) fn is_too_full_for_replica(memory: &Memory) -> bool {
 ///
 /// Being above the limit is no reason to drop a replica: owners stop writing when they hear of it, so only what is on its way is added.
 pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
-    if !memory.exceeds_limit_by(2 * OVERDRAFT_SHARE) {
+    if !memory.is_above(levels::EVICTION_FOR_REPLICAS) {
         return true;
     }
     for db in DbKind::ALL.map(DbKind::first) {
@@ -41,8 +39,9 @@ pub(crate) fn make_room_for_replica(memory: &Memory) -> bool {
 /// Returns what `owner` has to know about this node's memory, by [`DbKind`]. `None` stands for this node itself.
 pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPressure; 2] {
     let max = memory.max();
-    let has_room =
-        max == 0 || memory.counted_bytes() <= soft_limit(max) || spill::is_active(memory);
+    let has_room = max == 0
+        || memory.counted_bytes() <= levels::SHARED_EVICTION.of(max)
+        || spill::is_active(memory);
     // Read after `is_active`: a failed flush sets this flag before it ends spilling. A report that races with a flush may still lack it.
     let is_spill_unwritable = spill::is_unwritable(memory);
     // The limit may have been removed since it was read.
@@ -57,13 +56,13 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
     let held_bytes = owner.map_or(own_bytes, |owner| replicas.get(owner).copied().unwrap_or(0));
     DbKind::ALL.map(|kind| {
         let is_full = MemoryUsage { wasted: 0, ..usage }
-            .excess_bytes(kind, max.saturating_add(max / MARGIN_SHARE))
+            .excess_bytes(kind, levels::REPLICAS_FULL.of(max))
             > 0;
-        let excess_bytes = usage.excess_bytes(kind, soft_limit(max));
+        let excess_bytes = usage.excess_bytes(kind, levels::SHARED_EVICTION.of(max));
         if excess_bytes > 0 && !is_full && memory.awaits_expiry.load(Relaxed) {
             // Any owner may have the expired keys, so each is asked for enough to end the shortage.
             return MemoryPressure {
-                excess_bytes: excess_bytes + max / MARGIN_SHARE,
+                excess_bytes: excess_bytes + levels::SHARED_EVICTION.margin(max),
                 policy: EvictionPolicy::NoEviction,
                 is_full,
                 is_spill_unwritable,
@@ -79,11 +78,6 @@ pub(crate) fn pressure_on(memory: &Memory, owner: Option<&NodeRef>) -> [MemoryPr
             is_spill_unwritable,
         }
     })
-}
-
-/// Returns the bytes in use above which a node with the limit `max` shares its excess.
-pub(super) fn soft_limit(max: u64) -> u64 {
-    max - max / MARGIN_SHARE
 }
 
 /// Returns the rule by which an owner evicts for a replica; `None`: it evicts nothing.

@@ -11,24 +11,15 @@ use annulet_net::{clock, process};
 use parking_lot::Mutex;
 
 use super::Memory;
+use crate::state::memory_levels as levels;
 
-/// Free pages go back when the resident memory exceeds the memory in use by 1/20 of the limit.
-const FREE_SHARE: u64 = 20;
-/// Entries are defragmented when the resident memory exceeds the memory in use by 1/12 of the limit for a while.
-const FRAGMENTED_SHARE: u64 = 12;
 /// Entries are defragmented after their memory was fragmented for this many seconds in a row.
 const FRAGMENTED_SECONDS: u64 = 3;
-/// The cooldown after defragmentation takes at least this many times as long as the defragmentation.
+/// The cooldown after defragmentation takes at least this many times as long as the defragmentation. An urgent defragmentation
+/// waits only as long as the last one took, if that has helped.
 const COOLDOWN_FACTOR: u64 = 20;
-/// Entries are defragmented at once when the resident memory exceeds the memory in use by 1/10 of the limit. Then the
-/// cooldown takes only as long as the last defragmentation, if that has helped.
-const URGENT_SHARE: u64 = 10;
-/// Entries are not defragmented if that can free less than 1/50 of the limit.
-const DEFRAG_GAIN_SHARE: u64 = 50;
 /// Fragmentation of this many bytes evicts nothing: the allocator has that much at times, however small the node is.
 const TOLERATED_BYTES_MIN: u64 = 8_000_000;
-/// At most this share of the limit counts as wasted.
-const WASTE_SHARE_MAX: u64 = 2;
 /// Memory counts as wasted only if this many samples in a row have found it. The figures of one sample are read one after the other, so
 /// a large reply that is freed in between looks like fragmentation.
 const SAMPLES: usize = 4;
@@ -76,9 +67,9 @@ impl ResidentMemory {
     /// free.
     fn waste(&self, now: u64, used: u64, max: u64, fragmentation: impl FnOnce() -> u64) -> u64 {
         let excess = self.excess(now, used);
-        let tolerated = (max / FREE_SHARE).max(TOLERATED_BYTES_MIN);
+        let tolerated = levels::WASTE_TOLERATED.of(max).max(TOLERATED_BYTES_MIN);
         let unused = if excess > tolerated { excess.min(fragmentation()) } else { 0 };
-        unused.saturating_sub(tolerated).min(max / WASTE_SHARE_MAX)
+        unused.saturating_sub(tolerated).min(levels::WASTE_COUNTED_MAX.of(max))
     }
 
     /// Adds a sample of the wasted bytes. The least of the latest samples counts.
@@ -130,7 +121,7 @@ impl ResidentMemory {
         // Pages that could not go back the last time do not count again.
         let left = self.left.load(Relaxed).min(now);
         self.left.store(left, Relaxed);
-        let share = max / FREE_SHARE;
+        let share = levels::WASTE_TOLERATED.of(max);
         self.excess(now, used) > share && now > left + share / 2
     }
 
@@ -141,11 +132,11 @@ impl ResidentMemory {
 
     /// Whether entries should be defragmented at `now_ms`. To be called about once a second.
     pub(super) fn is_defrag_due(&self, now: u64, used: u64, max: u64, now_ms: u64) -> bool {
-        if self.excess(now, used) <= max / FRAGMENTED_SHARE {
+        if self.excess(now, used) <= levels::DEFRAG.of(max) {
             self.fragmented_since.store(0, Relaxed);
             return false;
         }
-        if self.excess(now, used) > max / URGENT_SHARE
+        if self.excess(now, used) > levels::DEFRAG_URGENT.of(max)
             && now_ms >= self.cooldown_until.load(Relaxed)
         {
             return true;
@@ -200,7 +191,7 @@ impl Memory {
         knows
         && self.resident.is_defrag_due(now, self.used_bytes(), max, clock::boot_millis())
         // Resident memory includes the caches of the spill file, which defragmentation cannot free.
-        && process::fragmentation_bytes() > max / DEFRAG_GAIN_SHARE
+        && process::fragmentation_bytes() > levels::DEFRAG_GAIN_MIN.of(max)
     }
 }
 

@@ -45,14 +45,11 @@ pub(crate) use self::measured_store::{MeasuredStore, SpillCounters};
 use self::search_window::{SearchWindow, UnspillableMemory};
 use self::write_credit::WriteCredit;
 use super::Memory;
-use super::{INTERVAL, OVERDRAFT_SHARE, request_bytes};
+use super::{INTERVAL, request_bytes};
 use crate::state::buffer_budget::BufferClass;
+use crate::state::memory_levels as levels;
 use crate::state::stats;
 
-/// The spiller keeps 1/16 of the limit free.
-const HEADROOM_SHARE: u64 = 16;
-/// The thresholds at which work waits for the spiller are multiples of 1/64 of the limit.
-const STEP_SHARE: u64 = 64;
 /// A request with this many bytes is a large write.
 const LARGE_REQUEST_BYTES_MIN: usize = 512;
 /// After a search has found too little to spill, memory may grow by 1/32 of the limit before writes wait for another search.
@@ -69,9 +66,6 @@ const BACKOFF_FACTOR: u64 = 9;
 const READER_THREADS_MAX: usize = 16;
 /// The permits for pinned values. Together they stand for the limit of that buffer class, whatever it is at the time.
 pub(crate) const PIN_PERMITS: u32 = BufferClass::PinnedValues.ceiling_bytes() as u32;
-/// Up to 1/16 above the limit, a migration, replica or load waits for one batch at most, writes get a credit, and a full disk does not
-/// keep the values of reads from returning to memory.
-const SOFT_OVERDRAFT_SHARE: u64 = 16;
 /// With a full disk, values are loaded for writes up to 1/8 above the limit, or this many bytes: workers have to empty a full queue.
 const LOAD_OVERDRAFT_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The most bytes of spilled values that the effects of a migration or of the log load at a time.
@@ -128,7 +122,7 @@ impl CandidateSearch {
             skips_spilled: false,
             first: EvictionOrder::Coldest,
         };
-        let batch_bytes = BATCH_BYTES.min(max / HEADROOM_SHARE / 2).max(1);
+        let batch_bytes = BATCH_BYTES.min(levels::SPILL.margin(max) / 2).max(1);
         let mut bytes = 0;
         let mut unspillable = None;
         let busy_slots = RefCell::new(Vec::new());
@@ -216,7 +210,7 @@ impl Spill {
     fn excess_bytes(memory: &Memory) -> u64 {
         match memory.max() {
             0 => 0,
-            max => memory.counted_bytes().saturating_sub(max - max / HEADROOM_SHARE),
+            max => memory.counted_bytes().saturating_sub(levels::SPILL.of(max)),
         }
     }
 
@@ -230,7 +224,7 @@ impl Spill {
             // If only eviction has freed some memory, a search would again find nothing.
             let max = memory.max();
             if started_ms >= search.backoff_until_ms
-                || !exceeds(memory, max - 2 * (max / HEADROOM_SHARE))
+                || !exceeds(memory, max - 2 * levels::SPILL.margin(max))
             {
                 search.backoff_until_ms = 0;
                 self.lacks_candidates_below_bytes.store(0, SeqCst);
@@ -245,7 +239,7 @@ impl Spill {
         let memory_before = memory.counted_bytes();
         let SearchResult { bytes, unspillable } = search.fill_batch(memory);
         self.batches.fetch_add((bytes > 0).into(), Relaxed);
-        let credited_bytes = if memory.exceeds_limit_by(SOFT_OVERDRAFT_SHARE) { 0 } else { bytes };
+        let credited_bytes = if memory.is_above(levels::SPILL_OVERDRAFT) { 0 } else { bytes };
         self.write_credit.lock().grant(memory_before, credited_bytes);
         match unspillable {
             None => self.lacks_candidates_below_bytes.store(0, SeqCst),
@@ -315,12 +309,12 @@ impl Spill {
 
 /// Returns the memory above which the spiller counts as behind.
 fn high_watermark(max: u64) -> u64 {
-    max - max / HEADROOM_SHARE + max / STEP_SHARE
+    levels::SPILL.of(max) + levels::SPILL_DELAYS_LARGE_WRITES.margin(max)
 }
 
 /// Returns the memory above which large writes wait.
 fn large_write_limit(max: u64) -> u64 {
-    max - max / STEP_SHARE
+    levels::SPILL_DELAYS_LARGE_WRITES.of(max)
 }
 
 /// Returns the limit up to which a request is admitted, if that of the node is `max`.
@@ -352,7 +346,7 @@ pub(crate) fn is_unwritable(memory: &Memory) -> bool {
 #[inline]
 pub(crate) fn is_overdrawn(memory: &Memory) -> bool {
     let max = memory.max();
-    let overdraft = (max / OVERDRAFT_SHARE).max(LOAD_OVERDRAFT_BYTES_MIN);
+    let overdraft = levels::OVERDRAFT.margin(max).max(LOAD_OVERDRAFT_BYTES_MIN);
     memory.spill.as_ref().is_some_and(|spill| spill.has_write_failed())
         && exceeds(memory, max.saturating_add(overdraft))
 }
@@ -374,11 +368,11 @@ pub(crate) fn promotion_budget(memory: &Memory, spec: &Spec) -> PromotionBudget 
     let has_room = if spill.lacks_candidates(memory) {
         false
     } else if spill.has_write_failed() {
-        !memory.exceeds_limit_by(SOFT_OVERDRAFT_SHARE)
+        !memory.is_above(levels::SPILL_OVERDRAFT)
     } else {
         !exceeds(memory, high_watermark(max))
     };
-    let headroom = max / HEADROOM_SHARE;
+    let headroom = levels::SPILL.margin(max);
     PromotionBudget {
         bytes: if has_room { headroom } else { 0 },
         only_warm: exceeds(memory, max - 2 * headroom),
@@ -430,7 +424,7 @@ impl Readmission {
     /// Returns whether memory is still low enough for the write.
     pub(crate) fn is_valid(self, memory: &Memory) -> bool {
         let max = memory.max();
-        let overdraft = max / SOFT_OVERDRAFT_SHARE + self.pinned_bytes;
+        let overdraft = levels::SPILL_OVERDRAFT.margin(max) + self.pinned_bytes;
         memory.slots.keyspace().used_bytes() <= max.saturating_add(overdraft)
     }
 }
@@ -442,7 +436,7 @@ fn room(memory: &Memory, limit: fn(u64) -> u64) -> SpillRoom {
     // Other slots go on while the values to spill are in a busy one.
     let is_spiller_blocked = is_blocked_by_busy_slots(memory);
     if !exceeds(memory, limit(memory.max()))
-        || is_spiller_blocked && !memory.exceeds_limit_by(OVERDRAFT_SHARE)
+        || is_spiller_blocked && !memory.is_above(levels::OVERDRAFT)
     {
         return SpillRoom::Available;
     }
@@ -479,7 +473,7 @@ async fn until_below(memory: &Memory, limit: fn(u64) -> u64) {
     let batches = spill.batches.load(Relaxed);
     // Clients that write faster than the disk may take the room of every batch first.
     let has_turn =
-        || spill.batches.load(Relaxed) > batches && !memory.exceeds_limit_by(SOFT_OVERDRAFT_SHARE);
+        || spill.batches.load(Relaxed) > batches && !memory.is_above(levels::SPILL_OVERDRAFT);
     while room(memory, limit) == SpillRoom::Pending
         && !has_turn()
         && changes.changed().await.is_ok()

@@ -4,9 +4,7 @@ use annulet_store::DbKind;
 
 use super::Memory;
 use crate::config::eviction_policy::EvictionPolicy;
-
-/// The reserve of a kind of database is 1/32 of the limit.
-pub(super) const RESERVE_SHARE: u64 = 32;
+use crate::state::memory_levels as levels;
 
 /// The memory that counts towards the limit at one moment, with the limit and the eviction policies of that moment.
 #[derive(Debug, Clone, Copy)]
@@ -58,7 +56,7 @@ impl MemoryUsage {
     /// Returns how many bytes must be freed before a kind of database may grow under the limit `max`. A kind within its reserve
     /// may always grow, and is not evicted from.
     pub(super) fn excess_bytes(self, kind: DbKind, max: u64) -> u64 {
-        let reserve = max / RESERVE_SHARE;
+        let reserve = levels::RESERVE.of(max);
         let over_limit = (self.sharded + self.unsharded + self.wasted).saturating_sub(max);
         if kind == DbKind::Sharded {
             return over_limit.min(self.sharded.saturating_sub(reserve));

@@ -9,7 +9,6 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{MemberState, SlotsConfig};
-use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
 use annulet_cluster::slot::{Slot as SlotRole, SlotEvent, SlotState};
 use annulet_cluster::view::View;
 use annulet_ring::{Epoch, NodeRef, Slot, SlotSet};
@@ -18,14 +17,10 @@ use super::assignment::step_slot;
 use crate::durability::replica::NO_SEQUENCE;
 use crate::memory::capacity::ImportCapacity;
 use crate::node::Node;
+use crate::state::memory_levels as levels;
 use crate::state::slots::SlotLock;
 use crate::state::stats;
 use crate::util::lazy_free::free;
-
-/// Stale replicas are kept only while 1/20 of the node's memory is free. An ordinary full sync leaves more free, so it does not displace
-/// what may be the last copy of another slot. A drain, the return of this node, and an import that may evict keys can displace it.
-const HEADROOM_SHARE: u64 = 20;
-const _: () = assert!(HEADROOM_SHARE > FULL_SYNC_HEADROOM_SHARE);
 
 /// Returns whether this node begins to keep stale replicas: it stays in the cluster, and has memory to spare. No slot may be locked.
 pub(super) fn may_keep(node: &Node, view: &View) -> bool {
@@ -40,7 +35,7 @@ fn has_room(node: &Node) -> bool {
     let capacity = ImportCapacity::of(&node.memory).without_eviction();
     let limit = capacity.limit_bytes(0);
     capacity.used_bytes() + node.migration.reserved_bytes.load(SeqCst)
-        <= limit - limit / HEADROOM_SHARE
+        <= levels::STALE_REPLICAS.of(limit)
 }
 
 /// Returns whether `decision` leaves its slots with too few replicas, none of which is the node `me`.

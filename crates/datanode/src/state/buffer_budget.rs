@@ -10,13 +10,11 @@
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
+use super::memory_levels as levels;
+
 const MIB: u64 = 1024 * 1024;
-/// The percentage of a node's memory that its keys take by default.
-pub(crate) const AUTO_PERCENT: u64 = 70;
 /// The memory of an empty process: its code, its threads and the tables of the slots.
 const PROCESS_BYTES: u64 = 32 * MIB;
-/// The allocator wastes up to 1/16 of `maxmemory` before keys are evicted for that.
-const WASTE_SHARE: u64 = 16;
 /// The memory of the keys is rounded up to 1/32 of the node's memory. So the limits rarely change, and they are ahead of the keys.
 const KEY_STEPS: u64 = 32;
 /// The smallest budget. A node needs it to serve ordinary requests.
@@ -164,17 +162,17 @@ impl Default for BudgetInputs {
 }
 
 impl BudgetInputs {
-    /// Returns the highest `maxmemory` in bytes that leaves the smallest budget free.
+    /// Returns about the highest `maxmemory` in bytes that leaves the smallest budget free.
     pub(crate) fn safe_maxmemory(self) -> u64 {
         let bytes = self.node_bytes.saturating_sub(PROCESS_BYTES + BUDGET_BYTES_MIN);
-        bytes / (WASTE_SHARE + 1) * WASTE_SHARE
+        bytes - levels::WASTE_BUDGETED.of(bytes)
     }
 
     fn bytes(self) -> u64 {
         let step = (self.node_bytes / KEY_STEPS).max(1);
         let key_bytes = (self.key_bytes / step + 1).saturating_mul(step);
         let key_bytes = if self.maxmemory > 0 { key_bytes.min(self.maxmemory) } else { key_bytes };
-        let overhead = PROCESS_BYTES + key_bytes / WASTE_SHARE;
+        let overhead = PROCESS_BYTES + levels::WASTE_BUDGETED.of(key_bytes);
         self.node_bytes.saturating_sub(key_bytes).saturating_sub(overhead).max(BUDGET_BYTES_MIN)
     }
 
@@ -273,7 +271,7 @@ mod tests {
     use super::*;
 
     const CONTAINER: u64 = 512 * MIB;
-    const AUTO: u64 = CONTAINER / 100 * AUTO_PERCENT;
+    const AUTO: u64 = levels::AUTO_MAXMEMORY.of(CONTAINER);
     const LARGE_MACHINE: u64 = 128 * 1024 * MIB;
 
     fn inputs(node_bytes: u64, maxmemory: u64, key_bytes: u64) -> BudgetInputs {

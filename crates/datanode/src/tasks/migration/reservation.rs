@@ -6,7 +6,6 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use annulet_cluster::message::{AbortCause, MigrationKind};
-use annulet_cluster::migration::FULL_SYNC_HEADROOM_SHARE;
 use annulet_ring::{NodeRef, Slot, SlotSet};
 
 use super::frames::{ImportOfferFrame, ImportRefusal, SlotOffer};
@@ -14,6 +13,7 @@ use crate::memory::capacity::ImportCapacity;
 use crate::memory::spill;
 use crate::node::Node;
 use crate::reconfiguration::stale_replicas;
+use crate::state::memory_levels as levels;
 
 /// A batch that has outgrown its reservation reserves 1/256 of the limit more, so that few frames need a new one.
 const GROWTH_SHARE: u64 = 256;
@@ -129,7 +129,7 @@ impl<'a> MemoryReservation<'a> {
         self.relies_on_spilling = was_spilling || spill::is_active(&self.node.memory);
         let mut limit = capacity.limit_bytes(self.overcommit_bytes);
         if self.kind == MigrationKind::FullSync {
-            limit -= limit / FULL_SYNC_HEADROOM_SHARE;
+            limit = levels::FULL_SYNC.of(limit);
         }
         let mut used = capacity.used_bytes();
         // Other reservations do not count here, since the batch can wait for them to end.
