@@ -557,9 +557,6 @@ impl Memory {
 
     /// Counts and frees evicted entries, and publishes their events.
     fn dispose_of_evicted(&self, round: EvictionResult) {
-        if round.bytes > 0 {
-            self.expired_search.lock().note_eviction();
-        }
         stats::add(&self.evicted, round.garbage.len() as u64);
         stats::add(&self.evicted_bytes, round.bytes);
         self.pubsub.publish_evicted(round.garbage.evicted());

@@ -22,7 +22,7 @@ use crate::log::backlog::{LogLimits, SlotLogBudget};
 use crate::primitives::key_hash::KeyHasher;
 use crate::primitives::{DbKind, UnixMillis};
 use crate::slot::SlotGuard;
-use crate::slot::expiry::{DELAY_MS_MAX, NO_EXPIRY};
+use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::guard::SlotData;
 use crate::slot::shared::SharedState;
 use crate::table::bucket::EntryTable;
@@ -166,18 +166,6 @@ impl<S> Keyspace<S> {
     pub fn may_have_expired(&self, now: UnixMillis, slot: Slot) -> bool {
         self.shared.earliest_deadlines.of(slot).load(Ordering::Relaxed) <= now.0
             && self.may_hold(slot, true)
-    }
-
-    /// Returns whether a scan of a slot is due because many of its entries or bytes have probably expired. Takes no lock.
-    ///
-    /// A scan is also due when one entry has waited a minute, and for each entry if keys [expire promptly](Self::expire_promptly). Those
-    /// cases do not count.
-    pub fn has_much_expired(&self, now: UnixMillis, slot: Slot) -> bool {
-        let scan_at = self.next_expiry[slot.index()].load(Ordering::Relaxed);
-        let earliest = self.shared.earliest_deadlines.of(slot).load(Ordering::Relaxed);
-        scan_at <= now.0
-            && scan_at < earliest.saturating_add(DELAY_MS_MAX)
-            && !self.shared.expires_promptly.load(Ordering::Relaxed)
     }
 
     /// Returns the first slot from `from` on that active expiry should scan. Takes no lock.

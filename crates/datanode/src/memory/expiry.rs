@@ -1,9 +1,8 @@
 //! Removes expired keys, on schedule and when memory is short.
 //!
-//! A node that is short of memory scans every slot that has an expired key or hash field, before it evicts a key or refuses a write.
-//! A full cache nearly always has an expired key, so unlimited scans would take all its CPU time. Therefore these scans spend *credit*,
-//! which is counted in buckets. Credit grows with time and with what the scans remove. A slot in which many keys have expired is scanned
-//! even if that leaves a debt.
+//! A node that is short of memory scans the slots that have an expired key or hash field, before it evicts a key or refuses a write.
+//! It goes on for as long as each round frees memory. A full cache nearly always has a few expired keys, and finding those would take all
+//! its CPU time. So after a round that has freed little, the search rests and the node evicts.
 //!
 //! Only its owner may remove an expired key. So a node that holds replicas [lets all owners look first](ExpiryGrace).
 
@@ -20,16 +19,11 @@ use crate::state::memory_levels as levels;
 /// Buckets of a slot's table that are examined under one lock.
 const BUCKETS_PER_LOCK_MAX: usize = 256;
 /// Buckets that one round examines, before its caller checks whether memory is still short.
-const BUCKETS_PER_ROUND: i64 = 4096;
-/// The credit that one millisecond adds. Scans that find nothing take about a twentieth of a core.
-const CREDIT_PER_MS: i64 = 2_000;
-/// The credit for a removed key, and the number of removed bytes that earn a credit of 1.
-const CREDIT_PER_KEY: i64 = 16;
-const BYTES_PER_CREDIT: u64 = 16;
-/// The most credit, which pays for a scan of about ten million keys. The debt has the same limit.
-const CREDIT_MAX: i64 = 16 << 20;
-/// The most credit after an eviction. The memory is full of live keys then, and a long scan would only delay writes.
-const CREDIT_AFTER_EVICTION_MAX: i64 = 64 << 10;
+const BUCKETS_PER_ROUND: usize = 16 * 1024;
+/// A round is worth its time if it frees this many bytes for each bucket. With small keys, about 4 % of them have then expired.
+const BYTES_PER_BUCKET_MIN: u64 = 2;
+/// The search rests this many milliseconds after a round that was not worth its time. Such rounds take about a twentieth of a core.
+const REST_MS: u64 = 10;
 
 /// How long the owners of this node's replicas have to remove expired keys, in milliseconds.
 const GRACE_MS: u64 = 500;
@@ -41,31 +35,13 @@ const SHORTAGE_MS: u64 = 5_000;
 pub(super) struct ExpiredSearch {
     /// The slot with which the next round begins.
     next: Slot,
-    /// The buckets that may still be examined.
-    credit: i64,
-    /// When the credit last grew with time, in boot milliseconds.
-    credited_ms: u64,
-    /// When a round last found no slot to scan, in boot milliseconds.
-    exhausted_ms: Option<u64>,
+    /// No round begins before this boot time in milliseconds.
+    rests_until_ms: u64,
 }
 
 impl Default for ExpiredSearch {
     fn default() -> Self {
-        Self { next: Slot::FIRST, credit: CREDIT_MAX, credited_ms: 0, exhausted_ms: None }
-    }
-}
-
-impl ExpiredSearch {
-    /// Notes that keys had to be evicted.
-    pub(super) fn note_eviction(&mut self) {
-        self.add_credit_for_time(clock::boot_millis());
-        self.credit = self.credit.min(CREDIT_AFTER_EVICTION_MAX);
-    }
-
-    fn add_credit_for_time(&mut self, now_ms: u64) {
-        let elapsed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.credited_ms, now_ms));
-        let credit = elapsed_ms.cast_signed().saturating_mul(CREDIT_PER_MS);
-        self.credit = self.credit.saturating_add(credit).min(CREDIT_MAX);
+        Self { next: Slot::FIRST, rests_until_ms: 0 }
     }
 }
 
@@ -105,26 +81,19 @@ impl Memory {
     }
 
     /// Runs one round of the search for expired keys, and returns the bytes that it has freed. Returns `None` if no slot has an expired
-    /// key, or the credit is used up. Must not be called with a locked slot.
+    /// key, or the search rests. Must not be called with a locked slot.
     pub(super) fn reclaim_expired(&self) -> Option<u64> {
         // Held throughout, so that a thread does not evict while another one is about to find expired keys.
         let mut search = self.expired_search.lock();
-        let now_ms = clock::boot_millis();
-        search.add_credit_for_time(now_ms);
-        // Looking at all slots takes too long to be repeated for each write.
-        if search.credit <= -CREDIT_MAX || search.exhausted_ms == Some(now_ms) {
+        if clock::boot_millis() < search.rests_until_ms {
             return None;
         }
         let now = UnixMillis(clock::unix_millis());
         let first = search.next.index();
         let slots = Slot::all().skip(first).chain(Slot::all().take(first));
         let keyspace = self.slots.keyspace();
-        let has_credit = search.credit > 0;
-        let has_expired = |slot: &Slot| {
-            keyspace.may_have_expired(now, *slot)
-                && (has_credit || keyspace.has_much_expired(now, *slot))
-                && !self.topology.is_remote(*slot)
-        };
+        let has_expired =
+            |slot: &Slot| keyspace.may_have_expired(now, *slot) && !self.topology.is_remote(*slot);
         let mut examined = 0;
         let mut freed = 0;
         for slot in slots.filter(has_expired) {
@@ -135,9 +104,8 @@ impl Memory {
                     progress = it.remove_expired(now, BUCKETS_PER_LOCK_MAX)
                 })
             {
-                examined += progress.buckets.max(1) as i64;
+                examined += progress.buckets.max(1);
                 freed += progress.bytes;
-                search.credit += progress.keys as i64 * CREDIT_PER_KEY;
             }
             let next = Slot::new(slot.get() + u16::from(progress.is_complete));
             search.next = next.unwrap_or(Slot::FIRST);
@@ -145,8 +113,11 @@ impl Memory {
                 break;
             }
         }
-        search.credit += (freed / BYTES_PER_CREDIT).cast_signed() - examined;
-        search.exhausted_ms = (examined == 0).then_some(now_ms);
+        if freed <= examined as u64 * BYTES_PER_BUCKET_MIN {
+            // A shorter round has seen all slots. It rests less, but even looking at all slots is too slow to repeat for each write.
+            let rest_ms = (REST_MS * examined as u64 / BUCKETS_PER_ROUND as u64).max(1);
+            search.rests_until_ms = clock::boot_millis() + rest_ms;
+        }
         (examined > 0).then_some(freed)
     }
 

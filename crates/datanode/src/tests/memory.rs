@@ -353,7 +353,7 @@ async fn expired_keys_and_fields_make_room_before_a_key_is_evicted_or_a_write_is
         let lock = || node.slots.keyspace().lock(db.slot_of(b""));
         let mut live_keys = 0_u32;
         while node.slots.keyspace().used_bytes() < LIMIT / 100 * 90 {
-            lock().entries().put(UnixMillis(1), db, &live_keys.to_le_bytes(), &[0; 100], None);
+            lock().entries().put(UnixMillis(1), db, &live_keys.to_le_bytes(), &[0; 1000], None);
             live_keys += 1;
         }
         // No scheduled scan runs here, and each of these values has expired when it is written.
@@ -377,5 +377,26 @@ async fn expired_keys_and_fields_make_room_before_a_key_is_evicted_or_a_write_is
             until("the next millisecond", || annulet_net::clock::boot_millis() > written_ms).await;
         }
         assert_eq!(stats::get(&node.memory.evicted), 0, "{policy}");
+    }
+}
+
+#[tokio::test]
+async fn the_search_for_expired_keys_rests_after_a_round_that_has_freed_little() {
+    const KEYS: u32 = 100_000;
+    for (expired_share, rests) in [(200, true), (4, false)] {
+        let member = Member::with(Config { maxmemory: "0".to_owned(), ..Config::default() });
+        member.thaw();
+        let node = &member.node;
+        let db = Db::unsharded(0).expect("a database");
+        let lock = || node.slots.keyspace().lock(db.slot_of(b""));
+        for key in 0..KEYS {
+            let deadline = (key % expired_share == 0).then_some(UnixMillis(2));
+            lock().entries().put(UnixMillis(1), db, &key.to_le_bytes(), &[0; 40], deadline);
+        }
+        // Not even the removal of all expired keys is enough, and the policy evicts nothing.
+        node.memory.set_max(node.slots.keyspace().used_bytes() / 2);
+        assert!(!node.memory.evict_to_fit(db, None));
+        let left = lock().entries().remove_expired(UnixMillis(2), usize::MAX).keys;
+        assert_eq!(left > 0, rests, "{left} expired keys are left");
     }
 }

@@ -35,7 +35,7 @@ const PROMPT_BUCKETS_MAX: usize = 64;
 /// In a larger table, a single expired entry waits this long per bucket before a scan starts.
 const DELAY_PER_BUCKET_MS: u64 = 16;
 /// Longest time that an expired entry waits for a scan.
-pub(crate) const DELAY_MS_MAX: u64 = 60_000;
+const DELAY_MS_MAX: u64 = 60_000;
 
 /// For each slot, a time before which none of its keys or hash fields expires. A removal does not raise it, only the next scan does.
 #[derive(Debug)]
