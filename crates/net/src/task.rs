@@ -35,6 +35,14 @@ pub fn preemption_point() {
     let _ = rustix::process::getpid();
 }
 
+/// Lets the other threads that wait for this core run, between two steps of background work. No lock may be held.
+///
+/// Without this, a worker that has a request waits until the time slice of the calling thread ends, which takes milliseconds.
+pub fn yield_core() {
+    #[cfg(not(annulet_sim))]
+    std::thread::yield_now();
+}
+
 /// Runs `work` like [`thread`], with a lower priority than threads that serve clients.
 ///
 /// # Errors

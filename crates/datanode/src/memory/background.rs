@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_net::{clock, process};
+use annulet_net::{clock, process, task};
 
 use super::expiry::ExpiryGrace;
 use super::headroom::EvictionHeadroom;
@@ -71,6 +71,7 @@ impl Memory {
                     break;
                 }
                 active_at = woken_at;
+                task::yield_core();
                 if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
                     tokio::task::yield_now().await;
                     break;

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_net::{clock, random};
+use annulet_net::{clock, random, task};
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::{DbKind, EvictionRule, Evictor};
 
@@ -160,6 +160,7 @@ impl SharedEviction {
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
                     has_skipped.set(has_skipped.get() || round.are_all_pinned);
                     memory.dispose_of_evicted(round);
+                    task::yield_core();
                 }
                 // A replica that is not full yet may only have asked for expired keys.
                 if stream
