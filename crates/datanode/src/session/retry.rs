@@ -88,22 +88,26 @@ pub(crate) struct Retry<'a> {
     node: &'a Node,
     changes: tokio::sync::watch::Receiver<u64>,
     backoff: Backoff,
-    /// The time at which the command times out, in milliseconds since boot. It is extended while the slot is expected to become
-    /// available.
-    pub(super) deadline: u64,
+    /// The time from which the timeout counts, in milliseconds since boot. It restarts while the slot is expected to become available.
+    pub(super) since_ms: u64,
     renewals: u32,
 }
 
 impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
-        let deadline = clock::boot_millis() + node.settings.initial.forward_timeout_ms;
+        let since_ms = clock::boot_millis();
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self { node, changes: node.slots.changes(), backoff, deadline, renewals: 0 }
+        Self { node, changes: node.slots.changes(), backoff, since_ms, renewals: 0 }
+    }
+
+    /// Returns the time at which the command times out, in milliseconds since boot.
+    pub(super) fn deadline(&self) -> u64 {
+        self.since_ms + self.node.settings.initial.forward_timeout_ms
     }
 
     /// Restarts the command's timeout, because the command has made progress.
     pub(super) fn renew(&mut self) {
-        self.deadline = clock::boot_millis() + self.node.settings.initial.forward_timeout_ms;
+        self.since_ms = clock::boot_millis();
     }
 
     /// Sleeps before the command's next attempt: for the back-off delay, or until the state or ownership of slots changes on this
@@ -112,9 +116,9 @@ impl<'a> Retry<'a> {
     /// # Errors
     /// Returns the error for the client if the deadline has passed and the timeout does not restart.
     pub(super) async fn wait(&mut self, slot: Slot, reason: &WaitReason) -> Result<(), Error> {
-        let pause = self.backoff.next_wait().min(notify::until(self.deadline));
+        let pause = self.backoff.next_wait().min(notify::until(self.deadline()));
         let _ = tokio::time::timeout(pause, self.changes.changed()).await;
-        if clock::boot_millis() < self.deadline {
+        if clock::boot_millis() < self.deadline() {
             return Ok(());
         }
         let ends_by_itself = match reason {

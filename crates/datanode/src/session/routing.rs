@@ -18,4 +18,3 @@ pub(super) mod owners;
 mod response;
 pub(super) mod split;
 pub(super) mod start;
-mod timeout;

@@ -66,8 +66,8 @@ pub(crate) trait ResponseHandler {
     /// answers will come.
     fn answered(&self, token: usize, answer: LinkResponse<'_>) -> bool;
 
-    /// Tells the handler the new deadline of a request, after a partial answer has extended it.
-    fn waits_until(&self, _token: usize, _deadline: u64) {}
+    /// Tells the handler that a partial answer has restarted the timeout of a request. `now_ms` is the time since boot.
+    fn note_progress(&self, _token: usize, _now_ms: u64) {}
 
     /// Tells the handler that one of its requests has been unanswered for [`SWEEP_INTERVAL`] or longer. The link repeats this call
     /// until the answer comes. The handler must not use the link meanwhile.
@@ -463,8 +463,9 @@ impl PeerLink {
         if ended {
             state.pending.remove(id);
         } else if let Some(waiting) = state.pending.get_mut(id) {
-            waiting.deadline = clock::boot_millis() + waiting.timeout_ms;
-            in_flight.0.waits_until(in_flight.1, waiting.deadline - ANSWER_GRACE_MS);
+            let now_ms = clock::boot_millis();
+            waiting.deadline = now_ms + waiting.timeout_ms;
+            in_flight.0.note_progress(in_flight.1, now_ms);
         }
     }
 

@@ -80,7 +80,8 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
                     Err(reason) => reason.into(),
                 },
                 Some(route) => {
-                    match split::send(shared, route, head, retry.deadline, args).response().await {
+                    match split::send(shared, route, head, retry.deadline(), args).response().await
+                    {
                         PeerResponse::Reply(done) => break done,
                         PeerResponse::NotOwner | PeerResponse::Answer(_) => WaitReason::Unavailable,
                         PeerResponse::Overloaded => WaitReason::Overloaded,

@@ -94,9 +94,9 @@ pub(crate) struct WorkerRouting {
 /// The state with which a connection starts, forwards and retries the commands that could not run at once.
 pub(crate) struct RoutingState {
     pub(crate) worker: Rc<WorkerRouting>,
-    /// The deadline for all commands that are queued from the current batch of pipelined requests, in milliseconds since this machine
+    /// The arrival time of all commands that are queued from the current batch of pipelined requests, in milliseconds since this machine
     /// booted. It is 0 until the first of them is queued.
-    pub(crate) deadline: Cell<u64>,
+    pub(crate) arrival_ms: Cell<u64>,
     /// True while the connection's retry task is running. That task retries the queued commands that could not run.
     pub(crate) is_retrying: Cell<bool>,
     /// Wakes the connection's retry task when one more queued command could not run and needs a retry.
@@ -129,7 +129,7 @@ impl RoutingState {
     pub(super) fn new(worker: Rc<WorkerRouting>) -> Self {
         Self {
             worker,
-            deadline: Cell::new(0),
+            arrival_ms: Cell::new(0),
             is_retrying: Cell::new(false),
             stalled: Signal::default(),
             tried_at_change: Cell::new(u64::MAX),

@@ -33,8 +33,8 @@ pub(crate) struct SentCommand {
     pub(crate) spec: &'static Spec,
     pub(crate) slot: Slot,
     pub(crate) end: usize,
-    /// The deadline that the command got when it arrived, before any extension.
-    pub(crate) first_deadline: u64,
+    /// When the command arrived, in milliseconds since this machine booted.
+    pub(crate) arrival_ms: u64,
     /// True once the command has been answered, or has been queued again for a retry.
     pub(crate) settled: bool,
     /// True if the command is sent in a coalesced frame, together with identical reads. It is then left out of its own frame's message.
@@ -49,8 +49,8 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) owner: O,
     pub(crate) db: Db,
     pub(crate) version: Version,
-    /// The earliest deadline among the commands of this batch, in milliseconds since this machine booted.
-    pub(crate) deadline: u64,
+    /// The earliest time [from which a timeout counts](super::order::PendingCommand::waiting_since_ms) among the commands of this batch.
+    pub(crate) since_ms: u64,
     /// The version of the cluster topology that was used to find the receiving node for the first command of this batch. Later
     /// commands may have used a newer version.
     pub(crate) topology: u64,
@@ -92,14 +92,14 @@ impl<O> ForwardFrame<O> {
     pub(crate) fn new(
         route: Route<O>,
         head: RequestHead,
-        deadline: u64,
+        since_ms: u64,
         FrameBuffers { requests, commands }: FrameBuffers,
     ) -> Self {
         Self {
             owner: route.owner,
             db: head.db,
             version: head.version,
-            deadline,
+            since_ms,
             topology: route.topology,
             requests,
             commands,
@@ -135,7 +135,7 @@ impl<O> ForwardFrame<O> {
         &mut self,
         slot: Slot,
         (reply_index, head): (ReplyIndex, RequestHead),
-        first_deadline: u64,
+        arrival_ms: u64,
         write: impl FnOnce(&mut BytesMut),
     ) -> usize {
         let start = self.requests.len();
@@ -146,7 +146,7 @@ impl<O> ForwardFrame<O> {
             spec: head.spec,
             slot,
             end,
-            first_deadline,
+            arrival_ms,
             settled: false,
             is_coalesced: false,
             is_measured: false,

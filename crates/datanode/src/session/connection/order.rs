@@ -9,7 +9,7 @@
 //! - A command that did not run goes back into its slot queue, at the position of its request. The slot queue continues only
 //!   when none of its commands is in a frame any more.
 //! - A command on several slots starts when it is first in all of its slot queues. It occupies those queues until it has ended.
-//! - A command's deadline is never earlier than that of the command before it on its slot, because that command may take long.
+//! - The progress of a command counts for the commands behind it on its slot, so that they do not time out while it takes long.
 //!
 //! The commands of one slot therefore run in the order in which they were sent, however often the slot changes its owner.
 //! Commands on different slots do not wait for each other.
@@ -18,7 +18,6 @@ mod command;
 mod sending;
 mod slot_queue;
 
-use std::cell::Cell;
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasherDefault;
@@ -150,7 +149,7 @@ impl<O: PartialEq> CommandOrder<O> {
         &mut self,
         slot: Slot,
         (reply_index, head, length): (ReplyIndex, RequestHead, usize),
-        deadline: u64,
+        arrival_ms: u64,
         route: impl FnOnce() -> Option<Route<O>>,
         write: impl FnOnce(&mut BytesMut),
     ) -> bool {
@@ -158,7 +157,7 @@ impl<O: PartialEq> CommandOrder<O> {
         let id = match self.slot_queues.get_mut(&slot) {
             None => {
                 let Some(route) = route() else { return false };
-                let id = self.open_frame(route, (head, length), deadline);
+                let id = self.open_frame(route, (head, length), arrival_ms);
                 self.slot_queues
                     .insert(slot, SlotQueue::new(SlotQueueState::Frame { id, commands: 1 }));
                 id
@@ -174,7 +173,7 @@ impl<O: PartialEq> CommandOrder<O> {
         };
         if let Some(frame) = &mut self.frames[id] {
             self.len += 1;
-            self.bytes += frame.add(slot, (reply_index, head), deadline, write);
+            self.bytes += frame.add(slot, (reply_index, head), arrival_ms, write);
         }
         true
     }
@@ -254,8 +253,10 @@ impl<O: PartialEq> CommandOrder<O> {
             }
             return false;
         }
-        let deadline = command.deadline.get();
-        match executor.attempt(slot, &command, slot_queue.wait_reason()) {
+        let mut progress_ms = slot_queue.progress_ms();
+        let outcome = executor.attempt(slot, &command, slot_queue.wait_reason(), &mut progress_ms);
+        slot_queue.set_progress_ms(progress_ms);
+        match outcome {
             AttemptOutcome::Settled => {
                 slot_queue.pop_if(|_| true);
                 self.forget(&command);
@@ -266,16 +267,14 @@ impl<O: PartialEq> CommandOrder<O> {
                 false
             }
             AttemptOutcome::Stalled(wait_reason) => {
-                if command.deadline.get() > deadline {
-                    slot_queue.extend(command.deadline.get());
-                }
                 slot_queue.state = SlotQueueState::Stalled;
                 slot_queue.set_wait_reason(wait_reason);
                 self.stall(slot);
                 false
             }
             AttemptOutcome::NotOwner(route) => {
-                let id = self.open_frame(route, (command.head, command.request.len()), deadline);
+                let since_ms = command.waiting_since_ms(progress_ms);
+                let id = self.open_frame(route, (command.head, command.request.len()), since_ms);
                 self.load(slot, id);
                 false
             }
@@ -291,8 +290,10 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Starts the task of a command that is first in the queues of all its slots. The command leaves those queues, and occupies the slots.
     fn start(&mut self, command: Rc<PendingCommand>, executor: &mut impl Executor<O>) {
+        let mut progress_ms = 0;
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
+                progress_ms = progress_ms.max(slot_queue.progress_ms());
                 let first = slot_queue.pop_if(|first| first.reply_index == command.reply_index);
                 debug_assert!(
                     first.is_some(),
@@ -301,7 +302,7 @@ impl<O: PartialEq> CommandOrder<O> {
                 slot_queue.state = SlotQueueState::Command;
             }
         }
-        executor.start(command);
+        executor.start(command, progress_ms);
     }
 
     fn forget(&mut self, command: &PendingCommand) {
@@ -315,7 +316,7 @@ impl<O: PartialEq> CommandOrder<O> {
         &mut self,
         route: Route<O>,
         (head, length): (RequestHead, usize),
-        deadline: u64,
+        since_ms: u64,
     ) -> FrameId {
         if self.latest_frames.len() <= route.index {
             self.latest_frames.resize(route.index + 1, 0);
@@ -339,7 +340,7 @@ impl<O: PartialEq> CommandOrder<O> {
             (self.frames.len() - 1, FrameBuffers::default())
         });
         self.spare_bytes -= buffers.memory_bytes();
-        self.frames[id] = Some(ForwardFrame::new(route, head, deadline, buffers));
+        self.frames[id] = Some(ForwardFrame::new(route, head, since_ms, buffers));
         *latest = id;
         self.open.push_back(id);
         id
@@ -357,9 +358,10 @@ impl<O: PartialEq> CommandOrder<O> {
         while let Some(command) = slot_queue
             .pop_if(|next| next.slots.len() == 1 && frame.takes(next.head, next.request.len()))
         {
-            frame.deadline = frame.deadline.min(command.deadline.get());
+            let since_ms = command.waiting_since_ms(slot_queue.progress_ms());
+            frame.since_ms = frame.since_ms.min(since_ms);
             let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
-            frame.add(slot, (command.reply_index, command.head), command.first_deadline, write);
+            frame.add(slot, (command.reply_index, command.head), command.arrival_ms, write);
             commands += 1;
         }
         slot_queue.state = SlotQueueState::Frame { id, commands };
@@ -415,21 +417,11 @@ impl<O: PartialEq> CommandOrder<O> {
         unsettled.into_iter().map(judge).collect()
     }
 
-    /// Extends the deadline of a command that runs as a task, and of all commands that wait behind it for the same slots.
-    pub(crate) fn extend(&mut self, command: &PendingCommand, deadline: u64) {
-        command.deadline.set(command.deadline.get().max(deadline));
-        for slot in &command.slots {
-            if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
-                slot_queue.extend(deadline);
-            }
-        }
-    }
-
     /// Records the outcome of the command at `index` in the forwarded batch `id`. A command that did not run goes back into the queue
     /// of its slot. Later calls for the same command are ignored.
     pub(crate) fn settle(&mut self, id: FrameId, index: usize, settled: FrameOutcome) {
         let Some(frame) = self.frames.get_mut(id).and_then(Option::as_mut) else { return };
-        let deadline = frame.deadline;
+        let since_ms = frame.since_ms;
         let Some(sent) = frame.commands.get_mut(index).filter(|sent| !sent.settled) else { return };
         sent.settled = true;
         frame.unsettled -= 1;
@@ -454,8 +446,7 @@ impl<O: PartialEq> CommandOrder<O> {
                     head: RequestHead { spec: sent.spec, db: frame.db, version: frame.version },
                     slots: SmallVec::from_slice(&[sent.slot]),
                     request: frame.request(index).to_vec(),
-                    deadline: Cell::new(deadline),
-                    first_deadline: sent.first_deadline,
+                    arrival_ms: sent.arrival_ms,
                 }));
                 if let FrameOutcome::Stalled(wait_reason) = settled {
                     slot_queue.set_wait_reason(wait_reason);
@@ -466,8 +457,7 @@ impl<O: PartialEq> CommandOrder<O> {
         if is_free && slot_queue.first().is_none() {
             entry.remove();
         } else if is_free {
-            slot_queue.extend(deadline);
-            self.free(sent.slot);
+            self.free(sent.slot, since_ms);
         }
         if has_ended {
             self.end_frame(id);
@@ -485,10 +475,11 @@ impl<O: PartialEq> CommandOrder<O> {
     }
 
     /// Lets the commands that are queued for `slot` continue, now that no command on that slot is being forwarded or runs as a task.
-    /// If the slot's queue is empty, it is removed.
-    fn free(&mut self, slot: Slot) {
+    /// If the slot's queue is empty, it is removed. `progress_ms` is when the commands before them last made progress.
+    fn free(&mut self, slot: Slot, progress_ms: u64) {
         let Entry::Occupied(mut entry) = self.slot_queues.entry(slot) else { return };
         let slot_queue = entry.get_mut();
+        slot_queue.set_progress_ms(slot_queue.progress_ms().max(progress_ms));
         if slot_queue.first().is_none() {
             entry.remove();
         } else if slot_queue.wait_reason().is_some() {
@@ -505,41 +496,39 @@ impl<O: PartialEq> CommandOrder<O> {
         self.newly_stalled = true;
     }
 
-    /// Lets a command be tried again after its task has ended without running it.
-    pub(crate) fn put_back(&mut self, command: &Rc<PendingCommand>) {
+    /// Lets a command be tried again after its task has ended without running it. `progress_ms` is when the task last made progress.
+    pub(crate) fn put_back(&mut self, command: &Rc<PendingCommand>, progress_ms: u64) {
         self.end_lone();
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
                 slot_queue.insert(Rc::clone(command));
             }
-            self.free(*slot);
+            self.free(*slot, progress_ms);
         }
     }
 
-    /// Frees the slots of a command after its task has ended, so that the commands behind it can continue.
-    pub(crate) fn release(&mut self, command: &PendingCommand) {
+    /// Frees the slots of a command after its task has ended, so that the commands behind it can continue. `progress_ms` is when the task
+    /// last made progress.
+    pub(crate) fn release(&mut self, command: &PendingCommand, progress_ms: u64) {
         self.forget(command);
         if self.lone.take().is_some() {
             return;
         }
-        let deadline = command.deadline.get();
         for slot in &command.slots {
-            // The command's deadline may have been extended while it waited for another of its slots.
-            if let Some(slot_queue) = self.slot_queues.get(slot)
-                && slot_queue.first().is_some_and(|next| next.deadline.get() < deadline)
-            {
-                slot_queue.extend(deadline);
-            }
-            self.free(*slot);
+            self.free(*slot, progress_ms);
         }
     }
 
-    /// Returns one item for each slot whose first queued command waits for a retry: why that command could not run, and its deadline.
+    /// Returns one item for each slot whose first queued command waits for a retry: why that command could not run, and
+    /// [since when](PendingCommand::waiting_since_ms) it has waited.
     pub(crate) fn wait_reasons(&self) -> impl Iterator<Item = (&WaitReason, u64)> {
         self.stalled.iter().filter_map(|slot| {
             let slot_queue = self.slot_queues.get(slot)?;
             let SlotQueueState::Stalled = slot_queue.state else { return None };
-            Some((slot_queue.wait_reason()?, slot_queue.first()?.deadline.get()))
+            Some((
+                slot_queue.wait_reason()?,
+                slot_queue.first()?.waiting_since_ms(slot_queue.progress_ms()),
+            ))
         })
     }
 

@@ -413,15 +413,21 @@ impl ConnectionState {
         self.queued().0 + usize::from(self.barrier.is_running.get()) + self.held_count.get()
     }
 
+    /// Returns when a command times out that has [waited since](PendingCommand::waiting_since_ms) this time.
+    #[inline]
+    pub(crate) fn deadline(&self, since_ms: u64) -> u64 {
+        since_ms + self.node.settings.initial.forward_timeout_ms
+    }
+
     /// Returns whether this connection has an unfinished command on any of `slots`.
     pub(crate) fn has_queued(&self, slots: &[Slot]) -> bool {
         self.order.borrow().as_ref().is_some_and(|order| order.is_busy(slots))
     }
 
     /// Frees the slots of a command after its task has ended. Wakes the connection's loop to start the commands
-    /// behind it.
-    pub(crate) fn release(&self, command: &PendingCommand) {
-        self.order().release(command);
+    /// behind it. `progress_ms` is when the task last made progress.
+    pub(crate) fn release(&self, command: &PendingCommand, progress_ms: u64) {
+        self.order().release(command, progress_ms);
         self.count();
         self.wake.raise();
     }

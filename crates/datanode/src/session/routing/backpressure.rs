@@ -50,7 +50,7 @@ impl SendWindow {
 /// Lets the paused commands of a connection check the window again. The pause does not count towards their timeouts.
 #[cold]
 pub(super) fn resume(shared: &ConnectionState) {
-    shared.order().extend_unsent_frames(new_deadline(shared));
+    shared.order().note_window_progress(clock::boot_millis());
     if let Some(waits) = shared.routing.split_waits.get() {
         waits.resumed.notify_waiters();
     }
@@ -73,11 +73,12 @@ pub(super) struct SendPermit<'a> {
     _permit: Option<SemaphorePermit<'a>>,
 }
 
-/// Waits until a command that runs as a task may be forwarded. The wait does not count towards its timeout. Returns `None` if the
-/// connection has ended meanwhile.
+/// Waits until a command that runs as a task may be forwarded. The end of a wait counts as progress, and is stored in
+/// `progress_ms`. Returns `None` if the connection has ended meanwhile.
 pub(super) async fn wait_for_window<'a>(
     shared: &'a ConnectionState,
     command: &PendingCommand,
+    progress_ms: &mut u64,
 ) -> Option<SendPermit<'a>> {
     let is_admitted = || SendWindow::of(shared).admits(command.reply_index);
     // The replies to writes are small, and a short pipeline limits itself.
@@ -101,27 +102,23 @@ pub(super) async fn wait_for_window<'a>(
         // No task keeps a permit while it waits for the window. So the command that all others wait for always gets one.
         let permit = waits.permits.acquire().await.ok();
         if is_admitted() && !shared.is_abandoned() {
-            shared.order().extend(command, new_deadline(shared));
+            *progress_ms = clock::boot_millis();
             return Some(SendPermit { _permit: permit });
         }
     }
     None
 }
 
-/// Waits until the node has room for the large reply to a read, and returns the right to ask for it. The wait does not count towards
-/// the command's timeout.
+/// Waits until the node has room for the large reply to a read, and returns the right to ask for it. The end of the wait counts as
+/// progress, and is stored in `progress_ms`.
 pub(super) async fn wait_for_reply_room<'a>(
     shared: &'a ConnectionState,
-    command: &PendingCommand,
+    progress_ms: &mut u64,
 ) -> MutexGuard<'a, ()> {
     let turn = shared.node.clients.admission.repeated_reads.lock().await;
     if !shared.is_abandoned() {
         shared.node.clients.wait_for_reply_room().await;
     }
-    shared.order().extend(command, new_deadline(shared));
+    *progress_ms = clock::boot_millis();
     turn
-}
-
-fn new_deadline(shared: &ConnectionState) -> u64 {
-    clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms
 }

@@ -221,7 +221,7 @@ impl Coalescer {
                 db: frame.db,
                 version: frame.version,
                 topology: frame.topology,
-                deadline: frame.deadline,
+                deadline: first.connection.deadline(frame.since_ms),
                 requests: SmallVec::from_slice(&self.requests[sequences[0].requests.clone()]),
                 count,
                 timed_since_ms: Cell::new(None),
@@ -240,7 +240,7 @@ impl Coalescer {
                 reader.reads.push(CoalescedRead { index: candidate.index() as u8, position });
             }
             frame.coalesced += reads.len();
-            coalesced.deadline = coalesced.deadline.max(frame.deadline);
+            coalesced.deadline = coalesced.deadline.max(connection.deadline(frame.since_ms));
             coalesced.readers.get_mut().push(reader);
         }
         Some(Rc::new(coalesced))
@@ -262,14 +262,14 @@ fn largest_reply(outgoing: &OutgoingFrame, reads: &[(Candidate, u8)]) -> Option<
     largest
 }
 
-/// Returns whether reads of a connection may be coalesced at `now_ms`, if their frame has this deadline.
+/// Returns whether reads of a connection may be coalesced at `now_ms`, if their frame has waited since `since_ms`.
 #[inline]
-pub(super) fn may_coalesce(connection: &ConnectionState, deadline: u64, now_ms: u64) -> bool {
+pub(super) fn may_coalesce(connection: &ConnectionState, since_ms: u64, now_ms: u64) -> bool {
     let node = &connection.node;
     // A read that is in doubt needs its id, and each miss has to publish its own event.
     connection.in_doubt.borrow().is_none()
         && !node.pubsub.key_events.has_misses()
-        && deadline + AGE_MS_MAX >= now_ms + node.settings.initial.forward_timeout_ms
+        && since_ms + AGE_MS_MAX >= now_ms
 }
 
 /// Returns how many bytes of replies a worker may copy now. The coalesced reads of one connection's frame get no more than this either.
@@ -286,7 +286,7 @@ fn find_candidates(frames: &[OutgoingFrame], now_ms: u64, candidates: &mut Vec<C
     for (position, OutgoingFrame { connection, id }) in frames.iter().enumerate() {
         let order = connection.order();
         let Some(frame) = order.frame(*id) else { continue };
-        if !may_coalesce(connection, frame.deadline, now_ms) {
+        if !may_coalesce(connection, frame.since_ms, now_ms) {
             continue;
         }
         for (index, command) in frame.commands.iter().enumerate() {
@@ -380,11 +380,7 @@ impl CoalescedFrame {
         readers.retain_mut(|Reader { connection, frame: id, reads }| {
             let mut order = connection.order();
             if response.has_replies() {
-                connection.extend_frame(
-                    &mut order,
-                    *id,
-                    received_ms + node.settings.initial.forward_timeout_ms,
-                );
+                order.note_frame_progress(*id, received_ms);
             }
             let mut is_full = false;
             reads.retain(|read| {
@@ -462,8 +458,8 @@ impl ResponseHandler for CoalescedFrame {
         self.readers.borrow().is_empty()
     }
 
-    fn waits_until(&self, _token: usize, deadline: u64) {
-        self.readers.borrow().iter().for_each(|it| it.connection.waits_until(it.frame, deadline));
+    fn note_progress(&self, _token: usize, now_ms: u64) {
+        self.readers.borrow().iter().for_each(|it| it.connection.note_progress(it.frame, now_ms));
     }
 
     fn note_overdue(&self) {

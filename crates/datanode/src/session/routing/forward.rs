@@ -1,5 +1,9 @@
 //! Runs the queued commands that have one slot. Such a command runs on this node if it owns the slot, and is forwarded to the
 //! owner otherwise. It is retried until it has a reply or its deadline has passed.
+//!
+//! One rule gives the deadline of every queued command: the timeout counts from the command's arrival, or from the last progress of what
+//! the command waits for if that is later. A reply to an earlier command is progress, and so is a wait that will end by itself. An owner that
+//! cannot be reached has made no progress since its outage began.
 
 use std::rc::Rc;
 
@@ -10,8 +14,9 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 use super::backpressure::{self, SendWindow};
+use super::owners::check_outages;
 use super::response::{change, is_repeatable};
-use super::{offload, outbox, split, timeout};
+use super::{offload, outbox, split};
 use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
@@ -43,8 +48,8 @@ pub(super) fn start(shared: &Rc<ConnectionState>) {
     shared.routing.is_paused.set(window != SendWindow::Open);
     if shared.order().has_unsent_frames() {
         outbox::add_frames(shared, window);
-        // `send_alone` has queued its frame's other commands again. They go into new frames, because a pause extends only the
-        // deadlines of frames.
+        // `send_alone` has queued its frame's other commands again. They go into new frames, because the end of a pause
+        // counts as progress only for frames.
         if window != SendWindow::Open {
             advance(shared);
         }
@@ -64,7 +69,10 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
     let newly_stalled = order.take_newly_stalled();
     drop(order);
-    executor.started.into_iter().for_each(|command| spawn(shared, command));
+    executor
+        .started
+        .into_iter()
+        .for_each(|(command, progress_ms)| spawn(shared, command, progress_ms));
     if newly_stalled {
         match shared.routing.is_retrying.replace(true) {
             true => shared.routing.stalled.raise(),
@@ -74,13 +82,14 @@ fn advance(shared: &Rc<ConnectionState>) {
 }
 
 /// Starts the task of a command that is slow, has several slots, or is a forwarded read that waits for room for its reply.
-pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
+/// `progress_ms` is when the commands before it last made progress, or 0.
+pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>, progress_ms: u64) {
     match command.slots[..] {
         [slot] if is_repeatable(command.head.spec) && shared.node.topology.is_remote(slot) => {
-            split::spawn(shared, command)
+            split::spawn(shared, command, progress_ms)
         }
         [] | [_] => offload::spawn(shared, command),
-        _ => split::spawn(shared, command),
+        _ => split::spawn(shared, command, progress_ms),
     }
 }
 
@@ -119,32 +128,26 @@ async fn retry(shared: Rc<ConnectionState>) {
 /// Returns `None` if no command waits for a retry. `soon` is the time at which to retry an unreachable or overloaded node.
 fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
     let order = shared.order();
-    let tries = order.wait_reasons().map(|(wait_reason, deadline)| match wait_reason {
-        // The attempt has to come early enough to renew the deadline.
-        WaitReason::Stalled(_) | WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => {
-            deadline.min(soon + shared.node.settings.initial.forward_timeout_ms / 4)
-        }
-        WaitReason::NoOwner => deadline,
-        WaitReason::AwaitingCommit => redirect_deadline(shared, deadline),
+    let tries = order.wait_reasons().map(|(wait_reason, since_ms)| match wait_reason {
+        // The attempts are close enough together that time is left for a new owner when a stall ends.
+        WaitReason::Stalled(_) | WaitReason::StalledAtOwner(_) | WaitReason::Unavailable => shared
+            .deadline(since_ms)
+            .min(soon + shared.node.settings.initial.forward_timeout_ms / 4),
+        WaitReason::NoOwner => shared.deadline(since_ms),
+        WaitReason::AwaitingCommit => since_ms + REDIRECT_DELAY_MS,
         WaitReason::Overloaded
         | WaitReason::UnreadReplies
         | WaitReason::NoRoomForReply
-        | WaitReason::Unreachable(_) => deadline.min(soon),
+        | WaitReason::Unreachable(_) => shared.deadline(since_ms).min(soon),
     });
     tries.min()
-}
-
-/// Returns the time at which a command stops waiting for its slot to finish migrating to this node, and gets `-MOVED` instead.
-/// `deadline` is the time at which the command would time out.
-fn redirect_deadline(shared: &ConnectionState, deadline: u64) -> u64 {
-    deadline.saturating_sub(shared.node.settings.initial.forward_timeout_ms) + REDIRECT_DELAY_MS
 }
 
 /// Tries to run a connection's queued commands on this node. Slow commands and commands on several slots are collected in `started`,
 /// for the caller to start as tasks.
 struct LocalExecutor<'a> {
     shared: &'a Rc<ConnectionState>,
-    started: Vec<Rc<PendingCommand>>,
+    started: Vec<(Rc<PendingCommand>, u64)>,
 }
 
 impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
@@ -153,6 +156,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         slot: Slot,
         command: &PendingCommand,
         last: Option<&WaitReason>,
+        progress_ms: &mut u64,
     ) -> AttemptOutcome<Rc<PeerLink>> {
         let shared = self.shared;
         let now = clock::boot_millis();
@@ -170,21 +174,17 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             && node.topology.view().owner(slot) == Some(&node.topology.me())
         {
             // This is backpressure. The command waits for as long as the client needs to read its replies.
-            command.deadline.set(now + node.settings.initial.forward_timeout_ms);
+            *progress_ms = now;
             return AttemptOutcome::Stalled(WaitReason::UnreadReplies);
         }
-        let deadline = command.deadline.get();
-        let is_late = now >= deadline;
+        let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
         if let Some(reason) = shared.pending_failover_reason(slot) {
             let wait_reason = WaitReason::Unreachable(reason);
-            if !is_late {
+            if !is_late(*progress_ms) {
                 return AttemptOutcome::Stalled(wait_reason);
             }
-            shared.fail(
-                command.reply_index,
-                command.head.spec,
-                &wait_reason.error(&node.network, slot),
-            );
+            let error = wait_reason.error(&node.network, slot);
+            shared.fail(command.reply_index, command.head.spec, &error);
             return AttemptOutcome::Settled;
         }
         let redirects = shared.redirects(command.head.db);
@@ -192,12 +192,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             Ok(()) => return AttemptOutcome::Settled,
             Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
             Err(NotRun::Stalled(stall)) => {
-                let timeout_ms = node.settings.initial.forward_timeout_ms;
-                // The deadline is renewed early enough that there is time left to ask a new owner.
-                if now + timeout_ms / 2 >= deadline
-                    && stall.ends_by_itself(node.network.has_namenode())
-                {
-                    command.deadline.set(now + timeout_ms);
+                if stall.ends_by_itself(node.network.has_namenode()) {
+                    *progress_ms = now;
                 }
                 WaitReason::Stalled(stall)
             }
@@ -205,7 +201,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             Err(NotRun::NotOwner)
                 if redirects
                     && is_about_to_be_ours(shared, slot)
-                    && now < redirect_deadline(shared, deadline) =>
+                    && now < command.waiting_since_ms(*progress_ms) + REDIRECT_DELAY_MS =>
             {
                 WaitReason::AwaitingCommit
             }
@@ -219,18 +215,20 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
                 None => WaitReason::NoOwner,
             },
             Err(NotRun::NotOwner) => {
-                if let Err(error) = timeout::check_outages(shared, command, now) {
+                if let Err(error) = check_outages(shared, command, progress_ms, now) {
                     shared.fail(command.reply_index, command.head.spec, &error);
                     return AttemptOutcome::Settled;
                 }
                 match shared.route(&shared.node.topology.view(), slot) {
-                    Some(route) if !is_late => return AttemptOutcome::NotOwner(route),
+                    Some(route) if !is_late(*progress_ms) => {
+                        return AttemptOutcome::NotOwner(route);
+                    }
                     Some(_) => last.cloned().unwrap_or_else(overdue),
                     None => WaitReason::NoOwner,
                 }
             }
         };
-        if now < command.deadline.get() {
+        if !is_late(*progress_ms) {
             return AttemptOutcome::Stalled(wait_reason);
         }
         shared.fail(
@@ -241,8 +239,8 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         AttemptOutcome::Settled
     }
 
-    fn start(&mut self, command: Rc<PendingCommand>) {
-        self.started.push(command);
+    fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64) {
+        self.started.push((command, progress_ms));
     }
 }
 

@@ -23,12 +23,10 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
             has_run = run(&shared, &command).await;
         }
         // The time for which it has waited and run counts neither for it nor for those behind it.
-        let deadline = clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms;
-        shared.order().extend(&command, deadline);
         if has_run {
-            shared.release(&command);
+            shared.release(&command, clock::boot_millis());
         } else {
-            shared.order().put_back(&command);
+            shared.order().put_back(&command, clock::boot_millis());
             shared.wake.raise();
         }
     });

@@ -67,7 +67,7 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>, window: SendWindow) {
         match delay_ms > 0
             && frame.only_reads
             && !link.is_idle()
-            && may_coalesce(shared, frame.deadline, now_ms + delay_ms)
+            && may_coalesce(shared, frame.since_ms, now_ms + delay_ms)
         {
             true => outbox.push(link.index + 1, delay_ms, outgoing),
             false => outbox.push(0, 0, outgoing),
@@ -153,12 +153,13 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     let ids = ids.as_deref().unwrap_or_default();
     connection.debug_assert_retries_have_ids(commands, ids);
     let handler = Rc::clone(connection) as Rc<dyn ResponseHandler>;
-    let sent = frame.owner.ask((handler, id), now_ms, frame.deadline, |id, out| {
+    let deadline = connection.deadline(frame.since_ms);
+    let sent = frame.owner.ask((handler, id), now_ms, deadline, |id, out| {
         ForwardRequest {
             id,
             db: frame.db,
             version: frame.version,
-            budget_ms: frame.deadline.saturating_sub(now_ms),
+            budget_ms: deadline.saturating_sub(now_ms),
             topology: frame.topology,
             count: count as u32,
             requests,

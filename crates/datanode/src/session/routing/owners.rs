@@ -1,11 +1,14 @@
-//! Groups the keys of a command by the node that owns them.
+//! Groups the keys of a command by the node that owns them, and checks whether those nodes can be reached.
 
 use std::ops::Range;
 
+use annulet_resp::Error;
 use annulet_ring::Slot;
 
+use crate::session::connection::order::PendingCommand;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
+use crate::session::retry::WaitReason;
 
 /// Sorts the indices of a command's keys by the owners of their slots, according to the current topology. The keys of one owner keep
 /// their order. Returns each owner with the range of `keys` that it owns.
@@ -33,4 +36,31 @@ pub(crate) fn sort_by_owner(
         start += group.len();
     }
     owners
+}
+
+/// Sets `progress_ms` back to the beginning of an outage of one of the command's owners. Otherwise the replies of other owners would
+/// keep the command waiting.
+///
+/// # Errors
+/// Returns the error for the client if an owner is unreachable and the command has timed out.
+pub(super) fn check_outages(
+    shared: &ConnectionState,
+    command: &PendingCommand,
+    progress_ms: &mut u64,
+    now_ms: u64,
+) -> Result<(), Error> {
+    if *progress_ms <= command.arrival_ms && now_ms < shared.deadline(command.arrival_ms) {
+        return Ok(());
+    }
+    let network = &shared.node.network;
+    let view = shared.node.topology.view();
+    for &slot in &command.slots {
+        if let Some(outage) = view.owner(slot).and_then(|it| network.unreachable.outage(it)) {
+            *progress_ms = outage.since_ms.min(*progress_ms);
+            if now_ms >= shared.deadline(command.waiting_since_ms(*progress_ms)) {
+                return Err(WaitReason::Unreachable(outage.reason).error(network, slot));
+            }
+        }
+    }
+    Ok(())
 }

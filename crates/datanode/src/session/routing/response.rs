@@ -48,8 +48,8 @@ impl ResponseHandler for ConnectionState {
         has_ended
     }
 
-    fn waits_until(&self, id: usize, deadline: u64) {
-        self.extend_frame(&mut self.order(), id, deadline);
+    fn note_progress(&self, id: usize, now_ms: u64) {
+        self.order().note_frame_progress(id, now_ms);
     }
 
     fn note_overdue(&self) {
@@ -67,21 +67,6 @@ impl ConnectionState {
         self.routing.tried_at_change.set(self.routing.tried_at_change.get().min(change));
     }
 
-    /// Extends the deadline of the frame `id`, because its owner is making progress. The unsent frames get the same extension, because
-    /// they wait for the frames in flight.
-    #[inline]
-    pub(super) fn extend_frame(
-        &self,
-        order: &mut CommandOrder<Rc<PeerLink>>,
-        id: FrameId,
-        deadline: u64,
-    ) {
-        if let Some(frame) = order.frame_mut(id) {
-            frame.deadline = frame.deadline.max(deadline);
-        }
-        order.extend_unsent_frames(deadline);
-    }
-
     /// Handles another node's response to a batch of forwarded commands. Stores the replies, and queues the commands that did not run
     /// for a retry.
     fn settle_frame(&self, id: FrameId, response: ForwardResponse<'_>, received_ms: u64) {
@@ -94,11 +79,7 @@ impl ConnectionState {
                 frame.owner.queue_delay.add_sample(sent_ms, received_ms);
             }
             // The owner makes progress: the rest of a pipeline that it slows down must not time out.
-            self.extend_frame(
-                &mut order,
-                id,
-                received_ms + self.node.settings.initial.forward_timeout_ms,
-            );
+            order.note_frame_progress(id, received_ms);
         }
         let mut index = 0;
         for result in response.results() {
@@ -176,8 +157,7 @@ impl ConnectionState {
                 let reason = match result {
                     ForwardResult::Overloaded => {
                         // Backpressure: the owner is up, and the commands that wait there end.
-                        let timeout_ms = self.node.settings.initial.forward_timeout_ms;
-                        self.extend_frame(order, id, clock::boot_millis() + timeout_ms);
+                        order.note_frame_progress(id, clock::boot_millis());
                         WaitReason::Overloaded
                     }
                     _ => WaitReason::Unreachable("it does not know the command".to_owned()),

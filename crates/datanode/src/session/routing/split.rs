@@ -16,8 +16,7 @@ use bytes::BytesMut;
 
 use super::backpressure::{wait_for_reply_room, wait_for_window};
 use super::merge::MergedReply;
-use super::owners::sort_by_owner;
-use super::timeout::check_outages;
+use super::owners::{check_outages, sort_by_owner};
 use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
@@ -38,29 +37,31 @@ use crate::util::notify::Signal;
 
 /// The initial size of the buffer for the request or the reply of one part, in bytes.
 const PART_BYTES: usize = 1024;
-/// The shortest extension of a deadline, in milliseconds. Shorter ones are skipped, because each extension visits all queued commands.
-const EXTENSION_MS_MIN: u64 = 100;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
-/// those slots must have finished.
+/// those slots must have finished. `progress_ms` is when they last made progress, or 0.
 ///
 /// A command with one slot is a read whose reply was dropped for lack of memory. Such reads are repeated one at a time.
-pub(crate) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>) {
+pub(crate) fn spawn(
+    shared: &Rc<ConnectionState>,
+    command: Rc<PendingCommand>,
+    mut progress_ms: u64,
+) {
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut parser = RequestParser::new(LIMITS);
-        let permit = wait_for_window(&shared, &command).await;
+        let permit = wait_for_window(&shared, &command, &mut progress_ms).await;
         if permit.is_none() {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
         } else if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
             let _turn = match command.slots.len() {
-                1 => Some(wait_for_reply_room(&shared, &command).await),
+                1 => Some(wait_for_reply_room(&shared, &mut progress_ms).await),
                 _ => None,
             };
             let args = parser.args(&command.request);
-            run(&shared, &command, args).await;
+            run(&shared, &command, args, &mut progress_ms).await;
         }
-        shared.release(&command);
+        shared.release(&command, progress_ms);
     });
 }
 
@@ -70,19 +71,21 @@ pub(crate) struct SplitRequest<'a> {
     pub(crate) args: Args<'a>,
 }
 
-async fn run(shared: &ConnectionState, command: &PendingCommand, args: Args<'_>) {
-    if let Err(error) = check_outages(shared, command, clock::boot_millis()) {
+async fn run(
+    shared: &ConnectionState,
+    command: &PendingCommand,
+    args: Args<'_>,
+    progress_ms: &mut u64,
+) {
+    if let Err(error) = check_outages(shared, command, progress_ms, clock::boot_millis()) {
         return shared.fail(command.reply_index, command.head.spec, &error);
     }
     let split = SplitRequest { head: command.head, args };
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
-    retry.deadline = command.deadline.get();
+    retry.since_ms = command.waiting_since_ms(*progress_ms);
     let merged = run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, None).await;
-    // If this command's timeout has restarted, the timeouts of the commands that are queued behind it restart too.
-    if retry.deadline >= command.deadline.get() + EXTENSION_MS_MIN {
-        shared.order().extend(command, retry.deadline);
-    }
+    *progress_ms = retry.since_ms;
     let mut report: CallReport = report.into_inner();
     let mut out = BytesMut::new();
     match merged {
@@ -151,7 +154,7 @@ async fn run_parts_until(
             .unwrap_or_default();
         shared.debug_assert_retries_have_ids(retry_as, &ids);
         let local =
-            send_parts(shared, split, &parts, std::mem::take(&mut todo), retry.deadline, &ids);
+            send_parts(shared, split, &parts, std::mem::take(&mut todo), retry.deadline(), &ids);
         if let Some((part, args)) = local {
             let dedup = retry_as.and_then(|index| shared.local_retry(index)).map(Box::new);
             run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());

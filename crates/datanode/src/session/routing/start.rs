@@ -1,6 +1,5 @@
 //! Starts a command with keys. It runs at once if this node can use its slots, and is queued for those slots otherwise.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use annulet_commands::{Mode, Run, Spec};
@@ -144,7 +143,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let reply_index = shared.reserve_reply();
     let head = request.head();
     let routing = &shared.routing;
-    let deadline = begin_batch(shared);
+    let arrival_ms = begin_batch(shared);
     let mut order = shared.order();
     let had_pop = routing.has_queued_pop.get() && !order.is_empty();
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
@@ -157,7 +156,8 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
                 SlotOwner::Remote(route) => Some(route),
                 SlotOwner::Local | SlotOwner::Missing => None,
             };
-        if order.join(slot, (reply_index, head, length), deadline, route, |out| request.write(out))
+        if order
+            .join(slot, (reply_index, head, length), arrival_ms, route, |out| request.write(out))
         {
             return;
         }
@@ -169,26 +169,24 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
         head,
         slots: slots.into(),
         request: bytes.into(),
-        deadline: Cell::new(deadline),
-        first_deadline: deadline,
+        arrival_ms,
     });
     if let Some(command) = ready {
-        forward::spawn(shared, command);
+        forward::spawn(shared, command, 0);
     }
 }
 
-/// Returns the deadline for a command that is queued now, in milliseconds since this machine booted. The first call for a batch of
+/// Returns the arrival time of a command that is queued now, in milliseconds since this machine booted. The first call for a batch of
 /// pipelined requests reads the clock and the topology, and the whole batch uses them.
 #[inline]
 fn begin_batch(shared: &ConnectionState) -> u64 {
     let routing = &shared.routing;
-    if routing.deadline.get() == 0 {
-        routing
-            .deadline
-            .set(clock::boot_millis() + shared.node.settings.initial.forward_timeout_ms);
+    if routing.arrival_ms.get() == 0 {
+        // The simulator's clock begins at 0.
+        routing.arrival_ms.set(clock::boot_millis().max(1));
         routing.worker.routes.borrow_mut().refresh(&shared.node);
     }
-    routing.deadline.get()
+    routing.arrival_ms.get()
 }
 
 /// Runs or forwards the queued commands that no longer wait for an earlier command on their slots. The connection's loop calls this
@@ -198,7 +196,7 @@ pub(crate) fn start_queued(shared: &Rc<ConnectionState>, unsent_bytes: usize) {
     if shared.has_any_queued() {
         forward::start(shared);
     }
-    shared.routing.deadline.set(0);
+    shared.routing.arrival_ms.set(0);
 }
 
 /// Resumes the commands that were paused because the client had too many unread replies. The connection's loop calls this after each

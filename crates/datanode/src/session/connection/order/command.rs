@@ -1,6 +1,5 @@
 //! A command that cannot run at once, and the outcomes of the attempts to run it.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use annulet_ring::Slot;
@@ -19,10 +18,16 @@ pub(crate) struct PendingCommand {
     pub(crate) slots: Slots,
     /// The command's request, encoded in RESP.
     pub(crate) request: Vec<u8>,
-    /// The time at which the command fails if it has not run, in milliseconds since this machine booted.
-    pub(crate) deadline: Cell<u64>,
-    /// The deadline that the command got when it arrived, before any extension.
-    pub(crate) first_deadline: u64,
+    /// When the command arrived, in milliseconds since this machine booted.
+    pub(crate) arrival_ms: u64,
+}
+
+impl PendingCommand {
+    /// Returns the time from which the command's timeout counts. It is the later of its arrival and `progress_ms`, which is the last
+    /// progress of what the command waits for.
+    pub(crate) fn waiting_since_ms(&self, progress_ms: u64) -> u64 {
+        self.arrival_ms.max(progress_ms)
+    }
 }
 
 /// The outcome of trying to run, on this node, the first of a connection's commands that wait for one slot.
@@ -41,16 +46,18 @@ pub(crate) enum AttemptOutcome<O> {
 /// that owns a slot.
 pub(crate) trait Executor<O> {
     /// Tries to run a command on this node, and returns the outcome. If the command was tried before, `last` says why it did not run.
+    /// `progress_ms` is when the commands of the slot last made progress, and the attempt may correct it.
     fn attempt(
         &mut self,
         slot: Slot,
         command: &PendingCommand,
         last: Option<&WaitReason>,
+        progress_ms: &mut u64,
     ) -> AttemptOutcome<O>;
 
     /// Starts a task for a command on several slots, or for a slow command. The task calls [`release`](super::CommandOrder::release) when the
-    /// command has ended.
-    fn start(&mut self, command: Rc<PendingCommand>);
+    /// command has ended. `progress_ms` is when the commands before it last made progress.
+    fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64);
 }
 
 /// What has happened to one command of a batch that was forwarded to another node.

@@ -42,13 +42,21 @@ impl<O: PartialEq> CommandOrder<O> {
         Some(id)
     }
 
-    /// Extends the deadlines of the unsent frames to at least `deadline`.
-    pub(crate) fn extend_unsent_frames(&mut self, deadline: u64) {
+    /// Notes that the owner of the frame `id` is making progress.
+    #[inline]
+    pub(crate) fn note_frame_progress(&mut self, id: FrameId, now_ms: u64) {
+        if let Some(frame) = self.frame_mut(id) {
+            frame.since_ms = now_ms;
+        }
+        self.note_window_progress(now_ms);
+    }
+
+    /// Notes that the frames in flight have made progress, or that a pause has ended. The unsent frames wait for both.
+    pub(crate) fn note_window_progress(&mut self, now_ms: u64) {
         for &id in &self.open {
-            let Some(frame) = self.frames[id].as_mut() else {
-                continue;
-            };
-            frame.deadline = frame.deadline.max(deadline);
+            if let Some(frame) = &mut self.frames[id] {
+                frame.since_ms = now_ms;
+            }
         }
     }
 }

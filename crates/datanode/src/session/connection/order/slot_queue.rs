@@ -19,6 +19,8 @@ struct WaitingCommands {
     queue: VecDeque<Rc<PendingCommand>>,
     /// Why the first command of the queue did not run when it was last tried. It is `None` if there is no such failed attempt.
     wait_reason: Option<WaitReason>,
+    /// When the commands of the slot last made progress, in milliseconds since boot. It is 0 if they have made none.
+    progress_ms: u64,
 }
 
 impl SlotQueue {
@@ -58,10 +60,15 @@ impl SlotQueue {
         self.waiting.get_or_insert_default().wait_reason = Some(wait_reason);
     }
 
-    /// Extends the deadline of each waiting command to at least `deadline`.
-    pub(super) fn extend(&self, deadline: u64) {
-        for command in self.waiting.iter().flat_map(|waiting| &waiting.queue) {
-            command.deadline.set(command.deadline.get().max(deadline));
+    /// Returns when the commands of the slot last made progress, in milliseconds since boot, or 0.
+    pub(super) fn progress_ms(&self) -> u64 {
+        self.waiting.as_ref().map_or(0, |waiting| waiting.progress_ms)
+    }
+
+    /// Sets the time of the last progress. It is not kept if no command has had to wait.
+    pub(super) fn set_progress_ms(&mut self, progress_ms: u64) {
+        if let Some(waiting) = &mut self.waiting {
+            waiting.progress_ms = progress_ms;
         }
     }
 }

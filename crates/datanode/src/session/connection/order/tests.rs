@@ -43,11 +43,12 @@ impl Executor<u8> for Remote {
         _: Slot,
         _: &PendingCommand,
         _: Option<&WaitReason>,
+        _: &mut u64,
     ) -> AttemptOutcome<u8> {
         AttemptOutcome::NotOwner(Route { owner: 1, index: 1, topology: 1 })
     }
 
-    fn start(&mut self, _: Rc<PendingCommand>) {}
+    fn start(&mut self, _: Rc<PendingCommand>, _: u64) {}
 }
 
 struct Connection {
@@ -72,9 +73,7 @@ impl Connection {
         }
         let request = request.as_bytes().to_vec();
         let slots = slots(numbers);
-        let deadline = Cell::new(10);
-        let command =
-            PendingCommand { reply_index, head, slots, request, deadline, first_deadline: 10 };
+        let command = PendingCommand { reply_index, head, slots, request, arrival_ms: 10 };
         assert!(self.order.wait(command).is_none(), "it waits for an earlier command");
         reply_index
     }
@@ -131,17 +130,17 @@ fn a_command_on_two_slots_waits_for_both_and_holds_both() {
     assert_eq!(requests, "a");
     assert_eq!(connection.next_to_send(), None);
     connection.order.settle(first, 0, FrameOutcome::Answered);
-    let mut starter = Starter(None);
+    let mut starter = Starter(None, 0);
     connection.order.advance(&mut starter);
     let both = starter.0.expect("both slots are free");
     assert_eq!(both.request, b"both");
     assert_eq!(connection.next_to_send(), None, "it holds both");
-    connection.order.release(&both);
+    connection.order.release(&both, 0);
     assert_eq!(connection.next_to_send().map(|(_, requests)| requests), Some("behind".to_owned()));
     assert!(!connection.order.is_busy(&slots(&[1])) && connection.order.is_busy(&slots(&[1, 2])));
 }
 
-struct Starter(Option<Rc<PendingCommand>>);
+struct Starter(Option<Rc<PendingCommand>>, u64);
 
 impl Executor<u8> for Starter {
     fn attempt(
@@ -149,12 +148,13 @@ impl Executor<u8> for Starter {
         _: Slot,
         _: &PendingCommand,
         _: Option<&WaitReason>,
+        _: &mut u64,
     ) -> AttemptOutcome<u8> {
         AttemptOutcome::Stalled(WaitReason::Unavailable)
     }
 
-    fn start(&mut self, command: Rc<PendingCommand>) {
-        self.0 = Some(command);
+    fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64) {
+        *self = Self(Some(command), progress_ms);
     }
 }
 
@@ -181,11 +181,25 @@ fn a_command_has_as_much_time_as_the_one_before_it_on_its_slot() {
     connection.queue(&[1], "long");
     let (first, _) = connection.next_to_send().expect("a frame");
     connection.queue(&[1], "behind");
-    connection.order.frame_mut(first).expect("a frame").deadline = 50;
+    connection.order.frame_mut(first).expect("a frame").since_ms = 50;
     connection.order.settle(first, 0, FrameOutcome::Again);
     let (again, requests) = connection.next_to_send().expect("a frame");
-    let deadline = connection.order.frame(again).expect("a frame").deadline;
-    assert_eq!((&*requests, deadline), ("longbehind", 50));
+    let since_ms = connection.order.frame(again).expect("a frame").since_ms;
+    assert_eq!((&*requests, since_ms), ("longbehind", 50));
+}
+
+#[test]
+fn a_command_that_comes_back_from_a_frame_does_not_inherit_the_age_of_an_earlier_one() {
+    let mut connection = Connection::new();
+    connection.queue(&[1], "early");
+    let route = || Some(Route { owner: 1, index: 1, topology: 1 });
+    let late = (connection.replies.reserve(), head("set"), 1);
+    assert!(connection.order.join(slot(2), late, 40, route, |_| {}));
+    let (both, _) = connection.next_to_send().expect("a frame");
+    connection.order.settle(both, 0, FrameOutcome::Answered);
+    connection.order.settle(both, 1, FrameOutcome::Again);
+    let (again, _) = connection.next_to_send().expect("a frame");
+    assert_eq!(connection.order.frame(again).expect("a frame").since_ms, 40);
 }
 
 #[test]
@@ -195,13 +209,13 @@ fn a_command_has_as_much_time_as_one_before_it_that_has_waited_for_another_slot(
     connection.queue(&[1, 2], "both");
     connection.queue(&[2], "behind");
     let (first, _) = connection.next_to_send().expect("a frame");
-    connection.order.frame_mut(first).expect("a frame").deadline = 50;
+    connection.order.frame_mut(first).expect("a frame").since_ms = 50;
     connection.order.settle(first, 0, FrameOutcome::Answered);
-    let mut starter = Starter(None);
+    let mut starter = Starter(None, 0);
     connection.order.advance(&mut starter);
-    connection.order.release(&starter.0.expect("both slots are free"));
+    connection.order.release(&starter.0.expect("both slots are free"), starter.1);
     let (behind, _) = connection.next_to_send().expect("a frame");
-    assert_eq!(connection.order.frame(behind).expect("a frame").deadline, 50);
+    assert_eq!(connection.order.frame(behind).expect("a frame").since_ms, 50);
 }
 
 #[test]

@@ -197,6 +197,7 @@ impl Executor<usize> for World {
         slot: Slot,
         command: &PendingCommand,
         _: Option<&WaitReason>,
+        _: &mut u64,
     ) -> AttemptOutcome<usize> {
         let number = number(&command.request);
         let known = self.commands[number];
@@ -216,7 +217,7 @@ impl Executor<usize> for World {
         }
     }
 
-    fn start(&mut self, command: Rc<PendingCommand>) {
+    fn start(&mut self, command: Rc<PendingCommand>, _: u64) {
         self.started.push(command);
     }
 }
@@ -331,14 +332,7 @@ impl Model {
 
     fn wait(&mut self, number: usize, reply_index: ReplyIndex, head: RequestHead, slots: Slots) {
         let request = number.to_le_bytes().to_vec();
-        let command = PendingCommand {
-            reply_index,
-            head,
-            slots,
-            request,
-            deadline: Cell::default(),
-            first_deadline: 0,
-        };
+        let command = PendingCommand { reply_index, head, slots, request, arrival_ms: 0 };
         let started = self.order(self.world.commands[number].connection).wait(command);
         self.world.started.extend(started);
     }
@@ -361,7 +355,7 @@ impl Model {
                 let execution = self.world.run(number);
                 self.world.reply(number, Some(execution));
             }
-            self.order(self.world.commands[first].connection).release(&command);
+            self.order(self.world.commands[first].connection).release(&command, 0);
         }
     }
 
