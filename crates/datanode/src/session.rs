@@ -446,7 +446,8 @@ impl ConnectionLoop {
             bytes,
             reply_bytes,
             admitted_bytes: 0,
-            progress: unsent_bytes,
+            unsent_bytes,
+            progress: 0,
             awaits_client: unsent_bytes > 0,
             answers_writes: self.connection.has_written,
         };

@@ -189,6 +189,30 @@ fn clients_that_read_large_replies_at_the_same_moment_take_turns_and_none_is_clo
 }
 
 #[test]
+fn pipelines_and_mgets_of_large_values_on_several_nodes_take_turns_and_keep_their_order() {
+    let cluster = Cluster::start_patient(2);
+    let port = cluster.ports()[0];
+    limit_buffers(&cluster, 16 * MIB);
+    let keys: Vec<String> = (0..8).map(|key| key.to_string()).collect();
+    let value_of = |key: &str| key.repeat(1_000_000);
+    for key in &keys {
+        assert_eq!(Client::connect(port).call(&["SET", key, &value_of(key)]), Value::ok());
+    }
+    together(port, 40, |number, client| {
+        let keys: Vec<&str> = keys.iter().cycle().skip(number).take(8).map(|it| &**it).collect();
+        let gets = keys.iter().map(|key| request(&["GET", key]));
+        let rest = [request(&["MGET", keys[0], keys[1], keys[2]]), request(&["STRLEN", keys[0]])];
+        client.send(&gets.chain(rest).collect::<Vec<_>>().concat()).expect("a connection");
+        let values: Vec<Value> = keys.iter().map(|key| Value::bulk(&value_of(key))).collect();
+        let merged = Value::Array(values[..3].to_vec());
+        for expected in values.iter().chain([&merged, &Value::Integer(1_000_000)]) {
+            assert!(client.read().expect("a reply") == *expected);
+        }
+    });
+    assert_eq!(info(port, "evicted_clients"), 0);
+}
+
+#[test]
 fn large_replies_arrive_through_every_node_and_evict_nothing() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();

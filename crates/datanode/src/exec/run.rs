@@ -14,6 +14,7 @@ use crate::exec::invoke::Invocation;
 use crate::gated::Executed;
 use crate::memory::spill::Readmission;
 use crate::node::Node;
+use crate::state::clients::admission::LARGE_REPLY_BYTES;
 use crate::state::lock_time::measured;
 use crate::state::stall::Stall;
 
@@ -124,6 +125,13 @@ pub(crate) fn execute_buffered(
     if !is_write && out.len() - start + attached.bytes() > node.memory.read_reply_bytes_max() {
         out.truncate(start);
         Reply::new(out, version).error(&reply_too_large());
+    } else if attached.bytes() >= LARGE_REPLY_BYTES
+        && call.spec.is_coalescable()
+        && !node.clients.has_room_for_large_replies()
+    {
+        // The read has had no effect, and an offloaded read waits for room.
+        out.truncate(start);
+        return Err(NotRun::NeedsOffload);
     } else {
         attached.copy_into(out, start);
     }

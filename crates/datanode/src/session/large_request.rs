@@ -88,7 +88,7 @@ impl ConnectionLoop {
         let received_bytes = self.received_bytes();
         let is_receiving =
             received_bytes >= SMALL_REQUEST_BYTES && !self.must_wait && connection.shared.is_idle();
-        usage.progress += received_bytes / SMALL_REQUEST_BYTES;
+        usage.progress = received_bytes / SMALL_REQUEST_BYTES;
         usage.awaits_client =
             (usage.awaits_client || is_receiving) && !self.large_request.is_waiting();
         if self.large_request.has_lost_turn {

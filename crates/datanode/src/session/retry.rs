@@ -23,7 +23,7 @@ pub(crate) enum WaitReason {
     Overloaded,
     /// The command's connection has too many replies that the client has not read.
     UnreadReplies,
-    /// The command is a forwarded read whose large reply was dropped, because the clients of this node have too many unread replies.
+    /// The command is a read whose large reply was dropped, because the clients of this node have too many unread replies.
     NoRoomForReply,
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
@@ -90,6 +90,8 @@ pub(crate) struct Retry<'a> {
     backoff: Backoff,
     /// The time from which the timeout counts, in milliseconds since boot. It restarts while the slot is expected to become available.
     pub(super) since_ms: u64,
+    /// Whether the command is a read that has to wait for room for its large reply before its next attempt.
+    pub(super) needs_reply_room: bool,
     renewals: u32,
 }
 
@@ -97,7 +99,14 @@ impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
         let since_ms = clock::boot_millis();
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self { node, changes: node.slots.changes(), backoff, since_ms, renewals: 0 }
+        Self {
+            node,
+            changes: node.slots.changes(),
+            backoff,
+            since_ms,
+            needs_reply_room: false,
+            renewals: 0,
+        }
     }
 
     /// Returns the time at which the command times out, in milliseconds since boot.

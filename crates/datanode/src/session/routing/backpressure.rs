@@ -56,11 +56,13 @@ pub(super) fn resume(shared: &ConnectionState) {
     }
 }
 
-/// Lets the commands on this node's own slots continue, if they have waited for room for their replies and have it now.
+/// Lets the commands continue that have waited for the client to read earlier replies, if it has done so.
 #[cold]
 pub(super) fn resume_local(shared: &ConnectionState) {
-    let has_resumed = shared.order().resume_stalled(|reply_index, reason| {
-        matches!(reason, Some(WaitReason::UnreadReplies)) && shared.has_room_at(reply_index)
+    let has_resumed = shared.order().resume_stalled(|reply_index, reason| match reason {
+        Some(WaitReason::UnreadReplies) => shared.has_room_at(reply_index),
+        Some(WaitReason::NoRoomForReply) => shared.replies.borrow().is_next(reply_index),
+        _ => false,
     });
     if has_resumed {
         // The connection's loop has to send the new replies.
@@ -109,16 +111,11 @@ pub(super) async fn wait_for_window<'a>(
     None
 }
 
-/// Waits until the node has room for the large reply to a read, and returns the right to ask for it. The end of the wait counts as
-/// progress, and is stored in `progress_ms`.
-pub(super) async fn wait_for_reply_room<'a>(
-    shared: &'a ConnectionState,
-    progress_ms: &mut u64,
-) -> MutexGuard<'a, ()> {
+/// Waits until the node has room for the large reply to a read, and returns the right to ask for it.
+pub(super) async fn wait_for_reply_room(shared: &ConnectionState) -> MutexGuard<'_, ()> {
     let turn = shared.node.clients.admission.repeated_reads.lock().await;
     if !shared.is_abandoned() {
         shared.node.clients.wait_for_reply_room().await;
     }
-    *progress_ms = clock::boot_millis();
     turn
 }

@@ -167,8 +167,14 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
             return AttemptOutcome::Settled;
         }
-        if last == Some(&WaitReason::NoRoomForReply) && node.topology.is_remote(slot) {
-            return AttemptOutcome::NeedsOffload;
+        // A large reply that has to wait for room is not fetched before the client can read it.
+        let is_next = || shared.replies.borrow().is_next(command.reply_index);
+        if last == Some(&WaitReason::NoRoomForReply) {
+            *progress_ms = now;
+            return match is_next() {
+                true => AttemptOutcome::NeedsOffload,
+                false => AttemptOutcome::Stalled(WaitReason::NoRoomForReply),
+            };
         }
         if !shared.has_room_at(command.reply_index)
             && node.topology.view().owner(slot) == Some(&node.topology.me())
@@ -190,6 +196,14 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         let redirects = shared.redirects(command.head.db);
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,
+            Err(NotRun::NeedsOffload)
+                if command.head.spec.is_coalescable()
+                    && !node.clients.has_room_for_large_replies()
+                    && !is_next() =>
+            {
+                *progress_ms = now;
+                WaitReason::NoRoomForReply
+            }
             Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
             Err(NotRun::Stalled(stall)) => {
                 if stall.ends_by_itself(node.network.has_namenode()) {

@@ -7,6 +7,7 @@
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use annulet_commands::{Keys, Run};
 use annulet_net::clock;
@@ -31,6 +32,8 @@ use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::{Retry, WaitReason};
+use crate::state::clients::Clients;
+use crate::state::clients::admission::LARGE_REPLY_BYTES;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify::Signal;
@@ -41,7 +44,7 @@ const PART_BYTES: usize = 1024;
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished. `progress_ms` is when they last made progress, or 0.
 ///
-/// A command with one slot is a read whose reply was dropped for lack of memory. Such reads are repeated one at a time.
+/// A command with one slot is a read whose reply was dropped for lack of memory.
 pub(crate) fn spawn(
     shared: &Rc<ConnectionState>,
     command: Rc<PendingCommand>,
@@ -54,10 +57,6 @@ pub(crate) fn spawn(
         if permit.is_none() {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
         } else if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
-            let _turn = match command.slots.len() {
-                1 => Some(wait_for_reply_room(&shared, &mut progress_ms).await),
-                _ => None,
-            };
             let args = parser.args(&command.request);
             run(&shared, &command, args, &mut progress_ms).await;
         }
@@ -84,6 +83,7 @@ async fn run(
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
     retry.since_ms = command.waiting_since_ms(*progress_ms);
+    retry.needs_reply_room = command.slots.len() == 1;
     let merged = run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, None).await;
     *progress_ms = retry.since_ms;
     let mut report: CallReport = report.into_inner();
@@ -140,7 +140,8 @@ async fn run_parts_until(
     retry: &mut Retry<'_>,
     retry_as: Option<ReplyIndex>,
 ) -> Result<MergedReply, Error> {
-    let parts = Rc::new(SplitParts::new(MergedReply::new(&split.head.spec.run, keys.clone())));
+    let merged = MergedReply::new(&split.head.spec.run, keys.clone());
+    let parts = Rc::new(SplitParts::new(merged, Arc::clone(&shared.node.clients)));
     let _interest = Interest(&parts);
     let mut todo: Vec<usize> = keys.clone().collect();
     loop {
@@ -148,6 +149,12 @@ async fn run_parts_until(
             retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;
             continue;
         }
+        let mut reply_turn = None;
+        if std::mem::take(&mut retry.needs_reply_room) {
+            reply_turn = Some(Box::pin(wait_for_reply_room(shared)).await);
+            retry.renew();
+        }
+        parts.may_drop_replies.set(reply_turn.is_none() && split.head.spec.is_coalescable());
         let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
         let ids = retryable
             .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
@@ -164,6 +171,7 @@ async fn run_parts_until(
             }
         }
         parts.finished.raised().await;
+        drop(reply_turn);
 
         // The error reply of an owner, such as `-OOM`.
         let mut refusal = None;
@@ -178,6 +186,7 @@ async fn run_parts_until(
                 todo.extend(&state.keys[range.clone()]);
                 match failure {
                     PartFailure::Refused(error) => _ = refusal.get_or_insert(error),
+                    PartFailure::NoRoom => retry.needs_reply_room = true,
                     PartFailure::NotRun(wait_reason) => obstacle = Some((slot, wait_reason)),
                     PartFailure::Unknown { reason, may_fail_over } => {
                         let spec = split.head.spec;
@@ -206,6 +215,7 @@ async fn run_parts_until(
         let outcome = match (refusal, obstacle) {
             (Some(error), _) => Err(error),
             (None, Some((slot, wait_reason))) => retry.wait(slot, &wait_reason).await,
+            (None, None) if retry.needs_reply_room => Ok(()),
             (None, None) => {
                 return Ok(std::mem::replace(
                     &mut parts.state.borrow_mut().merged,
@@ -225,6 +235,17 @@ struct SplitParts {
     finished: Signal,
     /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
+    clients: Arc<Clients>,
+    /// The bytes of the large replies that have been merged, which count among the replies of all clients.
+    large_bytes: Cell<usize>,
+    /// Whether a large reply is dropped if there is no room for it. This is so for a read that does not have its turn.
+    may_drop_replies: Cell<bool>,
+}
+
+impl Drop for SplitParts {
+    fn drop(&mut self) {
+        self.clients.note_merging(self.large_bytes.get(), 0);
+    }
 }
 
 struct PartsState {
@@ -244,6 +265,8 @@ struct PartsState {
 enum PartFailure {
     /// The part has not run, and can be tried again.
     NotRun(WaitReason),
+    /// The part is a read whose large reply was dropped for lack of memory.
+    NoRoom,
     /// The owner has answered with an error.
     Refused(Error),
     /// The response was lost, so the part may have run. See [`LinkResponse::Unknown`].
@@ -320,7 +343,7 @@ fn send_parts(
 }
 
 impl SplitParts {
-    fn new(merged: MergedReply) -> Self {
+    fn new(merged: MergedReply, clients: Arc<Clients>) -> Self {
         let state = PartsState {
             merged,
             report: CallReport::default(),
@@ -329,11 +352,25 @@ impl SplitParts {
             unfinished: 0,
             failures: Vec::new(),
         };
-        Self { state: RefCell::new(state), finished: Signal::default(), has_left: Cell::new(false) }
+        Self {
+            state: RefCell::new(state),
+            finished: Signal::default(),
+            has_left: Cell::new(false),
+            clients,
+            large_bytes: Cell::new(0),
+            may_drop_replies: Cell::new(false),
+        }
     }
 
     /// Merges the reply of a part that has run.
     fn add_reply(&self, part: usize, reply: &[u8], report: CallReport) {
+        if reply.len() >= LARGE_REPLY_BYTES {
+            if self.may_drop_replies.get() && !self.clients.has_room_for_large_replies() {
+                return self.add_failure(part, PartFailure::NoRoom);
+            }
+            self.clients.note_merging(0, reply.len());
+            self.large_bytes.update(|bytes| bytes + reply.len());
+        }
         let mut state = self.state.borrow_mut();
         let PartsState { merged, keys, owners, failures, .. } = &mut *state;
         if let Err(error) = merged.add(&keys[owners[part].1.clone()], reply) {

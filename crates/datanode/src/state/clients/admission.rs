@@ -95,10 +95,10 @@ impl Clients {
         }
     }
 
-    /// Waits until there is [room for a large reply](Self::has_room_for_large_replies), but only for a limited time. Cancel safe.
+    /// Waits until there is [room for a large reply](Self::has_room_for_next_reply), but only for a limited time. Cancel safe.
     pub(crate) async fn wait_for_reply_room(&self) {
         let began = Instant::now();
-        while !self.has_room_for_large_replies() {
+        while !self.has_room_for_next_reply() {
             if began.elapsed() >= REPLY_WAIT_MAX {
                 return self.note_slow_readers();
             }
@@ -226,7 +226,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn slow_readers_delay_large_reads_only_once() {
         let clients = registry(2, LIMIT);
-        let unread = BufferUsage { bytes: LIMIT / 2, reply_bytes: LIMIT / 2, ..Default::default() };
+        let bytes = LIMIT / 2;
+        let unread =
+            BufferUsage { bytes, reply_bytes: bytes, unsent_bytes: bytes, ..Default::default() };
         for _ in 0..2 {
             clients.measured(&client(&clients, true), unread, false);
         }

@@ -44,9 +44,11 @@ pub(crate) struct BufferUsage {
     pub(crate) bytes: usize,
     /// The part of `bytes` that replies take.
     pub(crate) reply_bytes: usize,
+    /// The bytes of the replies that the client could read now. Other replies wait for an earlier one.
+    pub(crate) unsent_bytes: usize,
     /// The part of `bytes` that [admission](super::admission) limits. The client is not closed for it unless it stalls.
     pub(crate) admitted_bytes: usize,
-    /// A number that changes while the client reads its replies or sends a large request.
+    /// A number that changes while the client sends a large request.
     pub(crate) progress: usize,
     /// Whether the node waits for the client to read replies, or to send the rest of a large request.
     pub(crate) awaits_client: bool,
@@ -83,8 +85,9 @@ pub(super) struct BufferTotals {
     unauthenticated_bytes: AtomicU64,
     /// The buffers of the clients that have authenticated or need no password.
     bytes: AtomicU64,
-    /// The part of `bytes` that replies take.
+    /// The part of `bytes` that replies take, and the replies that are being [merged](Clients::note_merging).
     reply_bytes: AtomicU64,
+    unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
     /// The part of `reply_bytes` for which no read waits. It is the largest reply, or what slow readers have left unread.
@@ -110,6 +113,7 @@ impl BufferTotals {
         } else {
             stats::adjust(&self.bytes, before.bytes, usage.bytes);
             stats::adjust(&self.reply_bytes, before.reply_bytes, usage.reply_bytes);
+            stats::adjust(&self.unsent_bytes, before.unsent_bytes, usage.unsent_bytes);
             stats::adjust(&self.protected_bytes, before.protected_bytes(), usage.protected_bytes());
         }
         before
@@ -182,17 +186,31 @@ impl Clients {
         self.shortage_bytes() > 0
     }
 
-    /// Returns whether the unread replies leave room for more large ones. One client alone cannot take that room.
+    /// Returns whether the replies in the buffers leave room for more large ones. One client alone cannot take that room.
     #[inline]
     pub(crate) fn has_room_for_large_replies(&self) -> bool {
+        self.leave_room(&self.buffers.reply_bytes)
+    }
+
+    /// Returns whether there is room for a large reply that its client can read at once. Replies that wait for an earlier one do not
+    /// count here, because they may wait for this one.
+    pub(super) fn has_room_for_next_reply(&self) -> bool {
+        self.leave_room(&self.buffers.unsent_bytes)
+    }
+
+    fn leave_room(&self, reply_bytes: &AtomicU64) -> bool {
         let room = self.buffer_bytes_max() as u64 / 4;
-        stats::get(&self.buffers.reply_bytes)
-            <= room + stats::get(&self.buffers.lasting_reply_bytes)
+        stats::get(reply_bytes) <= room + stats::get(&self.buffers.lasting_reply_bytes)
+    }
+
+    /// Notes that the large parts of a reply from several owners take `after` bytes instead of `before`.
+    pub(crate) fn note_merging(&self, before: usize, after: usize) {
+        stats::adjust(&self.buffers.reply_bytes, before, after);
     }
 
     /// Notes that the present unread replies belong to slow readers, so that no read waits for them any more.
     pub(super) fn note_slow_readers(&self) {
-        self.buffers.lasting_reply_bytes.store(stats::get(&self.buffers.reply_bytes), Relaxed);
+        self.buffers.lasting_reply_bytes.store(stats::get(&self.buffers.unsent_bytes), Relaxed);
     }
 
     /// Returns the number of connections that were closed to free their buffers.
