@@ -71,7 +71,6 @@ fn a_value_of_512_mib_moves_and_other_slots_do_not_stand_still() {
     const LARGE_BYTES: usize = 512 * MIB;
     let mut cluster = Cluster::start_alone(1);
     let first = cluster.ports()[0];
-    // A request must fit into a quarter of `maxmemory`, and into a tenth of the memory that `maxmemory` leaves.
     assert_eq!(Client::connect(first).call(&["CONFIG", "SET", "maxmemory", "3gb"]), Value::ok());
     let slot = Slot::of_key(b"{large}");
     let value = noise(LARGE_BYTES);

@@ -78,7 +78,8 @@ fn together(port: u16, count: usize, work: impl Fn(usize, &mut Client) + Sync) {
     let start = std::sync::Barrier::new(count);
     std::thread::scope(|threads| {
         for number in 0..count {
-            let (work, start) = (&work, &start);
+            let work = &work;
+            let start = &start;
             threads.spawn(move || {
                 let mut client = Client::connect(port);
                 start.wait();
@@ -93,7 +94,8 @@ fn clients_with_large_requests_of_any_shape_take_turns_and_none_is_closed() {
     let cluster = Cluster::start_patient(2);
     let port = cluster.ports()[0];
     limit_buffers(&cluster, 4 * MIB);
-    let (small, large) = ("v".repeat(1000), "v".repeat(500_000));
+    let small = "v".repeat(1000);
+    let large = "v".repeat(500_000);
     together(port, 120, |number, client| {
         // A quarter of the clients use several slots.
         let tag = if number / 3 % 4 == 0 { "none".to_owned() } else { format!("{{{number}}}") };
@@ -203,7 +205,7 @@ fn pipelines_and_mgets_of_large_values_on_several_nodes_take_turns_and_keep_thei
         let gets = keys.iter().map(|key| request(&["GET", key]));
         let rest = [request(&["MGET", keys[0], keys[1], keys[2]]), request(&["STRLEN", keys[0]])];
         client.send(&gets.chain(rest).collect::<Vec<_>>().concat()).expect("a connection");
-        let values: Vec<Value> = keys.iter().map(|key| Value::bulk(&value_of(key))).collect();
+        let values: Vec<Value> = keys.iter().map(|key| Value::bulk(value_of(key))).collect();
         let merged = Value::Array(values[..3].to_vec());
         for expected in values.iter().chain([&merged, &Value::Integer(1_000_000)]) {
             assert!(client.read().expect("a reply") == *expected);

@@ -6,7 +6,7 @@ use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
 use super::accounting::is_out_of_memory;
-use super::call::{Call, NotRun};
+use super::call::{Call, NotRun, may_defer_reply};
 use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill::{self, Readmission};
@@ -202,7 +202,7 @@ impl<'n> Invocation<'n> {
         if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
             defers_large_reply = !node.clients.has_room_for_large_replies()
                 && self.offloaded.is_none()
-                && spec.is_coalescable();
+                && may_defer_reply(node, spec);
             reply.limit(match defers_large_reply {
                 true => LARGE_REPLY_BYTES,
                 false => node.memory.read_reply_bytes_max(),

@@ -13,7 +13,7 @@ use bytes::BytesMut;
 use tokio::sync::{AcquireError, OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 
 use super::admission::admit;
-use super::call::{NotRun, OwnedCall, Slots};
+use super::call::{NotRun, OwnedCall, Slots, may_defer_reply};
 use super::load::{self, PinnedValues};
 use super::recall;
 use crate::exec::call::Call;
@@ -51,11 +51,12 @@ pub(crate) async fn run(
             return Ok(result?.pass(&node.pubsub, &node.network, call.head.spec.is_write()).await);
         }
     }
-    let reads_snapshot =
-        call.head.spec.reads_whole_values() && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
+    let may_wait_for_room = may_defer_reply(node, call.head.spec);
+    let reads_snapshot = (call.head.spec.reads_whole_values() || may_wait_for_room)
+        && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
-        if call.head.spec.is_coalescable() {
+        if reads_snapshot && may_wait_for_room {
             node.clients.wait_for_reply_room().await;
         }
         // Only now, so that no pins wait behind another slow command.

@@ -8,7 +8,7 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::admission::{Refusal, admit, switched_error};
-use super::call::{Call, NotRun};
+use super::call::{Call, NotRun, may_defer_reply};
 use super::recall;
 use crate::exec::invoke::Invocation;
 use crate::gated::Executed;
@@ -126,10 +126,10 @@ pub(crate) fn execute_buffered(
         out.truncate(start);
         Reply::new(out, version).error(&reply_too_large());
     } else if attached.bytes() >= LARGE_REPLY_BYTES
-        && call.spec.is_coalescable()
+        && may_defer_reply(node, call.spec)
         && !node.clients.has_room_for_large_replies()
     {
-        // The read has had no effect, and an offloaded read waits for room.
+        // The read has changed no key, so it can run again on a background thread, where it waits for room.
         out.truncate(start);
         return Err(NotRun::NeedsOffload);
     } else {

@@ -114,7 +114,7 @@ impl Memory {
             }
         }
         if freed <= examined as u64 * BYTES_PER_BUCKET_MIN {
-            // A shorter round has seen all slots. It rests less, but even looking at all slots is too slow to repeat for each write.
+            // After a short round, which has seen all slots, the rest is shorter. But even that round is too slow to repeat for each write.
             let rest_ms = (REST_MS * examined as u64 / BUCKETS_PER_ROUND as u64).max(1);
             search.rests_until_ms = clock::boot_millis() + rest_ms;
         }

@@ -5,6 +5,8 @@
 
 use std::task::Context;
 
+use annulet_net::clock;
+
 use super::ConnectionLoop;
 use crate::state::clients::admission::{SMALL_REQUEST_BYTES, Turn, TurnState};
 use crate::state::clients::buffers::BufferUsage;
@@ -16,8 +18,10 @@ const KEYS_MAX: usize = 16;
 #[derive(Default)]
 pub(super) struct LargeRequest {
     turn: Option<Box<Turn>>,
-    /// Whether the request has lost a turn because the client has stopped sending. Admission then no longer limits its memory.
+    /// Whether the request has lost a turn because the client was too slow.
     has_lost_turn: bool,
+    /// Whether the request has grown in a turn that it has lost. Admission then no longer limits its memory.
+    is_unadmitted: bool,
 }
 
 impl LargeRequest {
@@ -59,20 +63,26 @@ impl ConnectionLoop {
         let shared = &self.connection.shared;
         let received_bytes = self.received_bytes();
         if shared.node.clients.is_memory_short() {
-            // Its running commands will free memory and wake the connection, unless they wait for a client that is still sending.
+            // A connection with large running commands waits for them, because their end frees memory and wakes it. It must not wait
+            // if replies are unread: those commands may wait for the client, and some clients read only after they have sent everything.
             read &= shared.running_bytes() < SMALL_REQUEST_BYTES
                 || !self.connection.has_room_for_replies();
             if read && self.large_request.turn.is_none() && received_bytes >= SMALL_REQUEST_BYTES {
-                self.large_request.turn = Some(Box::new(Turn::new(self.owner_of_request())));
+                let first_bytes = (!self.large_request.has_lost_turn).then_some(received_bytes);
+                self.large_request.turn =
+                    Some(Box::new(Turn::new(self.owner_of_request(), first_bytes)));
             }
             self.connection.socket.shorten_next_read();
         }
         let Some(turn) = &mut self.large_request.turn else { return read };
         if !read {
             turn.pause();
-        } else if turn.poll(cx, &shared.node.clients, received_bytes) == TurnState::Expired {
+        } else if let TurnState::Expired { was_used } =
+            turn.poll(cx, &shared.node.clients, received_bytes, clock::boot_millis())
+        {
             // The connection asks again when it is woken, which it is by more bytes from the client.
-            self.large_request = LargeRequest { turn: None, has_lost_turn: true };
+            let is_unadmitted = self.large_request.is_unadmitted || was_used;
+            self.large_request = LargeRequest { turn: None, has_lost_turn: true, is_unadmitted };
         }
         self.measure();
         read && !self.large_request.is_waiting()
@@ -91,7 +101,7 @@ impl ConnectionLoop {
         usage.progress = received_bytes / SMALL_REQUEST_BYTES;
         usage.awaits_client =
             (usage.awaits_client || is_receiving) && !self.large_request.is_waiting();
-        if self.large_request.has_lost_turn {
+        if self.large_request.is_unadmitted {
             return;
         }
         // Behind unread replies the input may hold any number of requests, so the limit for one request does not bound it.

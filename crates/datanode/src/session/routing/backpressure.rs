@@ -2,14 +2,18 @@
 //!
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use annulet_net::clock;
-use tokio::sync::{MutexGuard, Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
 use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
+use crate::state::clients::admission::LARGE_REPLY_BYTES;
 
 /// Forwarding pauses while this many bytes of replies wait for the client to read them.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -17,6 +21,8 @@ const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const OUT_OF_ORDER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// In a long pipeline, at most this many reads of several slots, such as MGET, are forwarded at a time.
 const SPLIT_READS_MAX: usize = 32;
+/// A repeated read keeps its turn for at most this long, so that a slow owner does not stop the reads of the others.
+const REPLY_TURN_MAX: Duration = Duration::from_millis(250);
 
 /// The commands of a connection that may be forwarded now.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,7 +67,7 @@ pub(super) fn resume(shared: &ConnectionState) {
 pub(super) fn resume_local(shared: &ConnectionState) {
     let has_resumed = shared.order().resume_stalled(|reply_index, reason| match reason {
         Some(WaitReason::UnreadReplies) => shared.has_room_at(reply_index),
-        Some(WaitReason::NoRoomForReply) => shared.replies.borrow().is_next(reply_index),
+        Some(WaitReason::NoRoomForReply) => is_read_next(shared, reply_index),
         _ => false,
     });
     if has_resumed {
@@ -70,9 +76,43 @@ pub(super) fn resume_local(shared: &ConnectionState) {
     }
 }
 
+/// Returns whether the client has read nearly all replies before this one.
+pub(super) fn is_read_next(shared: &ConnectionState, reply_index: ReplyIndex) -> bool {
+    shared.replies.borrow().is_next(reply_index) && shared.owed_bytes() < LARGE_REPLY_BYTES
+}
+
 /// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
 pub(super) struct SendPermit<'a> {
-    _permit: Option<SemaphorePermit<'a>>,
+    reply_index: ReplyIndex,
+    permit: Option<SemaphorePermit<'a>>,
+}
+
+impl SendPermit<'_> {
+    /// Waits until the client [reads the command's reply next](is_read_next), or the connection has ended.
+    async fn wait_until_next(self, shared: &ConnectionState) {
+        // An earlier command may need this permit.
+        drop(self.permit);
+        while !is_read_next(shared, self.reply_index) && !shared.is_abandoned() {
+            wait_for_replies(shared).await;
+        }
+    }
+}
+
+fn split_waits(shared: &ConnectionState) -> &SplitWaits {
+    shared.routing.split_waits.get_or_init(|| {
+        Box::new(SplitWaits { resumed: Notify::new(), permits: Semaphore::new(SPLIT_READS_MAX) })
+    })
+}
+
+/// Waits until a reply may have arrived or been sent, or until the connection has ended.
+async fn wait_for_replies(shared: &ConnectionState) {
+    // After a reply and after a write to the socket, the connection's loop looks at this flag.
+    shared.routing.is_paused.set(true);
+    tokio::select! {
+        biased;
+        () = shared.abandoned() => {}
+        () = split_waits(shared).resumed.notified() => {}
+    }
 }
 
 /// Waits until a command that runs as a task may be forwarded. The end of a wait counts as progress, and is stored in
@@ -82,40 +122,53 @@ pub(super) async fn wait_for_window<'a>(
     command: &PendingCommand,
     progress_ms: &mut u64,
 ) -> Option<SendPermit<'a>> {
-    let is_admitted = || SendWindow::of(shared).admits(command.reply_index);
+    let reply_index = command.reply_index;
+    let is_admitted = || SendWindow::of(shared).admits(reply_index);
     // The replies to writes are small, and a short pipeline limits itself.
     if is_admitted() && (command.head.spec.is_write() || shared.order().len() <= SPLIT_READS_MAX) {
-        return Some(SendPermit { _permit: None });
+        return Some(SendPermit { reply_index, permit: None });
     }
-    let waits = shared.routing.split_waits.get_or_init(|| {
-        Box::new(SplitWaits { resumed: Notify::new(), permits: Semaphore::new(SPLIT_READS_MAX) })
-    });
     while !shared.is_abandoned() {
         if !is_admitted() {
-            // The window opens by a reply or by a write to the socket. After both, the connection's loop looks at this flag.
-            shared.routing.is_paused.set(true);
-            tokio::select! {
-                biased;
-                () = shared.abandoned() => {}
-                () = waits.resumed.notified() => {}
-            }
+            wait_for_replies(shared).await;
             continue;
         }
         // No task keeps a permit while it waits for the window. So the command that all others wait for always gets one.
-        let permit = waits.permits.acquire().await.ok();
+        let permit = split_waits(shared).permits.acquire().await.ok();
         if is_admitted() && !shared.is_abandoned() {
             *progress_ms = clock::boot_millis();
-            return Some(SendPermit { _permit: permit });
+            return Some(SendPermit { reply_index, permit });
         }
     }
     None
 }
 
-/// Waits until the node has room for the large reply to a read, and returns the right to ask for it.
-pub(super) async fn wait_for_reply_room(shared: &ConnectionState) -> MutexGuard<'_, ()> {
-    let turn = shared.node.clients.admission.repeated_reads.lock().await;
-    if !shared.is_abandoned() {
-        shared.node.clients.wait_for_reply_room().await;
+/// Waits until it is the turn of a repeated read, and the node has room for its large reply. The turn ends when the result is dropped,
+/// or after [`REPLY_TURN_MAX`]. Returns `None` if the connection has ended meanwhile.
+///
+/// A read in a pipeline has a `permit`. It first waits until the client has read the earlier replies.
+pub(super) async fn wait_for_reply_room(
+    shared: &ConnectionState,
+    permit: Option<SendPermit<'_>>,
+) -> Option<oneshot::Sender<()>> {
+    if let Some(permit) = permit {
+        permit.wait_until_next(shared).await;
     }
-    turn
+    let clients = &shared.node.clients;
+    let wait = async {
+        let turn = Arc::clone(&clients.admission.repeated_reads).lock_owned().await;
+        clients.wait_for_reply_room().await;
+        turn
+    };
+    let turn = tokio::select! {
+        biased;
+        () = shared.abandoned() => return None,
+        turn = wait => turn,
+    };
+    let (sender, dropped) = oneshot::channel();
+    tokio::task::spawn_local(async move {
+        let _ = tokio::time::timeout(REPLY_TURN_MAX, dropped).await;
+        drop(turn);
+    });
+    Some(sender)
 }

@@ -17,7 +17,7 @@ use super::backpressure::{self, SendWindow};
 use super::owners::check_outages;
 use super::response::{change, is_repeatable};
 use super::{offload, outbox, split};
-use crate::exec::call::{Call, NotRun};
+use crate::exec::call::{Call, NotRun, may_defer_reply};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
 use crate::peer::PeerLink;
@@ -168,7 +168,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             return AttemptOutcome::Settled;
         }
         // A large reply that has to wait for room is not fetched before the client can read it.
-        let is_next = || shared.replies.borrow().is_next(command.reply_index);
+        let is_next = || backpressure::is_read_next(shared, command.reply_index);
         if last == Some(&WaitReason::NoRoomForReply) {
             *progress_ms = now;
             return match is_next() {
@@ -183,21 +183,23 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             *progress_ms = now;
             return AttemptOutcome::Stalled(WaitReason::UnreadReplies);
         }
+        let fail = |error: &Error| {
+            shared.fail(command.reply_index, command.head.spec, error);
+            AttemptOutcome::Settled
+        };
         let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
         if let Some(reason) = shared.pending_failover_reason(slot) {
             let wait_reason = WaitReason::Unreachable(reason);
             if !is_late(*progress_ms) {
                 return AttemptOutcome::Stalled(wait_reason);
             }
-            let error = wait_reason.error(&node.network, slot);
-            shared.fail(command.reply_index, command.head.spec, &error);
-            return AttemptOutcome::Settled;
+            return fail(&wait_reason.error(&node.network, slot));
         }
         let redirects = shared.redirects(command.head.db);
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,
             Err(NotRun::NeedsOffload)
-                if command.head.spec.is_coalescable()
+                if may_defer_reply(node, command.head.spec)
                     && !node.clients.has_room_for_large_replies()
                     && !is_next() =>
             {
@@ -222,16 +224,13 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             Err(NotRun::NotOwner) if redirects => match address(shared, slot) {
                 Some(address) => {
                     let slot = cluster_slot(command).unwrap_or(slot);
-                    let error = Error::Moved { slot: slot.get(), address };
-                    shared.fail(command.reply_index, command.head.spec, &error);
-                    return AttemptOutcome::Settled;
+                    return fail(&Error::Moved { slot: slot.get(), address });
                 }
                 None => WaitReason::NoOwner,
             },
             Err(NotRun::NotOwner) => {
                 if let Err(error) = check_outages(shared, command, progress_ms, now) {
-                    shared.fail(command.reply_index, command.head.spec, &error);
-                    return AttemptOutcome::Settled;
+                    return fail(&error);
                 }
                 match shared.route(&shared.node.topology.view(), slot) {
                     Some(route) if !is_late(*progress_ms) => {
@@ -245,12 +244,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         if !is_late(*progress_ms) {
             return AttemptOutcome::Stalled(wait_reason);
         }
-        shared.fail(
-            command.reply_index,
-            command.head.spec,
-            &wait_reason.error(&node.network, slot),
-        );
-        AttemptOutcome::Settled
+        fail(&wait_reason.error(&node.network, slot))
     }
 
     fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64) {

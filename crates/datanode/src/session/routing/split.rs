@@ -15,10 +15,12 @@ use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::backpressure::{wait_for_reply_room, wait_for_window};
+use super::backpressure::{SendPermit, wait_for_reply_room, wait_for_window};
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
-use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
+use crate::exec::call::{
+    NotRun, OwnedCall, RequestHead, may_defer_reply, outcome_unknown, slots_of,
+};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
@@ -53,12 +55,14 @@ pub(crate) fn spawn(
     let shared = Rc::clone(shared);
     tokio::task::spawn_local(async move {
         let mut parser = RequestParser::new(LIMITS);
-        let permit = wait_for_window(&shared, &command, &mut progress_ms).await;
-        if permit.is_none() {
-            shared.replies.borrow_mut().fill(command.reply_index, &[]);
-        } else if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
-            let args = parser.args(&command.request);
-            run(&shared, &command, args, &mut progress_ms).await;
+        match wait_for_window(&shared, &command, &mut progress_ms).await {
+            None => shared.replies.borrow_mut().fill(command.reply_index, &[]),
+            Some(permit) => {
+                if let Ok(Progress::Request { .. }) = parser.parse(&command.request) {
+                    let args = parser.args(&command.request);
+                    run(&shared, &command, args, permit, &mut progress_ms).await;
+                }
+            }
         }
         shared.release(&command, progress_ms);
     });
@@ -74,6 +78,7 @@ async fn run(
     shared: &ConnectionState,
     command: &PendingCommand,
     args: Args<'_>,
+    permit: SendPermit<'_>,
     progress_ms: &mut u64,
 ) {
     if let Err(error) = check_outages(shared, command, progress_ms, clock::boot_millis()) {
@@ -84,7 +89,9 @@ async fn run(
     let mut retry = Retry::new(&shared.node);
     retry.since_ms = command.waiting_since_ms(*progress_ms);
     retry.needs_reply_room = command.slots.len() == 1;
-    let merged = run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, None).await;
+    let merged =
+        run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, None, Some(permit))
+            .await;
     *progress_ms = retry.since_ms;
     let mut report: CallReport = report.into_inner();
     let mut out = BytesMut::new();
@@ -113,7 +120,7 @@ pub(crate) async fn run_parts(
     keys: Range<usize>,
     report: &RefCell<CallReport>,
 ) -> Result<MergedReply, Error> {
-    run_parts_until(shared, split, keys, report, &mut Retry::new(&shared.node), None).await
+    run_parts_until(shared, split, keys, report, &mut Retry::new(&shared.node), None, None).await
 }
 
 /// Runs a command whose keys are all in one slot, such as a whole transaction, on the node that owns the slot. If that node
@@ -125,13 +132,14 @@ pub(crate) async fn run_in_one_slot(
 ) -> Result<MergedReply, Error> {
     let keys = 0..split.keys();
     let retry = &mut Retry::new(&shared.node);
-    run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index)).await
+    run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index), None)
+        .await
 }
 
 /// Runs a multi-key command for a range of its keys, and tries again for those keys whose parts have not run.
 ///
 /// If `retry_as` is `None`, a write whose response is lost fails. Otherwise the write may be retried after a failover, and `retry_as` (the
-/// position of its reply) identifies the retry.
+/// position of its reply) identifies the retry. A command that is part of a pipeline has a `permit`.
 async fn run_parts_until(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
@@ -139,6 +147,7 @@ async fn run_parts_until(
     report: &RefCell<CallReport>,
     retry: &mut Retry<'_>,
     retry_as: Option<ReplyIndex>,
+    mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
     let merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let parts = Rc::new(SplitParts::new(merged, Arc::clone(&shared.node.clients)));
@@ -151,10 +160,14 @@ async fn run_parts_until(
         }
         let mut reply_turn = None;
         if std::mem::take(&mut retry.needs_reply_room) {
-            reply_turn = Some(Box::pin(wait_for_reply_room(shared)).await);
+            let turn = Box::pin(wait_for_reply_room(shared, permit.take())).await;
+            let ended = || WaitReason::NoRoomForReply.error(&shared.node.network, split.slot(0));
+            reply_turn = Some(turn.ok_or_else(ended)?);
             retry.renew();
         }
-        parts.may_drop_replies.set(reply_turn.is_none() && split.head.spec.is_coalescable());
+        parts
+            .may_drop_replies
+            .set(reply_turn.is_none() && may_defer_reply(&shared.node, split.head.spec));
         let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
         let ids = retryable
             .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))

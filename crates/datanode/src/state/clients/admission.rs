@@ -6,11 +6,11 @@
 //! | The buffers take | Which large requests are read |
 //! |---|---|
 //! | up to half of their limit | All. |
-//! | up to the largest allowed request more | One for each owner of keys, so that requests for a stalled node delay no others. |
-//! | still more | One in all. |
+//! | up to half of their limit, plus one request of the largest size | One for each owner of keys, so that the requests for a stalled node delay no others. |
+//! | more | One for the whole node. |
 //!
-//! A connection keeps its [`Turn`] until its request has been answered. It waits only for the owner's queue and then for the common
-//! queue, and in the common queue it waits for no other connection. So clients never wait for each other in a circle.
+//! A connection keeps its [`Turn`] until it no longer has a large request, unfinished or running. It waits first in the owner's queue and
+//! then in the common queue. The connection that is first in the common queue waits for no other connection, so no circle can form.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 
 use super::Clients;
 
@@ -30,9 +30,12 @@ pub(crate) const LARGE_REPLY_BYTES: usize = 64 * 1024;
 /// The number of queues for owners. In a larger cluster, several owners share a queue.
 const OWNER_QUEUES: usize = 64;
 /// How often a connection that has or awaits a turn checks the memory and the clock.
-const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// A client loses its turn if it sends less than [`SMALL_REQUEST_BYTES`] in this time.
-const TURN_IDLE_MAX: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// While others wait, a client has to send this many bytes within this many milliseconds when its first turn begins. The period is
+/// short, so that clients that have crashed in the middle of their requests hold up the queue only briefly.
+const FIRST_TURN_PACE: (usize, u64) = (SMALL_REQUEST_BYTES, 50);
+/// The pace once the client has sent this many bytes in its turn, and in later turns. A client on a slow network can keep it.
+const LATER_TURN_PACE: (usize, u64) = (256 * 1024, 2000);
 /// A read waits at most this long for room for its reply. The replies that are still unread then count as those of slow readers.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
 /// How often such a read checks for room.
@@ -45,7 +48,7 @@ pub(crate) struct BufferAdmission {
     by_owner: [Arc<Mutex<()>>; OWNER_QUEUES + 1],
     common: Arc<Mutex<()>>,
     /// The queue of forwarded reads that are repeated because there was no room for their large replies.
-    pub(crate) repeated_reads: Mutex<()>,
+    pub(crate) repeated_reads: Arc<Mutex<()>>,
     pub(crate) fetches: FetchAdmission,
 }
 
@@ -54,7 +57,7 @@ impl Default for BufferAdmission {
         Self {
             by_owner: std::array::from_fn(|_| Arc::default()),
             common: Arc::default(),
-            repeated_reads: Mutex::default(),
+            repeated_reads: Arc::default(),
             fetches: FetchAdmission::default(),
         }
     }
@@ -97,12 +100,13 @@ impl Clients {
 
     /// Waits until there is [room for a large reply](Self::has_room_for_next_reply), but only for a limited time. Cancel safe.
     pub(crate) async fn wait_for_reply_room(&self) {
-        let began = Instant::now();
-        while !self.has_room_for_next_reply() {
-            if began.elapsed() >= REPLY_WAIT_MAX {
-                return self.note_slow_readers();
+        let room = async {
+            while !self.has_room_for_next_reply() {
+                tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
             }
-            tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
+        };
+        if tokio::time::timeout(REPLY_WAIT_MAX, room).await.is_err() {
+            self.note_slow_readers();
         }
     }
 }
@@ -114,8 +118,9 @@ pub(crate) enum TurnState {
     Admitted,
     /// The connection must not read.
     Waiting,
-    /// The client has stopped sending, so the connection has to drop its turn.
-    Expired,
+    /// The client sends too slowly, so the connection has to drop its turn. `was_used` is false if this was the request's first turn, and
+    /// the request has hardly grown in it.
+    Expired { was_used: bool },
 }
 
 /// The place of one connection in the queues of large requests. Dropping it lets the next connection go on.
@@ -126,14 +131,18 @@ pub(crate) struct Turn {
     locks: Vec<OwnedMutexGuard<()>>,
     next_lock: Option<Pin<Box<dyn Future<Output = OwnedMutexGuard<()>>>>>,
     timer: Pin<Box<Sleep>>,
-    /// How far the client has got, and since when the node has waited for more. It is `None` while the connection does not read.
-    progress: Option<(usize, Instant)>,
+    /// The bytes that had arrived when this turn was created, as long as [`FIRST_TURN_PACE`] applies.
+    first_bytes: Option<usize>,
+    /// How far the client has got, and since which boot time the node has waited for more. It is `None` while the connection does not read.
+    progress: Option<(usize, u64)>,
 }
 
 impl Turn {
     /// Creates a turn that is in no queue yet. `owner` is the position of the request's owner among the members, if it has exactly one.
-    pub(crate) fn new(owner: Option<usize>) -> Self {
+    /// `first_bytes` is the size of the request so far, or `None` if the request has had a turn before.
+    pub(crate) fn new(owner: Option<usize>, first_bytes: Option<usize>) -> Self {
         Self {
+            first_bytes,
             queue: owner.map_or(OWNER_QUEUES, |owner| owner % OWNER_QUEUES),
             locks: Vec::new(),
             next_lock: None,
@@ -161,9 +170,10 @@ impl Turn {
         cx: &mut Context<'_>,
         clients: &Clients,
         received_bytes: usize,
+        now_ms: u64,
     ) -> TurnState {
         while self.timer.as_mut().poll(cx).is_ready() {
-            self.timer.as_mut().reset(Instant::now() + CHECK_INTERVAL);
+            self.timer.set(tokio::time::sleep(CHECK_INTERVAL));
         }
         while self.locks.len() < clients.queues_to_pass() {
             let queues = [&clients.admission.by_owner[self.queue], &clients.admission.common];
@@ -178,10 +188,16 @@ impl Turn {
             self.next_lock = None;
         }
         self.next_lock = None;
-        let step = received_bytes / SMALL_REQUEST_BYTES;
-        self.progress.take_if(|(before, _)| *before != step);
-        let (_, since) = self.progress.get_or_insert_with(|| (step, Instant::now()));
-        if since.elapsed() < TURN_IDLE_MAX { TurnState::Admitted } else { TurnState::Expired }
+        self.first_bytes.take_if(|first| received_bytes >= *first + LATER_TURN_PACE.0);
+        let (bytes, period_ms) = self.first_bytes.map_or(LATER_TURN_PACE, |_| FIRST_TURN_PACE);
+        self.progress.take_if(|(before, _)| before.abs_diff(received_bytes) >= bytes);
+        let (_, since_ms) = *self.progress.get_or_insert((received_bytes, now_ms));
+        // The node and this turn have one reference to a queue each, and so has every connection that waits there.
+        let is_awaited = |lock| Arc::strong_count(OwnedMutexGuard::mutex(lock)) > 2;
+        match now_ms >= since_ms + period_ms && self.locks.iter().any(is_awaited) {
+            true => TurnState::Expired { was_used: self.first_bytes.is_none() },
+            false => TurnState::Admitted,
+        }
     }
 }
 
@@ -196,8 +212,12 @@ mod tests {
 
     const LIMIT: usize = 1 << 20;
 
-    fn poll<const N: usize>(clients: &Clients, turns: [&mut Turn; N]) -> [TurnState; N] {
-        turns.map(|turn| turn.poll(&mut Context::from_waker(Waker::noop()), clients, 0))
+    fn poll<const N: usize>(
+        clients: &Clients,
+        now_ms: u64,
+        turns: [&mut Turn; N],
+    ) -> [TurnState; N] {
+        turns.map(|turn| turn.poll(&mut Context::from_waker(Waker::noop()), clients, 0, now_ms))
     }
 
     fn admitted(bytes: usize) -> BufferUsage {
@@ -208,19 +228,19 @@ mod tests {
     async fn the_shorter_memory_is_the_fewer_requests_are_read_but_always_one() {
         let clients = registry(1, LIMIT);
         let all = client(&clients, true);
-        let [mut first, mut same_owner, mut other] = [0, 0, 1].map(|it| Turn::new(Some(it)));
+        let [mut first, mut same_owner, mut other] = [0, 0, 1].map(|it| Turn::new(Some(it), None));
         for (bytes, expected) in [
             (LIMIT / 2, [Admitted; 3]),
             (LIMIT, [Admitted, Waiting, Admitted]),
             (100 * LIMIT, [Admitted, Waiting, Waiting]),
         ] {
             clients.measured(&all, admitted(bytes), false);
-            assert_eq!(poll(&clients, [&mut first, &mut same_owner, &mut other]), expected);
+            assert_eq!(poll(&clients, 0, [&mut first, &mut same_owner, &mut other]), expected);
         }
         drop(first);
-        assert_eq!(poll(&clients, [&mut same_owner, &mut other]), [Waiting, Admitted]);
+        assert_eq!(poll(&clients, 0, [&mut same_owner, &mut other]), [Waiting, Admitted]);
         clients.measured(&all, admitted(0), false);
-        assert_eq!(poll(&clients, [&mut same_owner]), [Admitted]);
+        assert_eq!(poll(&clients, 0, [&mut same_owner]), [Admitted]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -232,25 +252,28 @@ mod tests {
         for _ in 0..2 {
             clients.measured(&client(&clients, true), unread, false);
         }
-        let began = Instant::now();
-        for _ in 0..3 {
-            clients.wait_for_reply_room().await;
-            assert_eq!(began.elapsed(), REPLY_WAIT_MAX);
-        }
+        let wait = || tokio::time::timeout(REPLY_WAIT_MAX / 4 * 3, clients.wait_for_reply_room());
+        assert!(wait().await.is_err());
+        clients.wait_for_reply_room().await;
+        clients.keep_to_limit();
+        assert!(wait().await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_turn_expires_only_while_the_node_waits_for_the_client() {
+    async fn a_turn_expires_only_while_the_node_waits_for_the_client_and_others_wait_for_the_turn()
+    {
         let clients = registry(1, LIMIT);
         clients.measured(&client(&clients, true), admitted(LIMIT), false);
-        let [mut first, mut second] = [None; 2].map(Turn::new);
-        assert_eq!(poll(&clients, [&mut first, &mut second]), [Admitted, Waiting]);
+        let [mut first, mut second] = [Some(0), None].map(|it| Turn::new(None, it));
+        assert_eq!(poll(&clients, 0, [&mut first, &mut second]), [Admitted, Waiting]);
         first.pause();
-        tokio::time::advance(TURN_IDLE_MAX).await;
-        assert_eq!(poll(&clients, [&mut first, &mut second]), [Admitted, Waiting]);
-        tokio::time::advance(TURN_IDLE_MAX).await;
-        assert_eq!(poll(&clients, [&mut first]), [Expired]);
+        assert_eq!(poll(&clients, 9000, [&mut first, &mut second]), [Admitted, Waiting]);
+        assert_eq!(poll(&clients, 9050, [&mut first]), [Expired { was_used: false }]);
         drop(first);
-        assert_eq!(poll(&clients, [&mut second]), [Admitted]);
+        assert_eq!(poll(&clients, 9050, [&mut second]), [Admitted]);
+        let mut third = Turn::new(None, None);
+        let states = poll(&clients, 20_000, [&mut second, &mut third]);
+        assert_eq!(states, [Admitted, Waiting], "no other connection has waited");
+        assert_eq!(poll(&clients, 20_000, [&mut second]), [Expired { was_used: true }]);
     }
 }

@@ -4,7 +4,7 @@
 //! | The buffers take | What happens |
 //! |---|---|
 //! | more than half of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
-//! | more than their limit, without the admitted requests and the largest reply | The client with the largest buffers is closed. |
+//! | more than their limit, without the admitted requests and the replies of one client | The client with the largest buffers is closed. |
 //!
 //! The reply to a write may be the only copy of what it has popped. Such replies are *protected*: a stall does not close their client,
 //! and they have a limit of their own. Clients that have not authenticated share a small limit.
@@ -57,6 +57,11 @@ pub(crate) struct BufferUsage {
 }
 
 impl BufferUsage {
+    /// Returns about the memory of the unsent replies. A value that they share with the store takes less than its length.
+    fn unsent_memory_bytes(self) -> usize {
+        self.unsent_bytes.min(self.reply_bytes)
+    }
+
     fn protected_bytes(self) -> usize {
         if self.answers_writes { self.reply_bytes } else { 0 }
     }
@@ -90,7 +95,8 @@ pub(super) struct BufferTotals {
     unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
-    /// The part of `reply_bytes` for which no read waits. It is the largest reply, or what slow readers have left unread.
+    /// The part of `reply_bytes` that does not count against the room for large replies. It is the most that one client has, or what
+    /// slow readers have left unread.
     lasting_reply_bytes: AtomicU64,
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
     next_check_ms: AtomicU64,
@@ -113,7 +119,11 @@ impl BufferTotals {
         } else {
             stats::adjust(&self.bytes, before.bytes, usage.bytes);
             stats::adjust(&self.reply_bytes, before.reply_bytes, usage.reply_bytes);
-            stats::adjust(&self.unsent_bytes, before.unsent_bytes, usage.unsent_bytes);
+            stats::adjust(
+                &self.unsent_bytes,
+                before.unsent_memory_bytes(),
+                usage.unsent_memory_bytes(),
+            );
             stats::adjust(&self.protected_bytes, before.protected_bytes(), usage.protected_bytes());
         }
         before
