@@ -23,11 +23,11 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 class Process(subprocess.Popen):
     """A program in a process group of its own, whose output goes to the file `log`. `env` adds to the environment."""
 
-    def __init__(self, argv, log, cores=None, env=None, cwd=None):
+    def __init__(self, argv, log, cores=None, env=None, cwd=None, stdin=subprocess.DEVNULL):
         self.log, self.cores, self.env, self.cwd = log, cores, env, cwd or log.parent
         environment = {**os.environ, **{name: str(value) for name, value in (env or {}).items()}}
         with open(log, "ab") as output:
-            super().__init__(list(map(str, argv)), cwd=self.cwd, env=environment, stdin=subprocess.DEVNULL,
+            super().__init__(list(map(str, argv)), cwd=self.cwd, env=environment, stdin=stdin,
                              stdout=output, stderr=output, start_new_session=True, preexec_fn=_pin(cores))
 
     def output(self):

@@ -1,5 +1,6 @@
 """Servers on free ports of the loopback interface: a cluster of annulet, etcd, Valkey and Redis."""
 import itertools
+import ssl
 
 from . import ROOT, programs
 from .processes import START_TIMEOUT_S, free_port, run
@@ -88,6 +89,16 @@ def create_certificates(folder, wrapper=()):
     run([*wrapper, "bash", "-ec", (ROOT / "docs/tls.md").read_text().split("```")[1]], cwd=folder)
 
 
+class Tls:
+    """New certificates. annulet and Valkey use them with `flags`, and a `Connection` trusts them with `context`."""
+
+    def __init__(self, folder):
+        create_certificates(folder)
+        self.ca_file = folder / "ca.crt"
+        self.flags = ["--tls-ca-cert-file", self.ca_file, "--tls-cert-file", folder / "node.crt", "--tls-key-file", folder / "node.key"]
+        self.context = ssl.create_default_context(cafile=self.ca_file)
+
+
 def start_etcd(processes, *arguments):
     """Starts three members of etcd; returns the processes by client address."""
     members = {f"127.0.0.1:{port}": f"http://127.0.0.1:{port + 1}" for port in (free_port((0, 1)) for _ in range(3))}
@@ -99,20 +110,24 @@ def start_etcd(processes, *arguments):
             for client, peer in members.items()}
 
 
-def start_redis(processes, program, *arguments, cores=None):
-    """Starts Valkey or Redis without persistence; returns the process, which has a `port`."""
+def start_redis(processes, program, *arguments, cores=None, tls=None):
+    """Starts Valkey or Redis without persistence; returns the process, which has a `port`. With a `Tls`, all connections use TLS."""
     # In cluster mode it listens 10,000 higher as well.
     port = free_port((0, 10_000))
+    listen = ["--port", port]
+    if tls:
+        listen = ["--port", 0, "--tls-port", port, *tls.flags, "--tls-auth-clients", "no",
+                  "--tls-replication", "yes", "--tls-cluster", "yes"]
     # Redis orders strings in SORT and in Lua by its locale.
-    return processes.start([program, "--port", port, "--bind", "127.0.0.1", "--save", "", *arguments], port,
+    return processes.start([program, *listen, "--bind", "127.0.0.1", "--save", "", *arguments], port,
                            cores=cores, env={"LC_ALL": "C"})
 
 
-def start_redis_cluster(processes, program, primaries, replicas, *arguments, cores=None):
+def start_redis_cluster(processes, program, primaries, replicas, *arguments, cores=None, tls=None):
     """Starts a cluster of Valkey or Redis with `replicas` replicas for each primary; returns the processes, the primaries first."""
-    started = [start_redis(processes, program, "--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0, *arguments, cores=cores)
-               for _ in range(primaries * (1 + replicas))]
-    nodes = [Connection(process.port) for process in started]
+    arguments = ["--cluster-enabled", "yes", "--repl-diskless-sync-delay", 0, *arguments]
+    started = [start_redis(processes, program, *arguments, cores=cores, tls=tls) for _ in range(primaries * (1 + replicas))]
+    nodes = [Connection(process.port, tls=tls and tls.context) for process in started]
     for index, node in enumerate(nodes):
         node.query("CLUSTER", "SET-CONFIG-EPOCH", index + 1)
         if index < primaries:
@@ -129,7 +144,7 @@ def start_redis_cluster(processes, program, primaries, replicas, *arguments, cor
     return started
 
 
-def slot_owners(port):
+def slot_owners(port, tls=None):
     """For each slot, the port of its owner, as CLUSTER SLOTS on a cluster port reports it."""
-    ranges = sorted(Connection(port).query("CLUSTER", "SLOTS"))
+    ranges = sorted(Connection(port, tls=tls and tls.context).query("CLUSTER", "SLOTS"))
     return [owner[1] for first, last, owner, *_ in ranges for _ in range(first, last + 1)]

@@ -2,6 +2,7 @@
 import dataclasses
 import functools
 import json
+import tempfile
 import time
 
 from .. import Failed, programs, require
@@ -42,12 +43,12 @@ def expect(connection, requests, replies):
         replies = replies[len(data):]
 
 
-def fill(port, keys, value_bytes, key=BENCHMARK_KEYS, ttl_s=None):
+def fill(port, keys, value_bytes, key=BENCHMARK_KEYS, ttl_s=None, tls=None):
     """Sets keys 0 to `keys` - 1 to values of so many bytes; `key` is a pattern of fixed width for the number."""
     request = encode(["SET", key % 0, b"v" * value_bytes, *(["EX", ttl_s] if ttl_s else [])]).replace(key % 0, key)
     # Large values in small batches: the socket buffers should hold them.
     batch = max(1, min(FILL_BATCH, (1 << 20) // value_bytes))
-    client = Connection(port)
+    client = Connection(port, tls=tls and tls.context)
     for first in range(0, keys, batch):
         numbers = range(first, min(first + batch, keys))
         expect(client, b"".join([request % number for number in numbers]), b"+OK\r\n" * len(numbers))
@@ -63,10 +64,20 @@ def timed(server, requests, send):
 
 def start_redis_benchmark(bench, server, port, workload, requests, threads=1):
     """Starts redis-benchmark on one port of a server; returns its process."""
-    command = [word.replace("key:", server.key_prefix(port)) for word in workload.command]
+    *command, last = [word.replace("key:", server.key_prefix(port)) for word in workload.command]
     argv = [*bench.program("redis-benchmark"), "-q", "-p", port, "-n", requests, "-P", workload.pipeline, "-c", workload.connections,
-            "-r", server.keys_per_port, *(["--threads", threads] if threads > 1 else []), *command]
-    return bench.processes.start(argv, cores=server.load_cores or bench.cores.load)
+            "-r", server.keys_per_port, *(["--threads", threads] if threads > 1 else []),
+            *(["--tls", "--cacert", server.tls.ca_file] if server.tls else []), "-x", *command]
+    # With -x, the last word comes from the standard input. Linux limits a word on the command line to 128 KiB.
+    with tempfile.TemporaryFile("w+") as stdin:
+        stdin.write(last)
+        stdin.seek(0)
+        return bench.processes.start(argv, cores=server.load_cores or bench.cores.load, stdin=stdin)
+
+
+def requests_per_port(bench, server, workload):
+    """The number of requests that `saturate` sends to each port. redis-benchmark sends whole pipelines only."""
+    return max(workload.connections, bench.scaled(workload.requests) // len(server.ports) // workload.pipeline) * workload.pipeline
 
 
 def saturate(bench, server, workload, threads=1):
@@ -74,8 +85,7 @@ def saturate(bench, server, workload, threads=1):
 
     Requests follow each other as fast as the replies come. Raises `Failed` for an error reply.
     """
-    # redis-benchmark sends whole pipelines only.
-    per_port = max(workload.connections, bench.scaled(workload.requests) // len(server.ports) // workload.pipeline) * workload.pipeline
+    per_port = requests_per_port(bench, server, workload)
 
     def send():
         loads = [start_redis_benchmark(bench, server, port, workload, per_port, threads) for port in server.ports]

@@ -5,7 +5,7 @@ import itertools
 from .. import Failed
 from ..processes import free_port
 from ..resp import slot_of
-from ..servers import Cluster, free_node_ports, slot_owners, start_redis, start_redis_cluster, start_together
+from ..servers import Cluster, Tls, free_node_ports, slot_owners, start_redis, start_redis_cluster, start_together
 from . import load
 
 
@@ -48,6 +48,7 @@ class Server:
     # The cores of the load generator, if they are not the usual ones.
     load_cores: list | None = None
     keys_per_port: int = 0
+    tls: Tls | None = None
 
     @property
     def port(self):
@@ -61,7 +62,8 @@ class Server:
         ports = self.ports if self.hash_tags else self.ports[:1]
         self.keys_per_port = keys // len(ports)
         for port in ports:
-            load.fill(port, self.keys_per_port, value_bytes, load.BENCHMARK_KEYS.replace(b"key:", self.key_prefix(port).encode()))
+            key = load.BENCHMARK_KEYS.replace(b"key:", self.key_prefix(port).encode())
+            load.fill(port, self.keys_per_port, value_bytes, key, tls=self.tls)
         return self
 
     def cpu_seconds(self):
@@ -75,13 +77,13 @@ class Server:
         return sum(process.resident_bytes() for process in self.processes)
 
 
-def for_cluster_clients(series, ports, processes):
+def for_cluster_clients(series, ports, processes, tls=None):
     """A `Server` whose load sends each key straight to its owner. `ports` are the cluster ports of the primaries."""
-    owners, tags = slot_owners(ports[0]), {}
+    owners, tags = slot_owners(ports[0], tls), {}
     for tag in itertools.count():
         tags.setdefault(owners[slot_of(b"%d" % tag)], tag)
         if len(tags) == len(set(owners)):
-            return Server(series, ports, processes, tags)
+            return Server(series, ports, processes, tags, tls=tls)
 
 
 class Servers:

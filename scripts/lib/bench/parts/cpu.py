@@ -30,6 +30,6 @@ def run(bench):
             bench.processes.stop_all()
 
 
-def name_of(command, pipeline, value_bytes, connections):
-    size = f"{value_bytes} B" if value_bytes < 1024 else f"{value_bytes // 1024} KiB"
-    return f"{command[0]} P={pipeline}, {size}" + (f", {connections} connections" if connections != 50 else "")
+def name_of(command, pipeline, value_bytes, connections, usual_connections=50):
+    size = next(f"{value_bytes // factor} {unit}" for factor, unit in ((2**20, "MiB"), (1024, "KiB"), (1, "B")) if value_bytes >= factor)
+    return f"{command[0]} P={pipeline}, {size}" + (f", {connections} connections" if connections != usual_connections else "")
