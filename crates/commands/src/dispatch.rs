@@ -6,6 +6,7 @@
 
 pub(crate) mod call;
 pub(crate) mod cross_slot;
+pub(crate) mod partial_values;
 pub(crate) mod table;
 
 use annulet_resp::{Args, Error, Reply};

@@ -36,6 +36,7 @@ pub use api::database::{
 pub use api::dispatcher::Dispatcher;
 pub use api::events::{EventClass, EventClasses, EventCollector, KeyEvent};
 pub use api::expiry::Expiry;
+pub use api::extras::SourceRule;
 pub use api::functions::{FunctionLibraries, ReplacePolicy};
 pub use api::group::Group;
 pub use api::node_command::NodeCommand;
@@ -54,7 +55,8 @@ pub use api::spec::{
 pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;
 pub use dispatch::call::{check_in_transaction, run};
-pub use dispatch::cross_slot::home_slot_request;
+pub use dispatch::cross_slot::{home_slot_request, outdated_filter};
+pub use dispatch::partial_values::{VALUE_MEMBERS, VALUE_RESULT, pack_request};
 pub use dispatch::table::{
     TABLE, find, find_internal, is_module_command, number, resolve, unsupported_reason,
 };

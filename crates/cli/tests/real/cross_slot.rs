@@ -1,11 +1,16 @@
 //! Commands that read their sources across slots and nodes. `scripts/differential --nodes 3` compares their replies with Valkey's.
 
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::cluster::{ONE_REPLICA, info, info_text, key_of_each};
-use crate::support::resp::request;
+use crate::support::cluster::{ONE_REPLICA, SPILL_MAX, Variable, info, info_text, key_of_each};
+use crate::support::resp::{both_modes, request};
 use crate::support::{Client, Cluster, Value, wait};
+
+/// Limits what one command may fetch to 8 MiB.
+const SMALL_BUFFERS: Variable = ("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "16mb");
 
 fn call(client: &mut Client, line: &str) -> Value {
     client.call(&Vec::from_iter(line.split(' ')))
@@ -119,7 +124,7 @@ fn large_results_and_the_deadlines_of_copies_survive_a_failover() {
 
 #[test]
 fn values_above_the_limit_are_refused_and_those_of_many_clients_wait_for_room() {
-    let cluster = Cluster::start_with(2, &[("ANNULET_DATANODE__MAXMEMORY_CLIENTS", "16mb")]);
+    let cluster = Cluster::start_with(2, &[SMALL_BUFFERS]);
     let port = cluster.ports()[0];
     let mut client = Client::connect(port);
     for line in ["SETRANGE a 2999999 x", "SETRANGE huge 9999999 x", "SET result old"] {
@@ -143,4 +148,142 @@ fn values_above_the_limit_are_refused_and_those_of_many_clients_wait_for_room() 
     client.pipeline(&Vec::from_iter(sources.iter().map(|it| vec!["SADD", it, it])));
     let union = format!("SUNIONSTORE result {}", sources.join(" "));
     assert_eq!(call(&mut client, &union), Value::Integer(3000));
+}
+
+/// Returns a member of 400 bytes, so that 25,000 members are too large to be fetched with [`SMALL_BUFFERS`].
+fn long_member(number: usize) -> String {
+    format!("{number:0400}")
+}
+
+/// Adds long members to a set. With a `score`, it adds them to a sorted set, with multiples of that score.
+fn add_long_members(
+    client: &mut Client,
+    key: &str,
+    numbers: impl Iterator<Item = usize>,
+    score: Option<f64>,
+) {
+    for numbers in Vec::from_iter(numbers).chunks(500) {
+        let mut words = vec![if score.is_some() { "ZADD" } else { "SADD" }.to_owned(), key.into()];
+        for &number in numbers {
+            words.extend(score.map(|score| (score * (number + 1) as f64).to_string()));
+            words.push(long_member(number));
+        }
+        assert_eq!(client.call(&words), Value::Integer(numbers.len() as i64));
+    }
+}
+
+/// Runs a command, and returns its reply and the members of its destination, which is then removed. Members of sets are sorted.
+fn outcome(client: &mut Client, line: &str) -> [Value; 2] {
+    let words = Vec::from_iter(line.split(' '));
+    let mut values = [client.call(&words), Value::Null];
+    if words[0].ends_with("STORE") {
+        values[1] = client.call(&["ZINTER", "1", words[1], "WITHSCORES"]);
+        client.call(&["DEL", words[1]]);
+    } else if let (Value::Array(members), true) = (&mut values[0], line.starts_with('S')) {
+        members.sort_by_key(Value::text);
+    }
+    values
+}
+
+/// Compares commands in database 0 with the same commands in an unsharded database. Fetching a whole large value would fail.
+fn assert_parts_give_the_results_of_one_slot(variables: &[Variable]) {
+    let cluster = Cluster::start_with(3, variables);
+    let mut clients = both_modes(cluster.ports()[0]).map(Client::connect);
+    for client in &mut clients {
+        add_long_members(client, "set", 0..25_000, None);
+        add_long_members(client, "zset", (0..25_000).map(|it| it * 2), Some(0.1));
+        add_long_members(client, "medium", (0..2000).map(|it| it * 3), Some(1.0 / 7.0));
+        for key in ["few", "{result}few", "{set}few", "both"] {
+            add_long_members(client, key, (0..30).chain(60_000..60_005), None);
+        }
+        add_long_members(client, "zfew", (0..200).chain(60_000..60_005), Some(1.0 / 3.0));
+        add_long_members(client, "zboth", 0..20, Some(0.7));
+        add_long_members(client, "strangers", 70_000..70_005, None);
+        assert_eq!(call(client, "SETRANGE string 9999999 x"), Value::Integer(10_000_000));
+        call(client, "GEOADD zset 13.4 52.5 berlin 13.1 52.4 potsdam 2.3 48.9 paris");
+    }
+    let lines = "SINTERSTORE result few set;SINTERSTORE result set few set few;SINTERSTORE result set none
+        SINTERSTORE result {result}few set;SINTERSTORE result result set;SINTERSTORE result strangers set
+        SINTERSTORE both both set;SINTERSTORE result few zset;SINTERSTORE result none string
+        SINTERSTORE result zfew set;SINTER few set string;SINTER set few;SINTERCARD 2 set few LIMIT 3
+        SDIFFSTORE result few set none;SDIFFSTORE result {result}few set;SDIFFSTORE result none set
+        SDIFFSTORE result strangers set;SDIFFSTORE result few set few;SDIFF few set;SDIFF few set zset
+        ZINTERSTORE result 4 zset set medium zfew WEIGHTS 0.3 1e-3 1.1 7;ZINTERSTORE result 2 few zset
+        ZINTER 4 zset set medium zfew WEIGHTS 0.3 1e-3 1.1 7 WITHSCORES;ZINTER 3 set zset {set}few
+        ZINTERSTORE result 4 zset set medium zfew WEIGHTS inf 1 -inf 1;ZINTER 3 set zset strangers
+        ZINTERSTORE zboth 3 set zboth zset AGGREGATE MAX;ZINTERSTORE result 2 zfew zset WEIGHTS 1
+        ZINTERSTORE result 2 zfew string;ZINTERCARD 3 set zset few;ZINTERCARD 3 set zset zfew LIMIT 7
+        ZDIFF 3 zfew set zset WITHSCORES;ZDIFFSTORE result 3 few zset medium;ZDIFFSTORE result 2 zfew set
+        ZRANGESTORE result zset 5 14 REV;ZRANGESTORE result zset 10 +inf BYSCORE LIMIT 3 1000
+        ZRANGESTORE few zset 9 1;ZRANGESTORE zfew none 0 1;ZRANGESTORE result set 0 1;ZRANGESTORE result zset a b
+        GEOSEARCHSTORE result zset FROMMEMBER berlin BYRADIUS 50 km STOREDIST
+        GEOSEARCHSTORE result zset FROMMEMBER rome BYRADIUS 50 km";
+    for line in lines.split([';', '\n']).map(str::trim) {
+        let [across_slots, in_one_slot] = clients.each_mut().map(|client| outcome(client, line));
+        assert!(across_slots == in_one_slot, "{line}: {:.300}", format!("{across_slots:?}"));
+    }
+    let refusal = call(&mut clients[0], "SUNIONSTORE result set").text();
+    assert!(refusal.contains("would fetch"), "{refusal}");
+}
+
+#[test]
+fn commands_fetch_only_the_needed_part_of_a_large_value() {
+    assert_parts_give_the_results_of_one_slot(&[SMALL_BUFFERS]);
+}
+
+#[test]
+fn commands_fetch_only_the_needed_part_of_a_spilled_value() {
+    assert_parts_give_the_results_of_one_slot(&[
+        SMALL_BUFFERS,
+        (SPILL_MAX, "1gb"),
+        ("ANNULET_DATANODE__SPILL_EAGERLY", "true"),
+    ]);
+}
+
+#[test]
+fn a_filtered_source_keeps_the_order_of_the_reply_and_is_no_miss() {
+    let cluster = Cluster::start(2);
+    let mut client = Client::connect(cluster.ports()[0]);
+    add_members(&mut client, "large", 5000);
+    add_members(&mut client, "larger", 10_000);
+    call(&mut client, "SADD few 9 x 3 7");
+    call(&mut client, "SADD strangers x y");
+    assert_eq!(
+        call(&mut client, "SINTER larger large few").items(),
+        ["9", "3", "7"].map(Value::bulk)
+    );
+    assert_eq!(call(&mut client, "SINTERCARD 3 larger large strangers"), Value::Integer(0));
+    let total = |field| cluster.ports().iter().map(|port| info(*port, field)).sum::<u64>();
+    assert_eq!((total("keyspace_hits"), total("keyspace_misses")), (6, 0));
+}
+
+#[test]
+fn a_filter_that_is_the_destination_loses_no_write_while_slots_migrate() {
+    let mut cluster = Cluster::start(2);
+    let ports = cluster.ports();
+    add_members(&mut Client::connect(ports[0]), "large", 20_000);
+    let has_settled = &AtomicBool::new(false);
+    thread::scope(|scope| {
+        for (writer, port) in ports.into_iter().enumerate() {
+            scope.spawn(move || {
+                let mut client = Client::connect(port);
+                for round in (0..).take_while(|round| *round < 200 || !has_settled.load(Relaxed)) {
+                    let member = round % 5000 * 2 + writer;
+                    let lines = format!(
+                        "SADD kept {member} x{writer};SINTERSTORE kept kept large;SREM kept {member} x{writer};\
+                         SADD rest {member} x{writer};SDIFFSTORE rest rest large;SREM rest {member} x{writer}"
+                    );
+                    let replies = Vec::from_iter(lines.split(';').map(|it| call(&mut client, it)));
+                    assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+                    assert_eq!([replies[2].integer(), replies[5].integer()], [1, 1], "round {round}");
+                }
+            });
+        }
+        let join = std::panic::catch_unwind(AssertUnwindSafe(|| {
+            cluster.add_node();
+            cluster.settle();
+        }));
+        has_settled.store(true, Relaxed);
+        join.expect("the third node joins");
+    });
 }

@@ -8,6 +8,7 @@ mod nested;
 mod slot;
 mod spill;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -24,6 +25,7 @@ use crate::api::events::EventCollector;
 use crate::api::expiry::Expiry;
 use crate::util::random::Random;
 pub(crate) use cost::Cost;
+pub(crate) use foreign::ForeignValue;
 pub use limits::CommandLimits;
 use limits::DEFAULT_LIMITS;
 use nested::NestedState;
@@ -52,6 +54,8 @@ pub struct Context<'a> {
     events: ColdBox<EventCollector>,
     /// Set once the command has met a spilled value.
     load_state: ColdBox<LoadState>,
+    /// For each set of another slot that was copied only in part, the number of members that the copy lacks.
+    omitted_members: Option<&'a BTreeMap<&'a [u8], usize>>,
 }
 
 /// The value of a key, to be stored under another one.
@@ -81,6 +85,7 @@ impl<'a> Context<'a> {
             nested: ColdBox::default(),
             events: ColdBox::default(),
             load_state: ColdBox::default(),
+            omitted_members: None,
         }
     }
 
@@ -98,6 +103,7 @@ impl<'a> Context<'a> {
             nested: ColdBox::default(),
             events: ColdBox::default(),
             load_state: ColdBox::default(),
+            omitted_members: None,
         }
     }
 

@@ -26,6 +26,23 @@ pub(crate) struct Extras {
     pub(crate) deadline: DeadlineRule,
     /// Implements [`Spec::adapt_replicated`](crate::Spec::adapt_replicated) for a command that cannot run as Redis replicates it.
     pub(crate) adapt_replicated: Option<fn(&mut CommandArgs<'_>)>,
+    /// What the command needs of sources in other slots.
+    pub(crate) sources: SourceRule,
+}
+
+/// What a command that [reads across slots](crate::Spec::reads_across_slots) needs of its sources. Except with `Whole`, a destination
+/// is the command's first key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceRule {
+    /// The command needs the whole values, as SUNION does.
+    Whole,
+    /// Any one source names all members that matter in the other sources, as in SINTER.
+    Intersection,
+    /// The first source names all members that matter in the other sources, as in SDIFF.
+    Difference,
+    /// The command replaces its destination with a sorted set that depends on one source only, and replies with the size of that
+    /// set, as ZRANGESTORE does.
+    Selection,
 }
 
 impl Extras {
@@ -38,5 +55,6 @@ impl Extras {
         misses: MissRule::UnlessWrite,
         deadline: DeadlineRule::None,
         adapt_replicated: None,
+        sources: SourceRule::Whole,
     };
 }

@@ -9,7 +9,7 @@ pub(crate) use crate::api::context::{Context, Cost, SlotContext};
 pub(crate) use crate::api::dispatcher::Dispatcher;
 pub(crate) use crate::api::events::{EventRule, MissRule};
 pub(crate) use crate::api::expiry::Expiry;
-pub(crate) use crate::api::extras::Extras;
+pub(crate) use crate::api::extras::{Extras, SourceRule};
 pub(crate) use crate::api::group::Group;
 pub(crate) use crate::api::node_command::NodeCommand;
 pub(crate) use crate::api::partial_result::PartialResult;

@@ -6,7 +6,7 @@ use annulet_store::Db;
 
 use crate::api::blocking::WakeCondition;
 use crate::api::context::{Context, SlotContext};
-use crate::api::extras::Extras;
+use crate::api::extras::{Extras, SourceRule};
 use crate::api::group::Group;
 use crate::api::node_command::NodeCommand;
 use crate::api::partial_result::PartialResult;
@@ -287,6 +287,11 @@ impl Spec {
     #[inline]
     pub const fn reads_across_slots(&self) -> bool {
         self.flags.contains(Flags::READS_ACROSS_SLOTS)
+    }
+
+    /// Returns what a command which [reads across slots](Self::reads_across_slots) needs of its sources.
+    pub const fn source_rule(&self) -> SourceRule {
+        self.extras.sources
     }
 
     /// Returns the key that a command which [reads across slots](Self::reads_across_slots) changes. Returns `None` if it changes none,

@@ -10,14 +10,19 @@
 //!
 //! The first list has the keys in the home slot, and the second is the client's request. Each pair is an existing key of another
 //! slot with its reply to [`VALUE`](crate::VALUE). The reply is that of the client's request.
+//!
+//! A pair may have only a [part](super::partial_values) of a value. The *filter* that has chosen such parts is a pair too, even if its
+//! key is missing or in the home slot.
 
 use annulet_resp::OwnedArgs;
 use annulet_ring::Slot;
 use annulet_store::Db;
 
+use super::partial_values::is_within_filter;
 use super::{call, table};
+use crate::api::context::ForeignValue;
 use crate::api::prelude::*;
-use crate::families::key::transfer::{damaged, decode, decoding_cost};
+use crate::families::key::transfer::{damaged, decode, decoding_cost, omitted_members};
 
 const READ: Spec = Spec {
     name: "*read-across",
@@ -58,6 +63,12 @@ pub fn home_slot_request(
     (internal, request)
 }
 
+/// Returns the error of a request that has not run, because its filter is in the home slot and has gained members. The other sources
+/// were not searched for those members. Clients never see this error.
+pub fn outdated_filter() -> Error {
+    Error::Other("TRYAGAIN a source has changed while its members were looked up".to_owned())
+}
+
 fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_write: bool) -> Outcome {
     let mut words = args.iter().skip(2 + READ.keys.positions(args).len());
     let count = words.next().and_then(|it| usize::try_from(parse_integer(it)?).ok());
@@ -75,9 +86,24 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, is_write: bo
     cx.budget(decoding_cost(words.clone().skip(1).step_by(2)))?;
     let mut values = Vec::new();
     while let Some(key) = words.next() {
-        let encoded = words.next().filter(|_| !cx.holds(key));
-        let (value, expiry) = encoded.and_then(|it| decode(it, cx.now())).ok_or_else(damaged)?;
-        values.push((key, value, expiry));
+        let encoded = words.next().ok_or_else(damaged)?;
+        if cx.holds(key) {
+            if !is_within_filter(cx, key, encoded)? {
+                return Err(outdated_filter());
+            }
+        } else if !encoded.is_empty() {
+            let (value, expiry) = decode(encoded, cx.now()).ok_or_else(damaged)?;
+            let omitted_members = omitted_members(encoded).ok_or_else(damaged)?;
+            values.push(ForeignValue { key, value, expiry, omitted_members });
+        }
+    }
+    if spec.source_rule() == SourceRule::Selection
+        && let Some((destination, result)) = spec.destination(request).zip(values.pop())
+    {
+        cx.put_cloned(destination, result.value, Expiry::Never);
+        reply.integer(cx.value_len(destination) as i64);
+        cx.add_events(spec, request);
+        return Ok(());
     }
     let keys = spec.keys.positions(request).map(|at| request.at(at));
     cx.with_foreign_values(keys, values, |cx| {

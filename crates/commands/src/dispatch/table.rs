@@ -11,6 +11,7 @@ use annulet_resp::{Args, Error};
 pub(super) use self::unsupported::is_unsupported;
 pub use self::unsupported::{is_module_command, unsupported_reason};
 use super::cross_slot::{READ_ACROSS, STORE_ACROSS};
+use super::partial_values::{VALUE_MEMBERS, VALUE_RESULT};
 use crate::api::spec::Spec;
 use crate::families::key::transfer::{COPY_TO, MOVE_FROM, MOVE_TO, VALUE};
 use crate::families::transactions::{CHECK_MEMORY, EXEC_PARTS, UNWATCH_KEYS, WATCH_KEYS};
@@ -65,6 +66,7 @@ pub fn find_internal(name: &[u8]) -> Option<&'static Spec> {
     [&EXEC_PARTS, &WATCH_KEYS, &UNWATCH_KEYS, &CHECK_MEMORY]
         .into_iter()
         .chain(transfers)
+        .chain([&VALUE_MEMBERS, &VALUE_RESULT])
         .find(|spec| spec.name.as_bytes() == name)
 }
 
@@ -73,7 +75,9 @@ fn number_of_internal(spec: &Spec) -> usize {
     let whole: &[u8] = match spec.name {
         "*watch" => b"watch",
         "*unwatch" => b"unwatch",
-        "*value" | "*copy-to" | "*read-across" | "*store-across" => b"copy",
+        "*value" | "*members" | "*result" | "*copy-to" | "*read-across" | "*store-across" => {
+            b"copy"
+        }
         "*move-to" | "*move-from" => b"move",
         _ => b"exec",
     };

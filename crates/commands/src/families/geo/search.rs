@@ -42,7 +42,7 @@ pub(crate) const GEOSEARCHSTORE: Spec = Spec {
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| run(cx, args, Some(args.at(1)), reply)),
-    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
+    extras: &Extras { misses: MissRule::Always, sources: SourceRule::Selection, ..Extras::NONE },
     ..GEOSEARCH
 };
 

@@ -27,8 +27,8 @@ use crate::families::transactions::parse_watcher;
 const STRING_PASSES: usize = 4;
 /// Decoding a byte of a collection takes as long as reading this many bytes.
 const COLLECTION_PASSES: usize = 200;
-/// The length of the deadline that begins an encoded value.
-const HEADER_BYTES: usize = 8;
+/// The length of the two numbers that begin an encoded value.
+const HEADER_BYTES: usize = 16;
 
 /// A key that MOVE or COPY takes from one database to another, of which at least one is unsharded.
 #[derive(Clone, Copy, Debug)]
@@ -131,7 +131,7 @@ fn read(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome 
         cx.budget(Cost::Bytes(total_bytes * STRING_PASSES))?;
         cx.budget(Cost::Members(total_members))?;
         match cx.cloned(key) {
-            Some((value, expiry)) => reply.bulk(&encode(&value, expiry)),
+            Some((value, expiry)) => reply.bulk(&encode(&value, expiry, 0)),
             None => reply.null(),
         }
         // The command that uses the value counts its own hits and misses.
@@ -184,9 +184,11 @@ pub(crate) fn damaged() -> Error {
     )
 }
 
-/// Returns the key's deadline in 8 bytes, or 0 for no deadline. It is followed by 0 and a string, or by an encoded collection.
-fn encode(value: &OwnedValue, expiry: Expiry) -> Vec<u8> {
-    let mut out = expiry.deadline().map_or(0, |it| it.0).to_le_bytes().to_vec();
+/// Encodes a value. The first 8 bytes are the key's deadline, or 0 for no deadline. The next 8 bytes are the number of the key's members
+/// that `value` lacks. They are followed by 0 and a string, or by an encoded collection.
+pub(crate) fn encode(value: &OwnedValue, expiry: Expiry, omitted_members: usize) -> Vec<u8> {
+    let deadline = expiry.deadline().map_or(0, |it| it.0);
+    let mut out = [deadline, omitted_members as u64].map(u64::to_le_bytes).concat();
     let mut string = |value: &[u8]| {
         out.push(0);
         out.extend_from_slice(value);
@@ -211,13 +213,18 @@ pub(crate) fn decoding_cost<'a>(values: impl Iterator<Item = &'a [u8]>) -> Cost 
 /// Decodes a reply to [`VALUE`]. Deadlines stay as they are (I11). A key whose deadline has passed on the way lives for another
 /// millisecond, so that the command sees what the sender has read.
 pub(crate) fn decode(bytes: &[u8], now: UnixMillis) -> Option<(OwnedValue, Expiry)> {
-    let (header, value) = bytes.split_first_chunk::<HEADER_BYTES>()?;
-    let deadline = Some(u64::from_le_bytes(*header)).filter(|deadline| *deadline > 0);
+    let value = bytes.get(HEADER_BYTES..)?;
+    let deadline = Some(u64::from_le_bytes(*bytes.first_chunk()?)).filter(|deadline| *deadline > 0);
     let value = match value.split_first()? {
         (0, string) => OwnedValue::Shared(Arc::new(string.to_vec())),
         _ => OwnedValue::Collection(AnyCollection::decode(value)?),
     };
     Some((value, deadline.map(|it| UnixMillis(it.max(now.0 + 1))).into()))
+}
+
+/// Returns the number of members that an encoded value lacks.
+pub(crate) fn omitted_members(bytes: &[u8]) -> Option<usize> {
+    usize::try_from(u64::from_le_bytes(*bytes.get(..HEADER_BYTES)?.last_chunk()?)).ok()
 }
 
 #[cfg(test)]
@@ -230,7 +237,7 @@ mod tests {
             [(9000, 1005, 9000), (9000, 995, 9000), (9000, 3000, 9000), (1005, 1005, 1006)]
         {
             let expiry = Expiry::At(UnixMillis(deadline));
-            let encoded = encode(&OwnedValue::Copied(vec![]), expiry);
+            let encoded = encode(&OwnedValue::Copied(vec![]), expiry, 0);
             let (_, expiry) = decode(&encoded, UnixMillis(now)).expect("a value");
             assert_eq!(expiry.deadline(), Some(UnixMillis(expected)));
         }

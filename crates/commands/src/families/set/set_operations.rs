@@ -21,7 +21,7 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use annulet_store::value::{Collection, Set, SetEdit};
+use annulet_store::value::{Collection, Set, SetEdit, SetView};
 
 use crate::api::prelude::*;
 
@@ -34,13 +34,14 @@ pub(crate) const SINTER: Spec = Spec {
     keys: Keys::Every { first: 1, step: 1 },
     flags: Flags::READ.and(Flags::ACCESS).and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, intersection)),
-    extras: &Extras::NONE,
+    extras: &Extras { sources: SourceRule::Intersection, ..Extras::NONE },
 };
 
 pub(crate) const SUNION: Spec = Spec {
     name: "sunion",
     summary: "Returns the union of sets.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, union)),
+    extras: &Extras::NONE,
     ..SINTER
 };
 
@@ -48,6 +49,7 @@ pub(crate) const SDIFF: Spec = Spec {
     name: "sdiff",
     summary: "Returns the members of a set that other sets do not have.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, difference)),
+    extras: &Extras { sources: SourceRule::Difference, ..Extras::NONE },
     ..SINTER
 };
 
@@ -58,7 +60,7 @@ pub(crate) const SINTERSTORE: Spec = Spec {
     keys: Keys::Into(1),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::UPDATE).and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, intersection)),
-    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
+    extras: &Extras { misses: MissRule::Always, ..*SINTER.extras },
     ..SINTER
 };
 
@@ -71,6 +73,7 @@ pub(crate) const SUNIONSTORE: Spec = Spec {
         .and(Flags::UPDATE)
         .and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, union)),
+    extras: &Extras { sources: SourceRule::Whole, ..*SINTERSTORE.extras },
     ..SINTERSTORE
 };
 
@@ -79,6 +82,7 @@ pub(crate) const SDIFFSTORE: Spec = Spec {
     summary: "Stores the members of a set that other sets do not have.",
     flags: SUNIONSTORE.flags,
     run: Run::Keys(|cx, args, reply| store(cx, args, reply, difference)),
+    extras: &Extras { sources: SourceRule::Difference, ..*SINTERSTORE.extras },
     ..SINTERSTORE
 };
 
@@ -92,17 +96,30 @@ pub(crate) const SINTERCARD: Spec = Spec {
     ..SINTER
 };
 
+/// One of the combined sets.
+struct Operand {
+    set: Set,
+    /// See [`Context::omitted_members`].
+    omitted_members: usize,
+}
+
+impl Operand {
+    fn view(&self) -> SetView<'_> {
+        self.set.view()
+    }
+}
+
 /// Combines sets, empty ones for missing keys, and passes each member to `emit` once, until that returns false. Fails before it
 /// begins if it has to be offloaded.
-type SetOperation = fn(&mut Context<'_>, &[Rc<Set>], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
+type SetOperation = fn(&mut Context<'_>, &[Rc<Operand>], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
 
 fn intersection(
     cx: &mut Context<'_>,
-    sets: &[Rc<Set>],
+    sets: &[Rc<Operand>],
     emit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
     let mut sets = sets.to_vec();
-    sets.sort_by_key(|set| set.view().len());
+    sets.sort_by_key(|set| set.view().len() + set.omitted_members);
     let Some((smallest, others)) = sets.split_first() else { return Ok(()) };
     budget(cx, &sets[..1], sets.len())?;
     let _ = smallest
@@ -112,7 +129,11 @@ fn intersection(
     Ok(())
 }
 
-fn union(cx: &mut Context<'_>, sets: &[Rc<Set>], emit: &mut dyn FnMut(&[u8]) -> bool) -> Outcome {
+fn union(
+    cx: &mut Context<'_>,
+    sets: &[Rc<Operand>],
+    emit: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome {
     budget(cx, sets, 1)?;
     let mut seen = HashSet::new();
     let mut members = sets.iter().flat_map(|set| set.view().iter());
@@ -122,7 +143,7 @@ fn union(cx: &mut Context<'_>, sets: &[Rc<Set>], emit: &mut dyn FnMut(&[u8]) -> 
 
 fn difference(
     cx: &mut Context<'_>,
-    sets: &[Rc<Set>],
+    sets: &[Rc<Operand>],
     emit: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Outcome {
     let Some((first, others)) = sets.split_first() else { return Ok(()) };
@@ -135,17 +156,19 @@ fn difference(
 }
 
 /// Declares the cost of looking up each member of `scanned` in `lookups` sets.
-fn budget(cx: &mut Context<'_>, scanned: &[Rc<Set>], lookups: usize) -> Outcome {
+fn budget(cx: &mut Context<'_>, scanned: &[Rc<Operand>], lookups: usize) -> Outcome {
     cx.budget(Cost::Lookups(scanned.iter().map(|set| set.view().len() * lookups).sum()))?;
-    cx.budget(Cost::Bytes(scanned.iter().map(|set| set.heap_bytes() as usize * lookups).sum()))
+    cx.budget(Cost::Bytes(scanned.iter().map(|it| it.set.heap_bytes() as usize * lookups).sum()))
 }
 
 /// Returns the sets of some keys. This is cheap: large ones are shared.
 fn sets<'a>(
     cx: &mut Context<'_>,
     keys: impl Iterator<Item = &'a [u8]>,
-) -> Result<Vec<Rc<Set>>, Error> {
-    super::load_operands(keys, |key| cx.owned(key))
+) -> Result<Vec<Rc<Operand>>, Error> {
+    super::load_operands(keys, |key| {
+        Ok(Operand { set: cx.owned(key)?, omitted_members: cx.omitted_members(key) })
+    })
 }
 
 fn list(
@@ -221,19 +244,19 @@ mod tests {
 
     use super::*;
 
-    fn set(members: &[&str]) -> Set {
+    fn set(members: &[&str]) -> Operand {
         let mut set = Set::default();
         for member in members {
             set.apply(SetEdit::Add(member.as_bytes()));
         }
-        set
+        Operand { set, omitted_members: 0 }
     }
 
     fn empty_context() -> Context<'static> {
         Context::new(UnixMillis(0), Db::default(), [])
     }
 
-    fn combined(combine: SetOperation, sets: &[Rc<Set>]) -> BTreeSet<String> {
+    fn combined(combine: SetOperation, sets: &[Rc<Operand>]) -> BTreeSet<String> {
         let mut members = BTreeSet::new();
         combine(&mut empty_context(), sets, &mut |member| {
             assert!(members.insert(String::from_utf8_lossy(member).into_owned()), "once");
@@ -258,7 +281,7 @@ mod tests {
         for number in 0..5_000_u32 {
             large.apply(SetEdit::Add(&number.to_le_bytes()));
         }
-        let large = Rc::new(large);
+        let large = Rc::new(Operand { set: large, omitted_members: 0 });
         let sets = vec![large; 4];
         for combine in [intersection, union, difference] {
             let mut cx = empty_context();

@@ -98,7 +98,7 @@ pub(crate) const ZRANGESTORE: Spec = Spec {
     keys: Keys::Two(Flags::OVERWRITE.and(Flags::UPDATE), Flags::READ.and(Flags::ACCESS)),
     flags: Flags::WRITE.and(Flags::DENY_OOM).and(Flags::READS_ACROSS_SLOTS),
     run: Run::Keys(store),
-    extras: &Extras { misses: MissRule::Always, ..Extras::NONE },
+    extras: &Extras { misses: MissRule::Always, sources: SourceRule::Selection, ..Extras::NONE },
     ..ZRANGE
 };
 

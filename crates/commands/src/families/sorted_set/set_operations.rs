@@ -48,6 +48,7 @@ pub(crate) const ZINTER: Spec = Spec {
     name: "zinter",
     summary: "Returns the intersection of sorted sets.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zinter", SetOperation::Intersection)),
+    extras: &Extras { sources: SourceRule::Intersection, ..Extras::NONE },
     ..ZUNION
 };
 
@@ -55,6 +56,7 @@ pub(crate) const ZDIFF: Spec = Spec {
     name: "zdiff",
     summary: "Returns the members of a sorted set that other sorted sets do not have.",
     run: Run::Keys(|cx, args, reply| list(cx, args, reply, "zdiff", SetOperation::Difference)),
+    extras: &Extras { sources: SourceRule::Difference, ..Extras::NONE },
     ..ZUNION
 };
 
@@ -80,6 +82,7 @@ pub(crate) const ZINTERSTORE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         store(cx, args, reply, "zinterstore", SetOperation::Intersection)
     }),
+    extras: &Extras { sources: SourceRule::Intersection, ..*ZUNIONSTORE.extras },
     ..ZUNIONSTORE
 };
 
@@ -90,6 +93,7 @@ pub(crate) const ZDIFFSTORE: Spec = Spec {
     run: Run::Keys(|cx, args, reply| {
         store(cx, args, reply, "zdiffstore", SetOperation::Difference)
     }),
+    extras: &Extras { sources: SourceRule::Difference, ..*ZUNIONSTORE.extras },
     ..ZUNIONSTORE
 };
 
@@ -98,7 +102,7 @@ pub(crate) const ZINTERCARD: Spec = Spec {
     summary: "Counts the members in the intersection of sorted sets.",
     since: "7.0.0",
     run: Run::Keys(count),
-    ..ZUNION
+    ..ZINTER
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -240,7 +244,9 @@ impl SetOperationArgs {
         }
         if operation != SetOperation::Difference {
             // Redis puts scores together in this order, which decides how sums are rounded and where infinities cancel out.
-            query.sources.sort_by_key(|(source, _)| source.len());
+            let mut keyed: Vec<_> = args.iter().skip(at + 1).zip(query.sources).collect();
+            keyed.sort_by_key(|(key, (source, _))| source.len() + cx.omitted_members(key));
+            query.sources = keyed.into_iter().map(|(_, source)| source).collect();
         }
         Ok(query)
     }

@@ -153,7 +153,8 @@ async fn copy_value(
     option: &[u8],
 ) -> Result<Option<usize>, Error> {
     let report = RefCell::default();
-    let mut fetch = ValueFetch::begin(shared, source, [transfer.key].into_iter(), &report).await?;
+    let mut fetch = ValueFetch::new(shared, source, &report);
+    fetch.first_pass([transfer.key].into_iter()).await?;
     let mut pair = OwnedArgs::default();
     fetch.append_to(&mut pair).await?;
     let Some(value) = pair.as_args().get(1) else { return Ok(None) };

@@ -2,12 +2,16 @@
 //!
 //! The first pass gets the small values, many at a time, and the sizes of the large ones. The second pass waits until the node has
 //! room for the large values, and gets them one by one. Each value is read atomically.
+//!
+//! In an intersection or a difference, a small source can be the *filter* of the large ones. The second pass then gets only those
+//! members of the large values that are in the filter.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
-use annulet_commands::VALUE;
-use annulet_resp::{Error, OwnedArgs, Version, parse_integer};
+use annulet_commands::{VALUE, VALUE_MEMBERS, VALUE_RESULT, pack_request};
+use annulet_resp::{Args, Error, OwnedArgs, Version, parse_integer};
 use annulet_ring::Slot;
 use annulet_store::Db;
 use tokio::sync::SemaphorePermit;
@@ -23,20 +27,39 @@ use crate::util::time_slice::TimeSlice;
 const CHUNK_KEYS_MAX: usize = 64;
 /// The first pass gets values of up to this many bytes of memory, which includes every HyperLogLog.
 const SMALL_BYTES_MAX: usize = 20 * 1024;
-/// The first pass has no reservation, so it gets about this many bytes in all. Further values count as large, unless they are tiny.
+/// A command gets about this many bytes without a reservation. In the first pass, further values count as large unless they are tiny.
 const UNRESERVED_BYTES_MAX: usize = 256 * 1024;
 /// The first pass always gets a value of up to this many bytes, which costs little more than its key does.
 const TINY_BYTES_MAX: usize = 256;
 /// The highest limit for the values of one command, in bytes. It keeps their request within the limits of a link.
 const FETCHED_BYTES_MAX: usize = 512 * 1024 * 1024;
+/// A value is filtered only if it is more than this many times as large as the filter. A smaller value is about as cheap to copy.
+const FILTERED_RATIO_MIN: usize = 4;
 /// The approximate memory of a fetched key besides its name and its value, in bytes.
 const KEY_BYTES: usize = 128;
 
-/// What the first pass has learned about an existing key.
+/// What the first pass has learned about a key.
 enum SourceValue {
+    Missing,
     Encoded(Vec<u8>),
     /// The value takes this many bytes of memory.
     Large(usize),
+    /// Only the members that are in the filter are needed. They take about this many bytes.
+    Filtered(usize),
+}
+
+impl SourceValue {
+    /// Returns about how many bytes the second pass gets.
+    fn missing_bytes(&self) -> usize {
+        match self {
+            Self::Missing | Self::Encoded(_) => 0,
+            Self::Large(bytes) | Self::Filtered(bytes) => *bytes,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        if let Self::Encoded(value) = self { value.len() } else { self.missing_bytes() }
+    }
 }
 
 /// The values that one barrier command fetches. Keep it until they have been passed on, because it holds their reservation.
@@ -44,8 +67,12 @@ pub(super) struct ValueFetch<'a> {
     shared: &'a ConnectionState,
     db: Db,
     report: &'a RefCell<CallReport>,
-    /// The keys of each slot that was asked. Missing keys are left out.
-    slots: BTreeMap<Slot, Vec<(&'a [u8], SourceValue)>>,
+    /// The keys that were asked for, with their slots.
+    values: BTreeMap<(Slot, &'a [u8]), SourceValue>,
+    /// The key whose members are looked up in the values that are [`SourceValue::Filtered`]. It is not in `values`.
+    filter: Option<(&'a [u8], SourceValue)>,
+    /// The packed request whose result is fetched in place of its source.
+    selection: Option<Vec<u8>>,
     /// The bytes that count towards `bytes_max`, and towards the buffers of the client.
     bytes: usize,
     bytes_max: usize,
@@ -53,86 +80,178 @@ pub(super) struct ValueFetch<'a> {
 }
 
 impl<'a> ValueFetch<'a> {
-    /// Makes the first pass. A repeated key is read once. The time that the owners take is added to `report`.
-    pub(super) async fn begin(
+    /// Creates a fetch without keys. The time that the owners take is added to `report`.
+    pub(super) fn new(
         shared: &'a ConnectionState,
         db: Db,
-        keys: impl Iterator<Item = &'a [u8]>,
         report: &'a RefCell<CallReport>,
-    ) -> Result<Self, Error> {
+    ) -> Self {
         let bytes_max = (shared.node.memory.budget.request_bytes_max() as usize)
             .min(shared.node.clients.buffer_bytes_max() / 2)
             .min(FETCHED_BYTES_MAX);
-        let slots = BTreeMap::new();
-        let mut fetch = Self { shared, db, report, slots, bytes: 0, bytes_max, reservation: None };
-        let mut seen = BTreeSet::new();
+        Self {
+            shared,
+            db,
+            report,
+            values: BTreeMap::new(),
+            filter: None,
+            selection: None,
+            bytes: 0,
+            bytes_max,
+            reservation: None,
+        }
+    }
+
+    /// Makes both passes get what a request such as ZRANGESTORE would store, in place of the value of its only source.
+    pub(super) fn use_result_of(&mut self, request: Args<'_>) {
+        self.selection = Some(pack_request(request));
+    }
+
+    /// Makes the first pass for some keys. No key is read twice.
+    pub(super) async fn first_pass(
+        &mut self,
+        keys: impl Iterator<Item = &'a [u8]>,
+    ) -> Result<(), Error> {
         let mut keys = keys.peekable();
         let mut pause = TimeSlice::new();
         while keys.peek().is_some() {
-            let chunk: Vec<_> =
-                keys.by_ref().take(CHUNK_KEYS_MAX).filter(|key| seen.insert(*key)).collect();
-            let share = UNRESERVED_BYTES_MAX.saturating_sub(fetch.bytes) / chunk.len().max(1);
-            let reply = fetch.ask(&chunk, share.clamp(TINY_BYTES_MAX, SMALL_BYTES_MAX)).await?;
+            let mut chunk = Vec::new();
+            for key in keys.by_ref().take(CHUNK_KEYS_MAX) {
+                if let Entry::Vacant(entry) = self.values.entry((self.db.slot_of(key), key)) {
+                    entry.insert(SourceValue::Missing);
+                    chunk.push(key);
+                }
+            }
+            let share = UNRESERVED_BYTES_MAX.saturating_sub(self.bytes) / chunk.len().max(1);
+            let reply =
+                self.ask(&chunk, share.clamp(TINY_BYTES_MAX, SMALL_BYTES_MAX), None).await?;
             for (key, element) in chunk.into_iter().zip(reply.elements()) {
-                fetch.count(KEY_BYTES + key.len() + element.len())?;
+                self.count(KEY_BYTES + key.len() + element.len())?;
                 let value = (size_of_large(element).map(SourceValue::Large))
                     .or_else(|| string_of(element).map(|it| SourceValue::Encoded(it.to_vec())));
-                fetch.slots.entry(db.slot_of(key)).or_default().extend(value.map(|it| (key, it)));
-            }
-            pause.step().await;
-        }
-        Ok(fetch)
-    }
-
-    /// Returns the slot in which a read costs least: the one with the most bytes of large values, or else one of this node.
-    pub(super) fn cheapest_home(&self) -> Option<Slot> {
-        let is_local = |slot| !self.shared.node.topology.is_remote(slot);
-        let home = self.slots.iter().max_by_key(|(slot, it)| (large_bytes(it), is_local(**slot)));
-        home.map(|(slot, _)| *slot)
-    }
-
-    /// Leaves out the keys of one slot.
-    pub(super) fn skip_slot(&mut self, slot: Slot) {
-        self.slots.remove(&slot);
-    }
-
-    /// Makes the second pass, and appends each existing key and its encoded value to `request`.
-    pub(super) async fn append_to(&mut self, request: &mut OwnedArgs) -> Result<(), Error> {
-        self.count(request.memory_bytes())?;
-        let large_bytes = self.slots.values().map(|values| large_bytes(values)).sum();
-        if large_bytes > 0 {
-            self.check_room(large_bytes)?;
-            let admission = &self.shared.node.clients.admission;
-            self.reservation = admission.fetches.reserve(large_bytes, self.bytes_max).await;
-            self.count(large_bytes)?;
-        }
-        let mut pause = TimeSlice::new();
-        for (key, value) in std::mem::take(&mut self.slots).into_values().flatten() {
-            let mut append = |value: &[u8]| [key, value].iter().for_each(|it| request.push(it));
-            match value {
-                SourceValue::Encoded(value) => append(&value),
-                SourceValue::Large(bytes) => {
-                    // The value may have grown, or may be gone.
-                    let reply = self.ask(&[key], bytes + (self.bytes_max - self.bytes)).await?;
-                    let element = reply.elements().next().unwrap_or_default();
-                    if size_of_large(element).is_some() {
-                        return Err(self.too_large());
-                    }
-                    self.count(element.len().saturating_sub(bytes))?;
-                    string_of(element).into_iter().for_each(append);
-                }
+                self.values.extend(value.map(|it| ((self.db.slot_of(key), key), it)));
             }
             pause.step().await;
         }
         Ok(())
     }
 
-    /// Asks the owners of `keys` for each value that takes at most `bytes_max` bytes, and for the sizes of the others.
-    async fn ask(&self, keys: &[&[u8]], bytes_max: usize) -> Result<MergedReply, Error> {
+    /// Returns the slot in which a read costs least: the one with the most bytes of large values, or else one of this node.
+    pub(super) fn cheapest_home(&self) -> Option<Slot> {
+        let mut slots = BTreeMap::<Slot, usize>::new();
+        for ((slot, _), value) in &self.values {
+            *slots.entry(*slot).or_default() += value.missing_bytes();
+        }
+        let is_local = |slot| !self.shared.node.topology.is_remote(slot);
+        let home = slots.into_iter().max_by_key(|(slot, bytes)| (*bytes, is_local(*slot)));
+        home.map(|(slot, _)| slot)
+    }
+
+    /// Makes the smallest of `candidates` the filter for all much larger values outside the slot `home`, if there are any.
+    pub(super) async fn choose_filter(
+        &mut self,
+        candidates: impl Iterator<Item = &'a [u8]> + Clone,
+        home: Slot,
+    ) -> Result<(), Error> {
+        if self.values.iter().all(|((slot, _), it)| *slot == home || it.missing_bytes() == 0) {
+            return Ok(());
+        }
+        // The sources in the slot of a destination have not been asked for yet.
+        self.first_pass(candidates.clone()).await?;
+        let candidates = candidates.map(|key| (self.db.slot_of(key), key));
+        let sizes = candidates.filter_map(|it| Some((self.values.get(&it)?.bytes(), it)));
+        let Some((bytes, smallest)) = sizes.min() else { return Ok(()) };
+        let mut is_used = false;
+        for ((slot, _), value) in &mut self.values {
+            if *slot != home && value.missing_bytes() > bytes.saturating_mul(FILTERED_RATIO_MIN) {
+                *value = SourceValue::Filtered(bytes);
+                is_used = true;
+            }
+        }
+        if is_used {
+            self.filter = self.values.remove(&smallest).map(|value| (smallest.1, value));
+        }
+        Ok(())
+    }
+
+    /// Leaves out the keys of one slot, except for the filter.
+    pub(super) fn skip_slot(&mut self, skipped: Slot) {
+        self.values.retain(|(slot, _), _| *slot != skipped);
+    }
+
+    /// Makes the second pass, and appends each existing key and its encoded value to `request`. The filter is appended even if its key
+    /// is missing, and its value is empty then.
+    pub(super) async fn append_to(&mut self, request: &mut OwnedArgs) -> Result<(), Error> {
+        self.count(request.memory_bytes())?;
+        let values = self.values.values().chain(self.filter.iter().map(|(_, value)| value));
+        let large_bytes = values.map(SourceValue::missing_bytes).sum();
+        self.check_room(large_bytes)?;
+        if large_bytes > UNRESERVED_BYTES_MAX.saturating_sub(self.bytes) {
+            let admission = &self.shared.node.clients.admission;
+            self.reservation = admission.fetches.reserve(large_bytes, self.bytes_max).await;
+        }
+        self.count(large_bytes)?;
+        let filter_position = request.as_args().len() + 1;
+        if let Some((key, value)) = self.filter.take()
+            && !self.append(key, value, filter_position, request).await?
+        {
+            [key, b""].iter().for_each(|it| request.push(it));
+        }
+        let mut pause = TimeSlice::new();
+        for ((_, key), value) in std::mem::take(&mut self.values) {
+            self.append(key, value, filter_position, request).await?;
+            pause.step().await;
+        }
+        Ok(())
+    }
+
+    /// Appends a key and its encoded value to `request`, which has the filter at `filter_position`. Returns false if the key is missing.
+    async fn append(
+        &mut self,
+        key: &[u8],
+        value: SourceValue,
+        filter_position: usize,
+        request: &mut OwnedArgs,
+    ) -> Result<bool, Error> {
+        let reply;
+        let encoded = match &value {
+            SourceValue::Missing => None,
+            SourceValue::Encoded(encoded) => Some(&encoded[..]),
+            SourceValue::Large(bytes) | SourceValue::Filtered(bytes) => {
+                let is_filtered = matches!(value, SourceValue::Filtered(_));
+                let filter = is_filtered.then(|| request.as_args().at(filter_position));
+                // The value may have grown, or may be gone.
+                reply = self.ask(&[key], bytes + (self.bytes_max - self.bytes), filter).await?;
+                let element = reply.elements().next().unwrap_or_default();
+                if size_of_large(element).is_some() {
+                    return Err(self.too_large());
+                }
+                self.count(element.len().saturating_sub(*bytes))?;
+                string_of(element)
+            }
+        };
+        encoded.into_iter().flat_map(|encoded| [key, encoded]).for_each(|it| request.push(it));
+        Ok(encoded.is_some())
+    }
+
+    /// Asks the owners of `keys` for each value that takes at most `bytes_max` bytes, and for the sizes of the others. With a filter or
+    /// a selection there must be only one key.
+    async fn ask(
+        &self,
+        keys: &[&[u8]],
+        bytes_max: usize,
+        filter: Option<&[u8]>,
+    ) -> Result<MergedReply, Error> {
+        let (spec, part) = match (filter, self.selection.as_deref()) {
+            (Some(filter), _) => (&VALUE_MEMBERS, Some(filter)),
+            (None, Some(request)) => (&VALUE_RESULT, Some(request)),
+            (None, None) => (&VALUE, None),
+        };
         let bytes_max = bytes_max.to_string();
         let pairs = keys.iter().flat_map(|key| [*key, bytes_max.as_bytes()]);
-        let args: OwnedArgs = std::iter::once(VALUE.name.as_bytes()).chain(pairs).collect();
-        let head = RequestHead { spec: &VALUE, db: self.db, version: Version::Resp2 };
+        let args: OwnedArgs =
+            std::iter::once(spec.name.as_bytes()).chain(pairs).chain(part).collect();
+        let head = RequestHead { spec, db: self.db, version: Version::Resp2 };
         let split = SplitRequest { head, args: args.as_args() };
         split::run_parts(self.shared, &split, 0..keys.len(), self.report).await
     }
@@ -165,8 +284,4 @@ impl Drop for ValueFetch<'_> {
 /// Returns the size that an owner has sent in place of a large value.
 fn size_of_large(element: &[u8]) -> Option<usize> {
     usize::try_from(parse_integer(element.strip_prefix(b":")?.trim_ascii_end())?).ok()
-}
-
-fn large_bytes(values: &[(&[u8], SourceValue)]) -> usize {
-    values.iter().map(|(_, it)| if let SourceValue::Large(bytes) = it { *bytes } else { 0 }).sum()
 }
