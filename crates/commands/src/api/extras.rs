@@ -30,15 +30,14 @@ pub(crate) struct Extras {
     pub(crate) sources: SourceRule,
 }
 
-/// What a command that [reads across slots](crate::Spec::reads_across_slots) needs of its sources. Except with `Whole`, a destination
-/// is the command's first key.
+/// What a command that [reads across slots](crate::Spec::reads_across_slots) needs of its sources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceRule {
     /// The command needs the whole values, as SUNION does.
     Whole,
-    /// Any one source names all members that matter in the other sources, as in SINTER.
+    /// The result has only members that are in every source, as in SINTER.
     Intersection,
-    /// The first source names all members that matter in the other sources, as in SDIFF.
+    /// The result has only members of the first source, as in SDIFF.
     Difference,
     /// The command replaces its destination with a sorted set that depends on one source only, and replies with the size of that
     /// set, as ZRANGESTORE does.

@@ -11,8 +11,8 @@
 //! The first list has the keys in the home slot, and the second is the client's request. Each pair is an existing key of another
 //! slot with its reply to [`VALUE`](crate::VALUE). The reply is that of the client's request.
 //!
-//! A pair may have only a [part](super::partial_values) of a value. The *filter* that has chosen such parts is a pair too, even if its
-//! key is missing or in the home slot.
+//! A pair may have only a [part](super::partial_values) of a value. The request then also has the key and the value of the *filter*
+//! that has chosen those parts, even if that key is in the home slot. The value is empty if the key is missing.
 
 use annulet_resp::OwnedArgs;
 use annulet_ring::Slot;

@@ -60,6 +60,19 @@ impl Context<'_> {
         self.omitted_members.and_then(|it| it.get(key)).copied().unwrap_or(0)
     }
 
+    /// Checks the size of a result that is being built from or for another slot. Such a result needs memory for buffers. A command whose
+    /// keys are all in locked slots has no such limit.
+    ///
+    /// # Errors
+    /// Fails if `bytes` exceeds the temporary memory of one command.
+    pub(crate) fn check_foreign_result(&self, bytes: u64) -> Result<(), Error> {
+        if self.omitted_members.is_none() || bytes <= self.temporary_bytes_max() {
+            return Ok(());
+        }
+        let text = "ERR the result is too large to be copied to another slot, and the command did not run. Give the keys one {hash tag}, or give the node more memory for buffers";
+        Err(Error::Other(text.to_owned()))
+    }
+
     /// Says that the lookups of the running command so far are neither hits nor misses, and cause no events.
     pub(crate) fn discard_lookups(&mut self) {
         (self.hits, self.misses) = (0, 0);

@@ -97,6 +97,7 @@ impl<'a> GeoQuery<'a> {
         for GeoMatch { member, score, distance } in &found {
             let score = if self.stores_distances { distance / self.unit } else { *score };
             stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
+            cx.check_foreign_result(stored.heap_bytes())?;
         }
         reply.integer(found.len() as i64);
         cx.put_collection(destination, stored, Expiry::Never);

@@ -214,6 +214,7 @@ fn store(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome
     let mut stored = SortedSet::default();
     for (member, score) in set.range(positions) {
         stored.apply(SortedSetEdit::Add(ScoredMembers::Given(&[(score, member)])));
+        cx.check_foreign_result(stored.heap_bytes())?;
     }
     reply.integer(stored.view().len() as i64);
     cx.put_collection(args.at(1), stored, Expiry::Never);

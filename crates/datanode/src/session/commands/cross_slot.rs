@@ -25,7 +25,11 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
         let mut attempts = 0;
         let reply = loop {
             match attempt(shared, command, attempts < FILTERED_ATTEMPTS_MAX).await {
-                Err(error) if error == outdated_filter() => attempts += 1,
+                Err(error) if error == outdated_filter() => {
+                    // This reply proves that no attempt has taken effect. A retry after a failover would get it again.
+                    shared.take_in_doubt(command.reply_index);
+                    attempts += 1;
+                }
                 outcome => break outcome?,
             }
         };
@@ -36,7 +40,7 @@ pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     });
 }
 
-/// Fetches the sources, and runs the command in its home slot. Only an attempt that `may_filter` can fail with [`outdated_filter`].
+/// Fetches the sources, and runs the command in its home slot. With `may_filter`, it may fail with [`outdated_filter`].
 async fn attempt(
     shared: &ConnectionState,
     command: &BarrierCommand,
@@ -53,6 +57,7 @@ async fn attempt(
     }
     fetch.first_pass(foreign_keys).await?;
     let home = destination.or_else(|| fetch.cheapest_home()).ok_or(Error::Syntax)?;
+    // An intersection or a difference has its destination, if any, as its first key.
     let sources = keys.skip(destination.is_some().into());
     match spec.source_rule() {
         SourceRule::Intersection if may_filter => fetch.choose_filter(sources, home).await?,

@@ -50,7 +50,7 @@ enum SourceValue {
 
 impl SourceValue {
     /// Returns about how many bytes the second pass gets.
-    fn missing_bytes(&self) -> usize {
+    fn second_pass_bytes(&self) -> usize {
         match self {
             Self::Missing | Self::Encoded(_) => 0,
             Self::Large(bytes) | Self::Filtered(bytes) => *bytes,
@@ -58,7 +58,7 @@ impl SourceValue {
     }
 
     fn bytes(&self) -> usize {
-        if let Self::Encoded(value) = self { value.len() } else { self.missing_bytes() }
+        if let Self::Encoded(value) = self { value.len() } else { self.second_pass_bytes() }
     }
 }
 
@@ -140,7 +140,7 @@ impl<'a> ValueFetch<'a> {
     pub(super) fn cheapest_home(&self) -> Option<Slot> {
         let mut slots = BTreeMap::<Slot, usize>::new();
         for ((slot, _), value) in &self.values {
-            *slots.entry(*slot).or_default() += value.missing_bytes();
+            *slots.entry(*slot).or_default() += value.second_pass_bytes();
         }
         let is_local = |slot| !self.shared.node.topology.is_remote(slot);
         let home = slots.into_iter().max_by_key(|(slot, bytes)| (*bytes, is_local(*slot)));
@@ -153,7 +153,7 @@ impl<'a> ValueFetch<'a> {
         candidates: impl Iterator<Item = &'a [u8]> + Clone,
         home: Slot,
     ) -> Result<(), Error> {
-        if self.values.iter().all(|((slot, _), it)| *slot == home || it.missing_bytes() == 0) {
+        if self.values.iter().all(|((slot, _), it)| *slot == home || it.second_pass_bytes() == 0) {
             return Ok(());
         }
         // The sources in the slot of a destination have not been asked for yet.
@@ -163,7 +163,8 @@ impl<'a> ValueFetch<'a> {
         let Some((bytes, smallest)) = sizes.min() else { return Ok(()) };
         let mut is_used = false;
         for ((slot, _), value) in &mut self.values {
-            if *slot != home && value.missing_bytes() > bytes.saturating_mul(FILTERED_RATIO_MIN) {
+            if *slot != home && value.second_pass_bytes() > bytes.saturating_mul(FILTERED_RATIO_MIN)
+            {
                 *value = SourceValue::Filtered(bytes);
                 is_used = true;
             }
@@ -184,7 +185,7 @@ impl<'a> ValueFetch<'a> {
     pub(super) async fn append_to(&mut self, request: &mut OwnedArgs) -> Result<(), Error> {
         self.count(request.memory_bytes())?;
         let values = self.values.values().chain(self.filter.iter().map(|(_, value)| value));
-        let large_bytes = values.map(SourceValue::missing_bytes).sum();
+        let large_bytes = values.map(SourceValue::second_pass_bytes).sum();
         self.check_room(large_bytes)?;
         if large_bytes > UNRESERVED_BYTES_MAX.saturating_sub(self.bytes) {
             let admission = &self.shared.node.clients.admission;
