@@ -140,7 +140,7 @@ fn large_requests_for_a_stalled_node_do_not_delay_those_for_a_healthy_one() {
             })
         });
         wait::until("memory is short", Duration::from_secs(60), || {
-            info(entry, "buffer_clients_bytes") > 2 * MIB
+            info(entry, "buffer_clients_bytes") > MIB
         });
         for _ in 0..20 {
             assert_eq!(healthy.call(&["SET", &keys[&entry], &value]), Value::ok());
@@ -160,7 +160,7 @@ fn a_client_that_does_not_finish_its_request_is_closed_with_an_error_and_the_oth
     let mut stalled = Client::connect(port);
     stalled.send(&set[..2_900_000]).expect("a connection");
     wait::until("memory is short", Duration::from_secs(60), || {
-        info(port, "buffer_clients_bytes") > 2 * MIB
+        info(port, "buffer_clients_bytes") > MIB
     });
     assert_eq!(Client::connect(port).call(&["SET", "key", &"v".repeat(100_000)]), Value::ok());
     let reply = stalled.read().expect("an error");

@@ -39,7 +39,7 @@ impl Memory {
                 () = self.clients.large_requests() => {}
             }
             woken_at = clock::boot_millis();
-            let before = std::mem::replace(&mut key_bytes, self.slots.keyspace().used_bytes());
+            let before = std::mem::replace(&mut key_bytes, self.counted_bytes());
             if key_bytes != before {
                 active_at = woken_at;
                 self.update_budget(|inputs| inputs.key_bytes = key_bytes);

@@ -19,10 +19,10 @@ const PROCESS_BYTES: u64 = 32 * MIB;
 const KEY_STEPS: u64 = 32;
 /// The smallest budget. A node needs it to serve ordinary requests.
 const BUDGET_BYTES_MIN: u64 = 32 * MIB;
-/// One request may take 1/8 of the budget. A large write is copied for the owner, for the log and for the replicas.
-const REQUEST_SHARE: u64 = 8;
-/// One reply, or the temporary memory of one command, may take 1/6 of the budget. Several slow commands run at a time.
-const COMMAND_SHARE: u64 = 6;
+/// One request may take 1/10 of the budget. A large write is copied for the owner, for the log and for the replicas.
+const REQUEST_SHARE: u64 = 10;
+/// One reply, or the temporary memory of one command, may take 1/8 of the budget. Several slow commands run at a time.
+const COMMAND_SHARE: u64 = 8;
 /// The buffers of clients take at most 1/4 of `maxmemory`, or [`CLIENTS_BYTES_MIN`] if that is more. So a small cache stays small on a
 /// machine that it shares with other programs.
 const CLIENTS_SHARE: u64 = 4;
@@ -141,7 +141,7 @@ pub(crate) struct BudgetInputs {
     pub(crate) maxmemory: u64,
     /// The setting `maxmemory-clients` in bytes. With 0, the budget decides.
     pub(crate) maxmemory_clients: u64,
-    /// The memory that the keys take now, in bytes.
+    /// The memory that counts towards `maxmemory` now, in bytes.
     pub(crate) key_bytes: u64,
     /// The number of other nodes.
     pub(crate) peers: u64,
@@ -170,7 +170,9 @@ impl BudgetInputs {
 
     fn bytes(self) -> u64 {
         let step = (self.node_bytes / KEY_STEPS).max(1);
-        let key_bytes = (self.key_bytes / step + 1).saturating_mul(step);
+        // A full cache stays a little below `maxmemory`, but that memory is not free.
+        let key_bytes = self.key_bytes + levels::EVICTION_TARGET_MIN.margin(self.key_bytes);
+        let key_bytes = (key_bytes / step + 1).saturating_mul(step);
         let key_bytes = if self.maxmemory > 0 { key_bytes.min(self.maxmemory) } else { key_bytes };
         let overhead = PROCESS_BYTES + levels::WASTE_BUDGETED.of(key_bytes);
         self.node_bytes.saturating_sub(key_bytes).saturating_sub(overhead).max(BUDGET_BYTES_MIN)
@@ -306,9 +308,9 @@ mod tests {
     #[test]
     fn buffers_use_the_memory_that_keys_leave_free_down_to_a_floor() {
         let mib = |maxmemory, key_mib| inputs(CONTAINER, maxmemory, key_mib * MIB).bytes() / MIB;
-        assert_eq!([0, 200, 358, 400].map(|key_mib| mib(AUTO, key_mib)), [463, 259, 99, 99]);
+        assert_eq!([0, 200, 358, 400].map(|key_mib| mib(AUTO, key_mib)), [463, 242, 99, 99]);
         for maxmemory in [0, CONTAINER, u64::MAX] {
-            assert_eq!([0, 200, 500].map(|key_mib| mib(maxmemory, key_mib)), [463, 259, 32]);
+            assert_eq!([0, 200, 500].map(|key_mib| mib(maxmemory, key_mib)), [463, 242, 32]);
         }
         assert_eq!(inputs(0, 0, 0).bytes(), BUDGET_BYTES_MIN);
     }

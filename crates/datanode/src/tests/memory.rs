@@ -237,10 +237,10 @@ fn member_in_a_small_container() -> Member {
 async fn a_request_beyond_the_buffer_budget_is_refused_before_it_has_arrived() {
     let member = member_in_a_small_container();
     let mut client = Wire::to(&member.client).await;
-    client.send(&request(&["SET", "b", &"x".repeat(4_100_000)])).await;
+    client.send(&request(&["SET", "b", &"x".repeat(3_300_000)])).await;
     client.receives(b"+OK\r\n").await;
-    client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$4200000\r\n").await;
-    client.receives(b"-ERR the request is larger than 4194304 bytes").await;
+    client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$3400000\r\n").await;
+    client.receives(b"-ERR the request is larger than 3355443 bytes").await;
 }
 
 #[tokio::test]
@@ -257,14 +257,14 @@ async fn commands_beyond_the_buffer_budget_fail_and_change_nothing() {
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SETRANGE", "b", "1999999", "x"])).await;
     client.receives(b":2000000\r\n").await;
-    let too_long = "-ERR the string would be longer than 4194304 bytes.";
+    let too_long = "-ERR the string would be longer than 3355443 bytes.";
     let large_reply =
         "local b = redis.call('GET', KEYS[1]) redis.call('DEL', KEYS[1]) return {b, b, b, b}";
     let large_string = "redis.call('DEL', KEYS[1]) return #string.rep('x', 8e6)";
     let many_reads = [&["MGET"], &["b"; 1001][..]].concat();
     let cases: [(&[&str], &str); 5] = [
-        (&["SETRANGE", "b", "4200000", "x"], too_long),
-        (&["APPEND", "b", &"x".repeat(2_200_000)], too_long),
+        (&["SETRANGE", "b", "3400000", "x"], too_long),
+        (&["APPEND", "b", &"x".repeat(1_400_000)], too_long),
         (&many_reads, "-ERR the reply is larger"),
         (&["EVAL", large_reply, "1", "b"], "-ERR "),
         (&["EVAL", large_string, "1", "b"], "-ERR not enough memory"),

@@ -5,8 +5,8 @@
 //!
 //! | The buffers take | Which large requests are read |
 //! |---|---|
-//! | up to half of their limit | All. |
-//! | up to half of their limit, plus one request of the largest size | One for each owner of keys, so that the requests for a stalled node delay no others. |
+//! | up to a quarter of their limit | All. |
+//! | up to a quarter of their limit, plus half of the largest allowed request | One for each owner of keys, so that the requests for a stalled node delay no others. |
 //! | more | One for the whole node. |
 //!
 //! A connection keeps its [`Turn`] until it no longer has a large request, unfinished or running. It waits first in the owner's queue and
@@ -93,7 +93,7 @@ impl Clients {
     fn queues_to_pass(&self) -> usize {
         match self.shortage_bytes() {
             0 => 0,
-            bytes if bytes <= self.budget.request_bytes_max() => 1,
+            bytes if bytes <= self.budget.request_bytes_max() / 2 => 1,
             _ => 2,
         }
     }
@@ -230,8 +230,8 @@ mod tests {
         let all = client(&clients, true);
         let [mut first, mut same_owner, mut other] = [0, 0, 1].map(|it| Turn::new(Some(it), None));
         for (bytes, expected) in [
-            (LIMIT / 2, [Admitted; 3]),
-            (LIMIT, [Admitted, Waiting, Admitted]),
+            (LIMIT / 4, [Admitted; 3]),
+            (LIMIT / 2, [Admitted, Waiting, Admitted]),
             (100 * LIMIT, [Admitted, Waiting, Waiting]),
         ] {
             clients.measured(&all, admitted(bytes), false);

@@ -3,8 +3,8 @@
 //!
 //! | The buffers take | What happens |
 //! |---|---|
-//! | more than half of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
-//! | more than their limit, without the admitted requests and the replies of one client | The client with the largest buffers is closed. |
+//! | more than a quarter of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
+//! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
 //!
 //! The reply to a write may be the only copy of what it has popped. Such replies are *protected*: a stall does not close their client,
 //! and they have a limit of their own. Clients that have not authenticated share a small limit.
@@ -186,12 +186,12 @@ impl Clients {
         stats::get(&self.buffers.protected_bytes)
     }
 
-    /// Returns by how many bytes the buffers exceed half of their limit.
+    /// Returns by how many bytes the buffers exceed a quarter of their limit.
     pub(super) fn shortage_bytes(&self) -> u64 {
-        stats::get(&self.buffers.bytes).saturating_sub(self.buffer_bytes_max() as u64 / 2)
+        stats::get(&self.buffers.bytes).saturating_sub(self.buffer_bytes_max() as u64 / 4)
     }
 
-    /// Returns whether the buffers take more than half of their limit. Connections then buffer as little as they can.
+    /// Returns whether the buffers take more than a quarter of their limit. Connections then buffer as little as they can.
     pub(crate) fn is_memory_short(&self) -> bool {
         self.shortage_bytes() > 0
     }
@@ -291,11 +291,13 @@ impl Clients {
         let limit = self.buffer_bytes_max();
         let unauthenticated_limit = limit / UNAUTHENTICATED_SHARE;
         let is_short = self.is_memory_short();
-        if stats::get(&self.buffers.bytes) <= limit as u64 / 4
+        if !is_short
             && stats::get(&self.buffers.unauthenticated_bytes) <= unauthenticated_limit as u64
         {
             return None;
         }
+        // A pipeline can have any number of replies, but only as much as one reply may take is exempt.
+        let reply_bytes_max = self.budget.command_bytes_max() as usize;
         let open = self.open.lock();
         let now_ms = clock::boot_millis();
         let [mut unauthenticated, mut ordinary, mut protected]: [LimitUsage<'_>; 3] =
@@ -315,7 +317,8 @@ impl Clients {
                 return Some(Arc::clone(client));
             } else {
                 let bytes = usage.bytes - usage.admitted_bytes - protected_bytes;
-                ordinary.add(client, stall_ms, bytes, usage.reply_bytes - protected_bytes);
+                let reply_bytes = (usage.reply_bytes - protected_bytes).min(reply_bytes_max);
+                ordinary.add(client, stall_ms, bytes, reply_bytes);
                 protected.add(client, stall_ms, protected_bytes, protected_bytes);
             }
         }
@@ -345,6 +348,7 @@ impl Clients {
 mod tests {
     use super::super::tests::{client, registry};
     use super::*;
+    use crate::state::buffer_budget::BudgetInputs;
 
     const LIMIT: usize = 1 << 20;
 
@@ -378,10 +382,10 @@ mod tests {
     fn a_stall_closes_a_client_only_while_memory_is_short_and_no_reply_to_a_write_is_unread() {
         let clients = registry(10, LIMIT);
         let usages = [
-            large_request(LIMIT / 16, true),
-            replies(LIMIT / 16, false),
-            replies(LIMIT / 16, true),
-            large_request(LIMIT / 16, false),
+            large_request(LIMIT / 32, true),
+            replies(LIMIT / 32, false),
+            replies(LIMIT / 32, true),
+            large_request(LIMIT / 32, false),
         ];
         let all = usages.map(|usage| {
             let client = client(&clients, true);
@@ -390,7 +394,7 @@ mod tests {
             client
         });
         let sender = client(&clients, true);
-        clients.measured(&sender, large_request(LIMIT / 8, true), false);
+        clients.measured(&sender, large_request(LIMIT / 16, true), false);
         assert_eq!(clients.evicted(), 0);
         clients.measured(&sender, large_request(2 * LIMIT, true), false);
         assert_eq!(all.map(|client| client.is_evicted()), [true, true, false, false]);
@@ -427,6 +431,15 @@ mod tests {
         assert!(!clients.has_room_for_large_replies());
         clients.measured(&last, replies(LIMIT, true), false);
         assert_eq!(clients.protected_bytes(), 5 * LIMIT as u64, "they have a limit, too");
+    }
+
+    #[test]
+    fn the_replies_to_the_pipeline_of_a_single_reader_have_a_limit() {
+        let clients = registry(10, LIMIT);
+        clients.budget.set(BudgetInputs { node_bytes: 0, ..BudgetInputs::default() });
+        let reader = client(&clients, true);
+        clients.measured(&reader, replies(clients.budget.bytes() as usize, false), false);
+        assert!(reader.is_evicted());
     }
 
     #[test]
