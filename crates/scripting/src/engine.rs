@@ -402,7 +402,7 @@ fn write_failure(error: ScriptError, script: &Script, reply: &mut Reply<'_>) {
     write_error(reply, &line);
 }
 
-/// An element of `KEYS` or `ARGV`. Converting it counts as a step: strings whose hashes collide take quadratic time.
+/// An element of `KEYS` or `ARGV`. Converting it counts as a step, because a request may have millions of them.
 struct ScriptArgument<'a>(&'a [u8]);
 
 impl IntoLua for ScriptArgument<'_> {
