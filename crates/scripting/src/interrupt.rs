@@ -94,6 +94,7 @@ pub(crate) fn poll(lua: &Lua) -> mlua::Result<()> {
     expect_value(lua, lua.used_memory().saturating_sub(HEAP_BYTES.get()))?;
     if let Some(state) = lua.app_data_ref::<Rc<EngineState>>() {
         state.memory.collect_if_due(lua);
+        state.memory.restore_limit_if_near(lua)?;
     }
     HEAP_BYTES.set(lua.used_memory());
     // Each coroutine has its own interval, and this one may still have a longer one.

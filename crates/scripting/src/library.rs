@@ -29,19 +29,14 @@ pub(crate) fn all(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
     Ok(libraries)
 }
 
-/// Most bytes of Lua's heap that one byte of JSON or MessagePack decodes to. In the worst case, the byte is an empty table, which
-/// also takes a slot in the table that contains it.
-const DECODED_GROWTH_MAX: usize = 128;
-
-/// Runs `decode`, which converts the first of `args` to Lua values. If that text is so short that the values cannot exceed the
-/// memory limit, their allocations are not checked one by one, which is much faster.
+/// Runs `decode`, which converts the first of `args` to Lua values.
 fn decoding<R>(
     args: &Arguments<'_>,
     state: &EngineState,
     decode: impl FnOnce() -> mlua::Result<R>,
 ) -> mlua::Result<R> {
     let len = args.get(0).as_string().map_or(usize::MAX, |text| text.as_bytes().len());
-    state.memory.allocating(args.lua(), len.saturating_mul(DECODED_GROWTH_MAX), decode)
+    state.memory.allocating(args.lua(), len, decode)
 }
 
 /// Makes a string of the arguments of a function.

@@ -14,6 +14,16 @@ pub(crate) const EXHAUSTED: &str = "not enough memory";
 const FAST_GROWTH_BYTES_MAX: usize = 4 << 20;
 /// Lua's collector runs when caught errors hold this much memory outside its heap, in bytes.
 const ERRORS_BYTES_MAX: usize = 16 << 20;
+/// Factor by which new values can grow the heap between two polls. In the worst case, the heap is one table that is resized.
+const POLL_GROWTH_MAX: usize = 4;
+
+/// Lua's memory limit while [`MemoryBudget::allocating`] has turned it off.
+#[derive(Clone, Copy)]
+struct SuspendedLimit {
+    limit: usize,
+    /// The memory that the caller has announced.
+    bytes: usize,
+}
 
 /// The memory that the running script may take, and what it holds outside Lua's heap.
 pub(crate) struct MemoryBudget {
@@ -23,6 +33,7 @@ pub(crate) struct MemoryBudget {
     reserved_bytes: Cell<usize>,
     /// Length of the texts of caught errors that may not be collected yet, in bytes.
     errors_bytes: Cell<usize>,
+    suspended: Cell<Option<SuspendedLimit>>,
 }
 
 impl MemoryBudget {
@@ -36,6 +47,7 @@ impl MemoryBudget {
             bytes_max: Cell::new(usize::MAX),
             reserved_bytes: Cell::new(0),
             errors_bytes: Cell::new(0),
+            suspended: Cell::new(None),
         })
     }
 
@@ -63,22 +75,35 @@ impl MemoryBudget {
         self.bytes_max.get()
     }
 
-    /// Runs `action`, which allocates at most `bytes` in Lua. If they fit, the limit is off meanwhile: under a limit mlua guards
-    /// each allocation, which costs more than the allocation.
+    /// Runs `action`, which creates values in Lua, with Lua's limit off while the heap is far from it. Under a limit mlua guards each
+    /// allocation, which costs more than the allocation.
+    ///
+    /// `action` must [charge](interrupt::charge) a step for each value. Its input has `bytes`, which bounds its strings and presized tables.
     pub(crate) fn allocating<R>(
         &self,
         lua: &Lua,
         bytes: usize,
         action: impl FnOnce() -> mlua::Result<R>,
     ) -> mlua::Result<R> {
-        // Compare with Lua's current limit, which is below `bytes_max` on a worker thread.
         let limit = lua.set_memory_limit(0)?;
-        if self.bytes_after(lua, bytes) > limit {
-            lua.set_memory_limit(limit)?;
-        }
-        let outcome = action();
+        self.suspended.set(Some(SuspendedLimit { limit, bytes }));
+        let outcome = self.restore_limit_if_near(lua).and_then(|()| action());
+        self.suspended.set(None);
         lua.set_memory_limit(limit)?;
         outcome
+    }
+
+    /// Turns on the limit that [`allocating`](Self::allocating) has turned off, if the heap could exceed it before the next poll.
+    ///
+    /// The lower limit on a worker thread bounds time and not memory, so growing tables may exceed it until the next poll.
+    pub(crate) fn restore_limit_if_near(&self, lua: &Lua) -> mlua::Result<()> {
+        let Some(SuspendedLimit { limit, bytes }) = self.suspended.get() else { return Ok(()) };
+        let after = self.bytes_after(lua, bytes);
+        if after > limit || after.saturating_mul(POLL_GROWTH_MAX) > self.bytes_max() {
+            self.suspended.set(None);
+            lua.set_memory_limit(limit)?;
+        }
+        Ok(())
     }
 
     /// Checks that `bytes` more fit, and collects garbage first if they do not: Lua 5.1 fails an allocation without trying that.

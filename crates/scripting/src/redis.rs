@@ -20,8 +20,6 @@ const REPLICATE_ALL: u32 = 3;
 const ARGUMENTS_MAX: usize = 7990;
 /// A message of `redis.log` is cut off at this many bytes.
 const LOG_BYTES_MAX: usize = 1024;
-/// Most bytes that Lua needs for one byte of a reply: a status of three bytes becomes a table with a field.
-const REPLY_GROWTH_MAX: usize = 64;
 
 /// Makes the `redis` table.
 pub(crate) fn library(lua: &Lua, state: &Rc<EngineState>) -> mlua::Result<Table> {
@@ -124,8 +122,7 @@ fn call(
                 return Ok(number);
             }
             state.memory.ensure_capacity(lua, out.len())?;
-            let bytes = out.len().saturating_mul(REPLY_GROWTH_MAX);
-            state.memory.allocating(lua, bytes, || to_lua::parse_reply(lua, &out))?
+            state.memory.allocating(lua, out.len(), || to_lua::parse_reply(lua, &out))?
         }
     };
     match answer {
