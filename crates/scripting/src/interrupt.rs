@@ -85,6 +85,11 @@ pub(crate) fn charge(lua: &Lua, bytes: usize) -> mlua::Result<()> {
     poll(lua)
 }
 
+/// Counts `steps` small steps at once, and [polls](poll) if that is due.
+pub(crate) fn charge_steps(lua: &Lua, steps: usize) -> mlua::Result<()> {
+    charge(lua, steps.saturating_sub(1) * BYTES_PER_STEP)
+}
+
 /// Asks the host whether the script must stop. Fails if it must, or was stopped before. Also collects garbage if that is due.
 #[inline(never)]
 pub(crate) fn poll(lua: &Lua) -> mlua::Result<()> {

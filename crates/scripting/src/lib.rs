@@ -14,6 +14,7 @@ mod barriers;
 mod cache;
 mod collector;
 mod compiler;
+mod element;
 mod engine;
 mod error_reply;
 mod function_library;

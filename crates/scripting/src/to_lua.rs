@@ -3,6 +3,7 @@
 use annulet_resp::parse_integer;
 use mlua::{Lua, Table, Value};
 
+use crate::element::Element;
 use crate::interrupt;
 
 /// Deepest nesting of a reply. Replies of commands have a few levels.
@@ -40,15 +41,19 @@ struct ReplyParser<'r> {
 
 impl<'r> ReplyParser<'r> {
     fn value(&mut self) -> mlua::Result<Value> {
+        self.element()?.into_value(self.lua)
+    }
+
+    fn element(&mut self) -> mlua::Result<Element<'r>> {
         interrupt::charge(self.lua, 0)?;
         let line = self.line()?;
         let (&marker, line) = line.split_first().ok_or_else(malformed)?;
-        match marker {
+        let value = match marker {
             b'+' => self.tagged("ok", self.string(line)?),
             b'-' => self.tagged("err", self.string(line)?),
             b':' => Ok(Value::Number(integer(line)? as f64)),
             b'$' => match self.bulk(line)? {
-                Some(bytes) => self.string(bytes),
+                Some(bytes) => return Element::string(self.lua, bytes),
                 None => Ok(Value::Boolean(false)),
             },
             b'_' => Ok(Value::Nil),
@@ -64,7 +69,8 @@ impl<'r> ReplyParser<'r> {
                 value
             }
             _ => Err(malformed()),
-        }
+        };
+        value.map(Element::Value)
     }
 
     fn aggregate(&mut self, marker: u8, line: &[u8]) -> mlua::Result<Value> {
@@ -95,7 +101,7 @@ impl<'r> ReplyParser<'r> {
         // An element takes four bytes at least.
         let array = self.lua.create_table_with_capacity(len.min(self.rest.len() / 4), 0)?;
         for index in 1..=len {
-            array.raw_seti(index, self.value()?)?;
+            self.element()?.store_at(&array, index)?;
         }
         Ok(array)
     }

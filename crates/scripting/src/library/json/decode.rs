@@ -6,6 +6,7 @@ use super::number;
 use super::settings::Settings;
 use super::{DEPTH_MAX, NULL};
 use crate::arguments::Arguments;
+use crate::element::Element;
 use crate::{interrupt, raise};
 
 pub(super) fn decode(args: &Arguments<'_>, settings: Settings) -> mlua::Result<Value> {
@@ -17,7 +18,8 @@ pub(super) fn decode(args: &Arguments<'_>, settings: Settings) -> mlua::Result<V
     if matches!(*text, [0, _, ..] | [_, 0, ..]) {
         return Err(raise::text(args.lua(), "JSON parser does not support UTF-16 or UTF-32"));
     }
-    let mut decoder = Decoder { lua: args.lua(), text: &text, at: 0, settings, depth: 0 };
+    let mut decoder =
+        Decoder { lua: args.lua(), text: &text, at: 0, settings, depth: 0, unescaped: Vec::new() };
     let decoded = decoder.document();
     decoded.map_err(|problem| match problem {
         DecodeError::Text(text) => raise::text(args.lua(), text),
@@ -26,14 +28,18 @@ pub(super) fn decode(args: &Arguments<'_>, settings: Settings) -> mlua::Result<V
 }
 
 /// A piece of JSON.
-enum Token {
+#[derive(Clone, Copy)]
+enum Token<'t> {
     ObjectStart,
     ObjectEnd,
     ArrayStart,
     ArrayEnd,
     Colon,
     Comma,
-    String(Vec<u8>),
+    /// A string without escapes.
+    String(&'t [u8]),
+    /// A string with escapes, whose bytes are in [`Decoder::unescaped`].
+    Unescaped,
     Number(f64),
     Boolean(bool),
     Null,
@@ -42,7 +48,7 @@ enum Token {
     Invalid(&'static str),
 }
 
-impl Token {
+impl Token<'_> {
     /// Returns the name of the token in errors.
     fn name(&self) -> &'static str {
         match self {
@@ -52,7 +58,7 @@ impl Token {
             Self::ArrayEnd => "T_ARR_END",
             Self::Colon => "T_COLON",
             Self::Comma => "T_COMMA",
-            Self::String(_) => "T_STRING",
+            Self::String(_) | Self::Unescaped => "T_STRING",
             Self::Number(_) => "T_NUMBER",
             Self::Boolean(_) => "T_BOOLEAN",
             Self::Null => "T_NULL",
@@ -79,25 +85,28 @@ struct Decoder<'d> {
     at: usize,
     settings: Settings,
     depth: usize,
+    /// The bytes of the last string with escapes.
+    unescaped: Vec<u8>,
 }
 
-impl Decoder<'_> {
+impl<'d> Decoder<'d> {
     fn document(&mut self) -> Result<Value, DecodeError> {
         let (token, at) = self.token();
-        let value = self.value(token, at)?;
+        let value = self.element(token, at)?.into_value(self.lua)?;
         match self.token() {
             (Token::End, _) => Ok(value),
             (token, at) => Err(unexpected("the end", &token, at)),
         }
     }
 
-    fn value(&mut self, token: Token, at: usize) -> Result<Value, DecodeError> {
+    fn element(&mut self, token: Token<'d>, at: usize) -> Result<Element<'d>, DecodeError> {
         interrupt::charge(self.lua, 0)?;
-        match token {
-            Token::String(text) => Ok(Value::String(self.lua.create_string(text)?)),
-            Token::Number(number) => Ok(Value::Number(number)),
-            Token::Boolean(value) => Ok(Value::Boolean(value)),
-            Token::Null => Ok(Value::LightUserData(NULL)),
+        Ok(Element::Value(match token {
+            Token::String(text) => return Ok(Element::string(self.lua, text)?),
+            Token::Unescaped => Value::String(self.lua.create_string(&self.unescaped)?),
+            Token::Number(number) => Value::Number(number),
+            Token::Boolean(value) => Value::Boolean(value),
+            Token::Null => Value::LightUserData(NULL),
             Token::ArrayStart | Token::ObjectStart => {
                 self.depth += 1;
                 if self.depth > self.settings.decode_depth_max.min(DEPTH_MAX) {
@@ -113,10 +122,10 @@ impl Decoder<'_> {
                 let value =
                     if matches!(token, Token::ArrayStart) { self.array() } else { self.object() };
                 self.depth -= 1;
-                value
+                value?
             }
-            token => Err(unexpected("value", &token, at)),
-        }
+            token => return Err(unexpected("value", &token, at)),
+        }))
     }
 
     fn array(&mut self) -> Result<Value, DecodeError> {
@@ -126,7 +135,7 @@ impl Decoder<'_> {
             return Ok(Value::Table(array));
         }
         for index in 1.. {
-            array.raw_seti(index, self.value(token, at)?)?;
+            self.element(token, at)?.store_at(&array, index)?;
             match self.token() {
                 (Token::ArrayEnd, _) => break,
                 (Token::Comma, _) => (token, at) = self.token(),
@@ -143,16 +152,16 @@ impl Decoder<'_> {
             return Ok(Value::Table(object));
         }
         loop {
-            let Token::String(key) = token else {
+            if !matches!(token, Token::String(_) | Token::Unescaped) {
                 return Err(unexpected("object key string", &token, at));
-            };
-            let key = self.lua.create_string(key)?;
+            }
+            let key = self.element(token, at)?;
             match self.token() {
                 (Token::Colon, _) => {}
                 (token, at) => return Err(unexpected("colon", &token, at)),
             }
             (token, at) = self.token();
-            object.raw_set(key, self.value(token, at)?)?;
+            self.element(token, at)?.store_under(&object, &key)?;
             match self.token() {
                 (Token::ObjectEnd, _) => return Ok(Value::Table(object)),
                 (Token::Comma, _) => (token, at) = self.token(),
@@ -162,7 +171,7 @@ impl Decoder<'_> {
     }
 
     /// Returns the next token and where it begins. A NUL byte is the end.
-    fn token(&mut self) -> (Token, usize) {
+    fn token(&mut self) -> (Token<'d>, usize) {
         let rest = &self.text[self.at..];
         self.at +=
             rest.iter().take_while(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r')).count();
@@ -186,7 +195,7 @@ impl Decoder<'_> {
         (token, at)
     }
 
-    fn number(&self) -> (Token, usize) {
+    fn number(&self) -> (Token<'d>, usize) {
         let text = &self.text[self.at..];
         match number::read(text) {
             Some((number, len)) if self.settings.decode_invalid || !is_invalid(text) => {
@@ -196,7 +205,7 @@ impl Decoder<'_> {
         }
     }
 
-    fn word(&self) -> (Token, usize) {
+    fn word(&self) -> (Token<'d>, usize) {
         let text = &self.text[self.at..];
         if text.starts_with(b"true") {
             (Token::Boolean(true), 4)
@@ -215,21 +224,26 @@ impl Decoder<'_> {
     }
 
     /// Reads the string whose quote stands at `at`. An error is where the wrong character is.
-    fn string(&mut self) -> (Token, usize) {
+    fn string(&mut self) -> (Token<'d>, usize) {
         let start = self.at;
         let mut at = start + 1;
-        let mut string = Vec::new();
+        self.unescaped.clear();
         loop {
             let rest = &self.text[at..];
-            let plain = rest.iter().take_while(|byte| !matches!(byte, b'"' | b'\\' | 0)).count();
-            string.extend_from_slice(&rest[..plain]);
-            at += plain;
-            match self.text.get(at) {
+            let plain = memchr::memchr3(b'"', b'\\', 0, rest).unwrap_or(rest.len());
+            let (plain, rest) = rest.split_at(plain);
+            at += plain.len();
+            if self.unescaped.is_empty() && rest.starts_with(b"\"") {
+                self.at = at + 1;
+                return (Token::String(plain), start);
+            }
+            self.unescaped.extend_from_slice(plain);
+            match rest.first() {
                 Some(b'"') => {
                     self.at = at + 1;
-                    return (Token::String(string), start);
+                    return (Token::Unescaped, start);
                 }
-                Some(b'\\') => match escape(&self.text[at + 1..], &mut string) {
+                Some(b'\\') => match escape(&self.text[at + 1..], &mut self.unescaped) {
                     Ok(len) => at += 1 + len,
                     Err(error) => return (error.token(), at),
                 },
@@ -248,7 +262,7 @@ enum EscapeError {
 
 impl EscapeError {
     /// Returns the token that reports this error in the words of cjson.
-    fn token(self) -> Token {
+    fn token(self) -> Token<'static> {
         Token::Invalid(match self {
             Self::UnknownCode => "invalid escape code",
             Self::InvalidUnicode => "invalid unicode escape code",
@@ -303,7 +317,7 @@ fn is_invalid_unsigned(text: &[u8]) -> bool {
     matches!(text, [b'0', b'x' | b'X' | b'0'..=b'9', ..] | [b'n' | b'N' | b'i' | b'I', ..])
 }
 
-fn unexpected(expected: &str, found: &Token, at: usize) -> DecodeError {
+fn unexpected(expected: &str, found: &Token<'_>, at: usize) -> DecodeError {
     DecodeError::Text(format!(
         "Expected {expected} but found {} at character {}",
         found.name(),

@@ -71,9 +71,12 @@ impl Encoder<'_> {
             let text = format!("Cannot serialise, excessive nesting ({depth})");
             return Err(mlua::Error::runtime(text));
         }
-        match self.array_len(table)? {
-            Some(len) => self.array(table, len)?,
-            None => self.object(table)?,
+        // Most objects show that they are objects by their first key, so they need only one pass.
+        if table.raw_len() > 0 || !self.object(table, true)? {
+            match self.array_len(table)? {
+                Some(len) => self.array(table, len)?,
+                None => _ = self.object(table, false)?,
+            }
         }
         self.depth -= 1;
         Ok(())
@@ -84,10 +87,6 @@ impl Encoder<'_> {
         let mut len = 0_usize;
         let mut last = 0_usize;
         let mut is_array = true;
-        // Most tables show at their first element that they are objects.
-        if table.raw_len() == 0 && !table.is_empty() && is_object(table) {
-            return Ok(None);
-        }
         table.for_each(|key: Value, _: bool| {
             len += 1;
             match key {
@@ -110,29 +109,49 @@ impl Encoder<'_> {
 
     fn array(&mut self, table: &Table, len: usize) -> mlua::Result<()> {
         self.builder.bytes.push(b'[');
-        for index in 1..=len {
-            if index > 1 {
-                self.builder.bytes.push(b',');
-            }
-            self.value(&table.raw_get(index)?)?;
+        let mut written = 0;
+        table.for_each_value(|element: Value| {
+            written += 1;
+            self.element(written, &element)
+        })?;
+        // The faster loop above ends at the first gap.
+        for index in written + 1..=len {
+            self.element(index, &table.raw_get(index)?)?;
         }
         self.builder.bytes.push(b']');
         Ok(())
     }
 
-    fn object(&mut self, table: &Table) -> mlua::Result<()> {
+    fn element(&mut self, index: usize, value: &Value) -> mlua::Result<()> {
+        if index > 1 {
+            self.builder.bytes.push(b',');
+        }
+        self.value(value)
+    }
+
+    /// Writes a table as an object, and returns true. With `may_be_array`, it writes nothing and returns false if the first key is an integer.
+    fn object(&mut self, table: &Table, may_be_array: bool) -> mlua::Result<bool> {
         self.builder.bytes.push(b'{');
         let start = self.builder.bytes.len();
-        if self.depth <= WALKED_BY_LUA_DEPTH {
-            table.for_each(|key: Value, value: Value| self.field(start, &key, &value))?;
+        let is_shallow = self.depth <= WALKED_BY_LUA_DEPTH;
+        let mut is_object = true;
+        let mut field = |key: Value, value: Value| {
+            is_object &= !(may_be_array && self.builder.bytes.len() == start && key.is_integer());
+            if is_object { self.field(start, &key, &value) } else { self.builder.check() }
+        };
+        if is_shallow {
+            table.for_each(field)?;
         } else {
-            for field in table.pairs::<Value, Value>() {
-                let (key, value) = field?;
-                self.field(start, &key, &value)?;
+            for pair in table.pairs::<Value, Value>() {
+                let (key, value) = pair?;
+                field(key, value)?;
             }
         }
-        self.builder.bytes.push(b'}');
-        Ok(())
+        match is_object {
+            true => self.builder.bytes.push(b'}'),
+            false => self.builder.bytes.truncate(start - 1),
+        }
+        Ok(is_object)
     }
 
     fn field(&mut self, start: usize, key: &Value, value: &Value) -> mlua::Result<()> {
@@ -182,20 +201,15 @@ impl Encoder<'_> {
     }
 }
 
-/// Returns whether the first key that Lua finds is a string.
-fn is_object(table: &Table) -> bool {
-    matches!(table.pairs::<Value, bool>().next(), Some(Ok((Value::String(_), _))))
-}
-
 fn refused(value: &Value, reason: &str) -> mlua::Error {
     mlua::Error::runtime(format!("Cannot serialise {}: {reason}", type_name(value)))
 }
 
 /// Appends text with escapes. Bytes above 127 are taken as they are.
 fn escape(out: &mut Vec<u8>, text: &[u8]) {
-    out.reserve(text.len() + 2);
-    let mut plain = 0;
-    for (at, &byte) in text.iter().enumerate() {
+    let mut rest = text;
+    while let Some(at) = find_special(rest) {
+        let byte = rest[at];
         let escaped: &[u8] = match byte {
             b'"' => b"\\\"",
             b'\\' => b"\\\\",
@@ -205,17 +219,26 @@ fn escape(out: &mut Vec<u8>, text: &[u8]) {
             b'\n' => b"\\n",
             0x0C => b"\\f",
             b'\r' => b"\\r",
-            0..=0x1F | 0x7F => b"\\u00",
-            _ => continue,
+            _ => b"\\u00",
         };
-        out.extend_from_slice(&text[plain..at]);
+        out.extend_from_slice(&rest[..at]);
         out.extend_from_slice(escaped);
         if escaped == b"\\u00" {
             const DIGITS: &[u8; 16] = b"0123456789abcdef";
             let digit = |digit: u8| DIGITS[usize::from(digit)];
             out.extend([digit(byte >> 4), digit(byte & 15)]);
         }
-        plain = at + 1;
+        rest = &rest[at + 1..];
     }
-    out.extend_from_slice(&text[plain..]);
+    out.extend_from_slice(rest);
+}
+
+/// Returns the position of the first byte that needs an escape.
+fn find_special(text: &[u8]) -> Option<usize> {
+    let is_special = |&byte: &u8| matches!(byte, 0..=0x1F | b'"' | b'/' | b'\\' | 0x7F);
+    // A test of a whole block without branches compiles to vector instructions.
+    let is_plain =
+        |block: &&[u8; 16]| !block.iter().fold(false, |any, byte| any | is_special(byte));
+    let plain = text.as_chunks().0.iter().take_while(is_plain).count() * 16;
+    Some(plain + text[plain..].iter().position(is_special)?)
 }

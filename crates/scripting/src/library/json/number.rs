@@ -4,11 +4,12 @@ use std::io::Write;
 
 /// Appends a finite number with at most `precision` significant digits.
 pub(super) fn write(out: &mut Vec<u8>, number: f64, precision: usize) {
-    // Writing to memory does not fail.
     let integer = number as i64;
     if integer as f64 == number && integer.unsigned_abs() < 10_u64.pow(precision as u32) {
-        let sign = if number == 0.0 && number.is_sign_negative() { "-" } else { "" };
-        let _ = write!(out, "{sign}{integer}");
+        if number == 0.0 && number.is_sign_negative() {
+            out.push(b'-');
+        }
+        out.extend_from_slice(itoa::Buffer::new().format(integer).as_bytes());
         return;
     }
     let scientific = format!("{number:.*e}", precision - 1);
@@ -16,6 +17,7 @@ pub(super) fn write(out: &mut Vec<u8>, number: f64, precision: usize) {
     let exponent: i32 = exponent.parse().unwrap_or(0);
     if exponent < -4 || exponent >= precision as i32 {
         let sign = if exponent < 0 { '-' } else { '+' };
+        // Writing to memory does not fail.
         let _ = write!(out, "{}e{sign}{:02}", without_zeros(digits), exponent.abs());
     } else {
         let decimals = (precision as i32 - 1 - exponent) as usize;
@@ -37,7 +39,7 @@ pub(super) fn read(text: &[u8]) -> Option<(f64, usize)> {
     let sign_len = usize::from(matches!(text.first(), Some(b'+' | b'-')));
     let unsigned = &text[sign_len..];
     let (number, len) =
-        read_hex(unsigned).or_else(|| read_name(unsigned)).or_else(|| read_decimal(unsigned))?;
+        read_hex(unsigned).or_else(|| read_decimal(unsigned)).or_else(|| read_name(unsigned))?;
     let number = if text[0] == b'-' { -number } else { number };
     Some((number, sign_len + len))
 }

@@ -3,6 +3,7 @@
 use mlua::{Lua, MultiValue, Value};
 
 use crate::arguments::Arguments;
+use crate::element::Element;
 use crate::{interrupt, raise};
 
 /// Deepest nesting.
@@ -48,8 +49,8 @@ fn values(args: &Arguments<'_>, offset: i64, limit: i64) -> mlua::Result<MultiVa
     let reads_all = count == 0 && start == 0;
     while !reader.rest.is_empty() && (reads_all || values.len() < count) {
         args.check_stack(values.len(), TOO_MANY)?;
-        let value = reader.value().map_err(|problem| problem.raise(lua))?;
-        values.push_back(value);
+        let element = reader.element().map_err(|problem| problem.raise(lua))?;
+        values.push_back(element.into_value(lua)?);
     }
     if !reads_all {
         let next = if reader.rest.is_empty() { -1 } else { (len - reader.rest.len()) as i64 };
@@ -96,7 +97,7 @@ struct Decoder<'r> {
 }
 
 impl<'r> Decoder<'r> {
-    fn value(&mut self) -> Result<Value, DecodeError> {
+    fn element(&mut self) -> Result<Element<'r>, DecodeError> {
         interrupt::charge(self.lua, 0)?;
         let [marker] = self.array()?;
         let value = match marker {
@@ -104,7 +105,7 @@ impl<'r> Decoder<'r> {
             0xE0..=0xFF => Value::Integer(i64::from(marker.cast_signed())),
             0x80..=0x8F => self.map(usize::from(marker & 0x0F))?,
             0x90..=0x9F => self.list(usize::from(marker & 0x0F))?,
-            0xA0..=0xBF => self.string(usize::from(marker & 0x1F))?,
+            0xA0..=0xBF => return self.string(usize::from(marker & 0x1F)),
             0xC0 => Value::Nil,
             0xC2 => Value::Boolean(false),
             0xC3 => Value::Boolean(true),
@@ -118,16 +119,16 @@ impl<'r> Decoder<'r> {
             0xD2 => Value::Integer(i64::from(i32::from_be_bytes(self.array()?))),
             // lua-cmsgpack reads both as signed.
             0xCF | 0xD3 => Value::Integer(i64::from_be_bytes(self.array()?)),
-            0xD9 => self.len::<1>().and_then(|len| self.string(len))?,
-            0xDA => self.len::<2>().and_then(|len| self.string(len))?,
-            0xDB => self.len::<4>().and_then(|len| self.string(len))?,
+            0xD9 => return self.len::<1>().and_then(|len| self.string(len)),
+            0xDA => return self.len::<2>().and_then(|len| self.string(len)),
+            0xDB => return self.len::<4>().and_then(|len| self.string(len)),
             0xDC => self.len::<2>().and_then(|len| self.list(len))?,
             0xDD => self.len::<4>().and_then(|len| self.list(len))?,
             0xDE => self.len::<2>().and_then(|len| self.map(len))?,
             0xDF => self.len::<4>().and_then(|len| self.map(len))?,
             _ => return Err(DecodeError::BadFormat),
         };
-        Ok(value)
+        Ok(Element::Value(value))
     }
 
     fn list(&mut self, len: usize) -> Result<Value, DecodeError> {
@@ -135,7 +136,7 @@ impl<'r> Decoder<'r> {
         // Not sized in advance: the length of a list with nils depends on how its table has grown.
         let list = self.lua.create_table()?;
         for index in 1..=len {
-            list.raw_seti(index, self.value()?)?;
+            self.element()?.store_at(&list, index)?;
         }
         self.depth -= 1;
         Ok(Value::Table(list))
@@ -145,14 +146,14 @@ impl<'r> Decoder<'r> {
         self.enter()?;
         let map = self.lua.create_table()?;
         for _ in 0..len {
-            let key = self.value()?;
-            let value = self.value()?;
+            let key = self.element()?;
+            let value = self.element()?;
             match key {
-                Value::Nil => return Err(DecodeError::Key("table index is nil")),
-                Value::Number(number) if number.is_nan() => {
+                Element::Value(Value::Nil) => return Err(DecodeError::Key("table index is nil")),
+                Element::Value(Value::Number(number)) if number.is_nan() => {
                     return Err(DecodeError::Key("table index is NaN"));
                 }
-                key => map.raw_set(key, value)?,
+                _ => value.store_under(&map, &key)?,
             }
         }
         self.depth -= 1;
@@ -164,10 +165,10 @@ impl<'r> Decoder<'r> {
         if self.depth > DEPTH_MAX { Err(DecodeError::TooDeep) } else { Ok(()) }
     }
 
-    fn string(&mut self, len: usize) -> Result<Value, DecodeError> {
+    fn string(&mut self, len: usize) -> Result<Element<'r>, DecodeError> {
         let (bytes, rest) = self.rest.split_at_checked(len).ok_or(DecodeError::Missing)?;
         self.rest = rest;
-        Ok(Value::String(self.lua.create_string(bytes)?))
+        Ok(Element::string(self.lua, bytes)?)
     }
 
     /// Reads a length of `N` bytes.
