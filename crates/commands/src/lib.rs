@@ -50,7 +50,7 @@ pub use api::server::{
 pub use api::session::{Session, SessionContext};
 pub use api::spec::{
     Arity, BlockingSpec, ChannelKind, KeysRun, Outcome, PubSub, Run, SessionRun, SlotRun,
-    SlotsCheck, Spec, Transaction,
+    SlotSelection, SlotsCheck, Spec, Transaction,
 };
 pub use api::tracking::{TrackingMode, TrackingOptions};
 pub use dispatch::CommandTable;

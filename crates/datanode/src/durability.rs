@@ -188,6 +188,17 @@ impl Durability {
         }
     }
 
+    /// Returns the ticket for a read that has just seen all slots of this node without locking them. The ticket names every record so
+    /// far. Returns `None` if a replica has not granted a lease, so that the read has to be confirmed for each slot.
+    pub(crate) fn ticket_for_all_slots(&self) -> Option<Ticket> {
+        let mut ticket = self.replication.ticket_for_leased_read()?;
+        // The log is read last, so that it includes the removal of a replica whose stream has just closed (R20).
+        if let Some(log) = &self.log {
+            ticket.wait_for_log(log.positions.reply_position_of_all_slots());
+        }
+        Some(ticket)
+    }
+
     /// Checks whether the replicas and the log have acknowledged the records that `ticket` names, and starts a write of the log if
     /// needed. If the result is pending, the task is woken later.
     fn poll(&self, ticket: &Ticket, wait: &mut TicketWait, context: &Context<'_>) -> Verdict {

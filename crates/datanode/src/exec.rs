@@ -12,6 +12,8 @@
 //! values, anything else checks the entries of its slots out, which makes the slots *busy*.
 //! A command that needs a spilled value ends with `NeedsOffload` too, but only the read from disk leaves the worker: see [`load`].
 //!
+//! A read of all slots, such as DBSIZE, takes that path only for the slots whose [key counts](key_counts) do not answer it.
+//!
 //! Invariants
 //! - A slot is locked for milliseconds at most, and never across an `await`. Several are locked in ascending order.
 //! - A command that returns [`NotRun`](call::NotRun) has had no effect and has written no reply. Its caller may run it again,
@@ -27,6 +29,7 @@ pub(crate) mod blocking;
 pub(crate) mod call;
 pub(crate) mod gather;
 mod invoke;
+mod key_counts;
 mod load;
 mod locked_slots;
 pub(crate) mod mode_switch;

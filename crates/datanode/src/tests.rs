@@ -3,6 +3,7 @@
 
 mod fragments;
 mod handshake;
+mod key_counts;
 mod large_requests;
 mod late_requests;
 pub(crate) mod member;

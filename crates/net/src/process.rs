@@ -2,6 +2,7 @@
 
 mod memory_limit;
 
+use std::io::Read;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
 use crate::clock;
@@ -90,7 +91,7 @@ pub fn resident_bytes() -> u64 {
     if cfg!(annulet_sim) {
         return 0;
     }
-    let statm = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
+    let statm = read_line("/proc/self/statm").unwrap_or_default();
     let pages = statm.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
     pages.map_or(0, |pages| pages * rustix::param::page_size() as u64)
 }
@@ -129,7 +130,7 @@ fn connection_limit(open_files_max: u64) -> usize {
 pub fn cpu_seconds() -> (f64, f64) {
     // Fields 14 and 15 of /proc/self/stat, in clock ticks; the program's name before them may contain spaces.
     let read = || -> Option<(f64, f64)> {
-        let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
+        let stat = read_line("/proc/self/stat")?;
         let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11);
         let per_second = rustix::param::clock_ticks_per_second() as f64;
         let mut seconds = || Some(fields.next()?.parse::<f64>().ok()? / per_second);
@@ -149,6 +150,13 @@ pub fn operating_system() -> String {
     let [name, release, machine] =
         [uname.sysname(), uname.release(), uname.machine()].map(|part| part.to_string_lossy());
     format!("{name} {release} {machine}")
+}
+
+/// Returns the first KiB of a file of `/proc` that has one line. That takes half as many system calls as reading the file to its end.
+fn read_line(file: &str) -> Option<String> {
+    let mut buffer = [0; 1024];
+    let length = std::fs::File::open(file).ok()?.read(&mut buffer).ok()?;
+    Some(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
 fn kibibytes(file: &str, field: &str) -> u64 {

@@ -128,6 +128,26 @@ impl SlotSet {
         self.words.iter_mut().zip(other.words.iter()).for_each(|(word, other)| *word &= !other);
     }
 
+    /// Removes the slots that are not in `other`.
+    pub fn intersect_with(&mut self, other: &SlotSet) {
+        self.words.iter_mut().zip(other.words.iter()).for_each(|(word, other)| *word &= other);
+    }
+
+    /// Returns whether `other` contains every slot of this set.
+    pub fn is_subset_of(&self, other: &SlotSet) -> bool {
+        self.words.iter().zip(other.words.iter()).all(|(word, other)| word & !other == 0)
+    }
+
+    /// Returns the lowest slot of the set that is not below `slot`.
+    pub fn first_from(&self, slot: Slot) -> Option<Slot> {
+        self.seek(slot.index(), true).map(Slot::wrapping)
+    }
+
+    /// Returns the set as a bitmap. Slot `n` is bit `n % 64` of word `n / 64`.
+    pub fn words(&self) -> &[u64] {
+        &*self.words
+    }
+
     /// Whether the two sets have a slot in common.
     pub fn intersects(&self, other: &SlotSet) -> bool {
         self.words.iter().zip(other.words.iter()).any(|(word, other)| word & other != 0)

@@ -21,10 +21,10 @@ use crate::log::ChangeSink;
 use crate::log::backlog::{LogLimits, SlotLogBudget};
 use crate::primitives::key_hash::KeyHasher;
 use crate::primitives::{DbKind, UnixMillis};
-use crate::slot::SlotGuard;
 use crate::slot::expiry::NO_EXPIRY;
 use crate::slot::guard::SlotData;
 use crate::slot::shared::SharedState;
+use crate::slot::{ServedCounts, SlotGuard, SlotOwnership};
 use crate::table::bucket::EntryTable;
 
 pub use evict::{EvictionGoal, EvictionOrder, EvictionResult, EvictionRule, Evictor, ResidentKeys};
@@ -42,6 +42,7 @@ pub struct Keyspace<S> {
     pub(crate) slot_data: Box<[SlotData<S>]>,
     next_expiry: Box<[AtomicU64]>,
     pub(crate) shared: SharedState,
+    ownership: fn(&S) -> SlotOwnership,
 }
 
 impl<S> Keyspace<S> {
@@ -55,7 +56,15 @@ impl<S> Keyspace<S> {
             slot_data: Slot::all().map(|slot| SlotData::new(companion(slot))).collect(),
             next_expiry: Slot::all().map(|_| AtomicU64::new(NO_EXPIRY)).collect(),
             shared: SharedState::default(),
+            ownership: |_| SlotOwnership::NotOwned,
         }
+    }
+
+    /// Sets the function that tells from a slot's companion whether the slot's keys are [counted](Self::served_counts). For a new
+    /// companion it must return [`SlotOwnership::NotOwned`].
+    pub fn with_ownership(mut self, ownership: fn(&S) -> SlotOwnership) -> Keyspace<S> {
+        self.ownership = ownership;
+        self
     }
 
     /// Sets the limits for logged writes of slots that are being exported.
@@ -94,6 +103,16 @@ impl<S> Keyspace<S> {
             DbKind::Sharded => self.used_bytes().saturating_sub(unsharded),
             DbKind::Unsharded => unsharded,
         }
+    }
+
+    /// Returns the key counts of the slots that the node serves. Locks no slot.
+    pub fn served_counts(&self) -> ServedCounts<'_> {
+        self.shared.key_counters.read()
+    }
+
+    /// Returns how many keys have expired in all slots. Takes no lock.
+    pub fn expired_keys(&self) -> u64 {
+        self.shared.key_counters.expired_keys()
     }
 
     /// Sets whether every access to a key of this kind is counted, as the LFU policies need, or one access per second.
@@ -140,7 +159,7 @@ impl<S> Keyspace<S> {
     fn guard<'a>(&'a self, slot: Slot, rows: RwLockWriteGuard<'a, EntryTable>) -> SlotGuard<'a, S> {
         let slot_data = &self.slot_data[slot.index()];
         let next_expiry = &self.next_expiry[slot.index()];
-        SlotGuard::new(slot, rows, slot_data, &self.hash, next_expiry, &self.shared)
+        SlotGuard::new(slot, rows, slot_data, &self.hash, next_expiry, &self.shared, self.ownership)
     }
 
     /// Returns whether a slot may have entries, or, if `volatile`, entries with a deadline. Takes no lock.

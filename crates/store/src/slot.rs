@@ -6,8 +6,9 @@
 //!    [`export`] or [`dump`], [replication](replicate) and the [`undo`] log. Without observers this is one test.
 //! 3. It changes the table and the counters ([`metadata`]).
 //!
-//! When the guard is dropped, it seals the change record, adds the change of memory to the node's total ([`shared`]), unlocks, and then frees large
-//! values. Migration targets and replicas write through [`import`], which skips steps 1 and 2.
+//! When the guard is dropped, it seals the change record, adds the change of memory to the node's total ([`shared`]), publishes the
+//! numbers of keys ([`key_counters`]), unlocks, and then frees large values.
+//! Migration targets and replicas write through [`import`], which skips steps 1 and 2.
 //!
 //! Threads: one thread at a time has the entries of a slot, under its lock or through a [`checkout`]. The time of its next
 //! expiry scan and the address of its table are hints that any thread reads.
@@ -28,6 +29,7 @@ mod export;
 mod flush;
 pub(crate) mod guard;
 mod import;
+pub(crate) mod key_counters;
 pub(crate) mod metadata;
 mod partial_export;
 mod replicate;
@@ -46,6 +48,7 @@ pub use entries::Entries;
 pub use expiry::ExpiryProgress;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
+pub use key_counters::{ServedCounts, SlotOwnership};
 pub use scan::ScanStep;
 pub use spill::{EffectInputs, SpilledEntries};
 pub use watch::{ChangeKind, KeyChange, WatchToken};

@@ -180,7 +180,7 @@ impl<'a> Context<'a> {
         let index = self.locked.binary_search_by_key(&slot, Entries::slot).ok()?;
         let entries = self.locked[index].reborrow();
         let random = entries.random(now);
-        Some(SlotContext { now, db, random, position, entries })
+        Some(SlotContext { now, db, random, position, represented_keys: 0, entries })
     }
 
     /// Returns the entries of the key's slot.

@@ -15,4 +15,4 @@ pub(crate) use crate::api::node_command::NodeCommand;
 pub(crate) use crate::api::partial_result::PartialResult;
 pub(crate) use crate::api::replay::DeadlineRule;
 pub(crate) use crate::api::session::SessionContext;
-pub(crate) use crate::api::spec::{Arity, BlockingSpec, Outcome, Run, Spec};
+pub(crate) use crate::api::spec::{Arity, BlockingSpec, Outcome, Run, SlotSelection, Spec};

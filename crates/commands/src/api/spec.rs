@@ -53,6 +53,17 @@ pub type SlotRun = fn(&mut SlotContext<'_>, Args<'_>, &mut PartialResult) -> Opt
 /// candidates (see [`PartialResult::compare`]).
 pub type SlotsCheck = for<'a> fn(Args<'a>) -> Result<Option<Glob<'a>>, Error>;
 
+/// The slots that a command on the whole cluster has to lock. For the other slots the DataNode reads its key counters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum SlotSelection {
+    /// Every slot.
+    All,
+    /// No slot, because the command only adds the number of keys to [`PartialResult::count`].
+    CountOnly,
+    /// One slot, chosen at random in proportion to its keys. If that slot yields no item, the other slots follow.
+    Random,
+}
+
 /// How to run a command, by what it needs.
 #[derive(Clone, Copy)]
 pub enum Run {
@@ -75,6 +86,8 @@ pub enum Run {
     Slots {
         /// Checks the arguments before anything runs.
         check: SlotsCheck,
+        /// The slots on which `slot` has to run.
+        selection: SlotSelection,
         /// Runs the command on one slot, part by part.
         slot: SlotRun,
         /// Writes the reply from the results of all slots. `None`: the reply is an array of all items, which the DataNode may

@@ -80,7 +80,7 @@ fn run_any(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<
             timeout(args)?;
             run(cx, args, reply)
         }
-        Run::Slots { check, slot, finish } => {
+        Run::Slots { check, slot, finish, .. } => {
             check_nested_flushall(spec)?;
             let pattern = check(args)?;
             let gather = gather(cx, spec, |cx, gather| slot(cx, args, gather), pattern.as_ref())?;

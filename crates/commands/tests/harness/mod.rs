@@ -130,7 +130,7 @@ impl Harness {
                 self.hits = cx.hits();
                 outcome
             }
-            Run::Slots { check, slot: run, finish } => {
+            Run::Slots { check, slot: run, finish, .. } => {
                 let pattern = check(args)?;
                 let mut gather = PartialResult::new();
                 let random = self.random();
@@ -139,7 +139,8 @@ impl Harness {
                     while let Some(position) = next {
                         let mut guard = self.keyspace.lock(slot);
                         let entries = guard.entries();
-                        let mut cx = SlotContext { now, db, random, position, entries };
+                        let mut cx =
+                            SlotContext { now, db, random, position, represented_keys: 0, entries };
                         next = run(&mut cx, args, &mut gather);
                     }
                 }
@@ -171,7 +172,10 @@ impl Harness {
             let db = self.session.db;
             let mut guard = self.keyspace.lock(cursor.slot());
             let entries = guard.entries();
-            scan.step(&SlotContext { now, db, random: 0, position: 0, entries }, &mut scanned);
+            scan.step(
+                &SlotContext { now, db, random: 0, position: 0, represented_keys: 0, entries },
+                &mut scanned,
+            );
             while !scan.compare(&mut scanned, 100) {}
         }
         Ok(scanned)

@@ -79,6 +79,12 @@ impl LogPositions {
         if position > acknowledged { position } else { 0 }
     }
 
+    /// Returns how far the log must be written before the reply to a read of all slots may be sent, or 0 if the reply need not wait.
+    pub(crate) fn reply_position_of_all_slots(&self) -> u64 {
+        let appended = self.appended();
+        if self.has_acknowledged(appended) || self.has_failed() { 0 } else { appended }
+    }
+
     /// Notes that the records before a position are as durable as the setting `fsync` requires.
     pub(crate) fn acknowledge(&self, position: u64) {
         assert!(position <= self.appended(), "the log acknowledges more than was appended");

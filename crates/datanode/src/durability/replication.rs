@@ -407,6 +407,18 @@ impl Replication {
         ticket
     }
 
+    /// Returns the ticket for a read that has seen all slots of this node without locking them. Returns `None` if a replica has not
+    /// granted a lease, so that the read has to be confirmed for each slot.
+    pub(super) fn ticket_for_leased_read(&self) -> Option<Ticket> {
+        if !self.is_gating() {
+            return Some(Ticket::default());
+        }
+        let ticket = self.ticket_for_all();
+        let now_ms = clock::boot_millis();
+        let streams = self.streams.load();
+        streams.iter().all(|it| it.has_lease(now_ms) && !it.is_unresponsive()).then_some(ticket)
+    }
+
     /// Fails all replies that wait for certain replicas of a slot. `predicate` selects the replicas by their replication streams.
     ///
     /// Call this under the slot's lock when this node loses the slot, or the slot loses a required replica. Call it before the slot is

@@ -94,6 +94,24 @@ fn a_message_does_not_overtake_an_earlier_one_of_its_slot_that_waits_for_another
 }
 
 #[test]
+fn a_read_of_all_slots_needs_every_lease_and_waits_for_every_record() {
+    let owner = Owner::new();
+    let durability = &owner.node.durability;
+    let policy = ClusterPolicy { mode: ReplicationMode::Sync, ..ClusterPolicy::default() };
+    durability.replication.set_policy(policy);
+    for stream in &owner.streams {
+        assert_eq!(durability.ticket_for_all_slots(), None);
+        stream.extend_lease(u64::MAX);
+    }
+    assert_eq!(durability.ticket_for_all_slots(), Some(Ticket::default()));
+    let _ = write_record(durability, SLOTS[1]);
+    let ticket = durability.ticket_for_all_slots().expect("all leases");
+    assert!(durability.gate.check(&ticket).is_pending());
+    owner.acknowledge(1);
+    assert_eq!(durability.gate.check(&ticket), Poll::Ready(Ok(())));
+}
+
+#[test]
 fn the_loss_of_a_slot_fails_no_reply_that_waits_only_for_other_replicas() {
     let owner = Owner::new();
     let tickets = [owner.write(&[0], "lost"), owner.write(&[1], "kept")];

@@ -1,4 +1,4 @@
-//! The admission step: the only way for a command to reach a slot.
+//! The admission step: the only way for a command to reach the entries of a slot.
 
 use annulet_cluster::slot::Access;
 use annulet_cluster::slot::SlotState;

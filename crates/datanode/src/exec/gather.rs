@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use annulet_commands::{Flags, PartialResult, Run};
+use annulet_commands::{Flags, PartialResult, Run, SlotSelection};
 use annulet_net::{clock, random};
 use annulet_resp::Error;
-use annulet_ring::SlotSet;
+use annulet_ring::{Slot, SlotSet};
+use annulet_store::{Db, ServedCounts};
 
 use super::admission::{Refusal, admit, no_replicas, switched_error};
 use super::call::{Call, NotRun};
+use super::key_counts::read_counts;
 use super::scan::COMPARED_BYTES_MAX;
 use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
@@ -33,6 +35,67 @@ pub(crate) struct PartialGather {
     pub(crate) stall: Option<Stall>,
     /// The results from the slots in `done`.
     pub(crate) gather: PartialResult,
+}
+
+/// The slots that a cluster-wide command locks on this node, and the slots for which the key counts answer.
+#[derive(Default)]
+struct VisitPlan {
+    /// The slots that the command locks.
+    visited: SlotSet,
+    /// The slots that are done without a lock.
+    counted: SlotSet,
+    /// What the slots in `counted` add to the count of the result.
+    count: u64,
+    /// The slot in `visited` that stands for all slots in `counted`, and the number of keys in all of them.
+    sample: Option<(Slot, u64)>,
+}
+
+impl VisitPlan {
+    /// Plans a command on those of `slots` that this node owns. Adds what the reply has to wait for to `hold`.
+    fn new(
+        node: &Node,
+        call: &Call<'_>,
+        selection: SlotSelection,
+        slots: &SlotSet,
+        hold: &mut Hold,
+    ) -> Self {
+        let plan = |counts: &ServedCounts<'_>, unavailable| {
+            Self::from_counts(counts, call.db, selection, slots, unavailable)
+        };
+        let uses_counts = selection != SlotSelection::All && !slots.is_empty();
+        let plan = uses_counts.then(|| read_counts(node, call, hold, plan)).flatten();
+        plan.unwrap_or_else(|| Self { visited: slots.clone(), ..Self::default() })
+    }
+
+    fn from_counts(
+        counts: &ServedCounts<'_>,
+        db: Db,
+        selection: SlotSelection,
+        slots: &SlotSet,
+        mut visited: SlotSet,
+    ) -> Self {
+        visited.intersect_with(slots);
+        let mut counted = counts.served().clone();
+        counted.intersect_with(slots);
+        counted.difference_with(&visited);
+        let mut excluded = counts.served().clone();
+        excluded.difference_with(&counted);
+        let (keys, _) = counts.totals(db, &excluded);
+        if selection == SlotSelection::CountOnly || keys == 0 {
+            return Self { visited, counted, count: keys, sample: None };
+        }
+        let sample = (selection == SlotSelection::Random)
+            .then(|| counts.slot_of_nth_key(db, &excluded, random::u64() % keys))
+            .flatten();
+        match sample {
+            Some(slot) => visited.extend([slot]),
+            None => {
+                visited.extend(counts.occupied(db, Slot::FIRST).filter(|it| counted.contains(*it)))
+            }
+        }
+        counted.difference_with(&visited);
+        Self { visited, counted, count: 0, sample: sample.map(|slot| (slot, keys)) }
+    }
 }
 
 /// Invalidates client-side caches when a flush ends, also if it fails or is cancelled.
@@ -60,19 +123,31 @@ pub(crate) async fn gather_local(
     let mut part = PartialGather::default();
     let random = random::u64();
     let mut reported_at = clock::boot_millis();
-    let Run::Slots { check, slot: run, .. } = call.spec.run else { return Ok(part) };
+    let Run::Slots { check, selection, slot: run, .. } = call.spec.run else { return Ok(part) };
     let pattern = check(call.args)?;
     let mut time_slice = TimeSlice::new();
     let mut hold = Hold::default();
     let is_write = call.spec.is_write();
     let flush = (call.spec.is_flush() && !slots.is_empty()).then(|| FlushGuard { node });
-    for slot in slots.iter() {
+    let VisitPlan { mut visited, counted, count, sample } =
+        VisitPlan::new(node, call, selection, slots, &mut hold);
+    if sample.is_none() {
+        part.done.union_with(&counted);
+        part.gather.count = count.cast_signed();
+    }
+    // The sample comes first. If it yields nothing, the slots for which it stands are visited too.
+    let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| visited.iter().next());
+    while let Some(slot) = next_slot {
+        let represented_keys = sample.filter(|(it, _)| *it == slot).map_or(0, |(_, keys)| keys);
         let mark = part.gather.mark();
         let mut next = Some(0);
         while let Some(position) = next {
             let mut invocation = Invocation::new(node);
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
-                locked.step(call, position, random, |it| run(it, call.args, &mut part.gather))
+                locked.step(call, position, random, |it| {
+                    it.represented_keys = represented_keys;
+                    run(it, call.args, &mut part.gather)
+                })
             });
             hold.merge(&invocation.finish());
             match stepped.or_else(|refusal| {
@@ -128,6 +203,12 @@ pub(crate) async fn gather_local(
                 }
             }
         }
+        visited.remove(slot);
+        if represented_keys > 0 {
+            let has_item = part.gather.items_len() > 0;
+            if has_item { &mut part.done } else { &mut visited }.union_with(&counted);
+        }
+        next_slot = visited.first_from(if represented_keys > 0 { Slot::FIRST } else { slot });
     }
     free(std::mem::take(&mut part.gather.garbage));
     if let Some(flush) = flush {

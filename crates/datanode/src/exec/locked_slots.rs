@@ -97,7 +97,8 @@ impl<'n> LockedSlots<'_, 'n> {
         self.collect_published_changes();
         let entries = self.guards[0].entries();
         let Call { now, db, .. } = *call;
-        let result = step(&mut SlotContext { now, db, random, position, entries });
+        let result =
+            step(&mut SlotContext { now, db, random, position, represented_keys: 0, entries });
         #[cfg(annulet_sim)]
         self.sim_record(call, before);
         result
@@ -161,6 +162,8 @@ impl<'n> LockedSlots<'_, 'n> {
             }
         }
         if self.invocation.deferred.is_some() {
+            // A subscriber may count or list the keys as soon as it gets a message.
+            self.guards.iter_mut().for_each(SlotGuard::publish_counts);
             self.invocation.publish_messages(self.guards);
         }
     }

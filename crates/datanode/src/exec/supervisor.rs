@@ -10,7 +10,6 @@ use annulet_commands::{
 };
 use annulet_net::{LogRateLimiter, clock, random};
 use annulet_resp::{Args, Error, Reply};
-use annulet_ring::Slot;
 use annulet_store::{Db, Entries};
 
 use super::admission::{disk_error, no_replicas};
@@ -192,7 +191,7 @@ impl Supervisor for NodeSupervisor<'_> {
         let count = |slot| view.replicas(slot).len();
         let fewest = match slots {
             _ if !view.policy().is_sync() => None,
-            [] => Slot::all().map(count).min(),
+            [] => Some(self.node.topology.summary(&view).replicas_min),
             _ => slots.iter().map(Entries::slot).map(count).min(),
         };
         fewest.unwrap_or(0)
@@ -246,7 +245,7 @@ impl Supervisor for NodeSupervisor<'_> {
     }
 
     fn info(&self, args: Args<'_>, db: Db, slots: &[Entries<'_>]) -> Result<String, Error> {
-        // INFO locks every slot in turn. Only an offloaded script holds no lock.
+        // INFO locks the slots of the unsharded databases. Only an offloaded script holds no lock.
         self.offloaded.ok_or(Error::NeedsOffload)?;
         let text = self.node.scripts.info.get().and_then(|info| info(args, db, slots));
         text.ok_or_else(|| Error::Restriction("ERR the node is not running".to_owned()))

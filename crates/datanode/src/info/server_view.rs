@@ -11,7 +11,7 @@ use annulet_commands::{
     UnblockMode, Users,
 };
 use annulet_net::{clock, process, random};
-use annulet_ring::{NodeRef, ShardedDatabases, Slot, SlotSet};
+use annulet_ring::{NodeRef, ShardedDatabases, Slot};
 use annulet_store::{DATABASES, Db, DbKind, UnixMillis};
 
 use super::metrics;
@@ -256,10 +256,11 @@ impl Server for ServerView<'_> {
     fn topology(&self) -> ClusterTopology {
         let view = self.node.topology.view();
         let me = self.node.topology.me();
+        let summary = self.node.topology.summary(&view);
         let members = view.members().iter().map(|member| {
-            let slots: SlotSet =
-                Slot::all().filter(|&slot| view.owner(slot) == Some(&member.node)).collect();
-            let epoch = slots.iter().map(|slot| view.epoch(slot).0).max().unwrap_or_default();
+            let owner = summary.owner(&member.node);
+            let (slots, epoch) =
+                owner.map(|it| (it.slots.clone(), it.epoch_max.0)).unwrap_or_default();
             let (host, port_of_clients) = cluster_host_and_port(&member.addresses);
             ClusterMember {
                 node_id: cluster_node_id(&member.node),
@@ -271,7 +272,7 @@ impl Server for ServerView<'_> {
                 myself: member.node == me,
             }
         });
-        ClusterTopology { members: members.collect(), epoch: view.epoch_max().0 }
+        ClusterTopology { members: members.collect(), epoch: summary.epoch_max.0 }
     }
 }
 

@@ -121,6 +121,8 @@ impl PubSub {
             if guard.has_change_records() {
                 self.durability.add_to_ticket(guard, false, false, &mut ticket);
             }
+            // A subscriber may count the keys as soon as it gets an event.
+            guard.publish_counts();
             // No reply waits for these events.
             let _ = self.publish_after(ticket, std::iter::once(guard.slot()), messages, pending);
         }

@@ -22,7 +22,7 @@ use super::{settings, stale_replicas};
 use crate::durability::replica::{NO_SEQUENCE, TailRecipient};
 use crate::node::Node;
 use crate::state::lifecycle::SuspensionCause;
-use crate::state::slots::SlotLock;
+use crate::state::slots::{SlotLock, ownership_of};
 use crate::state::{acl, stats};
 
 /// How long a backlog outlasts `replica-rebuild-delay`, in milliseconds.
@@ -34,6 +34,7 @@ pub(crate) fn join(node: &Node, cluster_id: ClusterId, hash_seed: u64) {
     annulet_store::value::set_member_seed(hash_seed);
     if node.topology.cluster_id().is_none() {
         let keyspace = Keyspace::new(hash_seed, |_| SlotRole::default())
+            .with_ownership(ownership_of)
             .with_change_sink(node.durability.clone())
             .with_spill_area(node.memory.spill.as_ref().map(|spill| Arc::clone(&spill.area)));
         // What is loaded must not be logged again.
@@ -114,9 +115,7 @@ pub(super) fn step_slot(
             SlotEffect::StartLog if guard.is_checked_out() => guard.stop_export(),
             SlotEffect::StartLog => guard.entries().start_export(),
             SlotEffect::StopLog => guard.stop_export(),
-            SlotEffect::Deposed => {
-                node.durability.replication.revoke_tickets(guard.slot(), |_| true)
-            }
+            SlotEffect::Deposed => revoke_replies(node, guard),
             SlotEffect::DropData => dropped = Some(detach(node, guard)),
             SlotEffect::ImportLost => {
                 stats::add(&node.stats.migration_slots_lost, 1);
@@ -126,6 +125,13 @@ pub(super) fn step_slot(
         }
     }
     dropped
+}
+
+/// Fails the replies that wait for the replicas of a locked slot, because this node is losing the slot.
+fn revoke_replies(node: &Node, guard: &mut SlotLock<'_>) {
+    // A read of the key counts locks no slot. From here on it either has its ticket already, or does not count this slot.
+    guard.withdraw_counts();
+    node.durability.replication.revoke_tickets(guard.slot(), |_| true);
 }
 
 /// Applies a decision that topology `version` contains to a locked slot. The caller attaches the replicas of a slot that this node
@@ -439,7 +445,7 @@ pub(crate) fn start_over(node: &Node) -> Vec<DetachedEntries> {
     for slot in Slot::all() {
         let mut guard = node.slots.keyspace().lock(slot);
         if guard.is_replicated() {
-            node.durability.replication.revoke_tickets(slot, |_| true);
+            revoke_replies(node, &mut guard);
         }
         let epoch = guard.companion().epoch();
         *guard.companion_mut() = SlotRole::new(epoch, SlotState::None);

@@ -215,11 +215,6 @@ impl Clients {
         open.clients.values().filter(|client| client.session().active_at_micros >= micros).count()
     }
 
-    /// The number of connections with a subscription.
-    pub(crate) fn count_subscribed(&self) -> usize {
-        self.open.lock().clients.values().filter(|client| client.session().is_subscribed()).count()
-    }
-
     /// Registers a connection unless there are too many already. The oldest one that has not authenticated is closed
     /// for it.
     pub(crate) fn admit(&self, session: &Session) -> Option<Arc<Client>> {

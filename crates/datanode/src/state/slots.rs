@@ -13,7 +13,7 @@ use annulet_cluster::message::{AttemptId, CopyVersion};
 use annulet_cluster::slot::{Access, Slot as SlotRole, SlotState};
 use annulet_resp::Error;
 use annulet_ring::{Epoch, Slot};
-use annulet_store::{Keyspace, SlotGuard};
+use annulet_store::{Keyspace, SlotGuard, SlotOwnership};
 use tokio::sync::watch;
 
 use self::busy::{BusySlots, busy_error};
@@ -26,6 +26,15 @@ use super::lifecycle::Lifecycle;
 
 /// The lock guard of a slot, with the slot's ownership state.
 pub(crate) type SlotLock<'n> = SlotGuard<'n, SlotRole>;
+
+/// Returns what the key counters of the store have to know about a slot's ownership state.
+pub(crate) fn ownership_of(role: &SlotRole) -> SlotOwnership {
+    match role.access(false) {
+        Access::Run => SlotOwnership::Served,
+        Access::Wait => SlotOwnership::InTransition,
+        Access::NotOwner => SlotOwnership::NotOwned,
+    }
+}
 
 /// All slots as this node holds them: as their owner, as a replica, or not at all.
 #[derive(Default)]

@@ -96,6 +96,8 @@ pub(crate) struct Stats {
     pub(crate) client_waiting_bytes: AtomicU64,
     /// Bytes of the waiting commands that other nodes have forwarded.
     pub(crate) peer_waiting_bytes: AtomicU64,
+    /// Number of clients that have subscriptions.
+    pub(crate) subscribed_clients: AtomicU64,
     /// Number of clients that watch keys.
     pub(crate) watching_clients: AtomicU64,
     /// Number of keys that clients watch. A key counts once for each client.

@@ -1,8 +1,10 @@
 //! This node's identity and its copy of the cluster's topology.
 
+mod summary;
+
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use annulet_cluster::message::ClusterId;
 use annulet_cluster::mutant::{self, Mutant};
@@ -12,12 +14,16 @@ use annulet_ring::{Incarnation, NodeId, NodeRef, SLOT_COUNT, Slot};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 
+use self::summary::TopologySummary;
+
 /// Who this node is, and which node owns each slot as far as this node knows. Readers take no lock.
 pub(crate) struct LocalTopology {
     identity: ArcSwap<NodeRef>,
     /// The id of the cluster and the seed of its key hash. They are set once, when the node joins.
     cluster: OnceLock<(ClusterId, u64)>,
     view: ArcSwap<View>,
+    /// The latest summary that was asked for, and its view.
+    summary: Mutex<(Weak<View>, Arc<TopologySummary>)>,
     /// One bit for each slot: see [`Self::is_remote`].
     remote_slots: [AtomicU64; SLOT_COUNT.div_ceil(64)],
     has_slots: AtomicBool,
@@ -33,6 +39,7 @@ impl LocalTopology {
             identity: ArcSwap::from_pointee(NodeRef { id, inc: Incarnation(inc) }),
             cluster: OnceLock::new(),
             view: ArcSwap::from_pointee(View::default()),
+            summary: Mutex::default(),
             remote_slots: std::array::from_fn(|_| AtomicU64::new(0)),
             has_slots: AtomicBool::new(false),
             configuring: Mutex::new(()),
@@ -78,6 +85,15 @@ impl LocalTopology {
         self.view.load_full()
     }
 
+    /// Returns the figures that follow from all slots of `view`. Only the first call for a view reads its slots.
+    pub(crate) fn summary(&self, view: &Arc<View>) -> Arc<TopologySummary> {
+        let mut cached = self.summary.lock();
+        if !std::ptr::eq(cached.0.as_ptr(), Arc::as_ptr(view)) {
+            *cached = (Arc::downgrade(view), Arc::new(TopologySummary::of(view)));
+        }
+        Arc::clone(&cached.1)
+    }
+
     /// Replaces the topology by which requests are routed. The caller holds [`Self::configuring`].
     pub(crate) fn set_view(&self, view: View) {
         self.view.store(Arc::new(view));
@@ -105,15 +121,11 @@ impl LocalTopology {
 
     /// Returns the number of slots that this node owns or is in doubt about, by its view.
     pub(crate) fn slots_owned(&self) -> usize {
-        let view = self.view();
-        let me = self.me();
-        Slot::all().filter(|&slot| view.owner(slot) == Some(&me)).count()
+        self.summary(&self.view()).owner(&self.me()).map_or(0, |it| it.slots.len())
     }
 
     /// Returns the number of slots of which this node is an in-sync replica.
     pub(crate) fn slots_replicated(&self) -> usize {
-        let view = self.view();
-        let me = self.me();
-        Slot::all().filter(|&slot| view.replicas(slot).contains(&me)).count()
+        self.summary(&self.view()).replica_slots(&self.me())
     }
 }

@@ -20,9 +20,11 @@ impl InfoWriter {
 
     /// Adds a line. A line end within the value becomes a space.
     pub fn line(&mut self, name: &str, value: impl Display) {
+        self.text.push_str(name);
+        self.text.push(':');
         let start = self.text.len();
-        let _ = write!(self.text, "{name}:{value}");
-        if self.text[start..].contains(['\r', '\n']) {
+        let _ = write!(self.text, "{value}");
+        if self.text.as_bytes()[start..].iter().any(|byte| matches!(byte, b'\r' | b'\n')) {
             let clean = self.text[start..].replace(['\r', '\n'], " ");
             self.text.replace_range(start.., &clean);
         }

@@ -106,6 +106,7 @@ impl<'k, S> SlotGuard<'k, S> {
     pub fn check_out(&mut self) -> OwnedEntries<'k> {
         self.seal(&[]);
         self.publish_memory();
+        self.publish_counts();
         let mut owned = OwnedEntries::empty(self);
         let mut slot = self.entries();
         let id = slot.shared.ids.fetch_add(1, Relaxed);
@@ -132,6 +133,8 @@ impl<'k, S> SlotGuard<'k, S> {
             Some(checkout) => {
                 owned.metadata.set_replicated(slot.metadata.is_replicated());
                 owned.swap_with(&mut slot);
+                // The placeholder may have had this mark.
+                slot.metadata.note_companion_change();
                 *slot.output.record = owned.output.record.take();
                 if let Some(record) = slot.output.record.as_mut() {
                     record.is_offloaded = true;

@@ -216,7 +216,7 @@ impl Entries<'_> {
     /// Removes the expired entry in this bucket and logs it as deleted.
     pub(crate) fn expire(&mut self, index: usize) {
         let Some(entry) = self.take(index) else { return };
-        self.metadata.expired_total += 1;
+        self.metadata.count_expired();
         let db = entry.db();
         let key = entry.key();
         let record = |entries: &mut Self| entries.record(Effect::Delete { db, key });

@@ -10,6 +10,7 @@ use dashmap::RwLockWriteGuard;
 use crate::primitives::key_hash::KeyHasher;
 use crate::slot::Entries;
 use crate::slot::entries::WriteOutput;
+use crate::slot::key_counters::SlotOwnership;
 use crate::slot::metadata::SlotMetadata;
 use crate::slot::shared::SharedState;
 use crate::table::DetachedEntries;
@@ -84,6 +85,7 @@ pub struct SlotGuard<'a, S> {
     hash: &'a KeyHasher,
     next_expiry: &'a AtomicU64,
     shared: &'a SharedState,
+    ownership: fn(&S) -> SlotOwnership,
     /// Bytes of the entries that the keyspace's total includes, and the generation of the tables that it includes.
     before: (u64, u32),
     /// Declared after `rows`, so it is dropped after the slot is unlocked.
@@ -100,6 +102,7 @@ impl<'a, S> SlotGuard<'a, S> {
         hash: &'a KeyHasher,
         next_expiry: &'a AtomicU64,
         shared: &'a SharedState,
+        ownership: fn(&S) -> SlotOwnership,
     ) -> SlotGuard<'a, S> {
         // SAFETY: the slot's lock is held by `rows`, and no other reference to the cell is there yet.
         let metadata = &unsafe { &*slot_data.parts.get() }.metadata;
@@ -111,6 +114,7 @@ impl<'a, S> SlotGuard<'a, S> {
             hash,
             next_expiry,
             shared,
+            ownership,
             before,
             output: WriteOutput::default(),
             one_thread: PhantomData,
@@ -131,7 +135,9 @@ impl<'a, S> SlotGuard<'a, S> {
 
     /// Returns the caller's data for this slot, mutably.
     pub fn companion_mut(&mut self) -> &mut S {
-        self.parts().1
+        let (entries, companion) = self.parts();
+        entries.metadata.note_companion_change();
+        companion
     }
 
     /// Takes out large entries that were removed. Without this call they are freed when this slot is unlocked. A caller
@@ -197,6 +203,41 @@ impl<'a, S> SlotGuard<'a, S> {
         (entries, companion)
     }
 
+    /// Makes the slot's changes visible in the [counts of the keyspace](crate::Keyspace::served_counts) now, instead of when the
+    /// slot is unlocked. Seals the open change record first, so that a reader of the counts can wait for that record.
+    #[inline]
+    pub fn publish_counts(&mut self) {
+        if self.output.record.is_some() {
+            self.seal(&[]);
+        }
+        // SAFETY: the slot's lock is held by `rows`, and `&mut self` excludes other references to the cell.
+        if unsafe { &*self.slot_data.parts.get() }.metadata.has_unpublished() {
+            self.publish_changed_counts();
+        }
+    }
+
+    #[inline(never)]
+    fn publish_changed_counts(&mut self) {
+        let ownership = (self.ownership)(self.companion());
+        let (entries, _) = self.parts();
+        entries.shared.key_counters.publish(entries.slot, entries.metadata, ownership);
+    }
+
+    /// Takes the slot's keys out of the [counts of the keyspace](crate::Keyspace::served_counts) now, because the node is losing the
+    /// slot. The slot is [in transition](SlotOwnership::InTransition) until it is unlocked. Waits for the readers of the counts.
+    pub fn withdraw_counts(&mut self) {
+        let (Entries { slot, shared, metadata, .. }, _) = self.parts();
+        shared.key_counters.set_ownership(slot, metadata, SlotOwnership::InTransition);
+        metadata.note_companion_change();
+    }
+
+    /// Returns whether the keyspace's counters agree with the slot's own counts.
+    fn has_published_counts(&mut self) -> bool {
+        let ownership = (self.ownership)(self.companion());
+        let (entries, _) = self.parts();
+        entries.shared.key_counters.agree(entries.slot, entries.metadata, ownership)
+    }
+
     /// Adds the change of the slot's memory to the keyspace's total.
     #[inline]
     pub(super) fn publish_memory(&mut self) {
@@ -223,9 +264,8 @@ impl<'a, S> SlotGuard<'a, S> {
 
 impl<S> Drop for SlotGuard<'_, S> {
     fn drop(&mut self) {
-        if self.output.record.is_some() {
-            self.seal(&[]);
-        }
+        self.publish_counts();
         self.publish_memory();
+        debug_assert!(self.has_published_counts(), "the counters miss a change of {:?}", self.slot);
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::entry::Entry;
 use crate::primitives::db::ALL_DATABASES;
-use crate::primitives::{Db, DbKind};
+use crate::primitives::{DATABASES, Db, DbKind};
 use crate::slot::dump::SlotDump;
 use crate::slot::expiry::ExpiryScan;
 use crate::slot::export::ExportState;
@@ -28,7 +28,28 @@ pub(crate) struct SlotMetadata {
     first: KeyCounts,
     /// Number of keys that have expired since the process started.
     pub(crate) expired_total: u64,
+    /// What has changed since the [counts were published](crate::slot::key_counters): one bit for each sharded database, and the
+    /// bits [`EXPIRED`] and [`COMPANION`].
+    unpublished: u32,
+    /// The lower bits of `expired_total` when the counts were published.
+    published_expired: u32,
     cold: Option<Box<ColdMetadata>>,
+}
+
+/// The counts of all sharded databases have changed.
+const SHARDED: u32 = (1 << DATABASES) - 1;
+/// Keys have expired.
+const EXPIRED: u32 = 1 << DATABASES;
+/// The slot's companion may have changed.
+const COMPANION: u32 = EXPIRED << 1;
+
+/// The changes of a slot since its counts were published.
+pub(crate) struct UnpublishedChanges {
+    /// One bit for each sharded database whose counts may have changed.
+    pub(crate) databases: u32,
+    /// The number of keys that have expired.
+    pub(crate) expired: u32,
+    pub(crate) has_companion_changed: bool,
 }
 
 /// The slot has watchers, collected changes or an undo log.
@@ -43,7 +64,7 @@ const RECORDED: u8 = REPLICATED | PERSISTENT;
 const DUMPED: u8 = 8;
 
 const _: () =
-    assert!(size_of::<SlotMetadata>() == 8 + 5 * 8, "with the companion, two cache lines");
+    assert!(size_of::<SlotMetadata>() == 8 + 6 * 8, "with the companion, two cache lines");
 
 /// Whether writes must be logged for the target of an export.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -117,6 +138,35 @@ impl SlotMetadata {
             (None, _) => self.first,
             (Some(_), None) => KeyCounts::default(),
             (Some(other), Some(cold)) => cold.others[other],
+        }
+    }
+
+    /// Counts a key that has expired.
+    pub(crate) fn count_expired(&mut self) {
+        self.expired_total += 1;
+        self.unpublished |= EXPIRED;
+    }
+
+    /// Notes that the slot's companion may have changed, and with it whether the slot's keys are counted.
+    pub(crate) fn note_companion_change(&mut self) {
+        self.unpublished |= COMPANION;
+    }
+
+    /// Returns whether the counts have to be published.
+    #[inline]
+    pub(crate) fn has_unpublished(&self) -> bool {
+        self.unpublished != 0
+    }
+
+    /// Returns the changes since the last call.
+    #[inline]
+    pub(crate) fn take_unpublished(&mut self) -> UnpublishedChanges {
+        let bits = std::mem::take(&mut self.unpublished);
+        let published = std::mem::replace(&mut self.published_expired, self.expired_total as u32);
+        UnpublishedChanges {
+            databases: bits & SHARDED,
+            expired: self.published_expired.wrapping_sub(published),
+            has_companion_changed: bits & COMPANION != 0,
         }
     }
 
@@ -205,6 +255,7 @@ impl SlotMetadata {
 
     /// Resets the counters after all entries were removed.
     pub(crate) fn clear(&mut self) {
+        self.unpublished |= SHARDED;
         self.entry_bytes = 0;
         self.first = KeyCounts::default();
         if let Some(cold) = &mut self.cold {
@@ -364,6 +415,7 @@ impl SlotMetadata {
 
     /// Sets the counts of keys and bytes to those of `other`.
     pub(crate) fn copy_counts(&mut self, other: &SlotMetadata) {
+        self.unpublished |= SHARDED;
         (self.entry_bytes, self.first) = (other.entry_bytes, other.first);
         let cold = self.cold.get_or_insert_default();
         let other = other.cold.as_deref();
@@ -372,17 +424,21 @@ impl SlotMetadata {
         cold.spilled = other.map(|other| other.spilled).unwrap_or_default();
     }
 
-    /// Returns the metadata that stays in the keyspace during a checkout. It accounts for the same memory.
+    /// Returns the metadata that stays in the keyspace during a checkout. It accounts for the same memory and keys.
     pub(crate) fn placeholder(&self, checkout: Checkout) -> SlotMetadata {
         let unsharded = self.cold.as_ref().map(|cold| cold.unsharded).unwrap_or_default();
-        let cold = ColdMetadata { unsharded, checkout: Some(checkout), ..ColdMetadata::default() };
+        let others = self.cold.as_ref().map(|cold| cold.others).unwrap_or_default();
+        let cold =
+            ColdMetadata { others, unsharded, checkout: Some(checkout), ..ColdMetadata::default() };
         SlotMetadata {
             generation: self.generation,
             observers: self.observers & RECORDED,
             is_checked_out: true,
             sequence: self.sequence,
             entry_bytes: self.entry_bytes,
+            first: self.first,
             expired_total: self.expired_total,
+            published_expired: self.published_expired,
             cold: Some(Box::new(cold)),
             ..SlotMetadata::default()
         }
@@ -451,6 +507,7 @@ impl SlotMetadata {
     }
 
     fn count_mut(&mut self, db: Db) -> &mut KeyCounts {
+        self.unpublished |= (1 << db.index()) & SHARDED;
         match db.index().checked_sub(1) {
             None => &mut self.first,
             Some(other) => &mut self.cold.get_or_insert_default().others[other],

@@ -10,6 +10,7 @@ use crate::primitives::DbKind;
 use crate::primitives::eviction_scorer::EvictionScorer;
 use crate::slot::dump::DumpUsage;
 use crate::slot::expiry::EarliestDeadlines;
+use crate::slot::key_counters::KeyCounters;
 
 /// Number of per-thread counters. With more threads, some share a counter.
 const PARTS: usize = 16;
@@ -29,6 +30,7 @@ pub(crate) struct SharedState {
     pub(crate) used: MemoryCounter,
     /// The part of `used` that unsharded databases take.
     pub(crate) unsharded_used: MemoryCounter,
+    pub(crate) key_counters: KeyCounters,
     /// Whether expired keys are removed without delay, however much scanning that takes.
     pub(crate) expires_promptly: AtomicBool,
     pub(crate) earliest_deadlines: EarliestDeadlines,

@@ -11,6 +11,7 @@ mod eviction;
 mod expiry;
 mod field_expiry;
 mod hashes;
+mod key_counters;
 mod migration;
 mod migration_hashes;
 mod migration_property;

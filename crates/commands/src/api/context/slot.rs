@@ -12,6 +12,9 @@ pub struct SlotContext<'a> {
     pub random: u64,
     /// 0 at first, then what the last call on this slot returned: see [`SlotRun`](crate::api::spec::SlotRun).
     pub position: u64,
+    /// If this slot was [chosen at random](crate::SlotSelection::Random), the number of keys in all slots that could have been chosen.
+    /// Otherwise 0.
+    pub represented_keys: u64,
     /// The slot, locked by the caller.
     pub entries: Entries<'a>,
 }

@@ -20,7 +20,12 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(2),
     keys: Keys::None,
     flags: Flags::READ.and(Flags::KEYSPACE).and(Flags::DANGEROUS).and(Flags::VISITS_ALL_KEYS),
-    run: Run::Slots { check: |args| Glob::new(args.at(1)).map(Some), slot, finish: None },
+    run: Run::Slots {
+        check: |args| Glob::new(args.at(1)).map(Some),
+        selection: SlotSelection::All,
+        slot,
+        finish: None,
+    },
     extras: &Extras::NONE,
 };
 

@@ -3,7 +3,8 @@
 //! A random key of the selected database, each key of the cluster as likely as any other. Null when there is none.
 //!
 //! Each slot draws a random time from an exponential distribution whose rate is its number of keys, and the slot with the
-//! earliest time gives the key. So nodes can choose separately, and their results can be merged.
+//! earliest time gives the key. So nodes can choose separately, and their results can be merged. A node usually
+//! locks only one slot, which then draws the time for all keys of that node.
 //!
 //! > RANDOMKEY
 //! (nil)
@@ -25,7 +26,12 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(1),
     keys: Keys::None,
     flags: Flags::READ.and(Flags::KEYSPACE),
-    run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+    run: Run::Slots {
+        check: |_| Ok(None),
+        selection: SlotSelection::Random,
+        slot,
+        finish: Some(finish),
+    },
     extras: &Extras::NONE,
 };
 
@@ -40,12 +46,13 @@ const STEPS_PER_CALL: usize = 32;
 const BEHIND_THE_END: u64 = 1 << ScanStep::POSITION_BITS;
 
 fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    let keys = cx.entries.len(cx.db);
+    let keys = cx.entries.len(cx.db) as u64;
     if keys == 0 {
         return None;
     }
     let mut random = Random(cx.random ^ u64::from(cx.entries.slot().get()));
-    let time = (-random.fraction().ln() / keys as f64).to_bits().to_be_bytes();
+    let rate = keys.max(cx.represented_keys);
+    let time = (-random.fraction().ln() / rate as f64).to_bits().to_be_bytes();
     // The last item is the earliest so far, since slots run one after the other.
     if gather.items().last().is_some_and(|item| item[..TIME_BYTES] <= time[..]) {
         return None;

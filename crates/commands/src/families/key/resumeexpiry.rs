@@ -36,7 +36,12 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DANGEROUS)
         .and(Flags::NO_SCRIPT)
         .and(Flags::VISITS_ALL_KEYS),
-    run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+    run: Run::Slots {
+        check: |_| Ok(None),
+        selection: SlotSelection::All,
+        slot,
+        finish: Some(finish),
+    },
     extras: &Extras::NONE,
 };
 

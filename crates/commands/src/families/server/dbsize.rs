@@ -19,7 +19,12 @@ pub(crate) const SPEC: Spec = Spec {
     arity: Arity::Exactly(1),
     keys: Keys::None,
     flags: Flags::READ.and(Flags::FAST).and(Flags::KEYSPACE),
-    run: Run::Slots { check: |_| Ok(None), slot, finish: Some(finish) },
+    run: Run::Slots {
+        check: |_| Ok(None),
+        selection: SlotSelection::CountOnly,
+        slot,
+        finish: Some(finish),
+    },
     extras: &Extras::NONE,
 };
 

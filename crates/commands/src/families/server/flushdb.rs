@@ -27,7 +27,7 @@ pub(crate) const SPEC: Spec = Spec {
         .and(Flags::DANGEROUS)
         .and(Flags::FLUSH)
         .and(Flags::VISITS_ALL_KEYS),
-    run: Run::Slots { check, slot, finish: Some(finish) },
+    run: Run::Slots { check, selection: SlotSelection::All, slot, finish: Some(finish) },
     extras: &Extras { events: EventRule::Silent, ..Extras::NONE },
 };
 

@@ -2,7 +2,6 @@
 
 use annulet_cluster::message::MemberState;
 use annulet_commands::Mode;
-use annulet_ring::Slot;
 use annulet_store::DbKind;
 
 use super::{MetricRow, MetricsSnapshot};
@@ -57,8 +56,7 @@ pub(super) const ANNULET: &[MetricRow] = &[
     }),
     MetricRow::gauge("annulet_departed_members", |it| get(&it.node.stats.departed_members)),
     MetricRow::gauge("annulet_slot_reset_epoch_sum", |it| {
-        let view = it.node.topology.view();
-        Slot::all().fold(0, |sum, slot| view.began(slot).0.wrapping_add(sum))
+        it.node.topology.summary(&it.node.topology.view()).reset_epoch_sum
     }),
     MetricRow::gauge("annulet_write_loss_version", |it| {
         it.node.durability.replication.loss_version()

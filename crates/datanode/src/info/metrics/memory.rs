@@ -4,12 +4,16 @@
 //! clients. The memory of an empty process does not count; it is part of the metrics of the allocator and of the
 //! resident memory.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_net::process;
 
 use super::human_bytes::human;
 use super::{MetricRow, MetricsSnapshot};
+
+/// The memory of the machine. It is read once, as in Redis.
+static SYSTEM_MEMORY_BYTES: LazyLock<u64> = LazyLock::new(process::system_memory_bytes);
 
 pub(super) const MEMORY: &[MetricRow] = &[
     MetricRow::gauge("used_memory", MetricsSnapshot::used_bytes)
@@ -35,9 +39,9 @@ pub(super) const MEMORY: &[MetricRow] = &[
     MetricRow::gauge("allocator_resident", |it| it.allocator().resident_bytes)
         .exported("redis_allocator_resident_bytes", "Bytes in resident allocator pages"),
     MetricRow::fixed("allocator_muzzy", "0"),
-    MetricRow::gauge("total_system_memory", |_| process::system_memory_bytes())
+    MetricRow::gauge("total_system_memory", |_| *SYSTEM_MEMORY_BYTES)
         .exported("redis_total_system_memory_bytes", "Memory of the machine"),
-    MetricRow::text("total_system_memory_human", |_| human(process::system_memory_bytes())),
+    MetricRow::text("total_system_memory_human", |_| human(*SYSTEM_MEMORY_BYTES)),
     MetricRow::gauge("used_memory_lua", |_| lua_bytes()),
     MetricRow::gauge("used_memory_vm_eval", |_| lua_bytes()),
     MetricRow::text("used_memory_lua_human", |_| human(lua_bytes())),

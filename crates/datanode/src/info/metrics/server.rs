@@ -2,17 +2,21 @@
 //!
 //! Lines that monitoring tools read are there even for features that annulet does not have: then they say so.
 
+use std::sync::LazyLock;
 use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::settings::SHARDED_DATABASES;
 use annulet_commands::REDIS_VERSION;
 use annulet_net::process;
-use annulet_ring::Slot;
 
 use super::MetricRow;
 use crate::state::stats;
 
 const SECONDS_PER_DAY: u64 = 24 * 60 * 60;
+
+static EXECUTABLE: LazyLock<String> = LazyLock::new(|| {
+    std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
+});
 
 pub(super) const SERVER: &[MetricRow] = &[
     MetricRow::unlisted(|_| 1.0).exported("redis_up", "Whether the node answers"),
@@ -51,9 +55,7 @@ pub(super) const SERVER: &[MetricRow] = &[
         .exported("annulet_tls_reload_failed", "Whether the certificate files are unusable now"),
     MetricRow::fixed("hz", "10"),
     MetricRow::fixed("configured_hz", "10"),
-    MetricRow::text("executable", |_| {
-        std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
-    }),
+    MetricRow::text("executable", |_| EXECUTABLE.clone()),
     MetricRow::fixed("config_file", ""),
     MetricRow::unlisted(|it| it.node.workers.count() as f64)
         .exported("redis_config_io_threads", "Threads that serve clients"),
@@ -78,7 +80,7 @@ pub(super) const CLIENTS: &[MetricRow] = &[
         .exported("redis_blocked_clients", "Clients in a blocking command, such as BLPOP"),
     MetricRow::gauge("tracking_clients", |it| it.node.pubsub.broker.tracking_stats().clients)
         .exported("redis_tracking_clients", "Clients with a client-side cache"),
-    MetricRow::gauge("pubsub_clients", |it| it.node.clients.count_subscribed() as u64),
+    MetricRow::gauge("pubsub_clients", |it| stats::get(&it.node.stats.subscribed_clients)),
     MetricRow::gauge("watching_clients", |it| stats::get(&it.node.stats.watching_clients)),
     MetricRow::fixed("clients_in_timeout_table", "0"),
     MetricRow::gauge("total_watched_keys", |it| stats::get(&it.node.stats.watched_keys)),
@@ -103,10 +105,8 @@ pub(super) const REPLICATION: &[MetricRow] = &[
     MetricRow::gauge("annulet_replica_slots", |it| it.node.topology.slots_replicated() as u64)
         .exported("annulet_replica_slots", "Slots of which this node is an in-sync replica"),
     MetricRow::gauge("annulet_under_replicated_slots", |it| {
-        let view = it.node.topology.view();
-        let me = it.node.topology.me();
-        let lacks = |slot: &Slot| view.replicas(*slot).len() < view.policy().replicas;
-        Slot::all().filter(lacks).filter(|&slot| view.owner(slot) == Some(&me)).count() as u64
+        let summary = it.node.topology.summary(&it.node.topology.view());
+        summary.owner(&it.node.topology.me()).map_or(0, |it| it.under_replicated_slots as u64)
     })
     .exported(
         "annulet_under_replicated_slots",
@@ -131,9 +131,9 @@ pub(super) const REPLICATION: &[MetricRow] = &[
 ];
 
 pub(super) const CPU: &[MetricRow] = &[
-    MetricRow::seconds("used_cpu_sys", |_| process::cpu_seconds().1)
+    MetricRow::seconds("used_cpu_sys", |it| it.cpu_seconds().1)
         .exported("redis_cpu_sys_seconds_total", "CPU time in the kernel"),
-    MetricRow::seconds("used_cpu_user", |_| process::cpu_seconds().0)
+    MetricRow::seconds("used_cpu_user", |it| it.cpu_seconds().0)
         .exported("redis_cpu_user_seconds_total", "CPU time in the program"),
     MetricRow::fixed("used_cpu_sys_children", "0.000000"),
     MetricRow::fixed("used_cpu_user_children", "0.000000"),

@@ -29,6 +29,7 @@ pub(crate) struct MetricsSnapshot {
     pub(super) tally: ConnectionCounters,
     allocator: OnceCell<AllocatorStats>,
     resident_bytes: OnceCell<u64>,
+    cpu_seconds: OnceCell<(f64, f64)>,
     slots: OnceCell<SlotTotals>,
     /// Whether a script asks. A script cannot wait for the counts of other nodes.
     pub(super) is_for_script: bool,
@@ -61,6 +62,7 @@ impl MetricsSnapshot {
             tally: node.stats.tally(),
             allocator: OnceCell::new(),
             resident_bytes: OnceCell::new(),
+            cpu_seconds: OnceCell::new(),
             slots: OnceCell::new(),
             is_for_script: false,
             script_slots: BTreeMap::new(),
@@ -96,6 +98,11 @@ impl MetricsSnapshot {
         *self.resident_bytes.get_or_init(process::resident_bytes)
     }
 
+    /// Returns the CPU time of the process in the program and in the kernel.
+    pub(super) fn cpu_seconds(&self) -> (f64, f64) {
+        *self.cpu_seconds.get_or_init(process::cpu_seconds)
+    }
+
     /// Returns the allocator's statistics. Without an allocator that has any, the bytes that count towards the memory
     /// limit stand for the allocated ones.
     pub(super) fn allocator(&self) -> &AllocatorStats {
@@ -114,7 +121,7 @@ impl MetricsSnapshot {
         self.cluster_counts.as_ref().unwrap_or_else(|| &self.slots().unsharded)
     }
 
-    /// Returns the sums over all slots. Locks each slot, one after another.
+    /// Returns the sums over all slots. Locks only the slots of the unsharded databases, one after another.
     pub(super) fn slots(&self) -> &SlotTotals {
         self.slots.get_or_init(|| match self.has_joined() {
             true => SlotTotals::of(&self.node, &self.script_slots),
@@ -129,14 +136,13 @@ impl SlotTotals {
         let stats_of =
             |slot| script_slots.get(&slot).copied().unwrap_or_else(|| node.slots.stats(slot));
         sums.unsharded.count_with(&node.memory, stats_of);
-        for slot in Slot::all() {
-            let snapshot = stats_of(slot);
-            sums.expired += snapshot.expired;
-            if !snapshot.serves || snapshot.keys == 0 {
-                continue;
-            }
-            for (db, database) in DbKind::Sharded.databases().zip(&mut sums.sharded) {
-                let KeyCounts { keys, expires } = snapshot.database(db);
+        let keyspace = node.slots.keyspace();
+        sums.expired = keyspace.expired_keys();
+        let excluded = script_slots.keys().copied().collect();
+        let counts = keyspace.served_counts();
+        for (db, database) in DbKind::Sharded.databases().zip(&mut sums.sharded) {
+            (database.keys, database.expires) = counts.totals(db, &excluded);
+            for KeyCounts { keys, expires } in script_slots.values().map(|it| it.database(db)) {
                 database.keys += keys;
                 database.expires += expires;
             }

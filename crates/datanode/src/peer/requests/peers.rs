@@ -7,7 +7,7 @@ use std::sync::Arc;
 use annulet_cluster::message::MemberInfo;
 use annulet_net::clock;
 use annulet_resp::Error;
-use annulet_ring::{NodeRef, SlotSet};
+use annulet_ring::SlotSet;
 
 use super::codec;
 use super::request::PeerRequest;
@@ -166,19 +166,16 @@ impl<'a> Peers<'a> {
         // One view decides about all slots, so that each slot goes to exactly one node.
         let view = self.node.topology.view();
         let me = self.node.topology.me();
-        let mut groups: Vec<(Option<&NodeRef>, SlotSet)> = Vec::new();
-        for slot in slots.iter() {
-            let owner = view.owner(slot);
-            match groups.iter_mut().find(|(known, _)| *known == owner) {
-                Some((_, group)) => group.extend([slot]),
-                None => groups.push((owner, SlotSet::from_iter([slot]))),
-            }
-        }
         let mut sent =
             OwnerRequests { local: SlotSet::new(), remote: Vec::new(), are_all_owned: true };
-        for (owner, slots) in groups {
+        let mut unowned = slots.clone();
+        let summary = self.node.topology.summary(&view);
+        for owner in summary.owners.iter().filter(|it| it.slots.intersects(slots)) {
+            let mut slots = slots.clone();
+            slots.intersect_with(&owner.slots);
+            unowned.difference_with(&slots);
             let first = slots.iter().next();
-            if owner == Some(&me) {
+            if owner.node == me {
                 sent.local = slots;
             } else if let Some(member) = first.and_then(|slot| view.owner_member(slot)) {
                 let call = self.send(member, &request_for(slots.clone(), view.version()), deadline);
@@ -187,6 +184,7 @@ impl<'a> Peers<'a> {
                 sent.are_all_owned = false;
             }
         }
+        sent.are_all_owned &= unowned.is_empty();
         sent
     }
 

@@ -146,7 +146,7 @@ async fn round(
 /// a slot that is not in `asked`, or that is already done.
 fn take(parts: Vec<GatherPart>, asked: &SlotSet, rounds: &mut GatherProgress) -> Result<(), Error> {
     for GatherPart { done, result } in parts {
-        if !done.iter().all(|slot| asked.contains(slot) && rounds.todo.contains(slot)) {
+        if !done.is_subset_of(asked) || !done.is_subset_of(&rounds.todo) {
             return Err(Error::Other("ERR unexpected reply from another node".to_owned()));
         }
         rounds.total.absorb(result);

@@ -16,6 +16,7 @@ use crate::session::barrier;
 use crate::session::connection::Connection;
 use crate::session::connection::request::{BatchFlow, Request};
 use crate::state::clients::Client;
+use crate::state::stats;
 use crate::util::time_slice::TimeSlice;
 
 /// When a client with many subscriptions leaves, this many are removed at a time. The thread serves its other clients in between.
@@ -87,6 +88,14 @@ impl Subscriptions {
         }
         true
     }
+}
+
+/// Sets the numbers of subscriptions that CLIENT LIST shows for a connection, and updates the node's number of subscribed clients.
+fn show_counts(connection: &mut Connection, counts: [u16; 3]) {
+    let was_subscribed = connection.session.is_subscribed();
+    connection.session.subscriptions = counts;
+    let clients = &connection.shared.node.stats.subscribed_clients;
+    stats::adjust(clients, was_subscribed.into(), connection.session.is_subscribed().into());
 }
 
 /// Returns the memory that a subscription to `channel` takes, in bytes.
@@ -187,7 +196,7 @@ impl Subscriber {
             let count = subscriptions.count(kind);
             write_change((word, Some(channel), count), request.version, &mut out);
         }
-        connection.session.subscriptions = subscriptions.shown_counts();
+        show_counts(connection, subscriptions.shown_counts());
         out
     }
 
@@ -228,8 +237,7 @@ impl Subscriber {
             subscriptions.mailbox.take_all(&mut connection.socket.reply(request.version));
         }
         self.subscriptions.take_if(|subscriptions| subscriptions.channels.is_empty());
-        connection.session.subscriptions =
-            self.subscriptions.as_ref().map_or([0; 3], |it| it.shown_counts());
+        show_counts(connection, self.subscriptions.as_ref().map_or([0; 3], |it| it.shown_counts()));
         out
     }
 
@@ -272,7 +280,7 @@ impl Subscriber {
     /// node's table of channels in steps.
     pub(crate) fn end(&mut self, connection: &mut Connection) {
         let Some(mut subscriptions) = self.subscriptions.take() else { return };
-        connection.session.subscriptions = [0; 3];
+        show_counts(connection, [0; 3]);
         connection.session.is_monitor = false;
         subscriptions.mailbox.close();
         let node = Arc::clone(&connection.shared.node);

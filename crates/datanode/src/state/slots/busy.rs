@@ -12,7 +12,7 @@ use std::time::Duration;
 use annulet_commands::{KillOutcome, NestedProgress, RunningFunction, command_name};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs};
-use annulet_ring::Slot;
+use annulet_ring::{Slot, SlotSet};
 use annulet_store::{DATABASES, Db, OwnedEntries};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -264,6 +264,11 @@ impl BusySlots {
     /// Returns whether this node, as a replica, applies a slow record.
     pub(crate) fn is_applying_record(&self) -> bool {
         self.checkouts.lock().iter().any(|it| it.call.db.is_none())
+    }
+
+    /// Adds the busy slots to `slots`.
+    pub(crate) fn add_slots_to(&self, slots: &mut SlotSet) {
+        slots.extend(self.checkouts.lock().iter().flat_map(|it| it.slots.keys().copied()));
     }
 
     /// Returns the counts of a busy slot from before its command.

@@ -38,11 +38,17 @@ impl OwnershipFence {
         self.owned_since[slot.index()].fetch_max(version, Relaxed);
     }
 
+    /// Returns whether any slot [rejects](Self::rejects) a request that was routed by topology version `routed_by`.
+    #[inline]
+    pub(crate) fn may_reject(&self, routed_by: u64) -> bool {
+        routed_by < self.latest.load(Relaxed)
+    }
+
     /// Returns whether a request that was routed by topology version `routed_by` was meant for an earlier ownership of a slot.
     /// The answer is final only while the slot is locked.
     #[inline]
     pub(crate) fn rejects(&self, slot: Slot, routed_by: u64) -> bool {
-        routed_by < self.latest.load(Relaxed)
+        self.may_reject(routed_by)
             && routed_by < self.owned_since[slot.index()].load(Relaxed)
             && !mutant::is(Mutant::M30)
     }

@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 
-use annulet_ring::Slot;
+use annulet_ring::{Slot, SlotSet};
 use parking_lot::Mutex;
 
 use super::LocalSlots;
@@ -35,6 +35,13 @@ impl PausedSlots {
     pub(crate) fn delays(&self, slot: Slot, is_write: bool) -> bool {
         let applies = move |it: &Pause| it.slot == slot && (is_write || it.mode == PauseMode::All);
         self.has_any.load(SeqCst) && self.update(move |slots| slots.iter().any(applies))
+    }
+
+    /// Adds the paused slots to `slots`.
+    pub(crate) fn add_slots_to(&self, slots: &mut SlotSet) {
+        if self.has_any.load(SeqCst) {
+            self.update(|pauses| slots.extend(pauses.iter().map(|it| it.slot)));
+        }
     }
 
     #[cold]

@@ -14,8 +14,6 @@ pub(crate) struct SlotStats {
     pub(crate) bytes: u64,
     /// `bytes`, and the memory that the spilled values would take.
     pub(crate) content_bytes: u64,
-    /// Number of keys that have expired since the start, removed by commands or in the background.
-    pub(crate) expired: u64,
     /// The contents of all databases of both kinds, by their codes.
     databases: [KeyCounts; 2 * DATABASES as usize],
 }
@@ -52,7 +50,6 @@ impl SlotStats {
             keys: entries.total_len() as u64,
             bytes: entries.used_bytes(),
             content_bytes: entries.used_bytes() + entries.spilled_bytes(),
-            expired: entries.expired_total(),
             databases,
         }
     }
