@@ -217,6 +217,7 @@ impl Entry {
     }
 
     /// Returns the address of the entry in memory.
+    #[inline]
     pub(crate) fn address(&self) -> *const u8 {
         self.0.address()
     }

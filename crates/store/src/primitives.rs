@@ -18,3 +18,13 @@ pub mod varint;
 pub use cold_box::ColdBox;
 pub use db::{DATABASES, Db, DbKind};
 pub use time::UnixMillis;
+
+/// Returns the positions of the bits that are set, in ascending order.
+#[inline]
+pub(crate) fn bits(mut word: u64) -> impl Iterator<Item = usize> {
+    std::iter::from_fn(move || {
+        let bit = (word != 0).then(|| word.trailing_zeros() as usize)?;
+        word &= word - 1;
+        Some(bit)
+    })
+}

@@ -58,6 +58,8 @@ pub type SlotsCheck = for<'a> fn(Args<'a>) -> Result<Option<Glob<'a>>, Error>;
 pub enum SlotSelection {
     /// Every slot.
     All,
+    /// The slots that have keys of the database.
+    Occupied,
     /// No slot, because the command only adds the number of keys to [`PartialResult::count`].
     CountOnly,
     /// One slot, chosen at random in proportion to its keys. If that slot yields no item, the other slots follow.

@@ -18,6 +18,8 @@ const PATTERN_BYTES_MAX: usize = 1024 * 1024;
 const SEARCHED_BYTES_MAX: usize = 1024;
 /// A pattern with more stars matches nothing, as in Redis, which limits its recursion so. Stars at the end do not count.
 const STARS_MAX: usize = 1000;
+/// Longest [`LiteralPrefix`], in bytes.
+const PREFIX_BYTES_MAX: usize = 64;
 
 /// A pattern over bytes.
 #[derive(Debug)]
@@ -144,6 +146,25 @@ impl WildcardTail<'_> {
     /// Returns the number of groups of stars that are followed by something else.
     fn stars(&self) -> usize {
         self.middle.len() + usize::from(!self.last.is_empty())
+    }
+}
+
+/// Bytes with which every text begins that matches a case-sensitive pattern. They are few enough to be compared while a slot is locked,
+/// which spares most keys the copy for a full comparison.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LiteralPrefix<'p>(&'p [u8]);
+
+impl<'p> LiteralPrefix<'p> {
+    pub(crate) fn of(pattern: &'p [u8]) -> Self {
+        let start = pattern.iter().take(PREFIX_BYTES_MAX);
+        Self(&pattern[..start.take_while(|byte| !segment::is_special(**byte)).count()])
+    }
+
+    /// Returns false only if `text` does not match the pattern.
+    #[inline]
+    pub(crate) fn may_match(self, text: &[u8]) -> bool {
+        // `starts_with` calls memcmp, whose wide loads would often fetch a further cache line of the entry.
+        self.0.iter().zip(text).all(|(expected, byte)| expected == byte)
     }
 }
 

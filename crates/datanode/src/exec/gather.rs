@@ -37,6 +37,14 @@ pub(crate) struct PartialGather {
     pub(crate) gather: PartialResult,
 }
 
+impl PartialGather {
+    /// Marks the slots for which a sampled slot stands as done, or adds them to `visited` if the sample has yielded no item.
+    fn end_sample(&mut self, represented: &SlotSet, visited: &mut SlotSet) {
+        let slots = if self.gather.items_len() > 0 { &mut self.done } else { visited };
+        slots.union_with(represented);
+    }
+}
+
 /// The slots that a cluster-wide command locks on this node, and the slots for which the key counts answer.
 #[derive(Default)]
 struct VisitPlan {
@@ -46,7 +54,7 @@ struct VisitPlan {
     counted: SlotSet,
     /// What the slots in `counted` add to the count of the result.
     count: u64,
-    /// The slot in `visited` that stands for all slots in `counted`, and the number of keys in all of them.
+    /// The slot in `visited` that stands for all slots in `counted`, and the number of keys in all of them. It is visited first.
     sample: Option<(Slot, u64)>,
 }
 
@@ -131,14 +139,12 @@ pub(crate) async fn gather_local(
     let flush = (call.spec.is_flush() && !slots.is_empty()).then(|| FlushGuard { node });
     let VisitPlan { mut visited, counted, count, sample } =
         VisitPlan::new(node, call, selection, slots, &mut hold);
-    if sample.is_none() {
-        part.done.union_with(&counted);
-        part.gather.count = count.cast_signed();
-    }
-    // The sample comes first. If it yields nothing, the slots for which it stands are visited too.
+    part.gather.count = count.cast_signed();
+    part.done = if sample.is_none() { counted.clone() } else { SlotSet::new() };
     let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| visited.iter().next());
     while let Some(slot) = next_slot {
         let represented_keys = sample.filter(|(it, _)| *it == slot).map_or(0, |(_, keys)| keys);
+        node.slots.keyspace().prefetch_following_slots(slot);
         let mark = part.gather.mark();
         let mut next = Some(0);
         while let Some(position) = next {
@@ -205,8 +211,7 @@ pub(crate) async fn gather_local(
         }
         visited.remove(slot);
         if represented_keys > 0 {
-            let has_item = part.gather.items_len() > 0;
-            if has_item { &mut part.done } else { &mut visited }.union_with(&counted);
+            part.end_sample(&counted, &mut visited);
         }
         next_slot = visited.first_from(if represented_keys > 0 { Slot::FIRST } else { slot });
     }

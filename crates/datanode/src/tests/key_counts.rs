@@ -20,6 +20,10 @@ async fn reads_of_the_whole_database_do_not_lock_an_empty_slot() {
     client.receives(b":1\r\n").await;
     client.send(&request(&["RANDOMKEY"])).await;
     client.receives(b"$1\r\nb\r\n").await;
+    client.send(&request(&["KEYS", "*"])).await;
+    client.receives(b"*1\r\n$1\r\nb\r\n").await;
+    client.send(&request(&["SCAN", "0"])).await;
+    client.receives(b"*2\r\n$1\r\n0\r\n*1\r\n$1\r\nb\r\n").await;
     assert!(info(&mut client, "everything").await.contains("db0:keys=1,expires=1,"));
 }
 

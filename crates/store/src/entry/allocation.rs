@@ -142,6 +142,7 @@ impl EntryBlock {
     }
 
     /// Returns the address of the allocation.
+    #[inline]
     pub(crate) fn address(&self) -> *const u8 {
         self.head().cast()
     }

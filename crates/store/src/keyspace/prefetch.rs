@@ -10,11 +10,14 @@ use annulet_ring::Slot;
 use crate::keyspace::Keyspace;
 use crate::primitives::Db;
 use crate::primitives::cpu_cache::{CACHE_LINE_BYTES, prefetch};
-use crate::table::bucket::EntryTable;
+use crate::table::bucket::{self, EntryTable, TableElement};
 use crate::table::directory::table_hash;
 use crate::table::prefetch::{DIRECTORY, control, prefetch_bucket, prefetch_candidate};
 use crate::table::scan_position::position_of;
 use crate::table::tables::table_at;
+
+/// At most this many buckets of a table are prefetched before a visit of all its entries.
+const PREFETCHED_BUCKETS_MAX: usize = 64;
 
 /// The hash of a key in a database. Valid for the keyspace that made it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +64,25 @@ impl<S> Keyspace<S> {
         self.with_table(slot, hash, prefetch_candidate);
     }
 
+    /// Prefetches the slots that follow `slot`, for a caller that visits the entries of one slot after the other. Each call runs
+    /// one stage for each of the next three slots. Waits for no lock.
+    pub fn prefetch_following_slots(&self, slot: Slot) {
+        Slot::new(slot.get() + 3).inspect(|third| self.prefetch_slot(*third));
+        if let Some(second) = self.slot_data.get(slot.index() + 2) {
+            let control = second.table_address.control.load(Ordering::Relaxed);
+            let mask = second.table_address.bucket_mask.load(Ordering::Relaxed);
+            let last = mask.min(PREFETCHED_BUCKETS_MAX);
+            let buckets_per_line = CACHE_LINE_BYTES / size_of::<TableElement>();
+            (0..last).step_by(buckets_per_line).for_each(|index| prefetch_bucket(control, index));
+            prefetch_bucket(control, last);
+        }
+        if let Some(next) = self.map.shards().get(slot.index() + 1).and_then(|it| it.try_read())
+            && next.buckets() <= PREFETCHED_BUCKETS_MAX
+        {
+            bucket::entries(&next).for_each(|entry| prefetch(entry.address()));
+        }
+    }
+
     /// Calls `look` with the table that holds the key and the hash that this table uses. Does nothing when another
     /// thread holds the slot's lock.
     #[cold]
@@ -78,7 +100,6 @@ impl<S> Keyspace<S> {
 mod tests {
     use super::*;
     use crate::primitives::UnixMillis;
-    use crate::table::bucket;
 
     #[test]
     fn the_published_address_follows_the_table() {

@@ -84,6 +84,7 @@ impl Db {
     }
 
     /// Returns the database with this code, if there is one.
+    #[inline]
     pub const fn of_code(code: u8) -> Option<Db> {
         if code < ALL_DATABASES { Some(Db(code)) } else { None }
     }

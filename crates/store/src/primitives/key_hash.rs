@@ -29,6 +29,7 @@ impl KeyHasher {
     }
 
     /// Returns the hash of `key` in `db`. `slot` must be the slot of `key`.
+    #[inline]
     pub(crate) fn of(&self, slot: Slot, db: Db, key: &[u8]) -> u64 {
         let mut hasher = FoldHasher::with_seed(self.seed, &self.shared);
         hasher.write_u8(db.code());

@@ -14,7 +14,7 @@ use std::sync::{OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
 use annulet_ring::{SLOT_COUNT, Slot, SlotSet};
 
-use crate::primitives::{DATABASES, Db, DbKind};
+use crate::primitives::{DATABASES, Db, DbKind, bits};
 use crate::slot::metadata::{KeyCounts, SlotMetadata};
 
 /// The number of slots in a group. A group corresponds to one word of a [`SlotSet`].
@@ -216,13 +216,4 @@ fn load(counter: &AtomicU64) -> KeyCounts {
 
 fn unpack(counter: u64) -> KeyCounts {
     KeyCounts { keys: counter as u32, expires: (counter >> u32::BITS) as u32 }
-}
-
-/// Returns the positions of the bits that are set, in ascending order.
-fn bits(mut word: u64) -> impl Iterator<Item = usize> {
-    std::iter::from_fn(move || {
-        let bit = (word != 0).then(|| word.trailing_zeros() as usize)?;
-        word &= word - 1;
-        Some(bit)
-    })
 }

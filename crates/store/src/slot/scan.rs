@@ -4,15 +4,25 @@
 //! A step returns one block of [scan positions](crate::table::scan_position). Entries that stay in the slot are returned exactly
 //! once.
 
+use smallvec::SmallVec;
+
 use crate::entry::{Entry, EntryRef};
-use crate::primitives::{Db, UnixMillis};
+use crate::primitives::cpu_cache::prefetch;
+use crate::primitives::{Db, UnixMillis, bits};
 use crate::slot::Entries;
 use crate::table::bucket;
+use crate::table::directory::{TABLE_ENTRIES_MAX, table_hash};
+use crate::table::prefetch::AHEAD_BUCKETS;
 use crate::table::scan_position::{BLOCK_BUCKETS, POSITION_BITS, SCAN_POSITIONS, position_of};
 use crate::table::tables::{TableRef, index_of};
 
 /// A table with at most this many buckets is returned in one step.
 const STEP_BUCKETS_MAX: usize = 64;
+/// A [run of steps](Entries::scan_many) ends after this many entries, or after this many bytes of keys.
+const RUN_ENTRIES_MAX: usize = 512;
+const RUN_KEY_BYTES_MAX: usize = 64 * 1024;
+/// A table with more bytes of keys is visited block by block.
+const TABLE_KEY_BYTES_MAX: usize = 1024 * 1024;
 /// How many random buckets [`Entries::sample`] tries before it scans for the next entry.
 const DRAWS_MAX: usize = 64;
 
@@ -54,18 +64,68 @@ impl Entries<'_> {
         step
     }
 
+    /// Takes several steps of a [scan](Self::scan) at once. Examines about `wanted` entries, or fewer if that would take long.
+    ///
+    /// A table that has at most `wanted` entries is visited as a whole, which is several times faster because no key is hashed.
+    pub fn scan_many(
+        &self,
+        now: UnixMillis,
+        db: Db,
+        position: u64,
+        wanted: usize,
+        mut visit: impl FnMut(&[u8], EntryRef<'_>),
+    ) -> ScanStep {
+        let (_, table) = self.tables.at(position);
+        if position == table.start && is_visited_whole(table, wanted) {
+            for entry in bucket::entries(table.rows) {
+                if entry.db() == db && !entry.is_expired(now) {
+                    visit(entry.key(), EntryRef(entry));
+                }
+            }
+            let next = Some(table.end()).filter(|end| *end < SCAN_POSITIONS);
+            return ScanStep { next, examined: table.rows.len() };
+        }
+        let mut run = ScanStep { next: Some(position), examined: 0 };
+        let mut key_bytes = 0;
+        // The run ends with the table, so that the next table can be visited as a whole.
+        while let Some(position) = run.next.filter(|next| *next < table.end()) {
+            let step = self.scan(now, db, position, |key, entry| {
+                key_bytes += key.len();
+                visit(key, entry);
+            });
+            run = ScanStep { next: step.next, examined: run.examined + step.examined };
+            if run.examined >= wanted.min(RUN_ENTRIES_MAX) || key_bytes >= RUN_KEY_BYTES_MAX {
+                break;
+            }
+        }
+        run
+    }
+
     /// Calls `visit` for the entries from `position` to the end of its block, each with its scan position and bucket
     /// index, in no particular order. Returns the first position of the next block.
     pub(crate) fn block(&self, position: u64, mut visit: impl FnMut(u64, usize, &Entry)) -> u64 {
         let (number, table) = self.tables.at(position);
         let block = ScanBlock::at(position, table);
-        block.candidates(bucket::controls(table.rows), |bucket| {
-            let Some(entry) = bucket::get(table.rows, bucket) else { return };
-            let at = self.position_of(entry.db(), entry.key());
-            if at >= position && block.holds(at) {
-                visit(at, index_of(number, bucket), entry);
+        let entry_in = |bucket| bucket::get(table.rows, bucket);
+        let mut candidates = block.candidates(bucket::controls(table.rows));
+        let found = candidates.as_mut_slice();
+        found.iter().filter_map(|it| entry_in(it.bucket)).for_each(|it| prefetch(it.address()));
+        // Less than half of the candidates belong to the block. A branch on that would often be mispredicted, so they are moved instead.
+        let mut kept = 0;
+        for index in 0..found.len() {
+            let bucket = found[index].bucket;
+            let Some(entry) = entry_in(bucket) else { continue };
+            let hash = self.hash.of(self.slot, entry.db(), entry.key());
+            found[kept] = Candidate { bucket, hash };
+            kept += usize::from(block.has_home_of(table_hash(hash, table.depth)));
+        }
+        for &Candidate { bucket, hash } in &found[..kept] {
+            if let Some(entry) = entry_in(bucket)
+                && (position == block.start || position_of(hash) >= position)
+            {
+                visit(position_of(hash), index_of(number, bucket), entry);
             }
-        });
+        }
         block.end
     }
 
@@ -90,6 +150,25 @@ impl Entries<'_> {
     }
 }
 
+/// Returns whether a scan that wants this many entries visits a table in one step.
+fn is_visited_whole(table: TableRef<'_>, wanted: usize) -> bool {
+    if table.rows.buckets() <= STEP_BUCKETS_MAX {
+        return true;
+    }
+    if table.rows.len() > wanted.min(TABLE_ENTRIES_MAX) {
+        return false;
+    }
+    // This pass also loads the entries into the processor's cache for the visit.
+    let mut ahead = bucket::entries(table.rows);
+    ahead.by_ref().take(AHEAD_BUCKETS).for_each(|entry| prefetch(entry.address()));
+    let mut key_bytes = 0;
+    for entry in bucket::entries(table.rows) {
+        ahead.next().inspect(|later| prefetch(later.address()));
+        key_bytes += entry.key().len();
+    }
+    key_bytes <= TABLE_KEY_BYTES_MAX
+}
+
 /// A range of scan positions, and the home buckets of its entries.
 struct ScanBlock {
     start: u64,
@@ -97,6 +176,13 @@ struct ScanBlock {
     /// The first home bucket.
     home: usize,
     buckets: usize,
+}
+
+/// A bucket that may hold an entry of a block, and the hash of that entry once it is known.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    bucket: usize,
+    hash: u64,
 }
 
 impl ScanBlock {
@@ -116,46 +202,53 @@ impl ScanBlock {
         Self { start, end: start + width, home: number * BLOCK_BUCKETS, buckets }
     }
 
-    fn holds(&self, at: u64) -> bool {
-        (self.start..self.end).contains(&at)
+    /// Returns whether the home bucket of an entry is in this block. `hash` is the hash that the table uses.
+    #[inline]
+    fn has_home_of(&self, hash: u64) -> bool {
+        let block_home = hash as usize & (self.buckets - 1) & !(BLOCK_BUCKETS - 1);
+        block_home == self.home || self.buckets <= STEP_BUCKETS_MAX
     }
 
-    /// Calls `visit` once for every bucket that may hold an entry of this block, and for some others.
+    /// Returns every bucket that may hold an entry of this block, and some others. No bucket is returned twice.
     ///
     /// A hashbrown search starts at the home bucket and probes groups of buckets at growing distances, up to the first
     /// group with an empty bucket. This probes the groups of all home buckets of the block together.
-    fn candidates(&self, controls: &[u8], mut visit: impl FnMut(usize)) {
+    fn candidates(&self, controls: &[u8]) -> SmallVec<[Candidate; STEP_BUCKETS_MAX]> {
+        let candidate = |bucket| Candidate { bucket, hash: 0 };
+        let mut found = SmallVec::new();
         if self.buckets <= STEP_BUCKETS_MAX {
-            return (0..self.buckets).for_each(visit);
+            found.extend((0..self.buckets).map(candidate));
+            return found;
         }
         let group = controls.len() - self.buckets;
+        let window = BLOCK_BUCKETS + group - 1;
         let mask = self.buckets - 1;
-        let mut found = Vec::with_capacity(2 * (BLOCK_BUCKETS + group));
+        let doublings = || (0..group.ilog2()).map(|step| 1_u32 << step);
+        // Bit `n` of these masks stands for the bucket `start + n`. `searches` has the first bucket of each group that is probed.
+        let mut searches: u64 = (1 << BLOCK_BUCKETS) - 1;
+        let mut probed: u64 = 0;
         let mut start = self.home;
         let mut stride = 0;
-        while stride <= mask {
-            let mut run = 0;
-            let mut longest = 0;
-            for index in start..start + BLOCK_BUCKETS + group - 1 {
-                let index = index & mask;
-                if controls[index] == bucket::EMPTY {
-                    run = 0;
-                    continue;
-                }
-                run += 1;
-                longest = longest.max(run);
-                found.push(index);
-            }
-            if longest < group {
-                // Every search has reached an empty bucket.
-                break;
-            }
-            stride += group;
+        while searches != 0 && stride <= mask {
             start += stride;
+            probed = probed.unbounded_shr(stride as u32);
+            let is_used = |offset| controls[(start + offset) & mask] != bucket::EMPTY;
+            let used = (0..window).rev().fold(0, |used, it| used << 1 | u64::from(is_used(it)));
+            let groups = doublings().fold(searches, |groups, shift| groups | groups << shift);
+            for offset in bits(used & groups & !probed) {
+                found.push(candidate((start + offset) & mask));
+            }
+            probed |= groups;
+            // A search goes on if its group has no empty bucket.
+            searches &= doublings().fold(used, |runs, shift| runs & runs >> shift);
+            stride += group;
         }
-        found.sort_unstable();
-        found.dedup();
-        found.into_iter().for_each(&mut visit);
+        if start - self.home + window > self.buckets {
+            // The searches have gone around the table.
+            found.sort_unstable();
+            found.dedup();
+        }
+        found
     }
 }
 

@@ -32,12 +32,20 @@ pub(crate) fn candidate(rows: &EntryTable, hash: u64) -> Option<&Entry> {
 }
 
 /// Returns the entry in bucket `index`.
+#[inline]
 pub(crate) fn get(rows: &EntryTable, index: usize) -> Option<&Entry> {
     if !is_full(rows, index) {
         return None;
     }
     // SAFETY: the bucket is full, and `rows` is borrowed for as long as the reference lives.
     Some(&unsafe { rows.bucket(index).as_ref() }.0)
+}
+
+/// Returns all entries, in the order of their buckets.
+#[inline]
+pub(crate) fn entries(rows: &EntryTable) -> impl Iterator<Item = &Entry> {
+    // SAFETY: `rows` is borrowed for as long as the iterator and its references live, and the iterator yields only full buckets.
+    unsafe { rows.iter().map(|bucket| &bucket.as_ref().0) }
 }
 
 /// Returns the entry in bucket `index`, mutably. Its database and key must not change.
@@ -105,6 +113,7 @@ pub(crate) fn controls(rows: &EntryTable) -> &[u8] {
     unsafe { std::slice::from_raw_parts(start.as_ptr(), layout.size() - before) }
 }
 
+#[inline]
 fn is_full(rows: &EntryTable, index: usize) -> bool {
     // SAFETY: the index is checked first.
     index < rows.buckets() && unsafe { rows.is_bucket_full(index) }

@@ -64,6 +64,7 @@ pub(crate) fn is_to_be_split(rows: &EntryTable) -> bool {
 
 /// Returns the hash by which a table of this depth chooses buckets: without the `depth` bits that are equal in all its
 /// entries. They follow the lowest four bits.
+#[inline]
 pub(crate) fn table_hash(hash: u64, depth: u32) -> u64 {
     const LOWEST: u64 = BLOCK_BUCKETS as u64 - 1;
     hash & (TAG_MASK | LOWEST) | ((hash & !TAG_MASK) >> depth) & !LOWEST

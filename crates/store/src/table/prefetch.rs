@@ -57,7 +57,7 @@ pub(crate) fn prefetch_candidate(rows: &EntryTable, hash: u64) {
 }
 
 /// How many buckets ahead an iteration over a table prefetches: about as many as the processor loads at a time.
-const AHEAD_BUCKETS: usize = 12;
+pub(crate) const AHEAD_BUCKETS: usize = 12;
 
 /// Prefetches the entry some buckets after `index`, in an iteration over all buckets of a table.
 pub(crate) fn ahead_of(rows: &EntryTable, index: usize) {

@@ -12,6 +12,7 @@ pub(crate) const SCAN_POSITIONS: u64 = 1 << POSITION_BITS;
 pub(crate) const BLOCK_BUCKETS: usize = 16;
 
 /// Returns the scan position for a hash.
+#[inline]
 pub(crate) fn position_of(hash: u64) -> u64 {
     (hash >> BLOCK_BUCKETS.ilog2()).reverse_bits() >> (u64::BITS - POSITION_BITS)
 }

@@ -61,7 +61,8 @@ proptest! {
         let slots: SlotSet = TAGS.iter().map(|tag| Slot::of_key(tag.as_bytes())).collect();
         for (tag, change, number, name) in changes {
             let key = format!("{{{}}}{name}", TAGS[tag]).into_bytes();
-            let (changed, deadline) = (Slot::of_key(&key), UnixMillis(5));
+            let changed = Slot::of_key(&key);
+            let deadline = UnixMillis(5);
             let mut guard = keyspace.lock(changed);
             match change {
                 0 | 1 => *guard.companion_mut() = Served,
@@ -84,7 +85,8 @@ proptest! {
             let expired = slots.iter().map(|slot| keyspace.lock(slot).entries().expired_total());
             prop_assert_eq!(keyspace.expired_keys(), expired.sum::<u64>());
             for excluded in [SlotSet::new(), SlotSet::from_iter([changed])] {
-                let (mut slots_of_keys, mut expires) = (Vec::new(), 0);
+                let mut slots_of_keys = Vec::new();
+                let mut expires = 0;
                 for slot in slots.iter().filter(|slot| !excluded.contains(*slot)) {
                     let mut guard = keyspace.lock(slot);
                     if *guard.companion() == Served {

@@ -16,7 +16,7 @@ const FOLDER_ORDERS: &[(&str, &str)] = &[
     ("tasks", "control drain|migration|persistence|replication"),
     ("peer", "server forwarded requests link"),
     ("durability", "replica|replication gate|log_queue positions"),
-    ("state", "migration|network|slots lifecycle clients stats"),
+    ("state", "migration|network|slots lifecycle clients stats topology"),
 ];
 /// The order of the modules of the coordinator, in the notation of [`FOLDER_ORDERS`].
 const COORDINATOR_ORDER: &[(&str, &str)] = &[(

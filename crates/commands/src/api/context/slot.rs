@@ -21,23 +21,10 @@ pub struct SlotContext<'a> {
 
 /// Entries that one call on a slot looks at, at most.
 const ENTRIES_PER_CALL: usize = 512;
-/// Bytes of keys after which a call on a slot ends.
-const KEY_BYTES_PER_CALL: usize = 64 * 1024;
 
 impl SlotContext<'_> {
     /// Passes entries of the database to `visit`, from `position` on, as many as one call may look at. Returns where to continue.
-    pub(crate) fn walk(&self, mut visit: impl FnMut(&[u8], EntryRef<'_>)) -> Option<u64> {
-        let mut position = self.position;
-        let mut looked_at = 0;
-        let mut key_bytes = 0;
-        while looked_at < ENTRIES_PER_CALL && key_bytes < KEY_BYTES_PER_CALL {
-            let step = self.entries.scan(self.now, self.db, position, |key, entry| {
-                key_bytes += key.len();
-                visit(key, entry);
-            });
-            looked_at += step.examined.max(1);
-            position = step.next?;
-        }
-        Some(position)
+    pub(crate) fn walk(&self, visit: impl FnMut(&[u8], EntryRef<'_>)) -> Option<u64> {
+        self.entries.scan_many(self.now, self.db, self.position, ENTRIES_PER_CALL, visit).next
     }
 }

@@ -10,7 +10,7 @@
 //! (empty array)
 
 use crate::api::prelude::*;
-use crate::util::glob::Glob;
+use crate::util::glob::{Glob, LiteralPrefix};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "keys",
@@ -22,13 +22,19 @@ pub(crate) const SPEC: Spec = Spec {
     flags: Flags::READ.and(Flags::KEYSPACE).and(Flags::DANGEROUS).and(Flags::VISITS_ALL_KEYS),
     run: Run::Slots {
         check: |args| Glob::new(args.at(1)).map(Some),
-        selection: SlotSelection::All,
+        selection: SlotSelection::Occupied,
         slot,
         finish: None,
     },
     extras: &Extras::NONE,
 };
 
-fn slot(cx: &mut SlotContext<'_>, _args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
-    cx.walk(|key, _| gather.push_candidate(key))
+fn slot(cx: &mut SlotContext<'_>, args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
+    let prefix = LiteralPrefix::of(args.at(1));
+    let step = cx.entries.scan_many(cx.now, cx.db, cx.position, usize::MAX, |key, _| {
+        if prefix.may_match(key) {
+            gather.push_candidate(key);
+        }
+    });
+    step.next
 }

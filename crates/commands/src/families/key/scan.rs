@@ -25,7 +25,7 @@ pub use self::cursor::ScanCursor;
 pub use self::page::ScanPage;
 use crate::api::member_scan::parse_cursor;
 use crate::api::prelude::*;
-use crate::util::glob::Glob;
+use crate::util::glob::{Glob, LiteralPrefix};
 
 pub(crate) const SPEC: Spec = Spec {
     name: "scan",
@@ -55,6 +55,7 @@ pub struct ScanArgs<'a> {
     /// How many entries to look at, at least 1; a limit for the work, not for the reply.
     count: usize,
     pattern: Option<Glob<'a>>,
+    prefix: LiteralPrefix<'a>,
     type_name: Option<&'a [u8]>,
 }
 
@@ -65,7 +66,13 @@ impl<'a> ScanArgs<'a> {
     /// A cursor that is no number, unknown options, options without values, a count that is no positive number.
     pub fn parse(args: Args<'a>) -> Result<Self, Error> {
         let cursor = ScanCursor::decode(parse_cursor(args.at(1)).ok_or(Error::InvalidCursor)?);
-        let mut scan = Self { cursor, count: COUNT_DEFAULT, pattern: None, type_name: None };
+        let mut scan = Self {
+            cursor,
+            count: COUNT_DEFAULT,
+            pattern: None,
+            prefix: LiteralPrefix::default(),
+            type_name: None,
+        };
         let mut words = args.iter().skip(2);
         while let Some(option) = words.next() {
             let value = words.next().ok_or(Error::Syntax)?;
@@ -75,7 +82,10 @@ impl<'a> ScanArgs<'a> {
                     let count = usize::try_from(count).ok().filter(|count| *count > 0);
                     scan.count = count.ok_or(Error::Syntax)?.min(COUNT_MAX);
                 }
-                b"match" => scan.pattern = Some(Glob::new(value)?),
+                b"match" => {
+                    (scan.pattern, scan.prefix) =
+                        (Some(Glob::new(value)?), LiteralPrefix::of(value))
+                }
                 b"type" => scan.type_name = Some(value),
                 _ => return Err(Error::Syntax),
             }
@@ -89,13 +99,15 @@ impl<'a> ScanArgs<'a> {
         let Some(cursor) = page.next else { return };
         debug_assert_eq!(cursor.slot(), cx.entries.slot());
         let mut seen = 0;
-        let step = cx.entries.scan(cx.now, cx.db, cursor.position, |key, entry| {
+        let wanted = self.entries_left(page);
+        let step = cx.entries.scan_many(cx.now, cx.db, cursor.position, wanted, |key, entry| {
             seen += 1;
             let is_wanted = self.type_name.is_none_or(|name| {
                 entry.value().type_of().name().as_bytes().eq_ignore_ascii_case(name)
             });
             match &self.pattern {
                 _ if !is_wanted => {}
+                Some(_) if !self.prefix.may_match(key) => {}
                 Some(_) => page.gather.push_candidate(key),
                 None => page.gather.push(key),
             }
@@ -116,10 +128,15 @@ impl<'a> ScanArgs<'a> {
         self.pattern.as_ref().is_none_or(|pattern| page.gather.compare(pattern, bytes))
     }
 
+    /// Returns how many more entries the call has to look at.
+    pub fn entries_left(&self, page: &ScanPage) -> usize {
+        self.count.saturating_sub(usize::try_from(page.gather.count).unwrap_or(0))
+    }
+
     /// Returns whether the call is complete: no slot is left, or it has looked at enough entries.
     pub fn is_done(&self, page: &ScanPage) -> bool {
         page.next.is_none()
-            || usize::try_from(page.gather.count).is_ok_and(|seen| seen >= self.count)
+            || self.entries_left(page) == 0
             || page.gather.items_bytes() >= KEYS_BYTES_MAX
     }
 }

@@ -123,9 +123,22 @@ async fn scan_for_cluster_client(
         if let Some(end) = end_of_migrated(node, cursor.slot()) {
             return scan_at_owner(shared, command, scan, end.min(last), scanned).await;
         }
-        scanned.next = cursor.next_slot();
+        scanned.next = cursor.next_slot().and_then(|next| first_covered(node, next.slot()));
     }
     Ok(WaitReason::Unavailable)
+}
+
+/// Returns the beginning of the first slot from `first` on that this node owns, or that has recently migrated away from it.
+fn first_covered(node: &Node, first: Slot) -> Option<ScanCursor> {
+    let now_ms = clock::boot_millis();
+    // The migration of a slot is noted before the slot leaves these sets.
+    let counts = node.slots.keyspace().served_counts();
+    let is_covered = |&slot: &Slot| {
+        counts.served().contains(slot)
+            || counts.in_transition().contains(slot)
+            || node.migration.recently_migrated.contains(slot, now_ms)
+    };
+    (first.get()..).map_while(Slot::new).find(is_covered).map(ScanCursor::at)
 }
 
 /// Returns the end of the range of consecutive slots, starting at `first`, that have recently migrated away from this node. Returns

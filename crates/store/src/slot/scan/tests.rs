@@ -66,6 +66,38 @@ fn a_table_of_any_size_is_shown_whole_and_each_entry_once() {
 }
 
 #[test]
+fn runs_of_any_length_show_each_entry_once_while_the_table_grows() {
+    let keyspace = Keyspace::new(0x5eed, |_| ());
+    for size in [5, 100, 3000] {
+        (0..size).for_each(|number| put(&keyspace, number));
+        let mut shown: HashMap<Vec<u8>, u32> = HashMap::new();
+        let mut position = Some(0);
+        for (added, wanted) in (size..).zip([1, usize::MAX, 70, usize::MAX].into_iter().cycle()) {
+            let Some(at) = position else { break };
+            let visit = |key: &[u8], _: EntryRef<'_>| *shown.entry(key.to_vec()).or_default() += 1;
+            let run =
+                keyspace.lock(slot()).entries().scan_many(NOW, Db::default(), at, wanted, visit);
+            assert!(run.examined <= wanted.min(TABLE_ENTRIES_MAX) + STEP_BUCKETS_MAX, "{run:?}");
+            position = run.next;
+            put(&keyspace, added);
+        }
+        assert!((0..size).all(|number| shown.get(&key(number)) == Some(&1)));
+    }
+}
+
+#[test]
+fn a_table_with_long_keys_is_not_visited_in_one_run() {
+    let keyspace = Keyspace::new(0x5eed, |_| ());
+    let mut guard = keyspace.lock(slot());
+    let mut entries = guard.entries();
+    for number in 0..200 {
+        entries.put(NOW, Db::default(), &[key(number), vec![0; 10_000]].concat(), b"", None);
+    }
+    let run = entries.scan_many(NOW, Db::default(), 0, usize::MAX, |_, _| {});
+    assert!(run.examined <= STEP_BUCKETS_MAX, "{run:?}");
+}
+
+#[test]
 fn deleted_entries_leave_traces_in_the_table_that_hide_no_other() {
     let keyspace = Keyspace::new(7, |_| ());
     // Fill the table completely and refill it many times, which gives long searches and many deleted buckets.
