@@ -161,8 +161,8 @@ impl<'n> LockedSlots<'_, 'n> {
                 self.invocation.seal(guard, call.spec.is_write());
             }
         }
-        if self.invocation.deferred.is_some() {
-            // A subscriber may count or list the keys as soon as it gets a message.
+        if self.guards.len() > 1 || self.invocation.deferred.is_some() {
+            // A client may count or list the keys as soon as it has read one of the slots, or has got a message.
             self.guards.iter_mut().for_each(SlotGuard::publish_counts);
             self.invocation.publish_messages(self.guards);
         }

@@ -1,7 +1,7 @@
 //! The numbers of keys in the sharded databases of a node, readable without the lock of any slot.
 //!
 //! Each change of a slot's counts or of its companion leaves a mark in the slot's metadata. The lock guard then *publishes* the
-//! counts here, at the latest before it unlocks the slot. So the counters never show a part of a command, or the writes of a script
+//! counts here, at the latest before it unlocks the slot. So the counter of a slot never shows a part of a command, or the writes of a script
 //! that is rolled back. A checked-out slot keeps the counts from before its command.
 //!
 //! Invariants
