@@ -111,6 +111,9 @@ pub(crate) struct RoutingState {
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
+    /// True if a command for this node was queued while there was no room for large replies, and the connection has had queued commands
+    /// ever since. The connection then starts no further request, as it would if that command's large reply were in its buffer.
+    pub(crate) awaits_reply_room: Cell<bool>,
     /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
     /// for lack of room, so that this happens to each read at most once.
     pub(crate) coalesces_from: Cell<u64>,
@@ -136,6 +139,7 @@ impl RoutingState {
             is_paused: Cell::new(false),
             split_waits: OnceCell::new(),
             has_queued_pop: Cell::new(false),
+            awaits_reply_room: Cell::new(false),
             coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),
         }

@@ -406,7 +406,9 @@ impl ConnectionState {
         let bytes = self.queued().1;
         self.waiting() < commands_max
             && (bytes == 0
-                || bytes_fit(bytes) && self.node.stats.has_room_to_wait(&self.node.memory.budget))
+                || !self.routing.awaits_reply_room.get()
+                    && bytes_fit(bytes)
+                    && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
 
     fn waiting(&self) -> usize {

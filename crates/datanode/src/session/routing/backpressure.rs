@@ -23,6 +23,8 @@ const OUT_OF_ORDER_BYTES_MAX: usize = 16 * 1024 * 1024;
 const SPLIT_READS_MAX: usize = 32;
 /// A repeated read keeps its turn for at most this long, so that a slow owner does not stop the reads of the others.
 const REPLY_TURN_MAX: Duration = Duration::from_millis(250);
+/// How often a read that waits for its client checks whether memory is still short.
+const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The commands of a connection that may be forwarded now.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -76,9 +78,13 @@ pub(super) fn resume_local(shared: &ConnectionState) {
     }
 }
 
-/// Returns whether the client has read nearly all replies before this one.
+/// Returns whether all replies before this one are ready and, if memory is short, nearly all read.
+///
+/// With enough memory, a command must not wait for the client to read. The connection may then have stopped reading, and some clients
+/// read only after they have sent all of their requests.
 pub(super) fn is_read_next(shared: &ConnectionState, reply_index: ReplyIndex) -> bool {
-    shared.replies.borrow().is_next(reply_index) && shared.owed_bytes() < LARGE_REPLY_BYTES
+    shared.replies.borrow().is_next(reply_index)
+        && (shared.owed_bytes() < LARGE_REPLY_BYTES || !shared.node.clients.is_memory_short())
 }
 
 /// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
@@ -93,7 +99,8 @@ impl SendPermit<'_> {
         // An earlier command may need this permit.
         drop(self.permit);
         while !is_read_next(shared, self.reply_index) && !shared.is_abandoned() {
-            wait_for_replies(shared).await;
+            // Nothing wakes this task when a shortage of memory ends.
+            let _ = tokio::time::timeout(SHORTAGE_CHECK_INTERVAL, wait_for_replies(shared)).await;
         }
     }
 }

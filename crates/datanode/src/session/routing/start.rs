@@ -147,6 +147,9 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let mut order = shared.order();
     let had_pop = routing.has_queued_pop.get() && !order.is_empty();
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
+    let was_awaiting = routing.awaits_reply_room.get() && !order.is_empty();
+    let lacks_room = !request.is_remote && !shared.node.clients.has_room_for_large_replies();
+    routing.awaits_reply_room.set(was_awaiting || lacks_room);
     let length = request.length();
     if let [slot] = slots[..]
         && !shared.redirects(head.db)
