@@ -115,13 +115,13 @@ impl BufferClass {
             // The floor is above the longest reply that is recorded.
             Self::Deduplication => (3, Node, 2, 32),
             // The floor is above the messages that may wait for an unresponsive replica.
-            Self::HeldMessages => (2, Node, 2, 32),
+            Self::HeldMessages => (3, Node, 2, 32),
             Self::PeerMessages => (2, Peer, 1, 2),
             Self::PeerRequests => (5, Link, 2, 64),
             Self::PeerAnswers => (5, Link, 1, 32),
             Self::PinnedValues => (5, Node, 1, 64),
             Self::ExportBacklog => (5, Node, 1, 16),
-            Self::ResyncBacklog => (5, Node, 1, 1024),
+            Self::ResyncBacklog => (4, Node, 1, 1024),
         };
         ClassRule { percent, scope, floor_mib, ceiling_mib }
     }
@@ -301,7 +301,7 @@ mod tests {
             budget.limit(BufferClass::PeerRequests) + budget.limit(BufferClass::PeerAnswers);
         // The second worker has links, too.
         let buffers = limits(full).iter().sum::<u64>() + links;
-        assert!(buffers <= budget.bytes() + MIB, "{buffers}");
+        assert!(buffers <= budget.bytes(), "{buffers}");
         assert!(budget.request_bytes_max() < budget.command_bytes_max(), "a value can be read");
     }
 
