@@ -37,8 +37,8 @@ pub use primitives::cpu_cache::prefetch_value;
 pub use primitives::{ColdBox, DATABASES, Db, DbKind, UnixMillis, heap, varint};
 pub use slot::{
     AccessSweep, ChangeKind, CollectionEditor, EffectInputs, Entries, ExpiryProgress,
-    ExportProgress, KeyChange, OwnedEntries, ScanStep, ServedCounts, SlotGuard, SlotOwnership,
-    SpilledEntries, WatchToken, WrongType,
+    ExportProgress, KeyChange, OwnedEntries, ScanRun, ScanStep, ServedCounts, SlotGuard,
+    SlotOwnership, SpilledEntries, WatchToken, WrongType,
 };
 pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use table::DetachedEntries;

@@ -49,6 +49,6 @@ pub use expiry::ExpiryProgress;
 pub use export::ExportProgress;
 pub use guard::SlotGuard;
 pub use key_counters::{ServedCounts, SlotOwnership};
-pub use scan::ScanStep;
+pub use scan::{ScanRun, ScanStep};
 pub use spill::{EffectInputs, SpilledEntries};
 pub use watch::{ChangeKind, KeyChange, WatchToken};

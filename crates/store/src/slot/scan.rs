@@ -35,6 +35,17 @@ pub struct ScanStep {
     pub examined: usize,
 }
 
+/// The result of a [run of steps](Entries::scan_many).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanRun {
+    /// The position for the next run; `None` at the end of the slot.
+    pub next: Option<u64>,
+    /// About how many entries of any database the run has covered.
+    pub examined: usize,
+    /// How many of those entries are in the scanned database and have not expired.
+    pub live: usize,
+}
+
 impl ScanStep {
     /// Number of bits of a scan position.
     pub const POSITION_BITS: u32 = POSITION_BITS;
@@ -64,46 +75,65 @@ impl Entries<'_> {
         step
     }
 
-    /// Takes several steps of a [scan](Self::scan) at once. Examines about `wanted` entries, or fewer if that would take long.
+    /// Takes several steps of a [scan](Self::scan) at once, and visits only the keys that `filter` accepts. Examines about `wanted`
+    /// entries, or fewer if that would take long.
     ///
-    /// A table that has at most `wanted` entries is visited as a whole, which is several times faster because no key is hashed.
+    /// Most of a scan's time goes to hashing keys. So only accepted keys are hashed, and none in a table that has at most `wanted` entries.
     pub fn scan_many(
         &self,
         now: UnixMillis,
         db: Db,
         position: u64,
         wanted: usize,
+        filter: impl Fn(&[u8]) -> bool,
         mut visit: impl FnMut(&[u8], EntryRef<'_>),
-    ) -> ScanStep {
+    ) -> ScanRun {
         let (_, table) = self.tables.at(position);
+        let mut run = ScanRun { next: None, examined: 0, live: 0 };
+        let select = |run: &mut ScanRun, entry: &Entry, is_counted: bool| {
+            let is_live = entry.db() == db && !entry.is_expired(now);
+            run.examined += usize::from(is_counted);
+            run.live += usize::from(is_counted & is_live);
+            is_live && filter(entry.key())
+        };
+        let mut next = position;
         if position == table.start && is_visited_whole(table, wanted) {
             for entry in bucket::entries(table.rows) {
-                if entry.db() == db && !entry.is_expired(now) {
+                if select(&mut run, entry, true) {
                     visit(entry.key(), EntryRef(entry));
                 }
             }
-            let next = Some(table.end()).filter(|end| *end < SCAN_POSITIONS);
-            return ScanStep { next, examined: table.rows.len() };
+            next = table.end();
         }
-        let mut run = ScanStep { next: Some(position), examined: 0 };
         let mut key_bytes = 0;
         // The run ends with the table, so that the next table can be visited as a whole.
-        while let Some(position) = run.next.filter(|next| *next < table.end()) {
-            let step = self.scan(now, db, position, |key, entry| {
-                key_bytes += key.len();
-                visit(key, entry);
+        while next < table.end() {
+            let select = |entry: &Entry, is_counted| select(&mut run, entry, is_counted);
+            next = self.filtered_block(next, select, |_, _, entry| {
+                key_bytes += entry.key().len();
+                visit(entry.key(), EntryRef(entry));
             });
-            run = ScanStep { next: step.next, examined: run.examined + step.examined };
             if run.examined >= wanted.min(RUN_ENTRIES_MAX) || key_bytes >= RUN_KEY_BYTES_MAX {
                 break;
             }
         }
-        run
+        ScanRun { next: Some(next).filter(|next| *next < SCAN_POSITIONS), ..run }
     }
 
     /// Calls `visit` for the entries from `position` to the end of its block, each with its scan position and bucket
     /// index, in no particular order. Returns the first position of the next block.
-    pub(crate) fn block(&self, position: u64, mut visit: impl FnMut(u64, usize, &Entry)) -> u64 {
+    pub(crate) fn block(&self, position: u64, visit: impl FnMut(u64, usize, &Entry)) -> u64 {
+        self.filtered_block(position, |_, _| true, visit)
+    }
+
+    /// Visits the entries of a [block](Self::block) that `select` accepts. `select` also gets entries of other blocks. Its second
+    /// argument says whether the entry is stored in a home bucket of this block, which is true in exactly one block.
+    fn filtered_block(
+        &self,
+        position: u64,
+        mut select: impl FnMut(&Entry, bool) -> bool,
+        mut visit: impl FnMut(u64, usize, &Entry),
+    ) -> u64 {
         let (number, table) = self.tables.at(position);
         let block = ScanBlock::at(position, table);
         let entry_in = |bucket| bucket::get(table.rows, bucket);
@@ -114,7 +144,8 @@ impl Entries<'_> {
         let mut kept = 0;
         for index in 0..found.len() {
             let bucket = found[index].bucket;
-            let Some(entry) = entry_in(bucket) else { continue };
+            let is_home = block.has_home_of(bucket as u64);
+            let Some(entry) = entry_in(bucket).filter(|it| select(it, is_home)) else { continue };
             let hash = self.hash.of(self.slot, entry.db(), entry.key());
             found[kept] = Candidate { bucket, hash };
             kept += usize::from(block.has_home_of(table_hash(hash, table.depth)));

@@ -25,6 +25,8 @@ const ENTRIES_PER_CALL: usize = 512;
 impl SlotContext<'_> {
     /// Passes entries of the database to `visit`, from `position` on, as many as one call may look at. Returns where to continue.
     pub(crate) fn walk(&self, visit: impl FnMut(&[u8], EntryRef<'_>)) -> Option<u64> {
-        self.entries.scan_many(self.now, self.db, self.position, ENTRIES_PER_CALL, visit).next
+        self.entries
+            .scan_many(self.now, self.db, self.position, ENTRIES_PER_CALL, |_| true, visit)
+            .next
     }
 }

@@ -9,6 +9,8 @@
 //! > KEYS user:[3-9]
 //! (empty array)
 
+use annulet_store::EntryRef;
+
 use crate::api::prelude::*;
 use crate::util::glob::{Glob, LiteralPrefix};
 
@@ -31,10 +33,7 @@ pub(crate) const SPEC: Spec = Spec {
 
 fn slot(cx: &mut SlotContext<'_>, args: Args<'_>, gather: &mut PartialResult) -> Option<u64> {
     let prefix = LiteralPrefix::of(args.at(1));
-    let step = cx.entries.scan_many(cx.now, cx.db, cx.position, usize::MAX, |key, _| {
-        if prefix.may_match(key) {
-            gather.push_candidate(key);
-        }
-    });
-    step.next
+    let filter = |key: &[u8]| prefix.may_match(key);
+    let visit = |key: &[u8], _: EntryRef<'_>| gather.push_candidate(key);
+    cx.entries.scan_many(cx.now, cx.db, cx.position, usize::MAX, filter, visit).next
 }

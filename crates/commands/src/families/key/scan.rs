@@ -98,25 +98,24 @@ impl<'a> ScanArgs<'a> {
     pub fn step(&self, cx: &SlotContext<'_>, page: &mut ScanPage) {
         let Some(cursor) = page.next else { return };
         debug_assert_eq!(cursor.slot(), cx.entries.slot());
-        let mut seen = 0;
         let wanted = self.entries_left(page);
-        let step = cx.entries.scan_many(cx.now, cx.db, cursor.position, wanted, |key, entry| {
-            seen += 1;
+        let filter = |key: &[u8]| self.prefix.may_match(key);
+        let position = cursor.position;
+        let run = cx.entries.scan_many(cx.now, cx.db, position, wanted, filter, |key, entry| {
             let is_wanted = self.type_name.is_none_or(|name| {
                 entry.value().type_of().name().as_bytes().eq_ignore_ascii_case(name)
             });
             match &self.pattern {
                 _ if !is_wanted => {}
-                Some(_) if !self.prefix.may_match(key) => {}
                 Some(_) => page.gather.push_candidate(key),
                 None => page.gather.push(key),
             }
         });
-        page.skipped += step.examined - seen;
-        seen += page.skipped / SKIPPED_PER_ENTRY;
+        page.skipped += run.examined - run.live;
+        let seen = run.live + page.skipped / SKIPPED_PER_ENTRY;
         page.skipped %= SKIPPED_PER_ENTRY;
         page.gather.count = page.gather.count.saturating_add(seen as i64);
-        page.next = match step.next {
+        page.next = match run.next {
             Some(position) => Some(cursor.with_position(position)),
             None => cursor.next_slot(),
         };

@@ -1,6 +1,6 @@
 //! Scans of tables of various sizes and histories, and random keys.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use annulet_ring::Slot;
 use proptest::prelude::*;
@@ -75,14 +75,37 @@ fn runs_of_any_length_show_each_entry_once_while_the_table_grows() {
         for (added, wanted) in (size..).zip([1, usize::MAX, 70, usize::MAX].into_iter().cycle()) {
             let Some(at) = position else { break };
             let visit = |key: &[u8], _: EntryRef<'_>| *shown.entry(key.to_vec()).or_default() += 1;
-            let run =
-                keyspace.lock(slot()).entries().scan_many(NOW, Db::default(), at, wanted, visit);
+            let run = keyspace.lock(slot()).entries().scan_many(
+                NOW,
+                Db::default(),
+                at,
+                wanted,
+                |_| true,
+                visit,
+            );
             assert!(run.examined <= wanted.min(TABLE_ENTRIES_MAX) + STEP_BUCKETS_MAX, "{run:?}");
             position = run.next;
             put(&keyspace, added);
         }
         assert!((0..size).all(|number| shown.get(&key(number)) == Some(&1)));
     }
+}
+
+#[test]
+fn a_filtered_scan_shows_each_accepted_key_once_and_counts_all_entries() {
+    let keyspace = Keyspace::new(0x5eed, |_| ());
+    (0..3000).for_each(|number| put(&keyspace, number));
+    let accepted: BTreeSet<_> = (0..3000).step_by(7).map(key).collect();
+    let (mut shown, mut live, mut position) = (Vec::new(), 0, Some(0));
+    while let Some(at) = position {
+        let filter = |key: &[u8]| accepted.contains(key);
+        let visit = |key: &[u8], _: EntryRef<'_>| shown.push(key.to_vec());
+        let mut guard = keyspace.lock(slot());
+        let run = guard.entries().scan_many(NOW, Db::default(), at, 50, filter, visit);
+        (live, position) = (live + run.live, run.next);
+    }
+    shown.sort();
+    assert_eq!((shown, live), (Vec::from_iter(accepted), 3000));
 }
 
 #[test]
@@ -93,7 +116,7 @@ fn a_table_with_long_keys_is_not_visited_in_one_run() {
     for number in 0..200 {
         entries.put(NOW, Db::default(), &[key(number), vec![0; 10_000]].concat(), b"", None);
     }
-    let run = entries.scan_many(NOW, Db::default(), 0, usize::MAX, |_, _| {});
+    let run = entries.scan_many(NOW, Db::default(), 0, usize::MAX, |_| true, |_, _| {});
     assert!(run.examined <= STEP_BUCKETS_MAX, "{run:?}");
 }
 
