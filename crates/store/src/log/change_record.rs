@@ -16,8 +16,8 @@ pub struct ChangeRecord<'a> {
     pub sequence: u64,
     /// The encoded [effects](crate::Effect).
     pub effects: &'a [u8],
-    /// The buffer of `effects` if a slow command has made them while the slot was [checked out](crate::SlotGuard::check_out). They
-    /// may be too long to copy, and too slow to apply, under a lock.
+    /// The buffer of `effects` if they may be too long to copy, or too slow to apply, under a lock. That is so if they are large,
+    /// or if a slow command has made them while the slot was [checked out](crate::SlotGuard::check_out).
     pub offloaded: Option<&'a Arc<Vec<u8>>>,
     /// The bytes that were given to [`SlotGuard::seal`](crate::SlotGuard::seal), in parts. The store does not read them.
     pub annotation: &'a [&'a [u8]],

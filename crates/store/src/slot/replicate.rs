@@ -8,6 +8,8 @@ use crate::log::{ChangeRecord, Effect};
 use crate::primitives::Db;
 use crate::slot::{Entries, SlotGuard};
 
+/// A record with more bytes of effects is passed on like that of a slow command, so that the sink need not copy it.
+const COPIED_BYTES_MAX: usize = 512 * 1024;
 /// Largest buffer that a thread keeps for its next record, in bytes.
 const SPARE_BYTES_MAX: usize = 128 * 1024;
 
@@ -90,7 +92,9 @@ impl<S> SlotGuard<'_, S> {
     pub fn seal(&mut self, annotation: &[&[u8]]) {
         let entries = self.parts().0;
         let mut open = entries.output.record.take();
-        let offloaded = open.take_if(|it| it.is_offloaded).map(|it| Arc::new(it.effects));
+        let offloaded = open
+            .take_if(|it| it.is_offloaded || it.effects.len() > COPIED_BYTES_MAX)
+            .map(|it| Arc::new(it.effects));
         let offloaded = offloaded.as_ref();
         let effects = match (offloaded, &open) {
             (Some(effects), _) => effects.as_slice(),

@@ -62,7 +62,7 @@ proptest! {
 }
 
 #[test]
-fn only_the_record_of_a_checkout_is_marked_as_offloaded() {
+fn only_large_records_and_those_of_a_checkout_are_marked_as_offloaded() {
     #[derive(Debug, Default)]
     struct Marks(Mutex<Vec<bool>>);
     impl ChangeSink for Marks {
@@ -80,8 +80,10 @@ fn only_the_record_of_a_checkout_is_marked_as_offloaded() {
     assert!(guard.check_in(owned).is_ok());
     guard.seal(&[]);
     guard.entries().put(DAWN, db(0), &key(0), b"after", None);
+    guard.seal(&[]);
+    guard.entries().put(DAWN, db(0), &key(0), &vec![0; 1 << 20], None);
     drop(guard);
-    assert_eq!(*marks.0.lock().unwrap(), [false, true, false]);
+    assert_eq!(*marks.0.lock().unwrap(), [false, true, false, true]);
 }
 
 #[test]
