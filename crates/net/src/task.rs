@@ -35,12 +35,22 @@ pub fn preemption_point() {
     let _ = rustix::process::getpid();
 }
 
-/// Lets the other threads that wait for this core run, between two steps of background work. No lock may be held.
+/// Sleeps briefly if this thread has worked for 250 µs since it last did so. Background threads call this between two steps of their
+/// work, with no lock held.
 ///
-/// Without this, a worker that has a request waits until the time slice of the calling thread ends, which takes milliseconds.
-pub fn yield_core() {
+/// A worker on the same core can then serve its clients, instead of waiting milliseconds for the end of the caller's time slice. A
+/// yield would not do, because Linux ignores it while the worker has had more than its share of the core.
+pub fn pace() {
     #[cfg(not(annulet_sim))]
-    std::thread::yield_now();
+    {
+        const WORK_NANOS: u64 = 250_000;
+        const PAUSE: std::time::Duration = std::time::Duration::from_micros(50);
+        thread_local! { static RESUMED_NANOS: std::cell::Cell<u64> = const { std::cell::Cell::new(0) }; }
+        if crate::clock::monotonic_nanos() >= RESUMED_NANOS.get() + WORK_NANOS {
+            std::thread::sleep(PAUSE);
+            RESUMED_NANOS.set(crate::clock::monotonic_nanos());
+        }
+    }
 }
 
 /// Runs `work` like [`thread`], with a lower priority than threads that serve clients.

@@ -71,7 +71,7 @@ impl Memory {
                     break;
                 }
                 active_at = woken_at;
-                task::yield_core();
+                task::pace();
                 if clock::boot_millis() >= started_ms + TIME_SLICE_MS {
                     tokio::task::yield_now().await;
                     break;

@@ -155,12 +155,12 @@ impl SharedEviction {
                     && bytes > 0
                     && clock::boot_millis() < until_ms
                 {
+                    task::pace();
                     let _pending = memory.mark_evictions_pending();
                     let round = memory.select_and_evict(evictor, rule, bytes, lock);
                     (bytes, can_evict) = (bytes.saturating_sub(round.bytes), !round.is_exhausted);
                     has_skipped.set(has_skipped.get() || round.are_all_pinned);
                     memory.dispose_of_evicted(round);
-                    task::yield_core();
                 }
                 // A replica that is not full yet may only have asked for expired keys.
                 if stream

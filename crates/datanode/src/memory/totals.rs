@@ -4,11 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_cluster::message::{Load, UnevictableMemory};
 use annulet_cluster::sharding::Sharding;
+use annulet_net::task;
 use annulet_ring::{NodeRef, Slot};
 use annulet_store::Db;
 
 use super::Memory;
 use super::capacity::ImportCapacity;
+
+/// Reading the clock takes as long as counting a slot, so the count is [paced](task::pace) only once in this many slots.
+const SLOTS_PER_STEP: usize = 16;
 
 /// Sums over all slots of a node.
 #[derive(Debug, Default)]
@@ -30,7 +34,8 @@ pub(crate) struct OwnedSlotTotals {
 }
 
 impl Memory {
-    /// Returns sums over the slots that this node serves, and over those of which it is a replica.
+    /// Returns sums over the slots that this node serves, and over those of which it is a replica. Takes milliseconds, so no
+    /// worker may call it.
     pub(crate) fn served(&self) -> OwnedSlotTotals {
         let mut served = OwnedSlotTotals::default();
         let view = self.topology.view();
@@ -50,6 +55,9 @@ impl Memory {
             Db::all().filter(is_open_and_unswitched).map(Db::in_other_mode).collect();
         // In a large cluster most slots have nothing to count, and locking them would cost more than all the rest.
         for slot in Slot::all().filter(|&slot| !self.topology.is_remote(slot) || is_replica(slot)) {
+            if slot.index() % SLOTS_PER_STEP == 0 {
+                task::pace();
+            }
             let figures = self.slots.stats(slot);
             if figures.serves {
                 let hidden = unexpected.iter().filter(|db| figures.database(**db).keys > 0);

@@ -31,8 +31,6 @@ const BUCKETS_PER_LOCK_MAX: usize = 256;
 const EXPIRY_MS_MAX: u64 = 25;
 /// Slots that are examined between two pauses for other work.
 const SLOTS_PER_TURN_MAX: usize = 256;
-/// Slots that are examined before the workers on the same core may run.
-const SLOTS_PER_YIELD: usize = 8;
 /// Old allocations that are freed together while entries are defragmented; see `Entries::defrag`.
 const DEFRAG_ENTRIES_MAX: usize = 8192;
 /// A batch of defragmentation also ends once its old allocations take this many bytes. Until they are freed, each entry takes its
@@ -211,9 +209,7 @@ async fn expire(node: &Node, first: Slot) -> Slot {
     while let Some(slot) = rounds.next(|from| node.slots.keyspace().due(now, from)) {
         rounds.found |= node.memory.expire_due(slot, now);
         looked_at += 1;
-        if looked_at % SLOTS_PER_YIELD == 0 {
-            task::yield_core();
-        }
+        task::pace();
         if looked_at % SLOTS_PER_TURN_MAX == 0 {
             if clock::boot_millis() - started >= EXPIRY_MS_MAX {
                 return rounds.from.unwrap_or(Slot::FIRST);

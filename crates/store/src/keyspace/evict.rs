@@ -18,7 +18,7 @@ use crate::table::tables::{index_of, parts_of};
 use crate::table::{DetachedEntries, bucket, prefetch};
 
 /// Entries that one round looks at, unless it frees enough memory before.
-const ENTRIES_PER_ROUND: usize = 4096;
+const ENTRIES_PER_ROUND: usize = 1024;
 /// While nothing is evicted, the threshold is learned anew once in this many slots: one pass to learn it, and two to apply it.
 const SLOTS_WITHOUT_EVICTION_MAX: usize = 3 * SLOT_COUNT;
 /// Buckets that are examined while a slot is locked.
@@ -159,7 +159,7 @@ impl Evictor {
         Evictor { spills: Some(resident), ..Evictor::new(DbKind::Sharded, seed) }
     }
 
-    /// Runs one round: looks at up to 4,096 entries and evicts the least valuable until enough memory is free. Skips
+    /// Runs one round: looks at up to 1,024 entries and evicts the least valuable until enough memory is free. Skips
     /// slots that are checked out or for which `lock` returns `None`.
     ///
     /// Locks one slot at a time, for some hundred entries each.
