@@ -80,7 +80,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 /// A closing connection is dropped when its client has read nothing of the remaining replies for this long.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection yields to the other connections on its thread after it has run this many batches of requests.
-const BATCHES_PER_TURN: usize = 16;
+const BATCHES_PER_TURN: usize = 4;
 /// A connection yields to the other connections on its thread after it has run requests for this many microseconds.
 const TURN_MICROS_MAX: u64 = 5000;
 
