@@ -309,7 +309,12 @@ impl Memory {
     /// Logs a warning if a full node would have too little memory for buffers.
     pub(crate) fn warn_of_little_room(&self) {
         let inputs = *self.budget_inputs.lock();
-        if inputs.maxmemory > inputs.safe_maxmemory() {
+        if inputs.maxmemory > 0 && inputs.safe_maxmemory() < 16 * USABLE_BYTES_MIN {
+            tracing::warn!(
+                "the node has only {} MiB in all, so the system may kill it. Give it at least 128 MiB",
+                inputs.node_bytes >> 20,
+            );
+        } else if inputs.maxmemory > inputs.safe_maxmemory() {
             tracing::warn!(
                 "maxmemory is {} MiB, and the node has {} MiB in all. Once it is full, large requests may be refused, and the system may kill the node. Set maxmemory to at most {} MiB, or give the node more memory",
                 inputs.maxmemory >> 20,

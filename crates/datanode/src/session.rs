@@ -471,7 +471,7 @@ impl ConnectionLoop {
         if self.connection.socket.unsent_bytes() > 0 || !self.connection.shared.is_idle() {
             return;
         }
-        let reason = "ERR connection closed: the buffers of all clients take too much memory, and this client does not read its replies or does not finish its request";
+        let reason = "ERR connection closed: the buffers of all clients take too much memory, and this client does not read its replies or does not finish its request. Read replies promptly, or give the node more memory. See INFO buffers";
         Reply::new(&mut self.connection.socket.output, self.connection.session.version)
             .error(&Error::Other(reason.to_owned()));
         if self.connection.session.authenticated {

@@ -38,9 +38,9 @@ pub(crate) struct PartialGather {
 }
 
 impl PartialGather {
-    /// Marks the slots for which a sampled slot stands as done, or adds them to `visited` if the sample has yielded no item.
-    fn end_sample(&mut self, represented: &SlotSet, visited: &mut SlotSet) {
-        let slots = if self.gather.items_len() > 0 { &mut self.done } else { visited };
+    /// Marks the slots for which a sampled slot stands as done, or adds them to `to_visit` if the sample has yielded no item.
+    fn end_sample(&mut self, represented: &SlotSet, to_visit: &mut SlotSet) {
+        let slots = if self.gather.items_len() > 0 { &mut self.done } else { to_visit };
         slots.union_with(represented);
     }
 }
@@ -49,12 +49,12 @@ impl PartialGather {
 #[derive(Default)]
 struct VisitPlan {
     /// The slots that the command locks.
-    visited: SlotSet,
+    to_visit: SlotSet,
     /// The slots that are done without a lock.
     counted: SlotSet,
     /// What the slots in `counted` add to the count of the result.
     count: u64,
-    /// The slot in `visited` that stands for all slots in `counted`, and the number of keys in all of them. It is visited first.
+    /// The slot in `to_visit` that stands for all slots in `counted`, and the number of keys in all of them. It is visited first.
     sample: Option<(Slot, u64)>,
 }
 
@@ -72,7 +72,7 @@ impl VisitPlan {
         };
         let uses_counts = selection != SlotSelection::All && !slots.is_empty();
         let plan = uses_counts.then(|| read_counts(node, call, hold, plan)).flatten();
-        plan.unwrap_or_else(|| Self { visited: slots.clone(), ..Self::default() })
+        plan.unwrap_or_else(|| Self { to_visit: slots.clone(), ..Self::default() })
     }
 
     fn from_counts(
@@ -80,29 +80,29 @@ impl VisitPlan {
         db: Db,
         selection: SlotSelection,
         slots: &SlotSet,
-        mut visited: SlotSet,
+        mut to_visit: SlotSet,
     ) -> Self {
-        visited.intersect_with(slots);
+        to_visit.intersect_with(slots);
         let mut counted = counts.served().clone();
         counted.intersect_with(slots);
-        counted.difference_with(&visited);
+        counted.difference_with(&to_visit);
         let mut excluded = counts.served().clone();
         excluded.difference_with(&counted);
         let (keys, _) = counts.totals(db, &excluded);
         if selection == SlotSelection::CountOnly || keys == 0 {
-            return Self { visited, counted, count: keys, sample: None };
+            return Self { to_visit, counted, count: keys, sample: None };
         }
         let sample = (selection == SlotSelection::Random)
             .then(|| counts.slot_of_nth_key(db, &excluded, random::u64() % keys))
             .flatten();
         match sample {
-            Some(slot) => visited.extend([slot]),
+            Some(slot) => to_visit.extend([slot]),
             None => {
-                visited.extend(counts.occupied(db, Slot::FIRST).filter(|it| counted.contains(*it)))
+                to_visit.extend(counts.occupied(db, Slot::FIRST).filter(|it| counted.contains(*it)))
             }
         }
-        counted.difference_with(&visited);
-        Self { visited, counted, count: 0, sample: sample.map(|slot| (slot, keys)) }
+        counted.difference_with(&to_visit);
+        Self { to_visit, counted, count: 0, sample: sample.map(|slot| (slot, keys)) }
     }
 }
 
@@ -137,11 +137,11 @@ pub(crate) async fn gather_local(
     let mut hold = Hold::default();
     let is_write = call.spec.is_write();
     let flush = (call.spec.is_flush() && !slots.is_empty()).then(|| FlushGuard { node });
-    let VisitPlan { mut visited, counted, count, sample } =
+    let VisitPlan { mut to_visit, counted, count, sample } =
         VisitPlan::new(node, call, selection, slots, &mut hold);
     part.gather.count = count.cast_signed();
     part.done = if sample.is_none() { counted.clone() } else { SlotSet::new() };
-    let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| visited.iter().next());
+    let mut next_slot = sample.map(|(slot, _)| slot).or_else(|| to_visit.iter().next());
     while let Some(slot) = next_slot {
         let represented_keys = sample.filter(|(it, _)| *it == slot).map_or(0, |(_, keys)| keys);
         node.slots.keyspace().prefetch_following_slots(slot);
@@ -209,11 +209,11 @@ pub(crate) async fn gather_local(
                 }
             }
         }
-        visited.remove(slot);
+        to_visit.remove(slot);
         if represented_keys > 0 {
-            part.end_sample(&counted, &mut visited);
+            part.end_sample(&counted, &mut to_visit);
         }
-        next_slot = visited.first_from(if represented_keys > 0 { Slot::FIRST } else { slot });
+        next_slot = to_visit.first_from(if represented_keys > 0 { Slot::FIRST } else { slot });
     }
     free(std::mem::take(&mut part.gather.garbage));
     if let Some(flush) = flush {

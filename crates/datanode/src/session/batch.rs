@@ -289,7 +289,7 @@ impl ConnectionLoop {
         let bytes_max = self.connection.shared.node.memory.budget.request_bytes_max();
         if (bytes + self.parser.memory_bytes()) as u64 > bytes_max {
             let text = format!(
-                "ERR the request is larger than {bytes_max} bytes, for which the node has memory. Send less at a time, give the node more memory, or lower 'maxmemory'. See INFO buffers"
+                "ERR the request exceeds {bytes_max} bytes, which is the most that the node has memory for. Send less at a time, give the node more memory, or lower 'maxmemory'. See INFO buffers"
             );
             self.dispatcher.reject(&mut self.connection, None, &Error::Other(text));
             // Most clients read the error only after they have sent the whole request.

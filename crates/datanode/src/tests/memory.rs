@@ -240,7 +240,7 @@ async fn a_request_beyond_the_buffer_budget_is_refused_before_it_has_arrived() {
     client.send(&request(&["SET", "b", &"x".repeat(3_300_000)])).await;
     client.receives(b"+OK\r\n").await;
     client.send(b"*3\r\n$3\r\nSET\r\n$1\r\nb\r\n$3400000\r\n").await;
-    client.receives(b"-ERR the request is larger than 3355443 bytes").await;
+    client.receives(b"-ERR the request exceeds 3355443 bytes").await;
 }
 
 #[tokio::test]
@@ -248,7 +248,7 @@ async fn a_client_that_sends_all_of_a_request_beyond_the_buffer_budget_gets_the_
     let member = member_in_a_small_container();
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SET", "b", &"x".repeat(40_000_000)])).await;
-    client.receives(b"-ERR the request is larger than").await;
+    client.receives(b"-ERR the request exceeds").await;
 }
 
 #[tokio::test]

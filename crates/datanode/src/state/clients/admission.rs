@@ -22,7 +22,7 @@ use tokio::time::Sleep;
 
 use super::Clients;
 
-/// A request below this size never waits for a turn. It is also the size of one read, so that the read which completes a large request
+/// A connection waits for no turn while its unfinished requests are below this size. It is also the size of one read, so that the read which completes a large request
 /// leaves less than this of the next one.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * 1024;
 /// A reply of at least this many bytes is large.
