@@ -29,17 +29,15 @@ fn read() -> Result<AllocatorStats, Error> {
 /// How long freed pages are kept for new allocations, in milliseconds. There is one arena (`.cargo/config.toml`).
 const FREE_PAGES_KEPT_MS: &[u8] = b"arena.0.dirty_decay_ms\0";
 
-/// Returns all free pages to the system now.
-pub(crate) fn release() {
-    // A concurrent call would read the 0 below, and restore it for good.
-    static RELEASING: std::sync::Mutex<()> = std::sync::Mutex::new(());
-    let _one_at_a_time = RELEASING.lock();
-    let setting = FREE_PAGES_KEPT_MS.name();
-    // Setting the time to 0 returns the pages. An allocator without the setting keeps them a little longer.
-    let kept_ms: Result<isize, Error> = setting.update(0);
-    if let Ok(kept_ms) = kept_ms {
-        let _ = setting.write(kept_ms);
-    }
+/// The value of that setting when the process started.
+const FREE_PAGES_KEPT_MS_AT_START: &[u8] = b"opt.dirty_decay_ms\0";
+
+/// Sets whether freed pages are kept for new allocations. With `false`, all free pages go back to the system now.
+pub(crate) fn retain_free_pages(retains: bool) {
+    let kept_ms: Result<isize, Error> =
+        if retains { FREE_PAGES_KEPT_MS_AT_START.name().read() } else { Ok(0) };
+    // An allocator without the setting keeps the pages a little longer.
+    let _ = kept_ms.and_then(|kept_ms| FREE_PAGES_KEPT_MS.name().write(kept_ms));
 }
 
 #[cfg(test)]
@@ -60,11 +58,13 @@ mod tests {
     }
 
     #[test]
-    fn free_pages_go_back_at_once_and_later_ones_are_kept_again() {
-        const BYTES: usize = 6 * 1024 * 1024;
-        drop(vec![1_u8; BYTES]);
-        release();
-        let kept_ms: isize = FREE_PAGES_KEPT_MS.name().read().unwrap();
-        assert!(kept_ms > 0, "{kept_ms}");
+    fn freed_pages_are_kept_unless_the_process_conserves_memory() {
+        let are_kept = || Access::<isize>::read(FREE_PAGES_KEPT_MS.name()).unwrap() > 0;
+        annulet_net::process::set_retention_hook(retain_free_pages);
+        for conserves in [false, true, false] {
+            annulet_net::process::conserve_memory(conserves);
+            annulet_net::process::release_free_memory();
+            assert_eq!(are_kept(), !conserves);
+        }
     }
 }

@@ -28,7 +28,7 @@ const CONTROL_THREADS: usize = 2;
 
 fn main() -> ExitCode {
     annulet_net::process::set_allocator_stats_hook(allocator::stats);
-    annulet_net::process::set_release_hook(allocator::release);
+    annulet_net::process::set_retention_hook(allocator::retain_free_pages);
     let cli = Cli::from_words(std::env::args_os())
         .unwrap_or_else(|error| with_config_tip(without_urls(error)).exit());
     match run(cli) {

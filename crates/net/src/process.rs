@@ -48,18 +48,46 @@ pub fn set_allocator_stats_hook(hook: StatsHook) {
     STATS_HOOK.get_or_init(|| hook);
 }
 
-static RELEASE: OnceLock<fn()> = OnceLock::new();
+/// Sets whether the allocator keeps freed pages for reuse. With `false`, it also returns those that it has kept.
+type RetentionHook = fn(bool);
 
-/// Sets the function that makes the allocator return free memory to the system. Only the first call has an effect.
-pub fn set_release_hook(release: fn()) {
-    RELEASE.get_or_init(|| release);
+static RETENTION_HOOK: OnceLock<RetentionHook> = OnceLock::new();
+/// Whether the process [conserves memory](conserve_memory). Locked during each call of the hook, so that the last change wins.
+static IS_CONSERVING: Mutex<bool> = Mutex::new(false);
+
+/// Sets the function that tells the allocator whether to keep freed pages. Only the first call has an effect.
+pub fn set_retention_hook(hook: RetentionHook) {
+    RETENTION_HOOK.get_or_init(|| hook);
 }
 
 /// Returns freed memory to the system at once, instead of when the allocator does so itself. Only whole free pages can
-/// be returned. Does nothing when [`set_release_hook`] was not called.
+/// be returned. Does nothing when [`set_retention_hook`] was not called.
 pub fn release_free_memory() {
-    if let Some(release) = RELEASE.get() {
-        release();
+    let is_conserving = IS_CONSERVING.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(retain) = RETENTION_HOOK.get().filter(|_| !*is_conserving) {
+        retain(false);
+        retain(true);
+    }
+}
+
+/// Sets whether the process gives up speed for less resident memory. It then returns each freed page to the system at once, and gets
+/// no new transparent huge pages. Does nothing when [`set_retention_hook`] was not called.
+pub fn conserve_memory(conserves: bool) {
+    let mut is_conserving = IS_CONSERVING.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(retain) = RETENTION_HOOK.get().filter(|_| *is_conserving != conserves) {
+        *is_conserving = conserves;
+        // A huge page counts towards a container's limit in full, even after most of it was returned.
+        #[cfg(target_os = "linux")]
+        {
+            use rustix::thread as prctl;
+            // An operator may have turned huge pages off for the process from its start.
+            static WERE_DISABLED: OnceLock<bool> = OnceLock::new();
+            let are_disabled = || prctl::transparent_huge_pages_are_disabled().unwrap_or(false);
+            let were_disabled = *WERE_DISABLED.get_or_init(are_disabled);
+            // After a failure the process only needs some more memory.
+            let _ = prctl::disable_transparent_huge_pages(conserves || were_disabled);
+        }
+        retain(!conserves);
     }
 }
 

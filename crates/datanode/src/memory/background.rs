@@ -44,6 +44,8 @@ impl Memory {
                 active_at = woken_at;
                 self.update_budget(|inputs| inputs.key_bytes = key_bytes);
             }
+            let resident_bytes = process::resident_bytes();
+            self.conserve_near_limit(resident_bytes);
             if self.clients.pause.is_on(clock::unix_millis()) {
                 continue;
             }
@@ -59,7 +61,7 @@ impl Memory {
             if is_idle | self.has_imported.swap(false, Relaxed) | lifecycle.is_loading() {
                 headroom = EvictionHeadroom::default();
             }
-            self.check_resident_memory(max);
+            self.check_resident_memory(resident_bytes, max);
             let written = self.slots.keyspace().used_bytes() + stats::get(&self.evicted_bytes);
             let target = max - headroom.bytes(written, max);
             expiry_grace.update(self, target);

@@ -2,7 +2,7 @@
 //! defragmented, and when more keys are evicted because pages are half empty.
 //!
 //! The allocator keeps free pages for a second, which is good for values of one size that come and go. It is too long
-//! when large values replace many small ones: these leave free pages everywhere, but no range that is large enough.
+//! when large values replace many small ones: these leave free pages everywhere, but no range that is large enough. Near the limit of its container, a node therefore keeps none.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +11,7 @@ use annulet_net::{clock, process};
 use parking_lot::Mutex;
 
 use super::Memory;
+use crate::state::buffer_budget::BudgetInputs;
 use crate::state::memory_levels as levels;
 
 /// Entries are defragmented after their memory was fragmented for this many seconds in a row.
@@ -28,6 +29,12 @@ const WINDOW_MS: u64 = 30_000;
 /// Resync backlogs count as temporary memory for this many milliseconds after they were freed. They leave holes between the entries,
 /// which the defragmentation closes meanwhile. Evicting keys for those holes would only make more of them.
 const AFTER_BACKLOGS_MS: u64 = 10_000;
+
+/// A node always conserves memory if its container has less than this many bytes beyond `maxmemory`. It must not wait until it is full,
+/// because the huge pages that it has got until then would stay.
+const ROOM_BYTES_MIN: u64 = 96 * 1024 * 1024;
+/// The process goes on conserving memory for this many milliseconds, because the next burst of requests would need it again.
+const CONSERVING_MS: u64 = 10_000;
 
 /// Measurements of the resident memory, in bytes.
 #[derive(Debug, Default)]
@@ -50,6 +57,8 @@ pub(crate) struct ResidentMemory {
     window_began_ms: AtomicU64,
     /// Until when resync backlogs count as temporary memory, in boot milliseconds.
     backlogs_until_ms: AtomicU64,
+    /// Until when the process [conserves memory](process::conserve_memory), in boot milliseconds.
+    conserves_until_ms: AtomicU64,
 }
 
 impl ResidentMemory {
@@ -125,6 +134,14 @@ impl ResidentMemory {
         self.excess(now, used) > share && now > left + share / 2
     }
 
+    /// Returns whether the process should conserve memory while `free_bytes` of its container are not resident.
+    fn must_conserve(&self, free_bytes: u64, budget_bytes: u64, now_ms: u64) -> bool {
+        if free_bytes < levels::CONSERVING.of(budget_bytes) {
+            self.conserves_until_ms.store(now_ms + CONSERVING_MS, Relaxed);
+        }
+        now_ms < self.conserves_until_ms.load(Relaxed)
+    }
+
     /// Notes the resident memory after free pages went back.
     pub(super) fn released(&self, now: u64) {
         self.left.store(now, Relaxed);
@@ -157,10 +174,23 @@ impl ResidentMemory {
 }
 
 impl Memory {
+    /// Makes the process [conserve memory](process::conserve_memory) while it is near the limit of its container or machine.
+    pub(super) fn conserve_near_limit(&self, resident_bytes: u64) {
+        // The nodes of one process would undo each other's decisions.
+        if !self.settings.initial.shares_process {
+            let BudgetInputs { node_bytes, maxmemory, .. } = *self.budget_inputs.lock();
+            let has_little_room =
+                (1..=node_bytes).contains(&maxmemory) && node_bytes - maxmemory < ROOM_BYTES_MIN;
+            let free_bytes = node_bytes.saturating_sub(resident_bytes);
+            let now_ms = clock::boot_millis();
+            let is_near = self.resident.must_conserve(free_bytes, self.budget.bytes(), now_ms);
+            process::conserve_memory(has_little_room || is_near);
+        }
+    }
+
     /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
-    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
-    pub(super) fn check_resident_memory(&self, max: u64) {
-        let mut now = process::resident_bytes();
+    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself. `now` bytes are resident.
+    pub(super) fn check_resident_memory(&self, mut now: u64, max: u64) {
         let used = self.used_bytes();
         let own = if self.settings.initial.shares_process { used } else { now };
         let resident = &self.resident;
@@ -218,6 +248,16 @@ mod tests {
         assert!(is_due(94));
         assert!(!is_due(84));
         assert!(is_due(90));
+    }
+
+    #[test]
+    fn memory_is_conserved_while_little_is_free_and_for_some_time_afterwards() {
+        let resident = resident();
+        let conserves = |(second, free, budget): (u64, u64, u64)| {
+            resident.must_conserve(free * MB, budget * MB, second * 1000)
+        };
+        let samples = [(1, 900, 1000), (2, 700, 1000), (11, 900, 1000), (12, 90, 32), (13, 20, 32)];
+        assert_eq!(samples.map(conserves), [false, true, true, false, true]);
     }
 
     #[test]

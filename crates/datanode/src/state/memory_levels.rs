@@ -113,3 +113,9 @@ ascending! {
     /// Above this level, the process accepts no keys at all from other nodes.
     SYSTEM_EXHAUSTED = Percent(95);
 }
+
+// The memory of the machine or container that is not resident, as a fraction of the buffer budget.
+ascending! {
+    /// Below this level, the process keeps no free pages and gets no huge pages.
+    CONSERVING = Below(4);
+}
