@@ -65,8 +65,8 @@ use crate::util::lazy_free::{LazyFree, free_here};
 const INTERVAL: Duration = Duration::from_millis(10);
 /// How often the background thread checks while the memory of the keys does not change.
 const IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// How long the background thread evicts before its other tasks run, in milliseconds.
-const TIME_SLICE_MS: u64 = 5;
+/// How long the background thread evicts before its other tasks run, in milliseconds. That includes its pauses for the workers.
+const TIME_SLICE_MS: u64 = 7;
 /// A write that has evicted for this long runs even if no memory is free, in milliseconds.
 const EVICTING_WRITE_MS: u64 = 250;
 /// The reply to a read may take this many bytes, however low the limit is.
@@ -311,7 +311,7 @@ impl Memory {
         let inputs = *self.budget_inputs.lock();
         if inputs.maxmemory > 0 && inputs.safe_maxmemory() < 16 * USABLE_BYTES_MIN {
             tracing::warn!(
-                "the node has only {} MiB in all, so the system may kill it. Give it at least 128 MiB",
+                "the node has only {} MiB in all, so the system may kill it. Give it at least 256 MiB",
                 inputs.node_bytes >> 20,
             );
         } else if inputs.maxmemory > inputs.safe_maxmemory() {

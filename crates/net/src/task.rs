@@ -35,7 +35,7 @@ pub fn preemption_point() {
     let _ = rustix::process::getpid();
 }
 
-/// Sleeps briefly if this thread has worked for 250 µs since it last did so. Background threads call this between two steps of their
+/// Sleeps briefly if 250 µs have passed since this thread last slept here. Background threads call this between two steps of their
 /// work, with no lock held.
 ///
 /// A worker on the same core can then serve its clients, instead of waiting milliseconds for the end of the caller's time slice. A

@@ -133,6 +133,7 @@ impl SharedEviction {
                     && let Some(freed) = memory.reclaim_expired()
                 {
                     bytes = bytes.saturating_sub(freed);
+                    task::pace();
                 }
                 if bytes == 0 || clock::boot_millis() >= until_ms {
                     // Expired keys have made room, or may still. Writes wait for that under any policy.

@@ -30,9 +30,6 @@ const WINDOW_MS: u64 = 30_000;
 /// which the defragmentation closes meanwhile. Evicting keys for those holes would only make more of them.
 const AFTER_BACKLOGS_MS: u64 = 10_000;
 
-/// A node always conserves memory if its container has less than this many bytes beyond `maxmemory`. It must not wait until it is full,
-/// because the huge pages that it has got until then would stay.
-const ROOM_BYTES_MIN: u64 = 96 * 1024 * 1024;
 /// The process goes on conserving memory for this many milliseconds, because the next burst of requests would need it again.
 const CONSERVING_MS: u64 = 10_000;
 
@@ -136,7 +133,7 @@ impl ResidentMemory {
 
     /// Returns whether the process should conserve memory while `free_bytes` of its container are not resident.
     fn must_conserve(&self, free_bytes: u64, budget_bytes: u64, now_ms: u64) -> bool {
-        if free_bytes < levels::CONSERVING.of(budget_bytes) {
+        if free_bytes < levels::CONSERVING.of(budget_bytes).min(levels::CONSERVING_BYTES_MAX) {
             self.conserves_until_ms.store(now_ms + CONSERVING_MS, Relaxed);
         }
         now_ms < self.conserves_until_ms.load(Relaxed)
@@ -180,7 +177,7 @@ impl Memory {
         if !self.settings.initial.shares_process {
             let BudgetInputs { node_bytes, maxmemory, .. } = *self.budget_inputs.lock();
             let has_little_room =
-                (1..=node_bytes).contains(&maxmemory) && node_bytes - maxmemory < ROOM_BYTES_MIN;
+                maxmemory > 0 && node_bytes.saturating_sub(maxmemory) < levels::ROOM_BYTES_MIN;
             let free_bytes = node_bytes.saturating_sub(resident_bytes);
             let now_ms = clock::boot_millis();
             let is_near = self.resident.must_conserve(free_bytes, self.budget.bytes(), now_ms);
@@ -189,17 +186,20 @@ impl Memory {
     }
 
     /// Gives free pages back to the system if they are many and the process takes nearly as much memory as it may. Then
-    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself. `now` bytes are resident.
+    /// measures the resident memory that nothing uses, which is known only for a node that has a process to itself.
+    ///
+    /// `now` is the resident memory in bytes.
     pub(super) fn check_resident_memory(&self, mut now: u64, max: u64) {
         let used = self.used_bytes();
         let own = if self.settings.initial.shares_process { used } else { now };
         let resident = &self.resident;
-        if own >= max / 4 * 3 && resident.is_release_due(now, used, max) {
+        if own >= levels::PAGE_RELEASE.of(max) && resident.is_release_due(now, used, max) {
             process::release_free_memory();
             now = process::resident_bytes();
             resident.released(now);
         }
-        let may_waste = !self.settings.initial.shares_process && used >= max / 4;
+        let may_waste =
+            !self.settings.initial.shares_process && used >= levels::WASTE_MEASURED.of(max);
         let now = if may_waste { now } else { 0 };
         let has_backlogs = self.durability.resync_backlogs.bytes() > 0;
         let has_recent_backlogs = resident.has_recent_backlogs(has_backlogs, clock::boot_millis());
@@ -256,7 +256,8 @@ mod tests {
         let conserves = |(second, free, budget): (u64, u64, u64)| {
             resident.must_conserve(free * MB, budget * MB, second * 1000)
         };
-        let samples = [(1, 900, 1000), (2, 700, 1000), (11, 900, 1000), (12, 90, 32), (13, 20, 32)];
+        let samples =
+            [(1, 2000, 9000), (2, 700, 1000), (11, 900, 1000), (12, 90, 32), (13, 20, 32)];
         assert_eq!(samples.map(conserves), [false, true, true, false, true]);
     }
 

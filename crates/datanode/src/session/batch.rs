@@ -286,10 +286,15 @@ impl ConnectionLoop {
         if self.connection.session.closing || self.parser.large().is_some() {
             return;
         }
-        let bytes_max = self.connection.shared.node.memory.budget.request_bytes_max();
+        let budget = &self.connection.shared.node.memory.budget;
+        let bytes_max = budget.request_bytes_max();
         if (bytes + self.parser.memory_bytes()) as u64 > bytes_max {
+            let remedy = match budget.is_request_limit_configured() {
+                true => "or raise 'maxmemory-clients'",
+                false => "give the node more memory, or lower 'maxmemory'",
+            };
             let text = format!(
-                "ERR the request exceeds {bytes_max} bytes, which is the most that the node has memory for. Send less at a time, give the node more memory, or lower 'maxmemory'. See INFO buffers"
+                "ERR the request exceeds {bytes_max} bytes, which is the most that the node has memory for. Send less at a time, {remedy}. See INFO buffers"
             );
             self.dispatcher.reject(&mut self.connection, None, &Error::Other(text));
             // Most clients read the error only after they have sent the whole request.

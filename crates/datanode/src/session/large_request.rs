@@ -20,7 +20,7 @@ pub(super) struct LargeRequest {
     turn: Option<Box<Turn>>,
     /// Whether the request has lost a turn because the client was too slow.
     has_lost_turn: bool,
-    /// Whether the request has grown in a turn that it has lost. Admission then no longer limits its memory.
+    /// Whether the request grew during a turn and then lost that turn. Its bytes then count towards the limit at which clients are closed.
     is_unadmitted: bool,
 }
 

@@ -15,7 +15,8 @@ use super::memory_levels as levels;
 const MIB: u64 = 1024 * 1024;
 /// The memory of an empty process: its code, its threads and the tables of the slots.
 const PROCESS_BYTES: u64 = 32 * MIB;
-/// The memory of the keys is rounded up to 1/32 of the node's memory. So the limits rarely change, and they are ahead of the keys.
+/// The memory of the keys is rounded up to 1/32 of the node's memory. So the limits change rarely, and they fall before the
+/// keys need the memory.
 const KEY_STEPS: u64 = 32;
 /// The smallest budget. A node needs it to serve ordinary requests.
 const BUDGET_BYTES_MIN: u64 = 32 * MIB;
@@ -261,6 +262,11 @@ impl BufferBudget {
         self.request_bytes_max.load(Relaxed)
     }
 
+    /// Returns whether the limit for one request comes from `maxmemory-clients`, and not from the free memory.
+    pub(crate) fn is_request_limit_configured(&self) -> bool {
+        self.request_bytes_max() < self.bytes() / REQUEST_SHARE
+    }
+
     /// Returns the limit in bytes for one reply, and for the temporary memory of one command.
     #[inline]
     pub(crate) fn command_bytes_max(&self) -> u64 {
@@ -334,7 +340,9 @@ mod tests {
             let set = BudgetInputs { maxmemory_clients, ..small };
             assert_eq!(set.limit(BufferClass::Clients), maxmemory_clients);
             assert_eq!(set.request_bytes_max(), maxmemory_clients);
+            assert!(BufferBudget::new(set).is_request_limit_configured());
         }
+        assert!(!BufferBudget::new(small).is_request_limit_configured());
     }
 
     #[test]

@@ -56,6 +56,10 @@ macro_rules! ascending {
 ascending! {
     /// Each kind of database may grow to this level, whatever the other kind takes (decision 0045).
     RESERVE = Share(32);
+    /// From this level on, resident memory that nothing uses is measured.
+    WASTE_MEASURED = Share(4);
+    /// From this level on, free pages may go back to the system early.
+    PAGE_RELEASE = Below(4);
     /// Without eviction, the largest writes are refused from here on. Smaller ones still fit, so workers can finish their jobs.
     LARGE_WRITE_REFUSAL = Below(8);
     /// `annulet status` reports a node as full if its unevictable keys reach this level.
@@ -119,3 +123,8 @@ ascending! {
     /// Below this level, the process keeps no free pages and gets no huge pages.
     CONSERVING = Below(4);
 }
+/// The limit for [`CONSERVING`] in bytes. After many deletions, a large budget may be resident for good.
+pub(crate) const CONSERVING_BYTES_MAX: u64 = 1024 * 1024 * 1024;
+/// If `maxmemory` is within this many bytes of the container's limit, the node conserves memory from its start. Huge pages that it got
+/// while filling would otherwise stay.
+pub(crate) const ROOM_BYTES_MIN: u64 = 96 * 1024 * 1024;

@@ -340,6 +340,7 @@ fn defrag_batch(node: &Node, (first, bucket): (Slot, usize)) -> (usize, Option<(
             bytes += detached.bytes();
             old.push(detached);
             task::preemption_point();
+            task::pace();
             bucket = next.unwrap_or(0);
             if next.is_none() {
                 break;

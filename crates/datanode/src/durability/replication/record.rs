@@ -53,8 +53,8 @@ pub(crate) struct Changes<'a> {
     pub(crate) sequence: u64,
     pub(crate) effects: &'a [u8],
     pub(crate) annotation: &'a [u8],
-    /// Whether the changes are large, or the owner has made them on a background thread. The replica then applies them on a background
-    /// thread, because even a short record may remove millions of elements.
+    /// Whether the replica applies the changes on a background thread. That is so for large changes, and for those of a slow command,
+    /// whose short record may remove millions of elements.
     pub(crate) is_slow: bool,
 }
 

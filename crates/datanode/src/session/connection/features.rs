@@ -111,8 +111,8 @@ pub(crate) struct RoutingState {
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
-    /// True if a command for this node was queued while there was no room for large replies, and the connection has had queued commands
-    /// ever since. The connection then starts no further request, as it would if that command's large reply were in its buffer.
+    /// Whether the connection must start no further request, because a queued command may produce a large reply for which there is no
+    /// room. It applies until no command is queued.
     pub(crate) awaits_reply_room: Cell<bool>,
     /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
     /// for lack of room, so that this happens to each read at most once.

@@ -23,8 +23,8 @@ pub(super) fn change(node: &Node) -> u64 {
     *node.slots.changes().borrow()
 }
 
-/// Returns whether a command only reads the key in its first argument, so that it can be repeated as a task. A large reply to such a
-/// command is no miss, so the repetition publishes no second `keymiss` event.
+/// Returns whether a command only reads the key in its first argument, so that it can be repeated as a task. Only reads with large
+/// replies are repeated. Their key exists, so no `keymiss` event is published twice.
 pub(super) fn is_repeatable(spec: &Spec) -> bool {
     spec.is_coalescable() && spec.keys == Keys::At(1) && matches!(spec.run, Run::Keys(_))
 }

@@ -22,8 +22,8 @@ use tokio::time::Sleep;
 
 use super::Clients;
 
-/// A connection waits for no turn while its unfinished requests are below this size. It is also the size of one read, so that the read which completes a large request
-/// leaves less than this of the next one.
+/// A request below this size needs no turn. While memory is short, one read takes at most this many bytes, so the read that ends a large
+/// request cannot bring in another large one.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * 1024;
 /// A reply of at least this many bytes is large.
 pub(crate) const LARGE_REPLY_BYTES: usize = 64 * 1024;

@@ -95,8 +95,8 @@ pub(super) struct BufferTotals {
     unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
-    /// The part of `reply_bytes` that does not count against the room for large replies. It is the most that one client has, or what
-    /// slow readers have left unread.
+    /// The part of `reply_bytes` that large reads do not wait for: the replies of the client that has the most, or the replies that slow
+    /// readers have left unread.
     lasting_reply_bytes: AtomicU64,
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
     next_check_ms: AtomicU64,
