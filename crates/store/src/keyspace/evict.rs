@@ -17,8 +17,10 @@ use crate::slot::{Entries, SlotGuard};
 use crate::table::tables::{index_of, parts_of};
 use crate::table::{DetachedEntries, bucket, prefetch};
 
-/// Entries that one round looks at, unless it frees enough memory before.
+/// Entries that one round looks at, unless it frees enough memory before. That takes about half a millisecond.
 const ENTRIES_PER_ROUND: usize = 1024;
+/// A round of spilling looks at more entries, because the spiller judges by its largest round how many values are in constant use.
+const ENTRIES_PER_SPILL_ROUND: usize = 4096;
 /// While nothing is evicted, the threshold is learned anew once in this many slots: one pass to learn it, and two to apply it.
 const SLOTS_WITHOUT_EVICTION_MAX: usize = 3 * SLOT_COUNT;
 /// Buckets that are examined while a slot is locked.
@@ -159,7 +161,7 @@ impl Evictor {
         Evictor { spills: Some(resident), ..Evictor::new(DbKind::Sharded, seed) }
     }
 
-    /// Runs one round: looks at up to 1,024 entries and evicts the least valuable until enough memory is free. Skips
+    /// Runs one round: looks at about a thousand entries and evicts the least valuable until enough memory is free. Skips
     /// slots that are checked out or for which `lock` returns `None`.
     ///
     /// Locks one slot at a time, for some hundred entries each.
@@ -194,7 +196,9 @@ impl Evictor {
         self.latest = Some((rule, now));
         let mut round =
             EvictionRound { rule, now, goal, entries: 0, evicted: EvictionResult::default() };
-        while round.continues() && self.slots_without_candidate <= SLOT_COUNT {
+        let entries_max =
+            if self.spills.is_some() { ENTRIES_PER_SPILL_ROUND } else { ENTRIES_PER_ROUND };
+        while round.continues(entries_max) && self.slots_without_candidate <= SLOT_COUNT {
             let (number, position) = self.next;
             let Some(slot) = Slot::new(number as u16) else { break };
             if !self.slots.contains(slot) || !keyspace.may_hold(slot, rule.volatile_only) {
@@ -399,8 +403,8 @@ struct EvictionRound {
 }
 
 impl EvictionRound {
-    fn continues(&self) -> bool {
-        self.evicted.bytes < self.goal.bytes && self.entries < ENTRIES_PER_ROUND
+    fn continues(&self, entries_max: usize) -> bool {
+        self.evicted.bytes < self.goal.bytes && self.entries < entries_max
     }
 }
 
