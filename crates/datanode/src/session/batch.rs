@@ -16,7 +16,7 @@ use annulet_resp::{
 };
 use annulet_ring::Slot;
 use annulet_store::KeyHash;
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 
 use super::ConnectionLoop;
 use super::connection::Connection;
@@ -24,7 +24,7 @@ use super::connection::features::{CORKED_BYTES_MAX, Cork};
 use super::connection::request::{BatchFlow, Request};
 use crate::exec::run;
 use crate::node::Node;
-use crate::util::socket::BufferPool;
+use crate::util::socket::{self, BufferPool};
 
 /// At most this many pipelined requests are parsed and run as one batch. The limit lets the first replies of a long pipeline leave
 /// early.
@@ -166,7 +166,7 @@ impl ConnectionLoop {
         }
         buffers.batch.clear();
         buffers.requests.clear();
-        input.advance(used_bytes);
+        socket::consume(&mut input, used_bytes);
         if ran > 0 {
             self.counters.commands += ran as u64;
             self.connection.session.active_at_micros = now_micros;

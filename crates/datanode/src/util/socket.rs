@@ -270,7 +270,7 @@ impl Socket {
         // `clear` keeps the beginning of the buffer, which `advance` would move.
         match count == self.output.len() {
             true => self.output.clear(),
-            false => self.output.advance(count),
+            false => consume(&mut self.output, count),
         }
     }
 
@@ -396,6 +396,19 @@ impl DetachedSocket {
     }
 }
 
+/// Removes the first `count` bytes of a buffer.
+///
+/// After `advance`, a buffer keeps its whole allocation, although its capacity no longer shows that. No limit would count that memory,
+/// and the buffer could even be lent to other connections. So the rest of a large buffer moves to a new one.
+#[inline]
+pub(crate) fn consume(buffer: &mut BytesMut, count: usize) {
+    let was_large = buffer.capacity() > LENT_BUFFER_BYTES_MAX;
+    buffer.advance(count);
+    if was_large && (buffer.len() <= count || buffer.capacity() <= LENT_BUFFER_BYTES_MAX) {
+        *buffer = BytesMut::from(&buffer[..]);
+    }
+}
+
 /// Takes the content out of a buffer: by a copy when it is small, so that the buffer can be lent again.
 fn rest_of(buffer: &mut BytesMut) -> BytesMut {
     if buffer.len() > COPIED_REST_BYTES_MAX {
@@ -412,5 +425,24 @@ fn give_back(buffer: &mut BytesMut, lent: &mut BytesMut) {
         std::mem::swap(lent, buffer);
     } else {
         *buffer = BytesMut::new();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rest_of_a_large_request_does_not_keep_its_memory() {
+        const BYTES: usize = 4 << 20;
+        for (step, rest) in [(BYTES, 0), (BYTES - 20_000, 20_000), (1024, 20_480)] {
+            let mut input = BytesMut::from(&vec![7; BYTES][..]);
+            while input.len() > rest {
+                consume(&mut input, step);
+            }
+            assert_eq!(input, vec![7; rest]);
+            input.clear();
+            assert!(!input.try_reclaim(LENT_BUFFER_BYTES_MAX + 1), "steps of {step} bytes");
+        }
     }
 }
