@@ -188,6 +188,12 @@ impl ConnectionLoop {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
+            if std::mem::take(&mut self.connection.awaits_protected_room) {
+                Box::pin(self.connection.shared.node.clients.wait_for_protected_room()).await;
+                // The write has to run before this task yields, because the next task in the queue would take the room.
+                self.batches = 0;
+                continue;
+            }
             let has_room = self.has_room();
             let ending = self.connection.session.closing
                 || (self.connection.shared.has_hung_up() && !self.must_wait && has_room);
@@ -441,7 +447,8 @@ impl ConnectionLoop {
         let replies = self.connection.shared.replies.borrow();
         self.connection.has_written &=
             unsent_bytes > 0 || !replies.is_empty() || self.dispatcher.transaction.is_open();
-        let reply_bytes = output_bytes + replies.memory_bytes();
+        let reply_bytes =
+            output_bytes + replies.memory_bytes() + self.connection.shared.held_bytes();
         let mut usage = BufferUsage {
             bytes,
             reply_bytes,

@@ -114,6 +114,9 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if spec.is_write() {
+            if !node.clients.has_room_for_protected_reply() && connection.defers_write(spec) {
+                return BatchFlow::Hold;
+            }
             connection.has_written = true;
             if node.durability.replication.is_enabled() || node.durability.log().is_some() {
                 connection.shared.writes.note(node, request, first_slot);

@@ -330,6 +330,10 @@ impl PeerLink {
                     if turn == IoOutcome::Closed {
                         return Err(LinkError::Closed);
                     }
+                    if !node.clients.has_room_for_protected_reply() {
+                        // The next answer may be a large popped value, which cannot be dropped. The other node keeps it meanwhile.
+                        Box::pin(node.clients.wait_for_protected_room()).await;
+                    }
                     time_slice::turn().await;
                 }
                 () = &mut sweep, if !self.is_idle() || self.state.borrow().is_suspect => {

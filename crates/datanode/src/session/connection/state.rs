@@ -272,9 +272,12 @@ impl ConnectionState {
 
     /// Returns the memory that the connection's unfinished commands and queued replies take, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.running_bytes()
-            + self.replies.borrow().memory_bytes()
-            + self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
+        self.running_bytes() + self.replies.borrow().memory_bytes() + self.held_bytes()
+    }
+
+    /// Returns the memory of the replies that wait for replicas or the disk, in bytes.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.held.borrow().as_ref().map_or(0, |held| held.memory_bytes())
     }
 
     /// Returns the memory that the connection's unfinished commands take, in bytes.

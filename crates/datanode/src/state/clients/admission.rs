@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
-use tokio::time::Sleep;
+use tokio::time::{Instant, Sleep};
 
 use super::Clients;
 
@@ -36,9 +36,11 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const FIRST_TURN_PACE: (usize, u64) = (SMALL_REQUEST_BYTES, 50);
 /// The pace once the client has sent this many bytes in its turn, and in later turns. A client on a slow network can keep it.
 const LATER_TURN_PACE: (usize, u64) = (256 * 1024, 2000);
-/// A read waits at most this long for room for its reply. The replies that are still unread then count as those of slow readers.
+/// A command waits at most this long for room for its reply. The replies that are still unread then count as those of slow readers.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
-/// How often such a read checks for room.
+/// The wait for room among the replies to writes ends early if nothing is read for this long, because small requests wait too.
+const READ_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// How often a waiting task checks for room.
 const REPLY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The queues in which the connections of a node wait for memory. All of them are first in, first out.
@@ -49,6 +51,8 @@ pub(crate) struct BufferAdmission {
     common: Arc<Mutex<()>>,
     /// The queue of forwarded reads that are repeated because there was no room for their large replies.
     pub(crate) repeated_reads: Arc<Mutex<()>>,
+    /// The queue of the writes and links that wait for room among the replies to writes.
+    protected_replies: Mutex<()>,
     pub(crate) fetches: FetchAdmission,
 }
 
@@ -58,6 +62,7 @@ impl Default for BufferAdmission {
             by_owner: std::array::from_fn(|_| Arc::default()),
             common: Arc::default(),
             repeated_reads: Arc::default(),
+            protected_replies: Mutex::default(),
             fetches: FetchAdmission::default(),
         }
     }
@@ -100,13 +105,30 @@ impl Clients {
 
     /// Waits until there is [room for a large reply](Self::has_room_for_next_reply), but only for a limited time. Cancel safe.
     pub(crate) async fn wait_for_reply_room(&self) {
-        let room = async {
-            while !self.has_room_for_next_reply() {
-                tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
+        self.wait_for_room(Self::has_room_for_next_reply, REPLY_WAIT_MAX).await;
+    }
+
+    /// Waits in turn until there is [room for the reply to a write](Self::has_room_for_protected_reply), but only for a limited time.
+    /// Cancel safe.
+    pub(crate) async fn wait_for_protected_room(&self) {
+        // Only the first task runs its timer. Otherwise all of them would time out together, even while clients read.
+        let _turn = self.admission.protected_replies.lock().await;
+        self.wait_for_room(Self::has_room_for_protected_reply, READ_PAUSE_MAX).await;
+    }
+
+    /// Waits until `has_room` returns true, for at most [`REPLY_WAIT_MAX`]. Gives up early if the unsent replies have not shrunk for
+    /// `pause_max`.
+    async fn wait_for_room(&self, has_room: fn(&Self) -> bool, pause_max: Duration) {
+        let began = Instant::now();
+        let (mut read_at, mut unsent_bytes) = (began, self.unsent_bytes());
+        while !has_room(self) {
+            if began.elapsed() >= REPLY_WAIT_MAX || read_at.elapsed() >= pause_max {
+                return self.note_slow_readers();
             }
-        };
-        if tokio::time::timeout(REPLY_WAIT_MAX, room).await.is_err() {
-            self.note_slow_readers();
+            tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
+            if self.unsent_bytes() + LARGE_REPLY_BYTES as u64 <= unsent_bytes {
+                (read_at, unsent_bytes) = (Instant::now(), self.unsent_bytes());
+            }
         }
     }
 }
@@ -256,6 +278,26 @@ mod tests {
         assert!(wait().await.is_err());
         clients.wait_for_reply_room().await;
         clients.keep_to_limit();
+        assert!(wait().await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_wait_until_the_replies_to_earlier_writes_are_read_but_only_once_for_slow_readers()
+     {
+        let clients = registry(2, LIMIT);
+        let bytes = LIMIT / 2;
+        let popped =
+            BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..Default::default() };
+        let [first, second] = [(); 2].map(|()| client(&clients, true));
+        let wait = || tokio::time::timeout(READ_PAUSE_MAX / 2, clients.wait_for_protected_room());
+        clients.measured(&first, popped, false);
+        assert!(wait().await.is_ok(), "one client alone delays no other");
+        clients.measured(&second, popped, false);
+        assert!(wait().await.is_err());
+        clients.measured(&second, BufferUsage::default(), false);
+        assert!(wait().await.is_ok());
+        clients.measured(&second, popped, false);
+        clients.wait_for_protected_room().await;
         assert!(wait().await.is_ok());
     }
 

@@ -7,7 +7,8 @@
 //! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
 //!
 //! The reply to a write may be the only copy of what it has popped. Such replies are *protected*: a stall does not close their client,
-//! and they have a limit of their own. Clients that have not authenticated share a small limit.
+//! and they have a limit of their own. While many of them are unread, further pops wait, and so do the links that bring replies from other
+//! nodes. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -18,7 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_net::{LogRateLimiter, clock};
 use tokio::sync::Notify;
 
-use super::admission::SMALL_REQUEST_BYTES;
+use super::admission::{LARGE_REPLY_BYTES, SMALL_REQUEST_BYTES};
 use super::{Client, Clients};
 use crate::state::buffer_budget::BufferClass;
 use crate::state::stats;
@@ -95,7 +96,7 @@ pub(super) struct BufferTotals {
     unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
-    /// The part of `reply_bytes` that large reads do not wait for: the replies of the client that has the most, or the replies that slow
+    /// The part of `reply_bytes` that no command waits for: the replies of the client that has the most, or the replies that slow
     /// readers have left unread.
     lasting_reply_bytes: AtomicU64,
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
@@ -186,6 +187,11 @@ impl Clients {
         stats::get(&self.buffers.protected_bytes)
     }
 
+    /// Returns the bytes of the replies that clients could read now.
+    pub(super) fn unsent_bytes(&self) -> u64 {
+        stats::get(&self.buffers.unsent_bytes)
+    }
+
     /// Returns by how many bytes the buffers exceed a quarter of their limit.
     pub(super) fn shortage_bytes(&self) -> u64 {
         stats::get(&self.buffers.bytes).saturating_sub(self.buffer_bytes_max() as u64 / 4)
@@ -208,6 +214,14 @@ impl Clients {
         self.leave_room(&self.buffers.unsent_bytes)
     }
 
+    /// Returns whether the protected replies leave room for another large one. A write cannot be repeated, so it has to wait for that
+    /// room before it runs.
+    #[inline]
+    pub(crate) fn has_room_for_protected_reply(&self) -> bool {
+        stats::get(&self.buffers.protected_bytes) < LARGE_REPLY_BYTES as u64
+            || self.leave_room(&self.buffers.protected_bytes)
+    }
+
     fn leave_room(&self, reply_bytes: &AtomicU64) -> bool {
         let room = self.buffer_bytes_max() as u64 / 4;
         stats::get(reply_bytes) <= room + stats::get(&self.buffers.lasting_reply_bytes)
@@ -218,9 +232,10 @@ impl Clients {
         stats::adjust(&self.buffers.reply_bytes, before, after);
     }
 
-    /// Notes that the present unread replies belong to slow readers, so that no read waits for them any more.
+    /// Notes that the present unread replies belong to slow readers, so that no command waits for them any more.
     pub(super) fn note_slow_readers(&self) {
-        self.buffers.lasting_reply_bytes.store(stats::get(&self.buffers.unsent_bytes), Relaxed);
+        let bytes = self.unsent_bytes().max(self.protected_bytes());
+        self.buffers.lasting_reply_bytes.store(bytes, Relaxed);
     }
 
     /// Returns the number of connections that were closed to free their buffers.
