@@ -302,6 +302,13 @@ impl Memory {
         self.nominal_max.store(nominal_max(config), Relaxed);
         self.set_max(self.nominal_max() / nodes);
         self.update_budget(|inputs| inputs.node_bytes = process_bytes / nodes);
+        let key_bytes_max = match self.nominal_max() {
+            0 => levels::AUTO_MAXMEMORY.of(process_bytes),
+            bytes => bytes,
+        };
+        if process_bytes.saturating_sub(key_bytes_max) < levels::HUGE_PAGES_ROOM_BYTES {
+            process::disable_huge_pages();
+        }
         // Writes that wait for memory may fit under the new limit.
         self.slots.changed();
     }

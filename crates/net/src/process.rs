@@ -70,25 +70,21 @@ pub fn release_free_memory() {
     }
 }
 
-/// Sets whether the process gives up speed for less resident memory. It then returns each freed page to the system at once, and gets
-/// no new transparent huge pages. Does nothing when [`set_retention_hook`] was not called.
+/// Sets whether the process returns each freed page to the system at once, which costs CPU time. Does nothing when
+/// [`set_retention_hook`] was not called.
 pub fn conserve_memory(conserves: bool) {
     let mut is_conserving = IS_CONSERVING.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(retain) = RETENTION_HOOK.get().filter(|_| *is_conserving != conserves) {
         *is_conserving = conserves;
-        // A huge page counts towards a container's limit in full, even after most of it was returned.
-        #[cfg(target_os = "linux")]
-        {
-            use rustix::thread as prctl;
-            // An operator may have turned huge pages off for the process from its start.
-            static WERE_DISABLED: OnceLock<bool> = OnceLock::new();
-            let are_disabled = || prctl::transparent_huge_pages_are_disabled().unwrap_or(false);
-            let were_disabled = *WERE_DISABLED.get_or_init(are_disabled);
-            // After a failure the process only needs some more memory.
-            let _ = prctl::disable_transparent_huge_pages(conserves || were_disabled);
-        }
         retain(!conserves);
     }
+}
+
+/// Keeps the process from getting further transparent huge pages, until it ends.
+pub fn disable_huge_pages() {
+    // After a failure the process only needs more memory.
+    #[cfg(all(target_os = "linux", not(annulet_sim)))]
+    let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Returns the bytes between allocations in the pages that the allocator uses now; 0 when [`set_allocator_stats_hook`] was not called.

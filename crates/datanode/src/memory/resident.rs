@@ -11,7 +11,6 @@ use annulet_net::{clock, process};
 use parking_lot::Mutex;
 
 use super::Memory;
-use crate::state::buffer_budget::BudgetInputs;
 use crate::state::memory_levels as levels;
 
 /// Entries are defragmented after their memory was fragmented for this many seconds in a row.
@@ -175,13 +174,10 @@ impl Memory {
     pub(super) fn conserve_near_limit(&self, resident_bytes: u64) {
         // The nodes of one process would undo each other's decisions.
         if !self.settings.initial.shares_process {
-            let BudgetInputs { node_bytes, maxmemory, .. } = *self.budget_inputs.lock();
-            let has_little_room =
-                maxmemory > 0 && node_bytes.saturating_sub(maxmemory) < levels::ROOM_BYTES_MIN;
-            let free_bytes = node_bytes.saturating_sub(resident_bytes);
+            let free_bytes = self.budget_inputs.lock().node_bytes.saturating_sub(resident_bytes);
             let now_ms = clock::boot_millis();
-            let is_near = self.resident.must_conserve(free_bytes, self.budget.bytes(), now_ms);
-            process::conserve_memory(has_little_room || is_near);
+            let conserves = self.resident.must_conserve(free_bytes, self.budget.bytes(), now_ms);
+            process::conserve_memory(conserves);
         }
     }
 

@@ -120,11 +120,11 @@ ascending! {
 
 // The memory of the machine or container that is not resident, as a fraction of the buffer budget.
 ascending! {
-    /// Below this level, the process keeps no free pages and gets no huge pages.
+    /// Below this level, the process keeps no free pages.
     CONSERVING = Below(4);
 }
 /// The limit for [`CONSERVING`] in bytes. After many deletions, a large budget may be resident for good.
 pub(crate) const CONSERVING_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// If `maxmemory` is within this many bytes of the container's limit, the node conserves memory from its start. Huge pages that it got
-/// while filling would otherwise stay.
-pub(crate) const ROOM_BYTES_MIN: u64 = 96 * 1024 * 1024;
+/// A node uses huge pages only if it has this many bytes beyond `maxmemory`. A huge page counts towards a container's limit after most
+/// of it was returned, and the kernel may kill the node before it has reclaimed the last hundred of them.
+pub(crate) const HUGE_PAGES_ROOM_BYTES: u64 = 512 * 1024 * 1024;
