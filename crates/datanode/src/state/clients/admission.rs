@@ -126,8 +126,9 @@ impl Clients {
                 return self.note_slow_readers();
             }
             tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
-            if self.unsent_bytes() + LARGE_REPLY_BYTES as u64 <= unsent_bytes {
-                (read_at, unsent_bytes) = (Instant::now(), self.unsent_bytes());
+            let before = std::mem::replace(&mut unsent_bytes, self.unsent_bytes());
+            if unsent_bytes + SMALL_REQUEST_BYTES as u64 <= before {
+                read_at = Instant::now();
             }
         }
     }

@@ -339,7 +339,11 @@ impl Clients {
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
         self.buffers.lasting_reply_bytes.fetch_max(largest_reply_bytes as u64, Relaxed);
-        let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
+        let mut protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
+        if protected.victim.is_some_and(|((is_suspect, _), _)| !is_suspect) {
+            // All of these clients read. Further pops wait, but each link may still deliver the reply that it was receiving.
+            protected_limit *= 2;
+        }
         unauthenticated
             .victim_above(unauthenticated_limit)
             .or_else(|| ordinary.victim_above(limit))
@@ -445,7 +449,13 @@ mod tests {
         assert_eq!((clients.evicted(), clients.buffer_bytes()), (1, 16 * LIMIT as u64));
         assert!(!clients.has_room_for_large_replies());
         clients.measured(&last, replies(LIMIT, true), false);
+        assert_eq!(clients.evicted(), 1, "the limit is twice as high while all of them read");
+        poppers[0].buffers.lock().changed_ms -= SUSPECT_MS;
+        clients.keep_to_limit();
         assert_eq!(clients.protected_bytes(), 5 * LIMIT as u64, "they have a limit, too");
+        clients.measured(&last, replies(7 * LIMIT, true), false);
+        clients.measured(&poppers[1], replies(7 * LIMIT, true), false);
+        assert_eq!(clients.evicted(), 3, "also while they read");
     }
 
     #[test]
