@@ -179,6 +179,7 @@ impl Memory {
             pubsub,
         } = dependencies;
         let config = &settings.initial;
+        resident::check_room_for_huge_pages(config);
         let max = config.maxmemory_bytes().unwrap_or(0);
         let budget_inputs = Mutex::new(BudgetInputs {
             node_bytes: process::memory_limit_bytes(),
@@ -302,33 +303,9 @@ impl Memory {
         self.nominal_max.store(nominal_max(config), Relaxed);
         self.set_max(self.nominal_max() / nodes);
         self.update_budget(|inputs| inputs.node_bytes = process_bytes / nodes);
-        let key_bytes_max = match self.nominal_max() {
-            0 => levels::AUTO_MAXMEMORY.of(process_bytes),
-            bytes => bytes,
-        };
-        if process_bytes.saturating_sub(key_bytes_max) < levels::HUGE_PAGES_ROOM_BYTES {
-            process::disable_huge_pages();
-        }
+        resident::check_room_for_huge_pages(config);
         // Writes that wait for memory may fit under the new limit.
         self.slots.changed();
-    }
-
-    /// Logs a warning if a full node would have too little memory for buffers.
-    pub(crate) fn warn_of_little_room(&self) {
-        let inputs = *self.budget_inputs.lock();
-        if inputs.maxmemory > 0 && inputs.safe_maxmemory() < 16 * USABLE_BYTES_MIN {
-            tracing::warn!(
-                "the node has only {} MiB in all, so the system may kill it. Give it at least 256 MiB",
-                inputs.node_bytes >> 20,
-            );
-        } else if inputs.maxmemory > inputs.safe_maxmemory() {
-            tracing::warn!(
-                "maxmemory is {} MiB, and the node has {} MiB in all. Once it is full, large requests may be refused, and the system may kill the node. Set maxmemory to at most {} MiB, or give the node more memory",
-                inputs.maxmemory >> 20,
-                inputs.node_bytes >> 20,
-                inputs.safe_maxmemory() >> 20,
-            );
-        }
     }
 
     /// Changes the inputs of the buffer budget, and passes the new limits on to commands.

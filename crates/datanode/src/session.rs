@@ -188,12 +188,6 @@ impl ConnectionLoop {
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
-            if std::mem::take(&mut self.connection.awaits_protected_room) {
-                Box::pin(self.connection.shared.node.clients.wait_for_protected_room()).await;
-                // The write has to run before this task yields, because the next task in the queue would take the room.
-                self.batches = 0;
-                continue;
-            }
             let has_room = self.has_room();
             let ending = self.connection.session.closing
                 || (self.connection.shared.has_hung_up() && !self.must_wait && has_room);

@@ -10,7 +10,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_net::{clock, process};
 use parking_lot::Mutex;
 
-use super::Memory;
+use super::{Memory, nominal_max};
+use crate::config::Config;
 use crate::state::memory_levels as levels;
 
 /// Entries are defragmented after their memory was fragmented for this many seconds in a row.
@@ -29,6 +30,8 @@ const WINDOW_MS: u64 = 30_000;
 /// which the defragmentation closes meanwhile. Evicting keys for those holes would only make more of them.
 const AFTER_BACKLOGS_MS: u64 = 10_000;
 
+/// A warning advises more memory rather than a `maxmemory` below this many bytes.
+const ADVISED_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// The process goes on conserving memory for this many milliseconds, because the next burst of requests would need it again.
 const CONSERVING_MS: u64 = 10_000;
 
@@ -170,6 +173,24 @@ impl ResidentMemory {
 }
 
 impl Memory {
+    /// Logs a warning if a full node would have too little memory for buffers.
+    pub(crate) fn warn_of_little_room(&self) {
+        let inputs = *self.budget_inputs.lock();
+        if inputs.maxmemory > 0 && inputs.safe_maxmemory() < ADVISED_BYTES_MIN {
+            tracing::warn!(
+                "the node has only {} MiB in all, so the system may kill it. Give it at least 256 MiB",
+                inputs.node_bytes >> 20,
+            );
+        } else if inputs.maxmemory > inputs.safe_maxmemory() {
+            tracing::warn!(
+                "maxmemory is {} MiB, and the node has {} MiB in all. Once it is full, large requests may be refused, and the system may kill the node. Set maxmemory to at most {} MiB, or give the node more memory",
+                inputs.maxmemory >> 20,
+                inputs.node_bytes >> 20,
+                inputs.safe_maxmemory() >> 20,
+            );
+        }
+    }
+
     /// Makes the process [conserve memory](process::conserve_memory) while it is near the limit of its container or machine.
     pub(super) fn conserve_near_limit(&self, resident_bytes: u64) {
         // The nodes of one process would undo each other's decisions.
@@ -218,6 +239,18 @@ impl Memory {
         && self.resident.is_defrag_due(now, self.used_bytes(), max, clock::boot_millis())
         // Resident memory includes the caches of the spill file, which defragmentation cannot free.
         && process::fragmentation_bytes() > levels::DEFRAG_GAIN_MIN.of(max)
+    }
+}
+
+/// Turns huge pages off, until the process ends, if `maxmemory` leaves too little room for them.
+pub(super) fn check_room_for_huge_pages(config: &Config) {
+    let process_bytes = process::memory_limit_bytes();
+    let key_bytes_max = match nominal_max(config) {
+        0 => levels::AUTO_MAXMEMORY.of(process_bytes),
+        bytes => bytes,
+    };
+    if process_bytes.saturating_sub(key_bytes_max) < levels::HUGE_PAGES_ROOM_BYTES {
+        process::disable_huge_pages();
     }
 }
 

@@ -102,7 +102,6 @@ impl ConnectionLoop {
     pub(super) fn run_batch(&mut self, buffers: &mut WorkerBuffers) -> bool {
         if self.connection.session.closing
             || self.connection.session.slowed_down
-            || self.connection.awaits_protected_room
             || self.must_stop()
         {
             if let Some(callback) = self.connection.shared.barrier.callback.take() {

@@ -18,14 +18,13 @@ pub(super) mod unconfirmed_writes;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{Flags, Session, Spec};
+use annulet_commands::{Session, Spec};
 use annulet_resp::{Error, Reply};
 
 use self::request::Request;
 use self::state::ConnectionState;
 use crate::exec::accounting::RequestArgs;
 use crate::state::clients::Client;
-use crate::state::clients::admission::LARGE_REPLY_BYTES;
 use crate::state::stats::CallReport;
 use crate::util::socket::Socket;
 
@@ -51,21 +50,9 @@ pub(crate) struct Connection {
     /// True if the client has sent a write command whose reply may not have been sent yet. It is cleared once all replies have been
     /// sent and no transaction is open.
     pub(crate) has_written: bool,
-    /// True if the next request is a write that has to wait until other clients have read their replies.
-    pub(crate) awaits_protected_room: bool,
 }
 
 impl Connection {
-    /// Decides whether a write waits, while there is no room for a large reply to it. The connection does nothing else during the wait,
-    /// so it must have no other work. Its own limits stop it in that case.
-    #[cold]
-    pub(crate) fn defers_write(&mut self, spec: &Spec) -> bool {
-        self.awaits_protected_room = (spec.may_pop() || spec.flags.contains(Flags::ACCESS))
-            && self.shared.is_idle()
-            && self.socket.unsent_bytes() < LARGE_REPLY_BYTES;
-        self.awaits_protected_room
-    }
-
     /// Appends a reply behind the replies to all earlier requests. The closure `write` produces the reply.
     pub(crate) fn reply(&mut self, write: impl FnOnce(&mut Reply<'_>)) {
         let mut replies = self.shared.replies.borrow_mut();

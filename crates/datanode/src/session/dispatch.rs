@@ -7,6 +7,7 @@ use annulet_commands::{
 use annulet_resp::Error;
 use annulet_ring::Slot;
 
+use super::barrier;
 use super::commands::monitor::MonitorFeed;
 use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
@@ -114,7 +115,8 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if spec.is_write() {
-            if !node.clients.has_room_for_protected_reply() && connection.defers_write(spec) {
+            if !node.clients.has_room_for_pop() && spec.may_pop() && !self.transaction.is_open() {
+                wait_for_room_to_pop(connection);
                 return BatchFlow::Hold;
             }
             connection.has_written = true;
@@ -271,4 +273,18 @@ fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     // Only the cluster knows whether the client is an administrator.
     let needs_users = spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
     spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users
+}
+
+/// Has a pop dispatched again when other clients have read their replies. A connection with unfinished commands first waits for those.
+#[cold]
+fn wait_for_room_to_pop(connection: &Connection) {
+    if connection.shared.is_idle() {
+        barrier::wait_for(&connection.shared, async |shared| {
+            tokio::select! {
+                biased;
+                () = shared.abandoned() => {}
+                () = shared.node.clients.wait_for_room_to_pop() => {}
+            }
+        });
+    }
 }

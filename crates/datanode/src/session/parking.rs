@@ -97,7 +97,6 @@ impl ConnectionLoop {
                 record,
                 socket: Socket::new(stream),
                 has_written: false,
-                awaits_protected_room: false,
             },
             dispatcher: RequestDispatcher::default(),
             buffers: worker.local(),

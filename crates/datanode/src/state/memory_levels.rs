@@ -123,8 +123,9 @@ ascending! {
     /// Below this level, the process keeps no free pages.
     CONSERVING = Below(4);
 }
-/// The limit for [`CONSERVING`] in bytes. After many deletions, a large budget may be resident for good.
+/// The limit for [`CONSERVING`] in bytes. Without it, a large node could conserve memory forever, because memory that deletions have
+/// freed may stay resident.
 pub(crate) const CONSERVING_BYTES_MAX: u64 = 1024 * 1024 * 1024;
-/// A node uses huge pages only if it has this many bytes beyond `maxmemory`. A huge page counts towards a container's limit after most
-/// of it was returned, and the kernel may kill the node before it has reclaimed the last hundred of them.
+/// A node uses huge pages only if it has this many bytes beyond `maxmemory`. A partly returned huge page still counts in full towards a
+/// container's limit, and the kernel may kill the node before it reclaims that memory.
 pub(crate) const HUGE_PAGES_ROOM_BYTES: u64 = 512 * 1024 * 1024;

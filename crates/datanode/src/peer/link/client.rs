@@ -330,9 +330,9 @@ impl PeerLink {
                     if turn == IoOutcome::Closed {
                         return Err(LinkError::Closed);
                     }
-                    if !node.clients.has_room_for_protected_reply() {
+                    if !node.clients.has_room_for_answer() {
                         // The next answer may be a large popped value, which cannot be dropped. The other node keeps it meanwhile.
-                        Box::pin(node.clients.wait_for_protected_room()).await;
+                        Box::pin(node.clients.wait_for_room_for_answer()).await;
                     }
                     time_slice::turn().await;
                 }

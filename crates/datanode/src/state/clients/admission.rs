@@ -18,7 +18,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, Sleep};
+use tokio::time::Sleep;
 
 use super::Clients;
 
@@ -38,8 +38,8 @@ const FIRST_TURN_PACE: (usize, u64) = (SMALL_REQUEST_BYTES, 50);
 const LATER_TURN_PACE: (usize, u64) = (256 * 1024, 2000);
 /// A command waits at most this long for room for its reply. The replies that are still unread then count as those of slow readers.
 const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The wait for room among the replies to writes ends early if nothing is read for this long, because small requests wait too.
-const READ_PAUSE_MAX: Duration = Duration::from_millis(250);
+/// A link to another node pauses at most this long for room. That is well below the lease of pub/sub, whose messages use the link too.
+const LINK_PAUSE_MAX: Duration = Duration::from_millis(200);
 /// How often a waiting task checks for room.
 const REPLY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -51,8 +51,8 @@ pub(crate) struct BufferAdmission {
     common: Arc<Mutex<()>>,
     /// The queue of forwarded reads that are repeated because there was no room for their large replies.
     pub(crate) repeated_reads: Arc<Mutex<()>>,
-    /// The queue of the writes and links that wait for room among the replies to writes.
-    protected_replies: Mutex<()>,
+    /// The queue of the pops that wait for room for their replies.
+    pops: Mutex<()>,
     pub(crate) fetches: FetchAdmission,
 }
 
@@ -62,7 +62,7 @@ impl Default for BufferAdmission {
             by_owner: std::array::from_fn(|_| Arc::default()),
             common: Arc::default(),
             repeated_reads: Arc::default(),
-            protected_replies: Mutex::default(),
+            pops: Mutex::default(),
             fetches: FetchAdmission::default(),
         }
     }
@@ -105,32 +105,35 @@ impl Clients {
 
     /// Waits until there is [room for a large reply](Self::has_room_for_next_reply), but only for a limited time. Cancel safe.
     pub(crate) async fn wait_for_reply_room(&self) {
-        self.wait_for_room(Self::has_room_for_next_reply, REPLY_WAIT_MAX).await;
-    }
-
-    /// Waits in turn until there is [room for the reply to a write](Self::has_room_for_protected_reply), but only for a limited time.
-    /// Cancel safe.
-    pub(crate) async fn wait_for_protected_room(&self) {
-        // Only the first task runs its timer. Otherwise all of them would time out together, even while clients read.
-        let _turn = self.admission.protected_replies.lock().await;
-        self.wait_for_room(Self::has_room_for_protected_reply, READ_PAUSE_MAX).await;
-    }
-
-    /// Waits until `has_room` returns true, for at most [`REPLY_WAIT_MAX`]. Gives up early if the unsent replies have not shrunk for
-    /// `pause_max`.
-    async fn wait_for_room(&self, has_room: fn(&Self) -> bool, pause_max: Duration) {
-        let began = Instant::now();
-        let (mut read_at, mut unsent_bytes) = (began, self.unsent_bytes());
-        while !has_room(self) {
-            if began.elapsed() >= REPLY_WAIT_MAX || read_at.elapsed() >= pause_max {
-                return self.note_slow_readers();
-            }
-            tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
-            let before = std::mem::replace(&mut unsent_bytes, self.unsent_bytes());
-            if unsent_bytes + SMALL_REQUEST_BYTES as u64 <= before {
-                read_at = Instant::now();
-            }
+        if !self.wait_until(Self::has_room_for_next_reply, REPLY_WAIT_MAX).await {
+            self.note_slow_readers();
         }
+    }
+
+    /// Waits in turn until there is [room for a pop](Self::has_room_for_pop). The time limit starts when the task is first in the queue,
+    /// because otherwise all pops would time out together. Cancel safe.
+    pub(crate) async fn wait_for_room_to_pop(&self) {
+        let _turn = self.admission.pops.lock().await;
+        if !self.wait_until(Self::has_room_for_pop, REPLY_WAIT_MAX).await {
+            self.note_slow_poppers();
+        }
+    }
+
+    /// Waits briefly until there is [room for an answer](Self::has_room_for_answer) of another node. Cancel safe.
+    pub(crate) async fn wait_for_room_for_answer(&self) {
+        if !self.wait_until(Self::has_room_for_answer, LINK_PAUSE_MAX).await {
+            self.note_slow_poppers();
+        }
+    }
+
+    /// Waits until `has_room` returns true. Returns false after the timeout.
+    async fn wait_until(&self, has_room: fn(&Self) -> bool, timeout: Duration) -> bool {
+        let room = async {
+            while !has_room(self) {
+                tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(timeout, room).await.is_ok()
     }
 }
 
@@ -283,22 +286,26 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn writes_wait_until_the_replies_to_earlier_writes_are_read_but_only_once_for_slow_readers()
-     {
+    async fn pops_wait_until_earlier_ones_are_read_but_only_once_for_slow_readers() {
         let clients = registry(2, LIMIT);
         let bytes = LIMIT / 2;
         let popped =
             BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..Default::default() };
         let [first, second] = [(); 2].map(|()| client(&clients, true));
-        let wait = || tokio::time::timeout(READ_PAUSE_MAX / 2, clients.wait_for_protected_room());
+        let wait = || tokio::time::timeout(REPLY_WAIT_MAX / 2, clients.wait_for_room_to_pop());
         clients.measured(&first, popped, false);
         assert!(wait().await.is_ok(), "one client alone delays no other");
         clients.measured(&second, popped, false);
         assert!(wait().await.is_err());
+        assert!(clients.has_room_for_answer(), "these replies may wait for an answer");
+        for reader in [&first, &second] {
+            clients.measured(reader, BufferUsage { unsent_bytes: bytes, ..popped }, false);
+        }
+        assert!(!clients.has_room_for_answer());
         clients.measured(&second, BufferUsage::default(), false);
         assert!(wait().await.is_ok());
         clients.measured(&second, popped, false);
-        clients.wait_for_protected_room().await;
+        clients.wait_for_room_to_pop().await;
         assert!(wait().await.is_ok());
     }
 

@@ -96,9 +96,11 @@ pub(super) struct BufferTotals {
     unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
-    /// The part of `reply_bytes` that no command waits for: the replies of the client that has the most, or the replies that slow
+    /// The part of `reply_bytes` that large reads do not wait for: the replies of the client that has the most, or the replies that slow
     /// readers have left unread.
     lasting_reply_bytes: AtomicU64,
+    /// The part of `protected_bytes` that pops do not wait for, by the rule of `lasting_reply_bytes`.
+    lasting_protected_bytes: AtomicU64,
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
     next_check_ms: AtomicU64,
     next_check_bytes: AtomicU64,
@@ -187,11 +189,6 @@ impl Clients {
         stats::get(&self.buffers.protected_bytes)
     }
 
-    /// Returns the bytes of the replies that clients could read now.
-    pub(super) fn unsent_bytes(&self) -> u64 {
-        stats::get(&self.buffers.unsent_bytes)
-    }
-
     /// Returns by how many bytes the buffers exceed a quarter of their limit.
     pub(super) fn shortage_bytes(&self) -> u64 {
         stats::get(&self.buffers.bytes).saturating_sub(self.buffer_bytes_max() as u64 / 4)
@@ -214,12 +211,23 @@ impl Clients {
         self.leave_room(&self.buffers.unsent_bytes)
     }
 
-    /// Returns whether the protected replies leave room for another large one. A write cannot be repeated, so it has to wait for that
-    /// room before it runs.
+    /// Returns whether the protected replies leave room for another large one. A pop cannot be repeated, so it waits for that room before
+    /// it runs.
     #[inline]
-    pub(crate) fn has_room_for_protected_reply(&self) -> bool {
-        stats::get(&self.buffers.protected_bytes) < LARGE_REPLY_BYTES as u64
-            || self.leave_room(&self.buffers.protected_bytes)
+    pub(crate) fn has_room_for_pop(&self) -> bool {
+        let bytes = self.protected_bytes();
+        bytes < LARGE_REPLY_BYTES as u64 || bytes <= self.room_for_pops()
+    }
+
+    /// Returns whether a link should read further answers, which may be the replies to pops. Only replies that clients could read now
+    /// stop a link, because the others may wait for one of its answers.
+    #[inline]
+    pub(crate) fn has_room_for_answer(&self) -> bool {
+        self.has_room_for_pop() || stats::get(&self.buffers.unsent_bytes) <= self.room_for_pops()
+    }
+
+    fn room_for_pops(&self) -> u64 {
+        self.buffer_bytes_max() as u64 / 4 + stats::get(&self.buffers.lasting_protected_bytes)
     }
 
     fn leave_room(&self, reply_bytes: &AtomicU64) -> bool {
@@ -232,10 +240,14 @@ impl Clients {
         stats::adjust(&self.buffers.reply_bytes, before, after);
     }
 
-    /// Notes that the present unread replies belong to slow readers, so that no command waits for them any more.
+    /// Notes that the present unread replies belong to slow readers, so that no read waits for them any more.
     pub(super) fn note_slow_readers(&self) {
-        let bytes = self.unsent_bytes().max(self.protected_bytes());
-        self.buffers.lasting_reply_bytes.store(bytes, Relaxed);
+        self.buffers.lasting_reply_bytes.store(stats::get(&self.buffers.unsent_bytes), Relaxed);
+    }
+
+    /// Notes that the present protected replies belong to slow readers, so that no pop and no link waits for them any more.
+    pub(super) fn note_slow_poppers(&self) {
+        self.buffers.lasting_protected_bytes.store(self.protected_bytes(), Relaxed);
     }
 
     /// Returns the number of connections that were closed to free their buffers.
@@ -297,6 +309,7 @@ impl Clients {
             ));
         }
         self.buffers.lasting_reply_bytes.fetch_min(stats::get(&self.buffers.reply_bytes), Relaxed);
+        self.buffers.lasting_protected_bytes.fetch_min(self.protected_bytes(), Relaxed);
         let next_bytes = self.buffer_bytes() + limit as u64 / CHECK_GROWTH_SHARE;
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
@@ -339,9 +352,12 @@ impl Clients {
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
         self.buffers.lasting_reply_bytes.fetch_max(largest_reply_bytes as u64, Relaxed);
+        self.buffers
+            .lasting_protected_bytes
+            .fetch_max(protected.largest_reply_bytes as u64, Relaxed);
         let mut protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
         if protected.victim.is_some_and(|((is_suspect, _), _)| !is_suspect) {
-            // All of these clients read. Further pops wait, but each link may still deliver the reply that it was receiving.
+            // None of these clients has stalled. Further pops wait, but each link may still deliver the reply that it was receiving.
             protected_limit *= 2;
         }
         unauthenticated

@@ -96,7 +96,9 @@ fn a_filtered_scan_shows_each_accepted_key_once_and_counts_all_entries() {
     let keyspace = Keyspace::new(0x5eed, |_| ());
     (0..3000).for_each(|number| put(&keyspace, number));
     let accepted: BTreeSet<_> = (0..3000).step_by(7).map(key).collect();
-    let (mut shown, mut live, mut position) = (Vec::new(), 0, Some(0));
+    let mut shown = Vec::new();
+    let mut live = 0;
+    let mut position = Some(0);
     while let Some(at) = position {
         let filter = |key: &[u8]| accepted.contains(key);
         let visit = |key: &[u8], _: EntryRef<'_>| shown.push(key.to_vec());
