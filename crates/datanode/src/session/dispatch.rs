@@ -115,7 +115,10 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if spec.is_write() {
-            if !node.clients.has_room_for_pop() && spec.may_pop() && !self.transaction.is_open() {
+            if !node.clients.has_room_for_pop()
+                && returns_values(spec)
+                && !self.transaction.is_open()
+            {
                 wait_for_room_to_pop(connection);
                 return BatchFlow::Hold;
             }
@@ -273,6 +276,11 @@ fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     // Only the cluster knows whether the client is an administrator.
     let needs_users = spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
     spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users
+}
+
+/// Returns whether a write counts as a pop, because it mainly returns stored values. LPOP and GETEX do, but SET and INCR do not.
+fn returns_values(spec: &Spec) -> bool {
+    spec.may_pop() || spec.flags.contains(Flags::ACCESS) && !spec.flags.contains(Flags::DENY_OOM)
 }
 
 /// Has a pop dispatched again when other clients have read their replies. A connection with unfinished commands first waits for those.
