@@ -13,6 +13,12 @@ FIGURES = (
     Figure("CPU per SET with a replica", 2, "replication", "SET P=1", "annulet-replica"),
     Figure("CPU per SET in a small cluster", 3, "forwarding", "SET P=1"),
     Figure("CPU per GET in a large cluster", 16, "scaling", "GET P=1"),
+    Figure("CPU per SET in production, with a cluster client", 3, "production", "SET P=1, 64 B", "annulet-sync-cluster-client"),
+    Figure("CPU per SET in production, with a plain client", 3, "production", "SET P=1, 64 B", "annulet-sync"),
+    Figure("p99 of a GET while keys are added", 1, "tail", "growth"),
+    Figure("p99 of a GET while keys are evicted", 1, "tail", "eviction"),
+    Figure("p99 of a GET while many keys expire", 1, "tail", "mass expiry"),
+    Figure("p99 of a GET beside deep pipelines", 1, "tail", "deep pipelines"),
 )
 
 
@@ -23,7 +29,8 @@ def rows(results):
         for record in results.records(figure.benchmark):
             key = record["test"], record["series"], record.get("nodes", figure.nodes)
             if "ratio" in record and key == (figure.test, figure.series, figure.nodes):
-                table.append([figure.text, str(figure.nodes), f"{record['ratio']:.1f}", f"`{figure.benchmark}`"])
+                ratio = f"{record['ratio']:.{1 if record['ratio'] >= 0.1 else 2}f}"
+                table.append([figure.text, str(figure.nodes), ratio, f"`{figure.benchmark}`"])
     pauses = {record["series"]: record["pause_s"] for record in results.records("failover")}
     if "annulet-replica" in pauses:
         ratio = pauses["annulet-replica"] / pauses["valkey-cluster-replica"]

@@ -8,6 +8,6 @@ from . import (commands, cpu, failover, forwarding, latency, memory, migration, 
                watchers, workers)
 
 # The benchmarks that the main README cites.
-README = (cpu, commands, memory, forwarding, replication, failover, scaling)
-PARTS = (*README, production, workers, latency, tail, persistence, migration, watchers)
+README = (cpu, commands, memory, forwarding, replication, failover, scaling, production, tail)
+PARTS = (*README, workers, latency, persistence, migration, watchers)
 GROUPS = {"readme": README, "all": PARTS}
