@@ -2,7 +2,8 @@
 //! defragmented, and when more keys are evicted because pages are half empty.
 //!
 //! The allocator keeps free pages for a second, which is good for values of one size that come and go. It is too long
-//! when large values replace many small ones: these leave free pages everywhere, but no range that is large enough. Near the limit of its container, a node therefore keeps none.
+//! when large values replace many small ones: these leave free pages everywhere, but no range that is large enough.
+//! Near the limit of its container, a node therefore keeps no free pages at all.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
