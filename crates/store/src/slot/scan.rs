@@ -53,7 +53,8 @@ impl ScanStep {
 
 impl Entries<'_> {
     /// Calls `visit` for some entries of `db` that have not expired, starting at `position`: 0 for the first step, then
-    /// the `next` of the previous step, on any node of the cluster. A step examines some dozen entries.
+    /// the `next` of the previous step, on any node of the cluster. A step usually examines about a dozen entries, and at
+    /// most those of one table.
     pub fn scan(
         &self,
         now: UnixMillis,

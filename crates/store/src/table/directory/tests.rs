@@ -179,12 +179,43 @@ impl Run<'_> {
         let shown = &mut self.shown;
         let visit = |key: &[u8], _: EntryRef<'_>| *shown.entry(key.to_vec()).or_default() += 1;
         let step = self.entries.scan(NOW, Db::default(), self.position, visit);
-        assert!(step.examined <= 64, "{step:?}");
+        assert!(self.shown.values().all(|times| *times == 1), "{step:?}");
         self.position = step.next.unwrap_or(0);
         if step.next.is_none() {
             assert!(self.stayed.iter().all(|key| self.shown.get(key) == Some(&1)));
         }
     }
+}
+
+/// SCAN followed by DEL removes keys in this order. The tables then merge, and the keys that stay have their home buckets in one block.
+#[test]
+fn a_block_that_is_crowded_after_removals_in_scan_order_shows_each_key_once() {
+    let mut examined_max = 0;
+    for seed in 0..8 {
+        let keyspace = Keyspace::new(seed, |_| ());
+        let mut guard = keyspace.lock(slot());
+        let mut entries = guard.entries();
+        let mut keys: Vec<_> = (0..6_000).map(key).collect();
+        keys.iter().for_each(|key| entries.put(NOW, db(0), key, b"", None));
+        keys.sort_by_key(|key| entries.position_of(db(0), key));
+        let mut live = keys.split_off(keys.len() - MERGED_ENTRIES_MAX);
+        keys.iter().for_each(|key| assert!(entries.remove(NOW, db(0), key)));
+        for number in 6_000..6_040 {
+            entries.put(NOW, db(0), &key(number), b"", None);
+            live.push(key(number));
+        }
+        let mut shown = Vec::new();
+        let mut next = Some(0);
+        while let Some(position) = next {
+            let step = entries.scan(NOW, db(0), position, |key, _| shown.push(key.to_vec()));
+            examined_max = examined_max.max(step.examined);
+            next = step.next;
+        }
+        shown.sort();
+        live.sort();
+        assert_eq!(shown, live);
+    }
+    assert!(examined_max > MERGED_ENTRIES_MAX, "a block was crowded: {examined_max}");
 }
 
 /// Few removals follow, or none, so the mass removal itself must merge tables over several levels.
