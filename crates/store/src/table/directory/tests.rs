@@ -104,6 +104,8 @@ struct Run<'a> {
     position: u64,
     stayed: HashSet<Vec<u8>>,
     shown: BTreeMap<Vec<u8>, u32>,
+    /// The most entries that one step of a scan may examine.
+    examined_max: usize,
     packed: usize,
 }
 
@@ -121,6 +123,8 @@ impl Run<'_> {
                 self.remove(db(number), &key(number));
             }),
             Step::RemoveInOrder { count } => {
+                // The entries that stay in a merged table may now all be in one block, besides those that any block may have.
+                self.examined_max = 64 + MERGED_ENTRIES_MAX;
                 let mut all: Vec<_> = self.model.keys().cloned().collect();
                 all.sort_by_key(|(db, key)| self.entries.position_of(*db, key));
                 all.iter().take(count).for_each(|(db, key)| self.remove(*db, key));
@@ -179,6 +183,7 @@ impl Run<'_> {
         let shown = &mut self.shown;
         let visit = |key: &[u8], _: EntryRef<'_>| *shown.entry(key.to_vec()).or_default() += 1;
         let step = self.entries.scan(NOW, Db::default(), self.position, visit);
+        assert!(step.examined <= self.examined_max, "{step:?}");
         assert!(self.shown.values().all(|times| *times == 1), "{step:?}");
         self.position = step.next.unwrap_or(0);
         if step.next.is_none() {
@@ -272,6 +277,7 @@ proptest! {
             position: 0,
             stayed: HashSet::new(),
             shown: BTreeMap::new(),
+            examined_max: 64,
             packed: 0,
         };
         run.target.reserve_keys(announced);
