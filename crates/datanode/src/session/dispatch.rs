@@ -119,7 +119,7 @@ impl RequestDispatcher {
                 && returns_values(spec)
                 && !self.transaction.is_open()
             {
-                wait_for_room_to_pop(connection);
+                wait_for_room_to_pop(connection, spec);
                 return BatchFlow::Hold;
             }
             connection.has_written = true;
@@ -283,16 +283,27 @@ fn returns_values(spec: &Spec) -> bool {
     spec.may_pop() || spec.flags.contains(Flags::ACCESS) && !spec.flags.contains(Flags::DENY_OOM)
 }
 
-/// Has a pop dispatched again when other clients have read their replies. A connection with unfinished commands first waits for those.
+/// Dispatches a pop again when other clients have read their replies. A connection with unfinished commands first waits for those.
+///
+/// A client that has closed its connection by then has probably timed out. Its pop is refused, because the data would be lost.
 #[cold]
-fn wait_for_room_to_pop(connection: &Connection) {
-    if connection.shared.is_idle() {
-        barrier::wait_for(&connection.shared, async |shared| {
-            tokio::select! {
-                biased;
-                () = shared.abandoned() => {}
-                () = shared.node.clients.wait_for_room_to_pop() => {}
-            }
-        });
+fn wait_for_room_to_pop(connection: &Connection, spec: &'static Spec) {
+    if !connection.shared.is_idle() {
+        return;
     }
+    let refuse = |connection: &mut Connection| {
+        let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
+        connection.reply_error(Some(spec), &Error::TryAgain { reason });
+        connection.session.closing = true;
+    };
+    barrier::wait_for(&connection.shared, async move |shared| {
+        tokio::select! {
+            biased;
+            () = shared.abandoned() => return,
+            () = shared.node.clients.wait_for_room_to_pop() => {}
+        }
+        if spec.may_pop() && shared.has_hung_up() {
+            shared.on_connection(refuse).await;
+        }
+    });
 }

@@ -311,4 +311,4 @@ impl Clients {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -252,6 +252,45 @@ async fn a_client_that_sends_all_of_a_request_beyond_the_buffer_budget_gets_the_
 }
 
 #[tokio::test]
+async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
+    use tokio::io::AsyncWriteExt;
+
+    use crate::state::clients::buffers::BufferUsage;
+
+    let member = member_in_a_small_container();
+    let clients = &member.node.clients;
+    let mut patient = Wire::to(&member.client).await;
+    patient.send(&request(&["RPUSH", "b", "first", "second"])).await;
+    patient.receives(b":2\r\n").await;
+    let bytes = clients.buffer_bytes_max();
+    let unread =
+        BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() };
+    for _ in 0..2 {
+        clients.measured(&crate::state::clients::tests::client(clients, true), unread, false);
+    }
+    // This wait is first in the queue and is not polled again, so the pops behind it cannot time out.
+    let mut first_in_queue = Box::pin(clients.wait_for_room_to_pop());
+    assert!(tokio::time::timeout(Duration::ZERO, &mut first_in_queue).await.is_err());
+
+    let mut leaving = Wire::to(&member.client).await;
+    leaving.send(&request(&["LPOP", "b"])).await;
+    member.waits(1).await;
+    leaving.0.shutdown().await.expect("a socket");
+    // The only worker sees the end of that input before the second of these requests.
+    for _ in 0..2 {
+        patient.send(&request(&["LLEN", "b"])).await;
+        patient.receives(b":2\r\n").await;
+    }
+    patient.send(&request(&["LPOP", "b"])).await;
+    member.waits(2).await;
+    drop(first_in_queue);
+    leaving.receives(b"-TRYAGAIN ").await;
+    patient.receives(b"$5\r\nfirst\r\n").await;
+    patient.send(&request(&["LLEN", "b"])).await;
+    patient.receives(b":1\r\n").await;
+}
+
+#[tokio::test]
 async fn commands_beyond_the_buffer_budget_fail_and_change_nothing() {
     let member = member_in_a_small_container();
     let mut client = Wire::to(&member.client).await;
