@@ -46,6 +46,13 @@ pub struct ScanRun {
     pub live: usize,
 }
 
+impl ScanRun {
+    fn count_visited(&mut self, entries: usize) {
+        self.examined += entries;
+        self.live += entries;
+    }
+}
+
 impl ScanStep {
     /// Number of bits of a scan position.
     pub const POSITION_BITS: u32 = POSITION_BITS;
@@ -91,16 +98,20 @@ impl Entries<'_> {
     ) -> ScanRun {
         let (_, table) = self.tables.at(position);
         let mut run = ScanRun { next: None, examined: 0, live: 0 };
-        let select = |run: &mut ScanRun, entry: &Entry, is_counted: bool| {
+        // An accepted key is counted when it is visited. The block of any other key is unknown, so it is counted where it is stored.
+        let select = |run: &mut ScanRun, entry: &Entry, is_stored_here: bool| {
             let is_live = entry.db() == db && !entry.is_expired(now);
+            let is_accepted = is_live && filter(entry.key());
+            let is_counted = is_stored_here & !is_accepted;
             run.examined += usize::from(is_counted);
             run.live += usize::from(is_counted & is_live);
-            is_live && filter(entry.key())
+            is_accepted
         };
         let mut next = position;
         if position == table.start && is_visited_whole(table, wanted) {
             for entry in bucket::entries(table.rows) {
                 if select(&mut run, entry, true) {
+                    run.count_visited(1);
                     visit(entry.key(), EntryRef(entry));
                 }
             }
@@ -109,11 +120,14 @@ impl Entries<'_> {
         let mut key_bytes = 0;
         // The run ends with the table, so that the next table can be visited as a whole.
         while next < table.end() {
-            let select = |entry: &Entry, is_counted| select(&mut run, entry, is_counted);
+            let mut visited = 0;
+            let select = |entry: &Entry, is_stored_here| select(&mut run, entry, is_stored_here);
             next = self.filtered_block(next, select, |_, _, entry| {
+                visited += 1;
                 key_bytes += entry.key().len();
                 visit(entry.key(), EntryRef(entry));
             });
+            run.count_visited(visited);
             if run.examined >= wanted.min(RUN_ENTRIES_MAX) || key_bytes >= RUN_KEY_BYTES_MAX {
                 break;
             }

@@ -92,6 +92,21 @@ fn runs_of_any_length_show_each_entry_once_while_the_table_grows() {
 }
 
 #[test]
+fn a_run_without_a_filter_counts_exactly_the_keys_that_it_shows() {
+    let keyspace = Keyspace::new(0x5eed, |_| ());
+    (0..3000).for_each(|number| put(&keyspace, number));
+    let mut position = Some(0);
+    while let Some(at) = position {
+        let mut shown = 0;
+        let mut guard = keyspace.lock(slot());
+        let run =
+            guard.entries().scan_many(NOW, Db::default(), at, 20, |_| true, |_, _| shown += 1);
+        assert_eq!((run.examined, run.live), (shown, shown));
+        position = run.next;
+    }
+}
+
+#[test]
 fn a_filtered_scan_shows_each_accepted_key_once_and_counts_all_entries() {
     let keyspace = Keyspace::new(0x5eed, |_| ());
     (0..3000).for_each(|number| put(&keyspace, number));
