@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 
 use super::{Memory, nominal_max};
 use crate::config::Config;
+use crate::state::buffer_budget::BudgetInputs;
 use crate::state::memory_levels as levels;
 
 /// Entries are defragmented after their memory was fragmented for this many seconds in a row.
@@ -176,19 +177,8 @@ impl ResidentMemory {
 impl Memory {
     /// Logs a warning if a full node would have too little memory for buffers.
     pub(crate) fn warn_of_little_room(&self) {
-        let inputs = *self.budget_inputs.lock();
-        if inputs.maxmemory > 0 && inputs.safe_maxmemory() < ADVISED_BYTES_MIN {
-            tracing::warn!(
-                "the node has only {} MiB in all, so the system may kill it. Give it at least 256 MiB",
-                inputs.node_bytes >> 20,
-            );
-        } else if inputs.maxmemory > inputs.safe_maxmemory() {
-            tracing::warn!(
-                "maxmemory is {} MiB, and the node has {} MiB in all. Once it is full, large requests may be refused, and the system may kill the node. Set maxmemory to at most {} MiB, or give the node more memory",
-                inputs.maxmemory >> 20,
-                inputs.node_bytes >> 20,
-                inputs.safe_maxmemory() >> 20,
-            );
+        if let Some(warning) = little_room_warning(*self.budget_inputs.lock()) {
+            tracing::warn!("{warning}");
         }
     }
 
@@ -243,16 +233,33 @@ impl Memory {
     }
 }
 
+/// Returns the warning for a node that would have too little memory for buffers once it is full.
+fn little_room_warning(inputs: BudgetInputs) -> Option<String> {
+    let [maxmemory_mib, node_mib, safe_mib] =
+        [inputs.maxmemory, inputs.node_bytes, inputs.safe_maxmemory()].map(|bytes| bytes >> 20);
+    if inputs.maxmemory > 0 && inputs.safe_maxmemory() < ADVISED_BYTES_MIN {
+        return Some(format!(
+            "the node has only {node_mib} MiB in all, so the system may kill it. Give it at least 256 MiB"
+        ));
+    }
+    (inputs.maxmemory > inputs.safe_maxmemory()).then(|| format!(
+        "maxmemory is {maxmemory_mib} MiB, and the node has {node_mib} MiB in all. Once it is full, large requests may be refused, and the system may kill the node. Set maxmemory to at most {safe_mib} MiB, or give the node more memory"
+    ))
+}
+
 /// Turns huge pages off, until the process ends, if `maxmemory` leaves too little room for them.
 pub(super) fn check_room_for_huge_pages(config: &Config) {
-    let process_bytes = process::memory_limit_bytes();
-    let key_bytes_max = match nominal_max(config) {
+    if !has_room_for_huge_pages(process::memory_limit_bytes(), nominal_max(config)) {
+        process::disable_huge_pages();
+    }
+}
+
+fn has_room_for_huge_pages(process_bytes: u64, maxmemory: u64) -> bool {
+    let key_bytes_max = match maxmemory {
         0 => levels::AUTO_MAXMEMORY.of(process_bytes),
         bytes => bytes,
     };
-    if process_bytes.saturating_sub(key_bytes_max) < levels::HUGE_PAGES_ROOM_BYTES {
-        process::disable_huge_pages();
-    }
+    process_bytes.saturating_sub(key_bytes_max) >= levels::HUGE_PAGES_ROOM_BYTES
 }
 
 #[cfg(test)]
@@ -265,6 +272,24 @@ mod tests {
         let resident = ResidentMemory::default();
         resident.note_empty(20 * MB);
         resident
+    }
+
+    #[test]
+    fn a_node_with_little_room_advises_a_limit_that_ends_the_warning() {
+        let warning = |node_mib: u64, maxmemory_mib: u64| {
+            let (node_bytes, maxmemory) = (node_mib << 20, maxmemory_mib << 20);
+            little_room_warning(BudgetInputs { node_bytes, maxmemory, ..BudgetInputs::default() })
+        };
+        assert!(warning(256, 200).is_some_and(|text| text.contains("at most 180 MiB")));
+        assert!(warning(64, 10).is_some_and(|text| text.contains("at least 256 MiB")));
+        assert_eq!([warning(256, 180), warning(256, 0), warning(512, 358)], [None, None, None]);
+    }
+
+    #[test]
+    fn huge_pages_need_512_mib_beyond_the_keys() {
+        let mib = [(512, 358), (1024, 513), (1024, 0), (1024, 4096), (1024, 512), (2048, 0)];
+        let has_room = mib.map(|(process, max)| has_room_for_huge_pages(process << 20, max << 20));
+        assert_eq!(has_room, [false, false, false, false, true, true]);
     }
 
     #[test]
