@@ -13,7 +13,7 @@ use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::pubsub::broker::Publication;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
-use crate::state::clients::admission::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
 use crate::state::stats::{CallReport, Lookups};

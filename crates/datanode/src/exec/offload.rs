@@ -21,6 +21,7 @@ use crate::exec::invoke::Invocation;
 use crate::exec::locked_slots::LockedSlots;
 use crate::gated::Gated;
 use crate::node::Node;
+use crate::state::clients::reply_room::ReplyWaiter;
 use crate::state::slots::busy::{OffloadedCall, busy_error};
 use crate::state::stall::Stall;
 use crate::state::stats::{CallReport, Completion};
@@ -57,7 +58,7 @@ pub(crate) async fn run(
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
         if reads_snapshot && may_wait_for_room {
-            node.clients.wait_for_reply_room().await;
+            node.clients.wait_for_room(ReplyWaiter::Read).await;
         }
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;

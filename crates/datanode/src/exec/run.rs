@@ -14,7 +14,7 @@ use crate::exec::invoke::Invocation;
 use crate::gated::Executed;
 use crate::memory::spill::Readmission;
 use crate::node::Node;
-use crate::state::clients::admission::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::lock_time::measured;
 use crate::state::stall::Stall;
 

@@ -22,6 +22,7 @@ use super::routing::{chunked, start};
 use crate::exec::call::slots_of;
 use crate::exec::run;
 use crate::node::Node;
+use crate::state::clients::reply_room::ReplyWaiter;
 
 /// Decides how each request of one connection runs, and starts it. It owns the connection's state for MULTI, pub/sub, CLIENT TRACKING
 /// and MONITOR, because these features change how a request runs.
@@ -115,7 +116,7 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if spec.is_write() {
-            if !node.clients.has_room_for_pop()
+            if !node.clients.has_room(ReplyWaiter::Pop)
                 && returns_values(spec)
                 && !self.transaction.is_open()
             {
@@ -300,7 +301,7 @@ fn wait_for_room_to_pop(connection: &Connection, spec: &'static Spec) {
         tokio::select! {
             biased;
             () = shared.abandoned() => return,
-            () = shared.node.clients.wait_for_room_to_pop() => {}
+            _ = shared.node.clients.wait_in_turn(ReplyWaiter::Pop) => {}
         }
         if spec.may_pop() && shared.has_hung_up() {
             shared.on_connection(refuse).await;

@@ -5,6 +5,7 @@ pub(crate) mod buffers;
 pub(crate) mod graceful_close;
 mod parking;
 pub(crate) mod pause;
+pub(crate) mod reply_room;
 mod unblock;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::admission::BufferAdmission;
 use self::buffers::{BufferTotals, ClientBuffers};
 use self::graceful_close::GracefulClose;
+use self::reply_room::ReplyRoom;
 use self::unblock::BlockState;
 use super::buffer_budget::BufferBudget;
 
@@ -149,6 +151,8 @@ pub(crate) struct Clients {
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
     closes_consumers: AtomicBool,
     buffers: BufferTotals,
+    room_for_reads: ReplyRoom,
+    room_for_pops: ReplyRoom,
     budget: Arc<BufferBudget>,
 }
 
@@ -180,6 +184,8 @@ impl Clients {
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
             buffers: BufferTotals::default(),
+            room_for_reads: ReplyRoom::default(),
+            room_for_pops: ReplyRoom::default(),
             budget,
         }
     }

@@ -256,21 +256,21 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     use tokio::io::AsyncWriteExt;
 
     use crate::state::clients::buffers::BufferUsage;
+    use crate::state::clients::reply_room::ReplyWaiter;
 
     let member = member_in_a_small_container();
     let clients = &member.node.clients;
     let mut patient = Wire::to(&member.client).await;
     patient.send(&request(&["RPUSH", "b", "first", "second"])).await;
     patient.receives(b":2\r\n").await;
+    // The pops behind this turn cannot time out.
+    let first_in_queue = clients.wait_in_turn(ReplyWaiter::Pop).await;
     let bytes = clients.buffer_bytes_max();
     let unread =
         BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() };
     for _ in 0..2 {
         clients.measured(&crate::state::clients::tests::client(clients, true), unread, false);
     }
-    // This wait is first in the queue and is not polled again, so the pops behind it cannot time out.
-    let mut first_in_queue = Box::pin(clients.wait_for_room_to_pop());
-    assert!(tokio::time::timeout(Duration::ZERO, &mut first_in_queue).await.is_err());
 
     let mut leaving = Wire::to(&member.client).await;
     leaving.send(&request(&["LPOP", "b"])).await;

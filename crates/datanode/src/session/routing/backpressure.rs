@@ -2,7 +2,6 @@
 //!
 //! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_net::clock;
@@ -13,7 +12,7 @@ use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::clients::admission::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_room::{LARGE_REPLY_BYTES, ReplyWaiter};
 
 /// Forwarding pauses while this many bytes of replies wait for the client to read them.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -161,16 +160,10 @@ pub(super) async fn wait_for_reply_room(
     if let Some(permit) = permit {
         permit.wait_until_next(shared).await;
     }
-    let clients = &shared.node.clients;
-    let wait = async {
-        let turn = Arc::clone(&clients.admission.repeated_reads).lock_owned().await;
-        clients.wait_for_reply_room().await;
-        turn
-    };
     let turn = tokio::select! {
         biased;
         () = shared.abandoned() => return None,
-        turn = wait => turn,
+        turn = shared.node.clients.wait_in_turn(ReplyWaiter::Read) => turn,
     };
     let (sender, dropped) = oneshot::channel();
     tokio::task::spawn_local(async move {

@@ -15,7 +15,7 @@ use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::clients::admission::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::stats::CallReport;
 
 /// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.

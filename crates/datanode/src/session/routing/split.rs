@@ -35,7 +35,7 @@ use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::{Retry, WaitReason};
 use crate::state::clients::Clients;
-use crate::state::clients::admission::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify::Signal;

@@ -25,8 +25,6 @@ use super::Clients;
 /// A request below this size needs no turn. While memory is short, one read takes at most this many bytes, so the read that ends a large
 /// request cannot bring in another large one.
 pub(crate) const SMALL_REQUEST_BYTES: usize = 16 * 1024;
-/// A reply of at least this many bytes is large.
-pub(crate) const LARGE_REPLY_BYTES: usize = 64 * 1024;
 /// The number of queues for owners. In a larger cluster, several owners share a queue.
 const OWNER_QUEUES: usize = 64;
 /// How often a connection that has or awaits a turn checks the memory and the clock.
@@ -36,12 +34,6 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const FIRST_TURN_PACE: (usize, u64) = (SMALL_REQUEST_BYTES, 50);
 /// The pace once the client has sent this many bytes in its turn, and in later turns. A client on a slow network can keep it.
 const LATER_TURN_PACE: (usize, u64) = (256 * 1024, 2000);
-/// A command waits at most this long for room for its reply. The replies that are still unread then count as those of slow readers.
-const REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
-/// A link to another node pauses at most this long for room. That is well below the lease of pub/sub, whose messages use the link too.
-const LINK_PAUSE_MAX: Duration = Duration::from_millis(200);
-/// How often a waiting task checks for room.
-const REPLY_CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The queues in which the connections of a node wait for memory. All of them are first in, first out.
 #[derive(Debug)]
@@ -49,10 +41,6 @@ pub(crate) struct BufferAdmission {
     /// The queues of large requests: one for each owner, and a last one for the requests whose keys have several owners or none.
     by_owner: [Arc<Mutex<()>>; OWNER_QUEUES + 1],
     common: Arc<Mutex<()>>,
-    /// The queue of forwarded reads that are repeated because there was no room for their large replies.
-    pub(crate) repeated_reads: Arc<Mutex<()>>,
-    /// The queue of the pops that wait for room for their replies.
-    pops: Mutex<()>,
     pub(crate) fetches: FetchAdmission,
 }
 
@@ -61,8 +49,6 @@ impl Default for BufferAdmission {
         Self {
             by_owner: std::array::from_fn(|_| Arc::default()),
             common: Arc::default(),
-            repeated_reads: Arc::default(),
-            pops: Mutex::default(),
             fetches: FetchAdmission::default(),
         }
     }
@@ -101,39 +87,6 @@ impl Clients {
             bytes if bytes <= self.budget.request_bytes_max() / 2 => 1,
             _ => 2,
         }
-    }
-
-    /// Waits until there is [room for a large reply](Self::has_room_for_next_reply), but only for a limited time. Cancel safe.
-    pub(crate) async fn wait_for_reply_room(&self) {
-        if !self.wait_until(Self::has_room_for_next_reply, REPLY_WAIT_MAX).await {
-            self.note_slow_readers();
-        }
-    }
-
-    /// Waits in turn until there is [room for a pop](Self::has_room_for_pop). The time limit starts when the task is first in the queue,
-    /// because otherwise all pops would time out together. Cancel safe.
-    pub(crate) async fn wait_for_room_to_pop(&self) {
-        let _turn = self.admission.pops.lock().await;
-        if !self.wait_until(Self::has_room_for_pop, REPLY_WAIT_MAX).await {
-            self.note_slow_poppers();
-        }
-    }
-
-    /// Waits briefly until there is [room for an answer](Self::has_room_for_answer) of another node. Cancel safe.
-    pub(crate) async fn wait_for_room_for_answer(&self) {
-        if !self.wait_until(Self::has_room_for_answer, LINK_PAUSE_MAX).await {
-            self.note_slow_poppers();
-        }
-    }
-
-    /// Waits until `has_room` returns true. Returns false after the timeout.
-    async fn wait_until(&self, has_room: fn(&Self) -> bool, timeout: Duration) -> bool {
-        let room = async {
-            while !has_room(self) {
-                tokio::time::sleep(REPLY_CHECK_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(timeout, room).await.is_ok()
     }
 }
 
@@ -267,46 +220,6 @@ mod tests {
         assert_eq!(poll(&clients, 0, [&mut same_owner, &mut other]), [Waiting, Admitted]);
         clients.measured(&all, admitted(0), false);
         assert_eq!(poll(&clients, 0, [&mut same_owner]), [Admitted]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn slow_readers_delay_large_reads_only_once() {
-        let clients = registry(2, LIMIT);
-        let bytes = LIMIT / 2;
-        let unread =
-            BufferUsage { bytes, reply_bytes: bytes, unsent_bytes: bytes, ..Default::default() };
-        for _ in 0..2 {
-            clients.measured(&client(&clients, true), unread, false);
-        }
-        let wait = || tokio::time::timeout(REPLY_WAIT_MAX / 4 * 3, clients.wait_for_reply_room());
-        assert!(wait().await.is_err());
-        clients.wait_for_reply_room().await;
-        clients.keep_to_limit();
-        assert!(wait().await.is_ok());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn pops_wait_until_earlier_ones_are_read_but_only_once_for_slow_readers() {
-        let clients = registry(2, LIMIT);
-        let bytes = LIMIT / 2;
-        let popped =
-            BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..Default::default() };
-        let [first, second] = [(); 2].map(|()| client(&clients, true));
-        let wait = || tokio::time::timeout(REPLY_WAIT_MAX / 2, clients.wait_for_room_to_pop());
-        clients.measured(&first, popped, false);
-        assert!(wait().await.is_ok(), "one client alone delays no other");
-        clients.measured(&second, popped, false);
-        assert!(wait().await.is_err());
-        assert!(clients.has_room_for_answer(), "these replies may wait for an answer");
-        for reader in [&first, &second] {
-            clients.measured(reader, BufferUsage { unsent_bytes: bytes, ..popped }, false);
-        }
-        assert!(!clients.has_room_for_answer());
-        clients.measured(&second, BufferUsage::default(), false);
-        assert!(wait().await.is_ok());
-        clients.measured(&second, popped, false);
-        clients.wait_for_room_to_pop().await;
-        assert!(wait().await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]

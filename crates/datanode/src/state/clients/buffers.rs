@@ -7,8 +7,8 @@
 //! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
 //!
 //! The reply to a write may be the only copy of what it has popped. Such replies are *protected*: a stall does not close their client,
-//! and they have a limit of their own. While many of them are unread, further pops wait, and so do the links that bring replies from other
-//! nodes. Clients that have not authenticated share a small limit.
+//! and they have a limit of their own. Commands [wait for room](super::reply_room) long before replies reach a limit. Clients that have not
+//! authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use annulet_net::{LogRateLimiter, clock};
 use tokio::sync::Notify;
 
-use super::admission::{LARGE_REPLY_BYTES, SMALL_REQUEST_BYTES};
+use super::admission::SMALL_REQUEST_BYTES;
 use super::{Client, Clients};
 use crate::state::buffer_budget::BufferClass;
 use crate::state::stats;
@@ -96,11 +96,6 @@ pub(super) struct BufferTotals {
     unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
-    /// The part of `reply_bytes` that large reads do not wait for: the replies of the client that has the most, or the replies that slow
-    /// readers have left unread.
-    lasting_reply_bytes: AtomicU64,
-    /// The part of `protected_bytes` that pops do not wait for, by the rule of `lasting_reply_bytes`.
-    lasting_protected_bytes: AtomicU64,
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
     next_check_ms: AtomicU64,
     next_check_bytes: AtomicU64,
@@ -184,7 +179,20 @@ impl Clients {
         self.budget.limit(BufferClass::Clients) as usize
     }
 
+    /// Returns the bytes of the replies of all clients.
+    #[inline]
+    pub(super) fn reply_bytes(&self) -> u64 {
+        stats::get(&self.buffers.reply_bytes)
+    }
+
+    /// Returns the bytes of the replies that clients could read now.
+    #[inline]
+    pub(super) fn unsent_bytes(&self) -> u64 {
+        stats::get(&self.buffers.unsent_bytes)
+    }
+
     /// Returns the bytes of the protected replies of all clients.
+    #[inline]
     pub(crate) fn protected_bytes(&self) -> u64 {
         stats::get(&self.buffers.protected_bytes)
     }
@@ -199,55 +207,9 @@ impl Clients {
         self.shortage_bytes() > 0
     }
 
-    /// Returns whether the replies in the buffers leave room for more large ones. One client alone cannot take that room.
-    #[inline]
-    pub(crate) fn has_room_for_large_replies(&self) -> bool {
-        self.leave_room(&self.buffers.reply_bytes)
-    }
-
-    /// Returns whether there is room for a large reply that its client can read at once. Replies that wait for an earlier one do not
-    /// count here, because they may wait for this one.
-    pub(super) fn has_room_for_next_reply(&self) -> bool {
-        self.leave_room(&self.buffers.unsent_bytes)
-    }
-
-    /// Returns whether the protected replies leave room for another large one. A pop cannot be repeated, so it waits for that room before
-    /// it runs.
-    #[inline]
-    pub(crate) fn has_room_for_pop(&self) -> bool {
-        let bytes = self.protected_bytes();
-        bytes < LARGE_REPLY_BYTES as u64 || bytes <= self.room_for_pops()
-    }
-
-    /// Returns whether a link should read further answers, which may be the replies to pops. Only replies that clients could read now
-    /// stop a link, because the others may wait for one of its answers.
-    #[inline]
-    pub(crate) fn has_room_for_answer(&self) -> bool {
-        self.has_room_for_pop() || stats::get(&self.buffers.unsent_bytes) <= self.room_for_pops()
-    }
-
-    fn room_for_pops(&self) -> u64 {
-        self.buffer_bytes_max() as u64 / 4 + stats::get(&self.buffers.lasting_protected_bytes)
-    }
-
-    fn leave_room(&self, reply_bytes: &AtomicU64) -> bool {
-        let room = self.buffer_bytes_max() as u64 / 4;
-        stats::get(reply_bytes) <= room + stats::get(&self.buffers.lasting_reply_bytes)
-    }
-
     /// Notes that the large parts of a reply from several owners take `after` bytes instead of `before`.
     pub(crate) fn note_merging(&self, before: usize, after: usize) {
         stats::adjust(&self.buffers.reply_bytes, before, after);
-    }
-
-    /// Notes that the present unread replies belong to slow readers, so that no read waits for them any more.
-    pub(super) fn note_slow_readers(&self) {
-        self.buffers.lasting_reply_bytes.store(stats::get(&self.buffers.unsent_bytes), Relaxed);
-    }
-
-    /// Notes that the present protected replies belong to slow readers, so that no pop and no link waits for them any more.
-    pub(super) fn note_slow_poppers(&self) {
-        self.buffers.lasting_protected_bytes.store(self.protected_bytes(), Relaxed);
     }
 
     /// Returns the number of connections that were closed to free their buffers.
@@ -308,8 +270,8 @@ impl Clients {
                 "closed a client to free its buffers: it does not read its replies, or does not finish its request"
             ));
         }
-        self.buffers.lasting_reply_bytes.fetch_min(stats::get(&self.buffers.reply_bytes), Relaxed);
-        self.buffers.lasting_protected_bytes.fetch_min(self.protected_bytes(), Relaxed);
+        self.room_for_reads.lower_lasting(self.reply_bytes());
+        self.room_for_pops.lower_lasting(self.protected_bytes());
         let next_bytes = self.buffer_bytes() + limit as u64 / CHECK_GROWTH_SHARE;
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
@@ -351,10 +313,8 @@ impl Clients {
             }
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
-        self.buffers.lasting_reply_bytes.fetch_max(largest_reply_bytes as u64, Relaxed);
-        self.buffers
-            .lasting_protected_bytes
-            .fetch_max(protected.largest_reply_bytes as u64, Relaxed);
+        self.room_for_reads.raise_lasting(largest_reply_bytes as u64);
+        self.room_for_pops.raise_lasting(protected.largest_reply_bytes as u64);
         let mut protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
         if protected.victim.is_some_and(|((is_suspect, _), _)| !is_suspect) {
             // None of these clients has stalled. Further pops wait, but each link may still deliver the reply that it was receiving.
