@@ -15,7 +15,7 @@ use self::sim as system;
 
 pub use self::system::{
     DetachedTcpStream, ReservedPort, TcpListener, TcpStream, all_sent, descriptor, is_loopback,
-    limit_unsent, reserve, tune,
+    is_read_closed, limit_unsent, reserve, tune,
 };
 
 use std::io;

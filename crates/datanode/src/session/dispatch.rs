@@ -286,13 +286,18 @@ fn returns_values(spec: &Spec) -> bool {
 
 /// Dispatches a pop again when other clients have read their replies. A connection with unfinished commands first waits for those.
 ///
-/// A client that has closed its connection by then has probably timed out. Its pop is refused, because the data would be lost.
+/// A client that has closed its connection by then has probably timed out. A command that [may remove data](Spec::may_pop) is then
+/// refused, because the data would be lost.
 #[cold]
 fn wait_for_room_to_pop(connection: &Connection, spec: &'static Spec) {
     if !connection.shared.is_idle() {
         return;
     }
-    let refuse = |connection: &mut Connection| {
+    let refuse_if_closed = |connection: &mut Connection| {
+        // While memory is short, the connection does not read to the end of a long pipeline.
+        if !connection.shared.has_hung_up() && !connection.socket.is_read_closed() {
+            return;
+        }
         let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
         connection.reply_error(Some(spec), &Error::TryAgain { reason });
         connection.session.closing = true;
@@ -303,8 +308,8 @@ fn wait_for_room_to_pop(connection: &Connection, spec: &'static Spec) {
             () = shared.abandoned() => return,
             _ = shared.node.clients.wait_in_turn(ReplyWaiter::Pop) => {}
         }
-        if spec.may_pop() && shared.has_hung_up() {
-            shared.on_connection(refuse).await;
+        if spec.may_pop() {
+            shared.on_connection(refuse_if_closed).await;
         }
     });
 }

@@ -272,19 +272,27 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
         clients.measured(&crate::state::clients::tests::client(clients, true), unread, false);
     }
 
-    let mut leaving = Wire::to(&member.client).await;
-    leaving.send(&request(&["LPOP", "b"])).await;
-    member.waits(1).await;
-    leaving.0.shutdown().await.expect("a socket");
-    // The only worker sees the end of that input before the second of these requests.
+    // The node does not read to the end of the long pipeline while memory is short.
+    let long_write = request(&["SET", "b:1", &"x".repeat(48 * 1024)]);
+    let mut leaving = Vec::new();
+    for rest in [&[][..], &long_write] {
+        let mut wire = Wire::to(&member.client).await;
+        wire.send(&[&request(&["LPOP", "b"]), rest].concat()).await;
+        member.waits(leaving.len() as u64 + 1).await;
+        wire.0.shutdown().await.expect("a socket");
+        leaving.push(wire);
+    }
+    // The only worker sees the end of those inputs before the second of these requests.
     for _ in 0..2 {
         patient.send(&request(&["LLEN", "b"])).await;
         patient.receives(b":2\r\n").await;
     }
     patient.send(&request(&["LPOP", "b"])).await;
-    member.waits(2).await;
+    member.waits(3).await;
     drop(first_in_queue);
-    leaving.receives(b"-TRYAGAIN ").await;
+    for wire in &mut leaving {
+        wire.receives(b"-TRYAGAIN ").await;
+    }
     patient.receives(b"$5\r\nfirst\r\n").await;
     patient.send(&request(&["LLEN", "b"])).await;
     patient.receives(b":1\r\n").await;

@@ -5,9 +5,12 @@ mod listener;
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use socket2::{Domain, Protocol, Socket, TcpKeepalive, Type};
+use tokio::io::Interest;
 
 pub use listener::TcpListener;
 pub use tokio::net::TcpStream;
@@ -148,6 +151,13 @@ pub fn all_sent(stream: &TcpStream) -> impl Future<Output = io::Result<()>> + us
         socket.set_tcp_notsent_lowat(1)?;
         TcpStream::from_std(socket.into())?.writable().await
     }
+}
+
+/// Returns whether the runtime has seen that the peer has closed its sending side, even if bytes before that end are still unread.
+pub fn is_read_closed(stream: &TcpStream) -> bool {
+    let ready =
+        pin!(stream.ready(Interest::READABLE)).poll(&mut Context::from_waker(Waker::noop()));
+    matches!(ready, Poll::Ready(Ok(ready)) if ready.is_read_closed())
 }
 
 /// Returns the connection's file descriptor.
