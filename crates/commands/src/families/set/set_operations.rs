@@ -72,7 +72,7 @@ pub(crate) const SUNIONSTORE: Spec = Spec {
         .and(Flags::OVERWRITE)
         .and(Flags::UPDATE)
         .and(Flags::READS_ACROSS_SLOTS),
-    run: Run::Keys(|cx, args, reply| store(cx, args, reply, union)),
+    run: Run::Keys(|cx, args, reply| store(cx, args, reply, all_members)),
     extras: &Extras { sources: SourceRule::Whole, ..*SINTERSTORE.extras },
     ..SINTERSTORE
 };
@@ -109,7 +109,7 @@ impl Operand {
     }
 }
 
-/// Combines sets, empty ones for missing keys, and passes each member to `emit` once, until that returns false. Fails before it
+/// Combines sets, empty ones for missing keys, and passes each member to `emit`, until that returns false. Fails before it
 /// begins if it has to be offloaded.
 type SetOperation = fn(&mut Context<'_>, &[Rc<Operand>], &mut dyn FnMut(&[u8]) -> bool) -> Outcome;
 
@@ -138,6 +138,17 @@ fn union(
     let mut seen = HashSet::new();
     let mut members = sets.iter().flat_map(|set| set.view().iter());
     let _ = members.all(|member| !seen.insert(member) || emit(member));
+    Ok(())
+}
+
+/// The union for a result that drops duplicates by itself: it may pass a member to `emit` several times.
+fn all_members(
+    cx: &mut Context<'_>,
+    sets: &[Rc<Operand>],
+    emit: &mut dyn FnMut(&[u8]) -> bool,
+) -> Outcome {
+    budget(cx, sets, 1)?;
+    let _ = sets.iter().flat_map(|set| set.view().iter()).all(emit);
     Ok(())
 }
 
@@ -283,7 +294,7 @@ mod tests {
         }
         let large = Rc::new(Operand { set: large, omitted_members: 0 });
         let sets = vec![large; 4];
-        for combine in [intersection, union, difference] {
+        for combine in [intersection, union, all_members, difference] {
             let mut cx = empty_context();
             cx.limit_cost();
             assert_eq!(
