@@ -151,8 +151,8 @@ pub(crate) struct Clients {
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
     closes_consumers: AtomicBool,
     buffers: BufferTotals,
-    room_for_reads: ReplyRoom,
-    room_for_pops: ReplyRoom,
+    /// One for each [`ReplyWaiter`](reply_room::ReplyWaiter).
+    reply_rooms: [ReplyRoom; 3],
     budget: Arc<BufferBudget>,
 }
 
@@ -184,8 +184,7 @@ impl Clients {
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
             buffers: BufferTotals::default(),
-            room_for_reads: ReplyRoom::default(),
-            room_for_pops: ReplyRoom::default(),
+            reply_rooms: Default::default(),
             budget,
         }
     }

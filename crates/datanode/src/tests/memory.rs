@@ -268,9 +268,8 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     let bytes = clients.buffer_bytes_max();
     let unread =
         BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() };
-    for _ in 0..2 {
-        clients.measured(&crate::state::clients::tests::client(clients, true), unread, false);
-    }
+    let readers = [(); 2].map(|()| crate::state::clients::tests::client(clients, true));
+    readers.iter().for_each(|reader| clients.measured(reader, unread, false));
 
     // The node does not read to the end of the long pipeline while memory is short.
     let long_write = request(&["SET", "b:1", &"x".repeat(48 * 1024)]);
@@ -289,6 +288,7 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     }
     patient.send(&request(&["LPOP", "b"])).await;
     member.waits(3).await;
+    clients.measured(&readers[0], BufferUsage::default(), false);
     drop(first_in_queue);
     for wire in &mut leaving {
         wire.receives(b"-TRYAGAIN ").await;

@@ -333,7 +333,7 @@ impl PeerLink {
                     }
                     if !node.clients.has_room(ReplyWaiter::Link) {
                         // The next answer may be a large popped value, which cannot be dropped. The other node keeps it meanwhile.
-                        // Nothing is sent during the wait either, because the answers would only pile up there.
+                        // Nothing is sent during the wait either, because the answers would only pile up at the other node.
                         Box::pin(node.clients.wait_for_room(ReplyWaiter::Link)).await;
                     }
                     time_slice::turn().await;

@@ -6,9 +6,9 @@
 //! | more than a quarter of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
 //! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
 //!
-//! The reply to a write may be the only copy of what it has popped. Such replies are *protected*: a stall does not close their client,
-//! and they have a limit of their own. Commands [wait for room](super::reply_room) long before replies reach a limit. Clients that have not
-//! authenticated share a small limit.
+//! The reply to a write may be the only copy of what it has popped. So all replies of a connection with an unanswered write are *protected*,
+//! and have a limit of their own. At that limit, pops [wait](super::reply_room) and a client that has stalled is closed. Other clients are
+//! closed only at twice the limit. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -20,6 +20,7 @@ use annulet_net::{LogRateLimiter, clock};
 use tokio::sync::Notify;
 
 use super::admission::SMALL_REQUEST_BYTES;
+use super::reply_room::ReplyWaiter::{Link, Pop, Read};
 use super::{Client, Clients};
 use crate::state::buffer_budget::BufferClass;
 use crate::state::stats;
@@ -153,10 +154,10 @@ struct LimitUsage<'a> {
 }
 
 impl<'a> LimitUsage<'a> {
-    fn add(&mut self, client: &'a Arc<Client>, stall_ms: u64, bytes: usize, reply_bytes: usize) {
+    fn add(&mut self, client: &'a Arc<Client>, is_suspect: bool, bytes: usize, reply_bytes: usize) {
         self.bytes += bytes;
         self.largest_reply_bytes = self.largest_reply_bytes.max(reply_bytes);
-        let rank = (stall_ms >= SUSPECT_MS && bytes >= SMALL_REQUEST_BYTES, bytes);
+        let rank = (is_suspect, bytes);
         if self.victim.is_none_or(|(highest, _)| rank > highest) {
             self.victim = Some((rank, client));
         }
@@ -270,8 +271,9 @@ impl Clients {
                 "closed a client to free its buffers: it does not read its replies, or does not finish its request"
             ));
         }
-        self.room_for_reads.lower_lasting(self.reply_bytes());
-        self.room_for_pops.lower_lasting(self.protected_bytes());
+        self.room(Read).lower_lasting(self.reply_bytes());
+        self.room(Pop).lower_lasting(self.protected_bytes());
+        self.room(Link).lower_lasting(self.protected_bytes());
         let next_bytes = self.buffer_bytes() + limit as u64 / CHECK_GROWTH_SHARE;
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
@@ -296,9 +298,10 @@ impl Clients {
             let ClientBuffers { usage, changed_ms, is_unauthenticated, .. } =
                 *client.buffers.lock();
             let stall_ms = if usage.awaits_client { now_ms.saturating_sub(changed_ms) } else { 0 };
+            let is_suspect = |bytes| stall_ms >= SUSPECT_MS && bytes >= SMALL_REQUEST_BYTES;
             let protected_bytes = usage.protected_bytes();
             if is_unauthenticated {
-                unauthenticated.add(client, stall_ms, usage.bytes, 0);
+                unauthenticated.add(client, is_suspect(usage.bytes), usage.bytes, 0);
             } else if is_short
                 && stall_ms >= STALL_MS_MAX
                 && usage.bytes >= SMALL_REQUEST_BYTES
@@ -308,16 +311,19 @@ impl Clients {
             } else {
                 let bytes = usage.bytes - usage.admitted_bytes - protected_bytes;
                 let reply_bytes = (usage.reply_bytes - protected_bytes).min(reply_bytes_max);
-                ordinary.add(client, stall_ms, bytes, reply_bytes);
-                protected.add(client, stall_ms, protected_bytes, protected_bytes);
+                ordinary.add(client, is_suspect(bytes), bytes, reply_bytes);
+                let has_stalled = stall_ms >= STALL_MS_MAX && protected_bytes > 0;
+                protected.add(client, has_stalled, protected_bytes, protected_bytes);
             }
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
-        self.room_for_reads.raise_lasting(largest_reply_bytes as u64);
-        self.room_for_pops.raise_lasting(protected.largest_reply_bytes as u64);
         let mut protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
-        if protected.victim.is_some_and(|((is_suspect, _), _)| !is_suspect) {
-            // None of these clients has stalled. Further pops wait, but each link may still deliver the reply that it was receiving.
+        self.room(Read).raise_lasting(largest_reply_bytes as u64);
+        self.room(Link).raise_lasting(protected.largest_reply_bytes as u64);
+        self.room(Pop).raise_lasting(protected.largest_reply_bytes as u64);
+        self.room(Pop).lower_lasting((protected.largest_reply_bytes + protected_limit) as u64);
+        if protected.victim.is_some_and(|((has_stalled, _), _)| !has_stalled) {
+            // None of these clients has stalled. Further pops wait, but the replies to those that have begun still arrive.
             protected_limit *= 2;
         }
         unauthenticated
@@ -427,6 +433,9 @@ mod tests {
         clients.measured(&last, replies(LIMIT, true), false);
         assert_eq!(clients.evicted(), 1, "the limit is twice as high while all of them read");
         poppers[0].buffers.lock().changed_ms -= SUSPECT_MS;
+        clients.keep_to_limit();
+        assert_eq!(clients.evicted(), 1, "a slow reader has not stalled");
+        poppers[0].buffers.lock().changed_ms -= STALL_MS_MAX;
         clients.keep_to_limit();
         assert_eq!(clients.protected_bytes(), 5 * LIMIT as u64, "they have a limit, too");
         clients.measured(&last, replies(7 * LIMIT, true), false);

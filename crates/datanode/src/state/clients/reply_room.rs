@@ -1,8 +1,11 @@
 //! Makes commands wait for room for their large replies while many replies are unread (decision 0075).
 //!
-//! One rule applies to every [`ReplyWaiter`]. It has room while the replies that it counts take at most a quarter of the limit for the
-//! buffers of clients. *Lasting* replies come on top of that quarter, because waiting for them would not help. They are the replies of the
-//! client that has the most, or all replies that have outlasted a whole wait. The [limits of the buffers](super::buffers) bound them.
+//! One rule applies to every [`ReplyWaiter`]. A waiter has room while the replies that it counts take at most a quarter of the limit for
+//! the buffers of clients. *Lasting* replies come on top of that quarter, so that slow readers do not stop all other clients. They are the
+//! replies of the client that has the most, or all replies that have outlasted a whole wait.
+//!
+//! For pops, the lasting replies never exceed the limit for [protected replies](super::buffers). Further pops wait instead, because a
+//! client that is closed at that limit would lose what it has popped.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -36,7 +39,7 @@ pub(crate) enum ReplyWaiter {
     Link,
 }
 
-/// The state of the rule for one kind of replies: all replies, or the protected ones.
+/// The state of the rule for one [`ReplyWaiter`].
 #[derive(Debug, Default)]
 pub(super) struct ReplyRoom {
     lasting_bytes: AtomicU64,
@@ -50,27 +53,32 @@ impl ReplyRoom {
         self.lasting_bytes.fetch_max(bytes, Relaxed);
     }
 
-    /// Notes that only `bytes` of replies are left.
+    /// Notes that replies of at most `bytes` are lasting.
     pub(super) fn lower_lasting(&self, bytes: u64) {
         self.lasting_bytes.fetch_min(bytes, Relaxed);
     }
 }
 
 impl Clients {
+    #[inline]
+    pub(super) fn room(&self, waiter: ReplyWaiter) -> &ReplyRoom {
+        &self.reply_rooms[waiter as usize]
+    }
+
     /// Returns whether a read may produce a large reply without a wait. All replies count here, also those that wait for an earlier one.
     #[inline]
     pub(crate) fn has_room_for_large_replies(&self) -> bool {
-        self.fits(&self.room_for_reads, self.reply_bytes())
+        self.fits(ReplyWaiter::Read, self.reply_bytes())
     }
 
     /// Returns whether a waiter may go on.
     #[inline]
     pub(crate) fn has_room(&self, waiter: ReplyWaiter) -> bool {
-        let (room, bytes) = self.counted_by(waiter);
-        self.fits(room, bytes)
+        self.fits(waiter, self.counted_bytes(waiter))
     }
 
-    /// Waits until a waiter has room. If that takes too long, the replies that it counts become lasting. Cancel safe.
+    /// Waits until a waiter has room. If that takes too long, the replies that it counts become lasting, and the wait ends. A pop may
+    /// still lack room then. Cancel safe.
     pub(crate) async fn wait_for_room(&self, waiter: ReplyWaiter) {
         let timeout = match waiter {
             ReplyWaiter::Read | ReplyWaiter::Pop => COMMAND_WAIT_MAX,
@@ -82,36 +90,36 @@ impl Clients {
             }
         };
         if tokio::time::timeout(timeout, wait).await.is_err() {
-            let (room, bytes) = self.counted_by(waiter);
-            room.raise_lasting(bytes);
+            self.room(waiter).raise_lasting(self.counted_bytes(waiter));
+            // This applies the bound for pops, and closes the clients that have stalled.
+            self.keep_to_limit();
         }
     }
 
     /// Waits for the earlier commands of the same kind, and then [for room](Self::wait_for_room). So the commands do not all time out
     /// together. The next command goes on when the result is dropped. Cancel safe.
     pub(crate) async fn wait_in_turn(&self, waiter: ReplyWaiter) -> OwnedMutexGuard<()> {
-        let (room, _) = self.counted_by(waiter);
-        let turn = Arc::clone(&room.queue).lock_owned().await;
+        let turn = Arc::clone(&self.room(waiter).queue).lock_owned().await;
         self.wait_for_room(waiter).await;
         turn
     }
 
-    /// Returns the room of a waiter, and the bytes of the replies that it counts.
+    /// Returns the bytes of the replies that a waiter counts.
     #[inline]
-    fn counted_by(&self, waiter: ReplyWaiter) -> (&ReplyRoom, u64) {
+    fn counted_bytes(&self, waiter: ReplyWaiter) -> u64 {
         match waiter {
-            ReplyWaiter::Read => (&self.room_for_reads, self.unsent_bytes()),
-            ReplyWaiter::Pop => (&self.room_for_pops, self.protected_bytes()),
-            ReplyWaiter::Link => {
-                (&self.room_for_pops, self.protected_bytes().min(self.unsent_bytes()))
-            }
+            ReplyWaiter::Read => self.unsent_bytes(),
+            ReplyWaiter::Pop => self.protected_bytes(),
+            ReplyWaiter::Link => self.protected_bytes().min(self.unsent_bytes()),
         }
     }
 
     #[inline]
-    fn fits(&self, room: &ReplyRoom, bytes: u64) -> bool {
+    fn fits(&self, waiter: ReplyWaiter, bytes: u64) -> bool {
         bytes < LARGE_REPLY_BYTES as u64
-            || bytes <= self.buffer_bytes_max() as u64 / 4 + room.lasting_bytes.load(Relaxed)
+            || bytes
+                <= self.buffer_bytes_max() as u64 / 4
+                    + self.room(waiter).lasting_bytes.load(Relaxed)
     }
 }
 
@@ -162,5 +170,30 @@ mod tests {
         clients.measured(&second, popped, false);
         clients.wait_for_room(Pop).await;
         assert!(wait().await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pops_stop_before_a_client_that_reads_slowly_would_be_closed() {
+        let clients = registry(100, LIMIT);
+        let bytes = LIMIT / 2;
+        let unread =
+            BufferUsage { bytes, reply_bytes: bytes, unsent_bytes: bytes, ..Default::default() };
+        let popped = BufferUsage { answers_writes: true, ..unread };
+        let mut poppers = Vec::new();
+        for _ in 0..50 {
+            // A link goes on in any case, but that does not let a pop run.
+            let began = tokio::time::Instant::now();
+            clients.wait_for_room(Link).await;
+            assert!(clients.has_room(Link) && began.elapsed() < 2 * LINK_WAIT_MAX);
+            clients.wait_for_room(Pop).await;
+            if clients.has_room(Pop) {
+                let popper = client(&clients, true);
+                clients.measured(&popper, popped, false);
+                poppers.push(popper);
+            }
+        }
+        assert_eq!((poppers.len(), clients.evicted()), (10, 0));
+        clients.measured(&poppers[0], BufferUsage::default(), false);
+        assert!(clients.has_room(Pop));
     }
 }
