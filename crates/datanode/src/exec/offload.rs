@@ -22,7 +22,7 @@ use crate::exec::locked_slots::LockedSlots;
 use crate::gated::Gated;
 use crate::node::Node;
 use crate::state::clients::reply_room::ReplyWaiter;
-use crate::state::slots::busy::{OffloadedCall, busy_error};
+use crate::state::slots::busy::{CHECKOUT_THREADS_MAX, OffloadedCall, busy_error};
 use crate::state::stall::Stall;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify;
@@ -31,6 +31,8 @@ use crate::util::notify;
 const SNAPSHOT_KEYS_MAX: usize = 512;
 /// How long a command that was not admitted waits for a change before its caller tries again, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 10;
+/// One command may check out slots for each 64 MiB of the buffer budget.
+const BUDGET_BYTES_PER_CHECKOUT: u64 = 64 * 1024 * 1024;
 /// Shorter pauses are skipped: the shortest sleep takes a millisecond.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
 
@@ -59,6 +61,11 @@ pub(crate) async fn run(
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
         if reads_snapshot && may_wait_for_room {
             node.clients.wait_for_room(ReplyWaiter::Read).await;
+        }
+        // Many pops may have been dispatched before the first of them had a reply. A blocked one would pause its slot meanwhile.
+        let is_pop = call.head.spec.is_write() && call.head.spec.may_pop() && !call.is_blocked;
+        while is_pop && !node.clients.has_room(ReplyWaiter::Pop) {
+            node.clients.wait_for_room(ReplyWaiter::Pop).await;
         }
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;
@@ -163,7 +170,15 @@ async fn wait_for_turn(
         }
         (Some(queue), &node.slots.busy.checkout_threads)
     };
-    OffloadTurn { queue, permit: Arc::clone(threads).acquire_owned().await }
+    let permits = if reads_snapshot { 1 } else { permits_per_checkout(node.memory.budget.bytes()) };
+    OffloadTurn { queue, permit: Arc::clone(threads).acquire_many_owned(permits).await }
+}
+
+/// Returns how many of the [`CHECKOUT_THREADS_MAX`] permits one command takes. No counter limits the sum of the commands' temporary memory,
+/// so a small buffer budget lets fewer of them run at a time, but at least two.
+fn permits_per_checkout(budget_bytes: u64) -> u32 {
+    let threads_max = CHECKOUT_THREADS_MAX as u64;
+    (threads_max / (budget_bytes / BUDGET_BYTES_PER_CHECKOUT).clamp(2, threads_max)) as u32
 }
 
 /// Runs a command on the slots that it has checked out, and checks them in.
