@@ -9,6 +9,7 @@ mod late_requests;
 pub(crate) mod member;
 mod memory;
 mod offload;
+mod pops;
 mod reachability;
 mod scripts;
 mod spill;

@@ -4,7 +4,7 @@ use annulet_commands::{
     DenialContext, Flags, Group, Mode, NodeCommand, Run, Session, Spec, Transaction,
     with_permissions,
 };
-use annulet_resp::Error;
+use annulet_resp::{Args, Error};
 use annulet_ring::Slot;
 
 use super::barrier;
@@ -22,7 +22,7 @@ use super::routing::{chunked, start};
 use crate::exec::call::slots_of;
 use crate::exec::run;
 use crate::node::Node;
-use crate::state::clients::reply_room::ReplyWaiter;
+use crate::state::clients::reply_room::{LARGE_REPLY_BYTES, ReplyWaiter};
 
 /// Decides how each request of one connection runs, and starts it. It owns the connection's state for MULTI, pub/sub, CLIENT TRACKING
 /// and MONITOR, because these features change how a request runs.
@@ -117,7 +117,7 @@ impl RequestDispatcher {
         }
         if spec.is_write() {
             if !node.clients.has_room(ReplyWaiter::Pop)
-                && returns_values(spec)
+                && needs_room_to_pop(spec, request.args)
                 && !self.transaction.is_open()
             {
                 wait_for_room_to_pop(connection, spec);
@@ -162,6 +162,16 @@ impl RequestDispatcher {
         }
         let timeout = blocking::timeout(spec, args);
         match spec.run {
+            Run::Transaction(Transaction::Exec)
+                if !node.clients.has_room(ReplyWaiter::Pop)
+                    && self
+                        .transaction
+                        .queue()
+                        .is_some_and(|it| it.has_command(needs_room_to_pop)) =>
+            {
+                wait_for_room_to_pop(connection, spec);
+                return BatchFlow::Hold;
+            }
             Run::Transaction(step) => {
                 let is_monitored = self.monitor_feed.has_seen_request;
                 return self.transaction.run(connection, node, step, request, is_monitored);
@@ -279,9 +289,15 @@ fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users
 }
 
-/// Returns whether a write counts as a pop, because it mainly returns stored values. LPOP and GETEX do, but SET and INCR do not.
-fn returns_values(spec: &Spec) -> bool {
-    spec.may_pop() || spec.flags.contains(Flags::ACCESS) && !spec.flags.contains(Flags::DENY_OOM)
+/// Returns whether a command waits like a [pop](ReplyWaiter::Pop). That is true of the writes that mainly return stored values, such as
+/// LPOP and GETEX. It is also true of a push of a large element, because a blocked client would pop that element at once.
+#[cold]
+fn needs_room_to_pop(spec: &Spec, args: Args<'_>) -> bool {
+    let returns_values = spec.may_pop()
+        || spec.flags.contains(Flags::ACCESS) && !spec.flags.contains(Flags::DENY_OOM);
+    let pushes_large_element = matches!(spec.group, Group::List | Group::SortedSet | Group::Stream)
+        && args.iter().any(|arg| arg.len() >= LARGE_REPLY_BYTES);
+    spec.is_write() && (returns_values || pushes_large_element)
 }
 
 /// Dispatches a pop again when other clients have read their replies. A connection with unfinished commands first waits for those.

@@ -226,7 +226,7 @@ async fn the_close_of_a_blocked_client_is_seen_behind_a_long_pipeline_while_buff
 }
 
 /// Returns a member whose buffer budget is the smallest, 32 MiB.
-fn member_in_a_small_container() -> Member {
+pub(super) fn member_in_a_small_container() -> Member {
     let member = Member::new();
     member.thaw();
     member.node.memory.update_budget(|inputs| inputs.node_bytes = 64 << 20);
@@ -249,53 +249,6 @@ async fn a_client_that_sends_all_of_a_request_beyond_the_buffer_budget_gets_the_
     let mut client = Wire::to(&member.client).await;
     client.send(&request(&["SET", "b", &"x".repeat(40_000_000)])).await;
     client.receives(b"-ERR the request exceeds").await;
-}
-
-#[tokio::test]
-async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
-    use tokio::io::AsyncWriteExt;
-
-    use crate::state::clients::buffers::BufferUsage;
-    use crate::state::clients::reply_room::ReplyWaiter;
-
-    let member = member_in_a_small_container();
-    let clients = &member.node.clients;
-    let mut patient = Wire::to(&member.client).await;
-    patient.send(&request(&["RPUSH", "b", "first", "second"])).await;
-    patient.receives(b":2\r\n").await;
-    // The pops behind this turn cannot time out.
-    let first_in_queue = clients.wait_in_turn(ReplyWaiter::Pop).await;
-    let bytes = clients.buffer_bytes_max();
-    let unread =
-        BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() };
-    let readers = [(); 2].map(|()| crate::state::clients::tests::client(clients, true));
-    readers.iter().for_each(|reader| clients.measured(reader, unread, false));
-
-    // The node does not read to the end of the long pipeline while memory is short.
-    let long_write = request(&["SET", "b:1", &"x".repeat(48 * 1024)]);
-    let mut leaving = Vec::new();
-    for rest in [&[][..], &long_write] {
-        let mut wire = Wire::to(&member.client).await;
-        wire.send(&[&request(&["LPOP", "b"]), rest].concat()).await;
-        member.waits(leaving.len() as u64 + 1).await;
-        wire.0.shutdown().await.expect("a socket");
-        leaving.push(wire);
-    }
-    // The only worker sees the end of those inputs before the second of these requests.
-    for _ in 0..2 {
-        patient.send(&request(&["LLEN", "b"])).await;
-        patient.receives(b":2\r\n").await;
-    }
-    patient.send(&request(&["LPOP", "b"])).await;
-    member.waits(3).await;
-    clients.measured(&readers[0], BufferUsage::default(), false);
-    drop(first_in_queue);
-    for wire in &mut leaving {
-        wire.receives(b"-TRYAGAIN ").await;
-    }
-    patient.receives(b"$5\r\nfirst\r\n").await;
-    patient.send(&request(&["LLEN", "b"])).await;
-    patient.receives(b":1\r\n").await;
 }
 
 #[tokio::test]

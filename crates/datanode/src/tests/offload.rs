@@ -24,7 +24,7 @@ pub(super) async fn with_sets_and(config: Config) -> Member {
 }
 
 /// Keeps offloaded commands from beginning, until the result is dropped.
-async fn take_all_threads(member: &Member) -> impl Sized {
+pub(super) async fn take_all_threads(member: &Member) -> impl Sized {
     let busy = &member.node.slots.busy;
     (
         busy.snapshot_threads.acquire_many(SNAPSHOT_THREADS_MAX as u32).await,
@@ -469,7 +469,7 @@ async fn a_few_bits_of_a_large_string_are_counted_without_a_turn() {
 }
 
 /// Sends commands and checks the beginning of each reply.
-async fn check(client: &mut Wire, steps: &[(&str, &str)]) {
+pub(super) async fn check(client: &mut Wire, steps: &[(&str, &str)]) {
     for (command, reply) in steps {
         client.send(&request(&command.split(' ').collect::<Vec<_>>())).await;
         client.receives(reply.as_bytes()).await;
