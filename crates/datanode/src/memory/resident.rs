@@ -235,8 +235,9 @@ impl Memory {
 
 /// Returns the warning for a node that would have too little memory for buffers once it is full.
 fn little_room_warning(inputs: BudgetInputs) -> Option<String> {
-    let [maxmemory_mib, node_mib, safe_mib] =
-        [inputs.maxmemory, inputs.node_bytes, inputs.safe_maxmemory()].map(|bytes| bytes >> 20);
+    let maxmemory_mib = inputs.maxmemory >> 20;
+    let node_mib = inputs.node_bytes >> 20;
+    let safe_mib = inputs.safe_maxmemory() >> 20;
     if inputs.maxmemory > 0 && inputs.safe_maxmemory() < ADVISED_BYTES_MIN {
         return Some(format!(
             "the node has only {node_mib} MiB in all, so the system may kill it. Give it at least 256 MiB"
