@@ -31,7 +31,7 @@ use crate::util::notify;
 const SNAPSHOT_KEYS_MAX: usize = 512;
 /// How long a command that was not admitted waits for a change before its caller tries again, in milliseconds.
 const RETRY_PAUSE_MS: u64 = 10;
-/// One command may check out slots for each 64 MiB of the buffer budget.
+/// The buffer budget allows about one slow write at a time per 64 MiB.
 const BUDGET_BYTES_PER_CHECKOUT: u64 = 64 * 1024 * 1024;
 /// Shorter pauses are skipped: the shortest sleep takes a millisecond.
 const PAUSE_MIN: Duration = Duration::from_micros(500);
@@ -59,13 +59,11 @@ pub(crate) async fn run(
         && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
-        if reads_snapshot && may_wait_for_room {
-            node.clients.wait_for_room(ReplyWaiter::Read).await;
-        }
-        // Many pops may have been dispatched before the first of them had a reply. A blocked one would pause its slot meanwhile.
+        // Many pops may have been dispatched before the first of them had a reply. Their wait here is that of a read, which is short and
+        // ignores the replies that are queued behind this one. A blocked client does not wait, because its slot is paused meanwhile.
         let is_pop = call.head.spec.is_write() && call.head.spec.may_pop() && !call.is_blocked;
-        while is_pop && !node.clients.has_room(ReplyWaiter::Pop) {
-            node.clients.wait_for_room(ReplyWaiter::Pop).await;
+        if is_pop || reads_snapshot && may_wait_for_room {
+            node.clients.wait_for_room(ReplyWaiter::Read).await;
         }
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;

@@ -12,14 +12,15 @@ use crate::state::clients::tests::client;
 use crate::state::clients::{Client, Clients};
 use crate::state::slots::busy::CHECKOUT_THREADS_MAX;
 
+fn popped(bytes: usize) -> BufferUsage {
+    BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() }
+}
+
 /// Leaves so many replies to writes unread in a small container that no pop runs, until the returned client has no buffers.
 fn fill_room(clients: &Clients) -> Arc<Client> {
-    let bytes = clients.buffer_bytes_max();
-    let unread =
-        BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() };
     let [first, second] = [(); 2].map(|()| client(clients, true));
-    clients.measured(&first, unread, false);
-    clients.measured(&second, unread, false);
+    clients.measured(&first, popped(clients.buffer_bytes_max()), false);
+    clients.measured(&second, popped(clients.buffer_bytes_max()), false);
     second
 }
 
@@ -82,21 +83,21 @@ async fn a_transaction_that_pops_and_a_large_push_wait_but_other_writes_do_not()
 }
 
 #[tokio::test]
-async fn an_offloaded_pop_waits_for_room_again_and_takes_half_the_threads_of_a_small_node() {
+async fn an_offloaded_pop_waits_only_briefly_and_takes_half_the_threads_of_a_small_node() {
     let member = with_sets_and(Config::default()).await;
     member.node.memory.update_budget(|inputs| inputs.node_bytes = 64 << 20);
+    let clients = &member.node.clients;
     let mut popper = Wire::to(&member.client).await;
-    let mut other = Wire::to(&member.client).await;
     let threads = take_all_threads(&member).await;
     check(&mut popper, &[("SPOP {b}one 59999", "")]).await;
     member.waits(1).await;
-    let reader = fill_room(&member.node.clients);
+    let bytes = clients.buffer_bytes_max();
+    let unread = BufferUsage { unsent_bytes: bytes, ..popped(bytes) };
+    (0..2).for_each(|_| clients.measured(&client(clients, true), unread, false));
+    assert!(!clients.has_room(ReplyWaiter::Read));
     drop(threads);
     let free = || member.node.slots.busy.checkout_threads.available_permits();
     until("the pop has its permits", || free() == CHECKOUT_THREADS_MAX / 2).await;
-    for _ in 0..2 {
-        check(&mut other, &[("SCARD {b}one", ":60000\r\n")]).await;
-    }
-    member.node.clients.measured(&reader, BufferUsage::default(), false);
     popper.receives(b"*59999\r\n").await;
+    assert!(clients.has_room(ReplyWaiter::Read), "the pop has waited until its timeout");
 }
