@@ -6,9 +6,9 @@
 //! | more than a quarter of their limit | Memory is *short*. Large requests [wait for their turn](super::admission), and clients that have stalled are closed. |
 //! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
 //!
-//! The reply to a write may be the only copy of what it has popped. So all replies of a connection with an unanswered write are *protected*,
-//! and have a limit of their own. At that limit, pops [wait](super::reply_room) and a client that has stalled is closed. Other clients are
-//! closed only at twice the limit. Clients that have not authenticated share a small limit.
+//! The reply to a write may be the only copy of what it has popped. So after a write, all replies of the connection are *protected* until
+//! none is left to send. They have a limit of their own. At that limit, pops [wait](super::reply_room) and a client that has stalled is
+//! closed. Other clients are closed only at twice the limit. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -320,8 +320,8 @@ impl Clients {
         let mut protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
         self.room(Read).raise_lasting(largest_reply_bytes as u64);
         self.room(Link).raise_lasting(protected.largest_reply_bytes as u64);
+        self.room(Pop).limit_lasting((protected.largest_reply_bytes + protected_limit) as u64);
         self.room(Pop).raise_lasting(protected.largest_reply_bytes as u64);
-        self.room(Pop).lower_lasting((protected.largest_reply_bytes + protected_limit) as u64);
         if protected.victim.is_some_and(|((has_stalled, _), _)| !has_stalled) {
             // None of these clients has stalled. Further pops wait, but the replies to those that have begun still arrive.
             protected_limit *= 2;

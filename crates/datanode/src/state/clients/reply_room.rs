@@ -4,8 +4,8 @@
 //! the buffers of clients. *Lasting* replies come on top of that quarter, so that slow readers do not stop all other clients. They are the
 //! replies of the client that has the most, or all replies that have outlasted a whole wait.
 //!
-//! For pops, the lasting replies never exceed the limit for [protected replies](super::buffers). Further pops wait instead, because a
-//! client that is closed at that limit would lose what it has popped.
+//! For pops, the lasting replies are at most the limit for [protected replies](super::buffers), plus the replies of one client. Further
+//! pops wait without a time limit, because a disconnected client would lose what it has popped.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -43,6 +43,8 @@ pub(crate) enum ReplyWaiter {
 #[derive(Debug, Default)]
 pub(super) struct ReplyRoom {
     lasting_bytes: AtomicU64,
+    /// The upper bound of `lasting_bytes`, or 0 for none.
+    lasting_bytes_max: AtomicU64,
     /// The commands that [wait in turn](Clients::wait_in_turn), first in, first out.
     queue: Arc<Mutex<()>>,
 }
@@ -50,7 +52,15 @@ pub(super) struct ReplyRoom {
 impl ReplyRoom {
     /// Notes that replies of at least `bytes` are lasting.
     pub(super) fn raise_lasting(&self, bytes: u64) {
-        self.lasting_bytes.fetch_max(bytes, Relaxed);
+        let bytes_max = self.lasting_bytes_max.load(Relaxed);
+        self.lasting_bytes
+            .fetch_max(if bytes_max > 0 { bytes.min(bytes_max) } else { bytes }, Relaxed);
+    }
+
+    /// Sets an upper bound for the lasting replies.
+    pub(super) fn limit_lasting(&self, bytes_max: u64) {
+        self.lasting_bytes_max.store(bytes_max, Relaxed);
+        self.lower_lasting(bytes_max);
     }
 
     /// Notes that replies of at most `bytes` are lasting.
@@ -90,9 +100,9 @@ impl Clients {
             }
         };
         if tokio::time::timeout(timeout, wait).await.is_err() {
-            self.room(waiter).raise_lasting(self.counted_bytes(waiter));
-            // This applies the bound for pops, and closes the clients that have stalled.
+            // This closes the clients that have stalled, and updates the bound for pops.
             self.keep_to_limit();
+            self.room(waiter).raise_lasting(self.counted_bytes(waiter));
         }
     }
 
