@@ -99,8 +99,12 @@ impl ConnectionLoop {
         let is_receiving =
             received_bytes >= SMALL_REQUEST_BYTES && !self.must_wait && connection.shared.is_idle();
         usage.progress = received_bytes / SMALL_REQUEST_BYTES;
-        usage.awaits_client =
-            (usage.awaits_client || is_receiving) && !self.large_request.is_waiting();
+        // A client that waits for its turn has not stalled, unless it leaves replies to writes unread. The request that has the turn may
+        // be a pop that waits for those replies.
+        usage.awaits_client = match self.large_request.is_waiting() {
+            true => usage.awaits_client && usage.answers_writes,
+            false => usage.awaits_client || is_receiving,
+        };
         if self.large_request.is_unadmitted {
             return;
         }
