@@ -278,7 +278,8 @@ mod tests {
     #[test]
     fn a_node_with_little_room_advises_a_limit_that_ends_the_warning() {
         let warning = |node_mib: u64, maxmemory_mib: u64| {
-            let (node_bytes, maxmemory) = (node_mib << 20, maxmemory_mib << 20);
+            let node_bytes = node_mib << 20;
+            let maxmemory = maxmemory_mib << 20;
             little_room_warning(BudgetInputs { node_bytes, maxmemory, ..BudgetInputs::default() })
         };
         assert!(warning(256, 200).is_some_and(|text| text.contains("at most 180 MiB")));
