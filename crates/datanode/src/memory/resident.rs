@@ -177,7 +177,8 @@ impl ResidentMemory {
 impl Memory {
     /// Logs a warning if a full node would have too little memory for buffers.
     pub(crate) fn warn_of_little_room(&self) {
-        if let Some(warning) = little_room_warning(*self.budget_inputs.lock()) {
+        let inputs = *self.budget_inputs.lock();
+        if let Some(warning) = little_room_warning(inputs) {
             tracing::warn!("{warning}");
         }
     }
