@@ -27,10 +27,11 @@ const LINK_WAIT_MAX: Duration = Duration::from_millis(200);
 /// How often a waiting task checks for room.
 const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What waits for room, which decides the replies that count.
+/// The kind of task that waits for room. Each kind counts different replies.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum ReplyWaiter {
-    /// A read with a large reply. It counts the replies that clients could read now, because the other replies may wait for this one.
+    /// A read with a large reply, or an offloaded pop that is about to run. It counts the replies that clients could read now, because the
+    /// other replies may wait for this one.
     Read,
     /// A write that returns stored values, such as LPOP. It cannot be repeated, so it waits before it runs. It counts the protected replies.
     Pop,
@@ -39,7 +40,7 @@ pub(crate) enum ReplyWaiter {
     Link,
 }
 
-/// The state of the rule for one [`ReplyWaiter`].
+/// The lasting replies and the queue of one kind of [`ReplyWaiter`].
 #[derive(Debug, Default)]
 pub(super) struct ReplyRoom {
     lasting_bytes: AtomicU64,
