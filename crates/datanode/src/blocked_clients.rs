@@ -42,6 +42,8 @@ pub(crate) struct BlockedRequest {
     pub(crate) tracker_id: u64,
     /// The topology version by which another node has chosen this one as the owner, or [`crate::state::slots::fence::NOT_FORWARDED`].
     pub(crate) routed_by: u64,
+    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
+    pub(crate) reply_credit: u32,
     /// Ends the wait. From then on no element is taken for the request.
     pub(crate) cancellation: Cancellation,
 }
@@ -62,6 +64,8 @@ pub(crate) enum WaiterState {
     Waiting,
     /// It is too slow for that: its own task offloads it, and later requests wait meanwhile.
     Offloaded,
+    /// Its element has come, but the reply needs a credit of this many bytes. Later requests may take the element meanwhile.
+    NeedsCredit(u32),
     /// It has run.
     Served(Gated<Completion>),
     /// Its task has ended.

@@ -362,6 +362,10 @@ impl ConnectionLoop {
         {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
+        // This comes after the check for a wake-up, so a reply has been measured before its reservation ends.
+        if self.connection.poll_credit(cx).is_ready() {
+            return Poll::Ready(Ok(IoOutcome::Progress));
+        }
         if self.connection.shared.held_count.get() > 0
             && self.connection.shared.poll_held(cx).is_ready()
         {
@@ -446,6 +450,7 @@ impl ConnectionLoop {
         let mut usage = BufferUsage {
             bytes,
             reply_bytes,
+            output_bytes,
             admitted_bytes: 0,
             unsent_bytes,
             progress: 0,

@@ -279,8 +279,20 @@ fn forward_within(budget_ms: u64, id: u64, requests: &[&[u8]]) -> Vec<u8> {
 
 /// A frame whose sender has this version of the topology.
 fn forward_routed_by(topology: u64, budget_ms: u64, id: u64, requests: &[&[u8]]) -> Vec<u8> {
+    forward_with_credit(u32::MAX, topology, budget_ms, id, requests)
+}
+
+/// A frame whose writes may have replies of this many bytes.
+fn forward_with_credit(
+    reply_credit: u32,
+    topology: u64,
+    budget_ms: u64,
+    id: u64,
+    requests: &[&[u8]],
+) -> Vec<u8> {
     let mut bytes = bytes::BytesMut::new();
     let frame = ForwardRequest {
+        reply_credit,
         id,
         db: annulet_store::Db::default(),
         version: annulet_resp::Version::Resp2,

@@ -88,8 +88,7 @@ const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 fn forward(db: u8, count: u16, number: u64, requests: &[u8]) -> Vec<u8> {
     let lengths = [&count.to_le_bytes()[..], &[0; 2], &(requests.len() as u32).to_le_bytes()];
     let numbers = number.to_le_bytes().repeat(3);
-    [&b"FWD\x02"[..], &[db], &lengths.concat(), &u32::MAX.to_le_bytes(), &numbers, requests]
-        .concat()
+    [&b"FWD\x02"[..], &[db], &lengths.concat(), &[u8::MAX; 8], &numbers, requests].concat()
 }
 
 #[test]

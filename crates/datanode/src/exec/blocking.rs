@@ -48,6 +48,8 @@ pub(crate) enum WaitOutcome<R = Completion> {
     Again(OwnedArgs),
     /// The command has not run: the slot is in doubt, or another node owns it.
     NotRun,
+    /// An element has come, but the command has not run, because its reply needs a credit of this many bytes.
+    NeedsCredit(u32),
 }
 
 /// Runs a request whose keys are all in `slot`. If its reply is null, waits for another one, for `budget_ms` at most and
@@ -78,6 +80,7 @@ pub(crate) async fn wait(
         }
         WaitOutcome::Again(args) => WaitOutcome::Again(args),
         WaitOutcome::NotRun => WaitOutcome::NotRun,
+        WaitOutcome::NeedsCredit(bytes) => WaitOutcome::NeedsCredit(bytes),
     }
 }
 
@@ -109,6 +112,7 @@ async fn wait_for_element(
         let hold = invocation.finish();
         match admitted {
             Ok(Arrival::Served(done)) => return WaitOutcome::Reply(Gated::new(done, hold)),
+            Ok(Arrival::NeedsCredit(bytes)) => return WaitOutcome::NeedsCredit(bytes),
             Ok(Arrival::Enqueued(waiter)) => break waiter,
             Ok(Arrival::Missing(values)) => {
                 pinned.add(node, values, true).await;
@@ -202,6 +206,7 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<
         let mut state = waiter.state.lock();
         match std::mem::replace(&mut *state, WaiterState::Ended) {
             WaiterState::Served(done) => return WaitOutcome::Reply(done),
+            WaiterState::NeedsCredit(bytes) => return WaitOutcome::NeedsCredit(bytes),
             WaiterState::Offloaded => *state = WaiterState::Offloaded,
             WaiterState::Waiting | WaiterState::Ended => {
                 return WaitOutcome::Again(request.args.clone());
@@ -218,12 +223,14 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<
         dedup,
         tracker_id: request.tracker_id,
         routed_by: request.routed_by,
+        reply_credit: request.reply_credit,
     };
     let deadline = || if request.cancellation.is_cancelled() { 0 } else { u64::MAX };
     match offload::run(node, call, Slots::from_slice(&[slot]), deadline).await {
         // An offloaded command has waited for its hold already.
         Ok(done) if !is_null(&done.reply) => WaitOutcome::Reply(Gated::already_released(done)),
         Ok(_) => WaitOutcome::Again(request.args.clone()),
+        Err(NotRun::NeedsCredit(bytes)) => WaitOutcome::NeedsCredit(bytes),
         Err(_) => WaitOutcome::NotRun,
     }
 }
@@ -232,6 +239,8 @@ async fn end_wait(node: &Arc<Node>, slot: Slot, waiter: &Waiter) -> WaitOutcome<
 enum Arrival {
     Served(Completion),
     Enqueued(Arc<Waiter>),
+    /// The request has had no effect, because its reply needs a credit of this many bytes.
+    NeedsCredit(u32),
     /// The request has had no effect, and needs these spilled values.
     Missing(Vec<SpilledValue>),
 }
@@ -267,6 +276,7 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
     let state = match if is_behind { Attempt::Waiting } else { run(locked, &request) } {
         Attempt::Served(done) => return Arrival::Served(done),
+        Attempt::NeedsCredit(bytes) => return Arrival::NeedsCredit(bytes),
         Attempt::Waiting => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,
     };

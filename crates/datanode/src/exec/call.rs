@@ -9,6 +9,7 @@ use smallvec::SmallVec;
 
 use crate::durability::dedup::DedupRequest;
 use crate::node::Node;
+use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::network::Network;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
@@ -32,6 +33,8 @@ pub(crate) struct Call<'a> {
     pub(crate) tracker_id: u64,
     /// The topology version by which another node has chosen this one as the owner, or [`NOT_FORWARDED`].
     pub(crate) routed_by: u64,
+    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes. It applies only to writes.
+    pub(crate) reply_credit: u32,
 }
 
 /// What a request needs besides its arguments.
@@ -55,6 +58,8 @@ pub(crate) struct OwnedCall {
     pub(crate) tracker_id: u64,
     /// See [`Call::routed_by`].
     pub(crate) routed_by: u64,
+    /// See [`Call::reply_credit`].
+    pub(crate) reply_credit: u32,
 }
 
 /// Why a command has not run. It has had no effect.
@@ -66,6 +71,8 @@ pub(crate) enum NotRun {
     Stalled(Stall),
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,
+    /// The command is a write whose reply needs a [credit](Call::reply_credit) of at least this many bytes.
+    NeedsCredit(u32),
 }
 
 impl<'a> Call<'a> {
@@ -89,6 +96,7 @@ impl RequestHead {
             dedup: None,
             tracker_id: 0,
             routed_by: NOT_FORWARDED,
+            reply_credit: UNLIMITED_CREDIT,
         }
     }
 }
@@ -96,7 +104,15 @@ impl RequestHead {
 impl OwnedCall {
     /// Creates the call of a client that is not blocked.
     pub(crate) fn new(head: RequestHead, args: OwnedArgs) -> Self {
-        Self { head, args, is_blocked: false, dedup: None, tracker_id: 0, routed_by: NOT_FORWARDED }
+        Self {
+            head,
+            args,
+            is_blocked: false,
+            dedup: None,
+            tracker_id: 0,
+            routed_by: NOT_FORWARDED,
+            reply_credit: UNLIMITED_CREDIT,
+        }
     }
 
     /// Returns a call at the present time.
@@ -106,6 +122,7 @@ impl OwnedCall {
             dedup: self.dedup.as_deref(),
             tracker_id: self.tracker_id,
             routed_by: self.routed_by,
+            reply_credit: self.reply_credit,
             ..self.head.call(self.args.as_args())
         }
     }

@@ -199,7 +199,9 @@ impl<'n> Invocation<'n> {
         let began = node.stats.calls.start_timer(spec, call.args);
         // While there is no room for a large reply, such a read is offloaded, because it can wait there.
         let mut defers_large_reply = false;
-        if !spec.is_write() && (!spec.is_short() || !spec.keys.is_single()) {
+        if spec.is_write() {
+            reply.set_credit(call.reply_credit as usize);
+        } else if !spec.is_short() || !spec.keys.is_single() {
             defers_large_reply = !node.clients.has_room_for_large_replies()
                 && self.offloaded.is_none()
                 && may_defer_reply(node, spec);
@@ -229,7 +231,10 @@ impl<'n> Invocation<'n> {
         if let Err(error) = outcome {
             reply.truncate(start);
             if error == Error::NeedsOffload {
-                return Err(NotRun::NeedsOffload);
+                return Err(match u32::try_from(reply.missing_credit()).unwrap_or(u32::MAX) {
+                    0 => NotRun::NeedsOffload,
+                    missing => NotRun::NeedsCredit(call.reply_credit.saturating_add(missing)),
+                });
             }
             if self.offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost) {
                 return Err(NotRun::NotOwner);
@@ -320,8 +325,8 @@ impl<'n> Invocation<'n> {
             return;
         };
         if runs_again {
-            // The next run misses the same keys. Those that have expired are reported now.
-            events.list.retain(|event| event.name != "keymiss");
+            // The next run misses the same keys and creates the consumer. The keys that have expired are reported now.
+            events.list.retain(|event| !matches!(event.name, "keymiss" | "xgroup-createconsumer"));
         }
         // The reply waits for these, so that a client that learns of the write finds the caches invalidated.
         let last = match events.has_flushed {

@@ -21,7 +21,6 @@ use crate::exec::invoke::Invocation;
 use crate::exec::locked_slots::LockedSlots;
 use crate::gated::Gated;
 use crate::node::Node;
-use crate::state::clients::reply_room::ReplyWaiter;
 use crate::state::slots::busy::{CHECKOUT_THREADS_MAX, OffloadedCall, busy_error};
 use crate::state::stall::Stall;
 use crate::state::stats::{CallReport, Completion};
@@ -59,11 +58,8 @@ pub(crate) async fn run(
         && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
-        // Many pops may have been dispatched before the first of them had a reply. Their wait here is that of a read, which is short and
-        // ignores the replies that are queued behind this one. A blocked client does not wait, because its slot is paused meanwhile.
-        let is_pop = call.head.spec.is_write() && call.head.spec.may_pop() && !call.is_blocked;
-        if is_pop || reads_snapshot && may_wait_for_room {
-            node.clients.wait_for_room(ReplyWaiter::Read).await;
+        if reads_snapshot && may_wait_for_room {
+            node.clients.wait_for_reply_room().await;
         }
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;

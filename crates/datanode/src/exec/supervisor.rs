@@ -88,6 +88,9 @@ pub(super) fn run(
     };
     // Other writes keep the highest limit: they cannot be rolled back, and their replies hold only what they have removed or read.
     reply.limit(node.memory.budget.command_bytes_max() as usize);
+    // The credit is checked only at the end, when the size of the whole reply is known.
+    reply.set_credit(usize::MAX);
+    let start = reply.position();
     let outcome = context.atomically(&CommandTable, &supervisor, |context| {
         annulet_commands::run(context, call.spec, call.args, reply)?;
         if let Some(fault) =
@@ -95,7 +98,14 @@ pub(super) fn run(
         {
             return Err(disk_error(call, fault));
         }
-        if reply.is_too_long() { Err(annulet_resp::reply_too_large()) } else { Ok(()) }
+        if reply.is_too_long() {
+            return Err(annulet_resp::reply_too_large());
+        }
+        if !call.spec.is_write() {
+            return Ok(());
+        }
+        reply.set_credit(call.reply_credit as usize);
+        reply.check_credit(reply.bytes_since(start))
     });
     let PendingEffects { messages, mut calls, monitored, .. } = supervisor.pending.take();
     let is_slot_lost = offloaded.and_then(OffloadedCall::stop_reason) == Some(StopReason::SlotLost);

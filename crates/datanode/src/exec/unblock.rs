@@ -10,7 +10,7 @@ use annulet_store::KeyChange;
 use bytes::BytesMut;
 
 use super::admission::admit;
-use super::call::{Call, RequestHead, is_null};
+use super::call::{Call, NotRun, RequestHead, is_null};
 use super::locked_slots::LockedSlots;
 use crate::blocked_clients::{BlockedRequest, DbKey, Waiter, WaiterState};
 use crate::exec::invoke::Invocation;
@@ -26,6 +26,8 @@ pub(super) enum Attempt {
     Waiting,
     /// The request is too slow for a worker, and has had no effect.
     Offloaded,
+    /// The reply needs a credit of this many bytes, so the request has had no effect.
+    NeedsCredit(u32),
 }
 
 /// Runs a request once, unless it has waited and nothing has come for it.
@@ -44,6 +46,7 @@ pub(super) fn run(locked: &mut LockedSlots<'_, '_>, request: &BlockedRequest) ->
             reply,
             report: std::mem::take(&mut locked.invocation.report),
         }),
+        Err(NotRun::NeedsCredit(bytes)) => Attempt::NeedsCredit(bytes),
         Err(_) => {
             // No other client may see the elements before the offload begins. `WaiterGuard` ends the pause.
             let node = locked.invocation.node;
@@ -134,6 +137,7 @@ fn try_serve(
         Attempt::Served(done) => WaiterState::Served(Gated::new(done, invocation.take_hold())),
         Attempt::Waiting => WaiterState::Waiting,
         Attempt::Offloaded => WaiterState::Offloaded,
+        Attempt::NeedsCredit(bytes) => WaiterState::NeedsCredit(bytes),
     };
     if let WaiterState::Waiting = *state {
         // Reading as a consumer changes a stream, but gives the other requests nothing new.
@@ -157,6 +161,7 @@ pub(super) fn call_of(request: &BlockedRequest) -> Call<'_> {
         dedup: request.dedup.as_ref(),
         tracker_id: request.tracker_id,
         routed_by: request.routed_by,
+        reply_credit: request.reply_credit,
         ..head_of(request).call(request.args.as_args())
     }
 }

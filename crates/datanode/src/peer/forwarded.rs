@@ -73,9 +73,11 @@ pub(crate) enum DeferReason {
     /// The command is returned to the forwarding node without running. It cannot run at once, and too many commands are already
     /// waiting on this node.
     Overloaded,
-    /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the limit on
-    /// reply bytes or on running time.
+    /// The command is returned to the forwarding node without running. Earlier commands of the same batch have used up the credit, or
+    /// the limit on reply bytes or on running time.
     Full,
+    /// The command is returned to the forwarding node without running, because its reply needs a credit of this many bytes.
+    NeedsCredit(u32),
 }
 
 /// The slots on which a command could not run, within one batch of forwarded commands.
@@ -114,6 +116,8 @@ pub(crate) struct PendingRequests {
     indices: Vec<(u32, Option<Stall>)>,
     /// The first slow command that must run on a background thread: its byte range in `requests`, and its index in `indices`.
     offloaded: Option<(Range<usize>, usize)>,
+    /// The position in the batch of a slow command that has lacked credit, and the bytes that it needs.
+    declined: Option<(u32, u32)>,
     /// The slots on which a command could not run. Later commands of the same batch must not overtake it on these slots.
     deferred: DeferredSlots,
     /// The encoded ids by which retries are deduplicated, for all commands of the forwarded batch. Empty if no command is left to run.
@@ -272,6 +276,7 @@ pub(crate) struct FrameHeader {
     db: Db,
     version: Version,
     topology: u64,
+    reply_credit: u32,
     /// The random number that identifies the process of the forwarding node. It is part of each command's id, by which retries are
     /// deduplicated.
     origin: u64,
@@ -283,9 +288,10 @@ pub(crate) struct FrameHeader {
 
 impl FrameHeader {
     fn new(forward: &ForwardRequest<'_>, origin: u64) -> Self {
-        let ForwardRequest { id, db, version, topology, count, tracker_id, .. } = *forward;
+        let ForwardRequest { id, db, version, topology, count, tracker_id, reply_credit, .. } =
+            *forward;
         let is_coalesced = !forward.duplicates.is_empty();
-        Self { id, count, db, version, topology, origin, tracker_id, is_coalesced }
+        Self { id, count, db, version, topology, reply_credit, origin, tracker_id, is_coalesced }
     }
 
     /// Retries the forwarded commands that could not run earlier. Returns those that still cannot run, and what the answer has to wait
@@ -296,6 +302,15 @@ impl FrameHeader {
         pending: PendingRequests,
         out: &mut BytesMut,
     ) -> (PendingRequests, Hold) {
+        if let Some((declined, bytes)) = pending.declined {
+            // All waiting commands are returned, so that none of them overtakes the declined one.
+            let results = ResultWriter::begin(out, self.id, self.count);
+            for &(index, _) in &pending.indices {
+                let needs_credit = (index == declined).then_some(ForwardStatus::NeedsCredit(bytes));
+                results.set(out, index, needs_credit.unwrap_or(ForwardStatus::Again));
+            }
+            return Default::default();
+        }
         let start = out.len();
         let mut parsed = ParsedCommands::take();
         let commands = parsed.read(node, self.db, &pending.requests, !pending.ids.is_empty());
@@ -336,9 +351,14 @@ impl FrameHeader {
             dedup,
             tracker_id: self.tracker_id,
             routed_by: self.topology,
+            reply_credit: self.reply_credit,
             ..OwnedCall::new(head, args)
         };
-        let done = fetch_and_offload(node, call, slots, deadline).await.ok()?;
+        let outcome = fetch_and_offload(node, call, slots, deadline).await;
+        if let Err(NotRun::NeedsCredit(bytes)) = outcome {
+            pending.declined = Some((pending.indices[place].0, bytes));
+        }
+        let done = outcome.ok()?;
         // No other task has `pending`, so its positions are still valid. Later commands on these slots have waited in it meanwhile.
         pending.requests.drain(bytes);
         Some((pending.indices.remove(place).0, done))
@@ -369,6 +389,24 @@ impl FrameHeader {
         }
     }
 
+    /// Returns what happens to a command that was tried and has not run.
+    #[cold]
+    fn defer_reason(&self, node: &Node, not_run: NotRun, may_wait: bool) -> DeferReason {
+        match not_run {
+            // With an older topology than the sender's, this node may be about to get the slot.
+            NotRun::NotOwner if node.topology.view().version() >= self.topology => {
+                DeferReason::NotOwner
+            }
+            // Earlier commands have used the credit.
+            NotRun::NeedsCredit(bytes) if bytes <= self.reply_credit => DeferReason::Full,
+            NotRun::NeedsCredit(bytes) => DeferReason::NeedsCredit(bytes),
+            _ if !may_wait => DeferReason::Overloaded,
+            NotRun::NeedsOffload => DeferReason::NeedsOffload,
+            NotRun::NotOwner => DeferReason::Unavailable(None),
+            NotRun::Stalled(stall) => DeferReason::Unavailable(Some(stall)),
+        }
+    }
+
     /// Runs those of the forwarded commands that can run now, and appends the answer to `out`. Returns the commands that must be tried
     /// again later on this node, and what the answer has to wait for. If `may_wait` is false, commands that cannot run now are rejected as
     /// overloaded instead.
@@ -389,6 +427,7 @@ impl FrameHeader {
         let began_micros = *now_micros;
         let ids = commands.ids;
         let mut is_over = false;
+        let mut reply_credit = self.reply_credit;
         let mut untimed_bytes = 0;
         let mut pending = PendingRequests::default();
         let mut answer_hold = Hold::default();
@@ -407,6 +446,7 @@ impl FrameHeader {
                 dedup: dedup.as_ref(),
                 tracker_id: self.tracker_id,
                 routed_by: self.topology,
+                reply_credit,
             };
             let slots = request.slots(self.db, args);
             is_over |= start - first >= REPLIES_BYTES_MAX || fills_link(node, start - first);
@@ -424,6 +464,9 @@ impl FrameHeader {
                                 report
                             }
                         };
+                        if spec.is_write() {
+                            reply_credit = reply_credit.saturating_sub((out.len() - start) as u32);
+                        }
                         let is_needed = !report.is_empty()
                             || self.is_coalesced && report.lookups != Lookups::ONE_HIT;
                         results.complete(out, index, start, is_needed.then_some(report));
@@ -435,18 +478,15 @@ impl FrameHeader {
                         }
                         continue;
                     }
-                    // With an older topology than the sender's, this node may be about to get the slot.
-                    Err(NotRun::NotOwner) if node.topology.view().version() >= self.topology => {
-                        DeferReason::NotOwner
-                    }
-                    Err(NotRun::NeedsOffload) => {
+                    Err(not_run) => {
                         // The attempt may have taken long, for example that of a script.
                         *now_micros = clock::unix_micros();
-                        if may_wait { DeferReason::NeedsOffload } else { DeferReason::Overloaded }
+                        let reason = self.defer_reason(node, not_run, may_wait);
+                        is_over = reason == DeferReason::Full
+                            || matches!(reason, DeferReason::NeedsCredit(_))
+                                && now_micros.abs_diff(began_micros) >= FRAME_MICROS_MAX;
+                        reason
                     }
-                    Err(_) if !may_wait => DeferReason::Overloaded,
-                    Err(NotRun::NotOwner) => DeferReason::Unavailable(None),
-                    Err(NotRun::Stalled(stall)) => DeferReason::Unavailable(Some(stall)),
                 },
             };
             pending.deferred.add(&slots, reason);
@@ -457,6 +497,9 @@ impl FrameHeader {
                 DeferReason::NotOwner => results.set(out, index, ForwardStatus::NotOwner),
                 DeferReason::Overloaded => results.set(out, index, ForwardStatus::Overloaded),
                 DeferReason::Full => results.set(out, index, ForwardStatus::Again),
+                DeferReason::NeedsCredit(bytes) => {
+                    results.set(out, index, ForwardStatus::NeedsCredit(bytes))
+                }
             }
         }
         // The slots of a malformed request are not known, so that no later one may run.

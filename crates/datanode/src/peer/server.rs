@@ -268,6 +268,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
         has_waited,
         budget_ms,
         topology,
+        reply_credit,
         request,
         ids,
         tracker_id,
@@ -296,6 +297,7 @@ fn block(node: &Arc<Node>, args: Args<'_>, deferred: &Rc<DeferredReplies>) -> Op
             dedup,
             tracker_id,
             routed_by: topology,
+            reply_credit,
             cancellation,
         };
         let wait = async {

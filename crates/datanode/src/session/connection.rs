@@ -3,6 +3,7 @@
 //! The state has two parts. Only the connection's loop uses the [`Connection`]. The [`ConnectionState`] is also shared with the tasks
 //! and peer links that finish commands later.
 
+pub(super) mod credit;
 pub(super) mod failover;
 pub(super) mod features;
 pub(super) mod frame;

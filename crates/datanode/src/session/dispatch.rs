@@ -4,10 +4,9 @@ use annulet_commands::{
     DenialContext, Flags, Group, Mode, NodeCommand, Run, Session, Spec, Transaction,
     with_permissions,
 };
-use annulet_resp::{Args, Error};
+use annulet_resp::Error;
 use annulet_ring::Slot;
 
-use super::barrier;
 use super::commands::monitor::MonitorFeed;
 use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
@@ -22,7 +21,6 @@ use super::routing::{chunked, start};
 use crate::exec::call::slots_of;
 use crate::exec::run;
 use crate::node::Node;
-use crate::state::clients::reply_room::{LARGE_REPLY_BYTES, ReplyWaiter};
 
 /// Decides how each request of one connection runs, and starts it. It owns the connection's state for MULTI, pub/sub, CLIENT TRACKING
 /// and MONITOR, because these features change how a request runs.
@@ -116,13 +114,6 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         if spec.is_write() {
-            if !node.clients.has_room(ReplyWaiter::Pop)
-                && needs_room_to_pop(spec, request.args)
-                && !self.transaction.is_open()
-            {
-                wait_for_room_to_pop(connection, spec);
-                return BatchFlow::Hold;
-            }
             connection.has_written = true;
             if node.durability.replication.is_enabled() || node.durability.log().is_some() {
                 connection.shared.writes.note(node, request, first_slot);
@@ -162,16 +153,6 @@ impl RequestDispatcher {
         }
         let timeout = blocking::timeout(spec, args);
         match spec.run {
-            Run::Transaction(Transaction::Exec)
-                if !node.clients.has_room(ReplyWaiter::Pop)
-                    && self
-                        .transaction
-                        .queue()
-                        .is_some_and(|it| it.has_command(needs_room_to_pop)) =>
-            {
-                wait_for_room_to_pop(connection, spec);
-                return BatchFlow::Hold;
-            }
             Run::Transaction(step) => {
                 let is_monitored = self.monitor_feed.has_seen_request;
                 return self.transaction.run(connection, node, step, request, is_monitored);
@@ -287,45 +268,4 @@ fn runs_while_loading(node: &Node, spec: &Spec) -> bool {
     // Only the cluster knows whether the client is an administrator.
     let needs_users = spec.flags.contains(Flags::ADMIN) && node.acl.is_provisional();
     spec.flags.contains(Flags::LOADING) && !needs_cluster && !needs_users
-}
-
-/// Returns whether a command waits like a [pop](ReplyWaiter::Pop). That is true of the writes that mainly return stored values, such as
-/// LPOP and GETEX. It is also true of a push of a large element, because a blocked client would pop that element at once.
-#[cold]
-fn needs_room_to_pop(spec: &Spec, args: Args<'_>) -> bool {
-    let returns_values = spec.may_pop()
-        || spec.flags.contains(Flags::ACCESS) && !spec.flags.contains(Flags::DENY_OOM);
-    let pushes_large_element = matches!(spec.group, Group::List | Group::SortedSet | Group::Stream)
-        && args.iter().any(|arg| arg.len() >= LARGE_REPLY_BYTES);
-    spec.is_write() && (returns_values || pushes_large_element)
-}
-
-/// Dispatches a pop again when other clients have read their replies. A connection with unfinished commands first waits for those.
-///
-/// A client that has closed its connection by then has probably timed out. A command that [may remove data](Spec::may_pop) is then
-/// refused, because the data would be lost.
-#[cold]
-fn wait_for_room_to_pop(connection: &Connection, spec: &'static Spec) {
-    if !connection.shared.is_idle() {
-        return;
-    }
-    let refuse_if_closed = |connection: &mut Connection| {
-        // While memory is short, the connection does not read to the end of a long pipeline.
-        if !connection.shared.has_hung_up() && !connection.socket.is_read_closed() {
-            return;
-        }
-        let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
-        connection.reply_error(Some(spec), &Error::TryAgain { reason });
-        connection.session.closing = true;
-    };
-    barrier::wait_for(&connection.shared, async move |shared| {
-        tokio::select! {
-            biased;
-            () = shared.abandoned() => return,
-            _ = shared.node.clients.wait_in_turn(ReplyWaiter::Pop) => {}
-        }
-        if spec.may_pop() {
-            shared.on_connection(refuse_if_closed).await;
-        }
-    });
 }

@@ -25,6 +25,8 @@ pub(crate) enum WaitReason {
     UnreadReplies,
     /// The command is a read whose large reply was dropped, because the clients of this node have too many unread replies.
     NoRoomForReply,
+    /// The command is a write whose reply needs a [credit](crate::state::clients::reply_credit) of this many bytes.
+    NeedsCredit(u32),
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
     AwaitingCommit,
@@ -38,6 +40,7 @@ impl From<NotRun> for WaitReason {
     fn from(reason: NotRun) -> Self {
         match reason {
             NotRun::Stalled(stall) => Self::Stalled(stall),
+            NotRun::NeedsCredit(bytes) => Self::NeedsCredit(bytes),
             NotRun::NotOwner | NotRun::NeedsOffload => Self::Unavailable,
         }
     }
@@ -62,7 +65,7 @@ impl WaitReason {
             Self::Overloaded => {
                 Self::Unreachable("too many commands wait there".to_owned()).plain_error(slot)
             }
-            Self::UnreadReplies | Self::NoRoomForReply => Error::TryAgain {
+            Self::UnreadReplies | Self::NoRoomForReply | Self::NeedsCredit(_) => Error::TryAgain {
                 reason: "Earlier replies are unread; the command did not run".to_owned(),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
@@ -140,7 +143,10 @@ impl<'a> Retry<'a> {
                 self.renewals += 1;
                 self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
-            WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::NoRoomForReply => true,
+            WaitReason::Overloaded
+            | WaitReason::UnreadReplies
+            | WaitReason::NoRoomForReply
+            | WaitReason::NeedsCredit(_) => true,
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         if !ends_by_itself {

@@ -6,7 +6,7 @@
 //! A frame of forwarded commands leaves through the worker's [outbox], where identical reads are [coalesced](coalesce). The owner's
 //! [response] then settles its commands.
 
-mod backpressure;
+pub(super) mod backpressure;
 pub(super) mod chunked;
 mod coalesce;
 pub(super) mod forward;

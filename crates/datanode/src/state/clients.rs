@@ -5,6 +5,7 @@ pub(crate) mod buffers;
 pub(crate) mod graceful_close;
 mod parking;
 pub(crate) mod pause;
+pub(crate) mod reply_credit;
 pub(crate) mod reply_room;
 mod unblock;
 
@@ -21,6 +22,7 @@ use parking_lot::{Mutex, MutexGuard};
 use self::admission::BufferAdmission;
 use self::buffers::{BufferTotals, ClientBuffers};
 use self::graceful_close::GracefulClose;
+use self::reply_credit::CreditPool;
 use self::reply_room::ReplyRoom;
 use self::unblock::BlockState;
 use super::buffer_budget::BufferBudget;
@@ -151,8 +153,8 @@ pub(crate) struct Clients {
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
     closes_consumers: AtomicBool,
     buffers: BufferTotals,
-    /// One for each [`ReplyWaiter`](reply_room::ReplyWaiter).
-    reply_rooms: [ReplyRoom; 3],
+    reply_room: ReplyRoom,
+    credit: CreditPool,
     budget: Arc<BufferBudget>,
 }
 
@@ -184,7 +186,8 @@ impl Clients {
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
             buffers: BufferTotals::default(),
-            reply_rooms: Default::default(),
+            reply_room: ReplyRoom::default(),
+            credit: CreditPool::default(),
             budget,
         }
     }

@@ -24,7 +24,7 @@ fn incr(topology: &str) -> Vec<u8> {
 }
 
 fn blpop(topology: &str) -> Vec<u8> {
-    request(&["BLOCK", "1", "0", "2", "1", "1", "0", "20000", topology, BLPOP])
+    request(&["BLOCK", "1", "0", "2", "1", "1", "0", "20000", topology, "65536", BLPOP])
 }
 
 fn call<R: PeerRequest>(request: &R) -> Vec<u8> {

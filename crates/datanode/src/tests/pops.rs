@@ -1,4 +1,4 @@
-//! Tests of pops that wait because other clients have not read their replies.
+//! Tests of the credit for the replies to writes.
 
 use tokio::io::AsyncWriteExt;
 
@@ -6,98 +6,195 @@ use super::member::until;
 use super::memory::member_in_a_small_container;
 use super::offload::{check, take_all_threads, with_sets_and};
 use super::*;
-use crate::state::clients::buffers::BufferUsage;
-use crate::state::clients::reply_room::{LARGE_REPLY_BYTES, ReplyWaiter};
-use crate::state::clients::tests::client;
-use crate::state::clients::{Client, Clients};
+use crate::state::clients::reply_credit::CreditReservation;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::busy::CHECKOUT_THREADS_MAX;
 
-fn popped(bytes: usize) -> BufferUsage {
-    BufferUsage { bytes, reply_bytes: bytes, answers_writes: true, ..BufferUsage::default() }
+const POP_SCRIPT: &str = "return(redis.call('LPOP',KEYS[1]))";
+
+/// Takes all room for the replies to writes, until the result is dropped.
+async fn take_all_credit(member: &Member) -> CreditReservation {
+    Arc::clone(&member.node.clients).reserve_credit(u32::MAX).await
 }
 
-/// Leaves so many replies to writes unread in a small container that no pop runs, until the returned client has no buffers.
-fn fill_room(clients: &Clients) -> Arc<Client> {
-    let [first, second] = [(); 2].map(|()| client(clients, true));
-    clients.measured(&first, popped(clients.buffer_bytes_max()), false);
-    clients.measured(&second, popped(clients.buffer_bytes_max()), false);
-    second
+/// Waits until this many writes wait for a reservation. Each holds a reference to the registry.
+async fn until_queued(member: &Member, references_before: usize, writes: usize) {
+    let references = || Arc::strong_count(&member.node.clients);
+    until("the writes wait for credit", || references() == references_before + writes).await;
+}
+
+fn large_job() -> String {
+    "x".repeat(LARGE_REPLY_BYTES)
+}
+
+fn bulk(text: &str) -> String {
+    format!("${}\r\n{text}\r\n", text.len())
+}
+
+#[tokio::test]
+async fn every_kind_of_large_pop_waits_for_room_and_changes_nothing_meanwhile() {
+    let job = large_job();
+    let multi = [
+        ("MULTI", "+OK\r\n"),
+        ("INCR {b}count", "+QUEUED\r\n"),
+        ("LPOP b", "+QUEUED\r\n"),
+        ("EXEC", ""),
+    ];
+    let watched = [&[("WATCH b", "+OK\r\n")], &multi[..]].concat();
+    let script = format!("EVAL {POP_SCRIPT} 1 b");
+    for (steps, prefix) in [
+        (&[("LPOP b", "")][..], ""),
+        (&[("LMOVE b {b}other LEFT LEFT", "")], ""),
+        (&[("BLPOP b 0.001", "")], "*2\r\n$1\r\nb\r\n"),
+        (&[(script.as_str(), "")], ""),
+        (&multi, "*2\r\n:1\r\n"),
+        (&watched, "*2\r\n:1\r\n"),
+    ] {
+        let member = member_in_a_small_container();
+        let mut popper = Wire::to(&member.client).await;
+        let mut other = Wire::to(&member.client).await;
+        let credit = take_all_credit(&member).await;
+        // Neither a large push nor a small pop waits.
+        check(
+            &mut other,
+            &[(&format!("RPUSH b small {job}"), ":2\r\n"), ("LPOP b", "$5\r\nsmall\r\n")],
+        )
+        .await;
+        check(&mut popper, steps).await;
+        member.waits(1).await;
+        check(&mut other, &[("LLEN b", ":1\r\n"), ("EXISTS {b}count {b}other", ":0\r\n")]).await;
+        drop(credit);
+        popper.receives((prefix.to_owned() + &bulk(&job)).as_bytes()).await;
+        check(&mut other, &[("LLEN b", ":0\r\n")]).await;
+        until("the reservation has ended", || member.node.clients.credit_share() > 300_000).await;
+    }
+}
+
+#[tokio::test]
+async fn blocked_clients_wait_for_room_and_those_that_find_no_element_block_again() {
+    let member = member_in_a_small_container();
+    let job = large_job();
+    let credit = take_all_credit(&member).await;
+    let mut producer = Wire::to(&member.client).await;
+    let mut workers = Vec::new();
+    for count in 1..=3 {
+        workers.push(Wire::to(&member.client).await);
+        check(&mut workers[count - 1], &[("BLPOP b 0", "")]).await;
+        member.waits(count as u64).await;
+    }
+    let references = Arc::strong_count(&member.node.clients);
+    check(&mut producer, &[(&format!("RPUSH b {job}"), ":1\r\n"), ("LLEN b", ":1\r\n")]).await;
+    until_queued(&member, references, 3).await;
+    drop(credit);
+    workers[0].receives(format!("*2\r\n$1\r\nb\r\n{}", bulk(&job)).as_bytes()).await;
+    until_queued(&member, references, 0).await;
+    // The others have kept their order.
+    for (worker, element) in workers[1..].iter_mut().zip(["1", "2"]) {
+        check(&mut producer, &[(&format!("RPUSH b {element}"), ":1\r\n")]).await;
+        worker.receives(format!("*2\r\n$1\r\nb\r\n{}", bulk(element)).as_bytes()).await;
+    }
 }
 
 #[tokio::test]
 async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     let member = member_in_a_small_container();
-    let clients = &member.node.clients;
+    let job = large_job();
     let mut patient = Wire::to(&member.client).await;
-    patient.send(&request(&["RPUSH", "b", "first", "second"])).await;
-    patient.receives(b":2\r\n").await;
-    // The pops behind this turn cannot time out.
-    let first_in_queue = clients.wait_in_turn(ReplyWaiter::Pop).await;
-    let reader = fill_room(clients);
-
-    // The node does not read to the end of the long pipeline while memory is short.
-    let long_write = request(&["SET", "b:1", &"x".repeat(48 * 1024)]);
+    check(&mut patient, &[(&format!("RPUSH b {job} {job}"), ":2\r\n")]).await;
+    let credit = take_all_credit(&member).await;
+    let references = Arc::strong_count(&member.node.clients);
     let mut leaving = Vec::new();
-    for rest in [&[][..], &long_write] {
+    for count in 1..=2 {
         let mut wire = Wire::to(&member.client).await;
-        wire.send(&[&request(&["LPOP", "b"]), rest].concat()).await;
-        member.waits(leaving.len() as u64 + 1).await;
+        check(&mut wire, &[(["LPOP b", &format!("EVAL {POP_SCRIPT} 1 b")][count - 1], "")]).await;
+        until_queued(&member, references, count).await;
         wire.0.shutdown().await.expect("a socket");
         leaving.push(wire);
     }
     // The only worker sees the end of those inputs before the second of these requests.
-    for _ in 0..2 {
-        patient.send(&request(&["LLEN", "b"])).await;
-        patient.receives(b":2\r\n").await;
-    }
-    patient.send(&request(&["LPOP", "b"])).await;
-    member.waits(3).await;
-    clients.measured(&reader, BufferUsage::default(), false);
-    drop(first_in_queue);
+    check(&mut patient, &[("LLEN b", ":2\r\n"), ("LLEN b", ":2\r\n"), ("LPOP b", "")]).await;
+    until_queued(&member, references, 3).await;
+    drop(credit);
     for wire in &mut leaving {
         wire.receives(b"-TRYAGAIN ").await;
     }
-    patient.receives(b"$5\r\nfirst\r\n").await;
-    patient.send(&request(&["LLEN", "b"])).await;
-    patient.receives(b":1\r\n").await;
+    patient.receives(bulk(&job).as_bytes()).await;
+    check(&mut patient, &[("LLEN b", ":1\r\n")]).await;
 }
 
 #[tokio::test]
-async fn a_transaction_that_pops_and_a_large_push_wait_but_other_writes_do_not() {
-    let member = member_in_a_small_container();
-    let clients = &member.node.clients;
-    let mut popper = Wire::to(&member.client).await;
-    let mut producer = Wire::to(&member.client).await;
-    let mut other = Wire::to(&member.client).await;
-    let reader = fill_room(clients);
-    let multi = ("MULTI", "+OK\r\n");
-    check(&mut other, &[multi, ("RPUSH b job", "+QUEUED\r\n"), ("EXEC", "*1\r\n:1\r\n")]).await;
-    check(&mut popper, &[multi, ("LPOP b", "+QUEUED\r\n"), ("EXEC", "")]).await;
-    member.waits(1).await;
-    producer.send(&request(&["RPUSH", "{b}large", &"x".repeat(LARGE_REPLY_BYTES)])).await;
-    member.waits(2).await;
-    check(&mut other, &[("LLEN b", ":1\r\n"), ("LLEN {b}large", ":0\r\n")]).await;
-    clients.measured(&reader, BufferUsage::default(), false);
-    popper.receives(b"*1\r\n$3\r\njob\r\n").await;
-    producer.receives(b":1\r\n").await;
+async fn an_owner_declines_a_pop_beyond_its_credit_and_the_later_commands_of_its_slot() {
+    let member = with_sets_and(Config::default()).await;
+    let mut client = Wire::to(&member.client).await;
+    let job = "x".repeat(60);
+    check(&mut client, &[(&format!("RPUSH c {job} {job} {job}{job}"), ":3\r\n")]).await;
+    let mut link = Wire::link(&member).await;
+    let pop = request(&["LPOP", "c"]);
+    let other_slot = request(&["GET", "d"]);
+    // The second job would fit into the credit of a frame of its own.
+    link.send(&forward_with_credit(100, 1, 20_000, 1, &[&pop, &pop])).await;
+    link.receives(&answer(1, &[67, -2], bulk(&job).as_bytes())).await;
+    check(&mut client, &[("LPOP c", &bulk(&job))]).await;
+    link.send(&forward_with_credit(100, 1, 20_000, 2, &[&pop, &request(&["DEL", "c"])])).await;
+    link.receives(&answer(2, &[-1024 - 134; 2], b"")).await;
+    link.send(&forward_with_credit(134, 1, 20_000, 3, &[&other_slot, &pop])).await;
+    let replies = "$-1\r\n".to_owned() + &bulk(&job.repeat(2));
+    link.receives(&answer(3, &[5, 128], replies.as_bytes())).await;
+
+    let slow_pop = request(&["SPOP", "{b}one", "60000"]);
+    link.send(&forward_with_credit(100, 1, 20_000, 4, &[&slow_pop, &request(&["DEL", "{b}one"])]))
+        .await;
+    let needed =
+        8 + (0..60_000).map(|number| bulk(&format!("{{b}}one:{number}")).len() as i32).sum::<i32>();
+    link.receives(
+        &[answer(4, &[0, 0], b""), answer(4, &[0, 0], b""), answer(4, &[-1024 - needed, -2], b"")]
+            .concat(),
+    )
+    .await;
+    check(&mut client, &[("SCARD {b}one", ":60000\r\n")]).await;
 }
 
 #[tokio::test]
-async fn an_offloaded_pop_waits_only_briefly_and_takes_half_the_threads_of_a_small_node() {
+async fn an_offloaded_pop_waits_for_credit() {
     let member = with_sets_and(Config::default()).await;
     member.node.memory.update_budget(|inputs| inputs.node_bytes = 64 << 20);
-    let clients = &member.node.clients;
+    let mut popper = Wire::to(&member.client).await;
+    let mut other = Wire::to(&member.client).await;
+    let credit = take_all_credit(&member).await;
+    let references = Arc::strong_count(&member.node.clients);
+    check(&mut popper, &[("SPOP {b}one 59999", "")]).await;
+    until_queued(&member, references, 1).await;
+    check(&mut other, &[("SCARD {b}one", ":60000\r\n")]).await;
+    drop(credit);
+    popper.receives(b"*59999\r\n").await;
+    check(&mut other, &[("SCARD {b}one", ":1\r\n")]).await;
+}
+
+#[tokio::test]
+async fn an_offloaded_pop_needs_half_the_threads_of_a_small_node() {
+    let member = with_sets_and(Config::default()).await;
+    member.node.memory.update_budget(|inputs| inputs.node_bytes = 64 << 20);
+    let mut popper = Wire::to(&member.client).await;
+    let threads = &member.node.slots.busy.checkout_threads;
+    let mut taken =
+        threads.acquire_many(CHECKOUT_THREADS_MAX as u32 / 2 + 1).await.expect("permits");
+    check(&mut popper, &[("SPOP {b}one 59999", "")]).await;
+    until("the pop waits for one more permit", || threads.available_permits() == 0).await;
+    drop(taken.split(1));
+    popper.receives(b"*59999\r\n").await;
+}
+
+#[tokio::test]
+async fn a_pop_that_waits_for_a_thread_does_not_run_after_its_connection_has_ended() {
+    let member = with_sets_and(Config::default()).await;
     let mut popper = Wire::to(&member.client).await;
     let threads = take_all_threads(&member).await;
     check(&mut popper, &[("SPOP {b}one 59999", "")]).await;
     member.waits(1).await;
-    let bytes = clients.buffer_bytes_max();
-    let unread = BufferUsage { unsent_bytes: bytes, ..popped(bytes) };
-    (0..2).for_each(|_| clients.measured(&client(clients, true), unread, false));
-    assert!(!clients.has_room(ReplyWaiter::Read));
+    popper.0.set_zero_linger().expect("a socket");
+    drop(popper);
+    member.has_clients(0).await;
     drop(threads);
-    let free = || member.node.slots.busy.checkout_threads.available_permits();
-    until("the pop has its permits", || free() == CHECKOUT_THREADS_MAX / 2).await;
-    popper.receives(b"*59999\r\n").await;
-    assert!(clients.has_room(ReplyWaiter::Read), "the pop has waited until its timeout");
+    member.waits(0).await;
+    check(&mut Wire::to(&member.client).await, &[("SCARD {b}one", ":60000\r\n")]).await;
 }

@@ -58,3 +58,19 @@ pub(super) fn pop(
     }
     Ok(true)
 }
+
+/// Writes the elements that are about to be popped. If the reply has no room for all of them, this fails before it copies too many.
+pub(super) fn write_popped(
+    members: &mut dyn Iterator<Item = &[u8]>,
+    reply: &mut Reply<'_>,
+) -> Outcome {
+    while let Some(member) = members.next() {
+        let bytes = Reply::bulk_bytes(member);
+        if reply.check_room(bytes).is_err() {
+            // The reply learns its whole size, so that the next attempt has enough credit.
+            return reply.check_room(bytes + members.map(Reply::bulk_bytes).sum::<usize>());
+        }
+        reply.bulk(member);
+    }
+    Ok(())
+}

@@ -107,8 +107,10 @@ fn move_one(
     cx.view::<List>(destination)?;
     let mut moved = Vec::new();
     pop(cx, source, from, 1, |_, members| {
-        members.for_each(|member| moved = member.to_vec());
-        reply.check_room(Reply::bulk_bytes(&moved))
+        let member = members.next().unwrap_or_default();
+        reply.check_room(Reply::bulk_bytes(member))?;
+        moved = member.to_vec();
+        Ok(())
     })?;
     cx.edit::<List>(destination)?.apply(push(to, &[&moved[..]]));
     reply.bulk(&moved);

@@ -17,7 +17,7 @@
 
 use annulet_store::value::{List, Type};
 
-use super::ends::{ListEnd, pop};
+use super::ends::{ListEnd, pop, write_popped};
 use crate::api::pop_args::{PopArgs, timeout};
 use crate::api::prelude::*;
 
@@ -87,8 +87,7 @@ fn pop_one(cx: &mut Context<'_>, args: Args<'_>, end: ListEnd, reply: &mut Reply
         let found = pop(cx, key, end, 1, |_, members| {
             reply.array(2);
             reply.bulk(key);
-            members.for_each(|member| reply.bulk(member));
-            reply.check_room(0)
+            write_popped(members, reply)
         })?;
         if found {
             return Ok(());
@@ -109,8 +108,7 @@ fn pop_many(cx: &mut Context<'_>, args: Args<'_>, at: usize, reply: &mut Reply<'
             reply.array(2);
             reply.bulk(key);
             reply.array(count);
-            members.for_each(|member| reply.bulk(member));
-            reply.check_room(0)
+            write_popped(members, reply)
         })?;
         return Ok(());
     }

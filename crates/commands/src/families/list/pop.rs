@@ -12,7 +12,7 @@
 //! > LPOP nobody
 //! (nil)
 
-use super::ends::{ListEnd, pop};
+use super::ends::{ListEnd, pop, write_popped};
 use crate::api::prelude::*;
 
 pub(crate) const LPOP: Spec = Spec {
@@ -41,10 +41,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: ListEnd
         });
     }
     let Some(count) = args.get(2) else {
-        let found = pop(cx, args.at(1), end, 1, |_, members| {
-            members.for_each(|member| reply.bulk(member));
-            reply.check_room(0)
-        })?;
+        let found = pop(cx, args.at(1), end, 1, |_, members| write_popped(members, reply))?;
         if !found {
             reply.null();
         }
@@ -54,8 +51,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>, end: ListEnd
     let count = count.ok_or(Error::NotPositive)?;
     let found = pop(cx, args.at(1), end, count, |count, members| {
         reply.array(count);
-        members.for_each(|member| reply.bulk(member));
-        reply.check_room(0)
+        write_popped(members, reply)
     })?;
     if !found {
         reply.null_array();

@@ -27,7 +27,6 @@ use super::wire::forward::{Decoded, ForwardResponse, is_binary};
 use super::wire::{AnswerFrame, LIMITS, LinkPurpose};
 use crate::node::Node;
 use crate::state::buffer_budget::{BufferBudget, BufferClass};
-use crate::state::clients::reply_room::ReplyWaiter;
 use crate::state::workers::Worker;
 use crate::util::notify::Signal;
 use crate::util::parse::number;
@@ -330,11 +329,6 @@ impl PeerLink {
                     missing = self.take_answers(&mut socket.input, &mut parser, Some(&mut fragments))?;
                     if turn == IoOutcome::Closed {
                         return Err(LinkError::Closed);
-                    }
-                    if !node.clients.has_room(ReplyWaiter::Link) {
-                        // The next answer may be a large popped value, which cannot be dropped. The other node keeps it meanwhile.
-                        // Nothing is sent during the wait either, because the answers would only pile up at the other node.
-                        Box::pin(node.clients.wait_for_room(ReplyWaiter::Link)).await;
                     }
                     time_slice::turn().await;
                 }

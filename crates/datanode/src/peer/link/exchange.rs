@@ -91,7 +91,12 @@ impl ResponseHandler for ResponseCollector {
                 Some(ForwardResult::Deferred) => return false,
                 Some(ForwardResult::Stalled(stall)) => PeerResponse::Stalled(stall),
                 Some(ForwardResult::Overloaded) => PeerResponse::Overloaded,
-                Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
+                Some(
+                    ForwardResult::NotOwner
+                    | ForwardResult::Again
+                    | ForwardResult::NeedsCredit(_)
+                    | ForwardResult::Malformed,
+                )
                 | None => PeerResponse::NotOwner,
             },
             LinkResponse::Answer(part) => {

@@ -27,6 +27,7 @@ use crate::session::connection::features::{BlockedCall, RemoteWait};
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::{Retry, WaitReason};
+use crate::session::routing::backpressure::wait_for_credit;
 use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stall::Stall;
 use crate::util::notify::Cancellation;
@@ -77,10 +78,9 @@ async fn run(
     out: &mut BytesMut,
 ) -> Result<(), Error> {
     let RequestHead { spec, mut db, .. } = command.head;
-    let args = command.args.as_args();
     let mut slot = slot_of(command, db)?;
     let since = (clock::unix_micros(), random::u64());
-    let deadline = match timeout(spec, args)? {
+    let deadline = match timeout(spec, command.args.as_args())? {
         None | Some(0) => u64::MAX,
         Some(timeout_ms) => clock::boot_millis().saturating_add(timeout_ms),
     };
@@ -95,7 +95,13 @@ async fn run(
     // Only a turn that lasts until the deadline proves that no element has come: an earlier one may have ended at a replaced owner.
     let mut has_run = false;
     let mut is_timed_out = false;
+    let mut is_declined = false;
     loop {
+        // The command keeps reserved credit only for one attempt, in which it does not block.
+        let was_declined = std::mem::take(&mut is_declined);
+        if !was_declined {
+            shared.release_credit();
+        }
         let now = clock::boot_millis();
         // This is checked after `begin_blocking`. An earlier close shows here, and a later close cancels the wait.
         if shared.client.is_closing() {
@@ -112,19 +118,12 @@ async fn run(
             (db, slot) = (current, slot_of(command, current)?);
             shared.writes.include_all_slots();
         }
-        let denial = shared.blocking.denial();
-        match blocking.unblocked() {
-            // The attempt that was lost may have taken an element.
-            _ if shared.local_retry(command.reply_index).is_some() => {}
-            _ if let Some(error) = denial => return Err(error),
-            Some(UnblockMode::WithError) => return Err(Error::Unblocked),
-            None if !is_timed_out => {}
-            Some(UnblockMode::AsTimeout) | None => {
-                Reply::new(out, command.head.version).null_array();
-                return Ok(());
-            }
+        if ends_with_null(shared, command, blocking.unblocked(), is_timed_out)? {
+            Reply::new(out, command.head.version).null_array();
+            return Ok(());
         }
         let turn_ms = match spec.run {
+            _ if was_declined => 0,
             _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
             // The owner says at once what `$` stands for, which its successor could not.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
@@ -132,24 +131,32 @@ async fn run(
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
         let turn = LongPoll { db, slot, since, has_waited: has_run, budget_ms };
-        match ask(shared, command, turn, args.clone(), &blocking.cancellation, &mut retry).await? {
+        let cancellation = &blocking.cancellation;
+        match ask(shared, command, turn, args.clone(), cancellation, &mut retry).await? {
             WaitOutcome::Reply(done) => {
                 command.report.replace(done.report);
                 *out = done.reply;
                 return Ok(());
             }
+            WaitOutcome::NeedsCredit(bytes) => {
+                // A client that has hung up before still gets an element that is there already, if there is room for it.
+                (has_run, is_failing, is_declined) =
+                    (has_run || !shared.has_hung_up(), false, true);
+                await_credit(shared, command, bytes, cancellation).await?;
+                retry.renew();
+            }
             WaitOutcome::Again(_) | WaitOutcome::NotRun if shared.has_hung_up() => {
                 shared.client.close()
             }
             WaitOutcome::NotRun
-                if blocking.cancellation.is_cancelled()
+                if cancellation.is_cancelled()
                     && shared.local_retry(command.reply_index).is_none() => {}
             WaitOutcome::Again(pinned) => {
                 shared.take_in_doubt(command.reply_index);
                 (has_run, is_failing, args) = (true, false, pinned);
                 is_timed_out = clock::boot_millis() >= deadline
-                    && may_time_out(shared, db, slot, &blocking.cancellation).await?;
-                if clock::boot_millis() < now + budget_ms && !blocking.cancellation.is_cancelled() {
+                    && may_time_out(shared, db, slot, cancellation).await?;
+                if clock::boot_millis() < now + budget_ms && !cancellation.is_cancelled() {
                     // The slot has migrated; this node may learn the new owner later than the old one did.
                     Retry::new(&shared.node).wait(slot, &WaitReason::Unavailable).await?;
                 }
@@ -159,11 +166,46 @@ async fn run(
                     // The owner may have kept the request for long before its first failure.
                     retry.renew();
                 }
-                retry
-                    .wait(slot, &WaitReason::Unreachable("it does not serve the slot".to_owned()))
-                    .await?;
+                let reason = WaitReason::Unreachable("it does not serve the slot".to_owned());
+                retry.wait(slot, &reason).await?;
             }
         }
+    }
+}
+
+/// Waits until a declined command has its credit of `bytes`, or until it is cancelled.
+async fn await_credit(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    bytes: u32,
+    cancellation: &Cancellation,
+) -> Result<(), Error> {
+    tokio::select! {
+        biased;
+        // An earlier hang-up has only cancelled the wait for an element.
+        () = cancellation.cancelled(), if !shared.has_hung_up() => Ok(()),
+        waited = wait_for_credit(shared, command.reply_index, bytes) => waited,
+    }
+}
+
+/// Returns whether a command ends without another attempt, because it has timed out or was `unblocked` by CLIENT UNBLOCK.
+///
+/// # Errors
+/// Fails if the user has lost the permission for the command, or if CLIENT UNBLOCK has asked for an error.
+fn ends_with_null(
+    shared: &ConnectionState,
+    command: &BarrierCommand,
+    unblocked: Option<UnblockMode>,
+    is_timed_out: bool,
+) -> Result<bool, Error> {
+    let denial = shared.blocking.denial();
+    match unblocked {
+        // The attempt that was lost may have taken an element.
+        _ if shared.local_retry(command.reply_index).is_some() => Ok(false),
+        _ if let Some(error) = denial => Err(error),
+        Some(UnblockMode::WithError) => Err(Error::Unblocked),
+        Some(UnblockMode::AsTimeout) => Ok(true),
+        None => Ok(is_timed_out),
     }
 }
 
@@ -226,6 +268,7 @@ async fn ask(
     retry: &mut Retry<'_>,
 ) -> Result<WaitOutcome, Error> {
     let head = RequestHead { db, ..command.head };
+    let reply_credit = shared.reply_credit(command.reply_index);
     let view = shared.node.topology.view();
     if view.owner(slot) == Some(&shared.node.topology.me()) {
         let RequestHead { spec, db, version } = head;
@@ -239,6 +282,7 @@ async fn ask(
             has_waited,
             origin: None,
             routed_by: NOT_FORWARDED,
+            reply_credit,
             tracker_id: shared.tracker_id.get(),
             dedup: shared.local_retry(command.reply_index),
             cancellation,
@@ -269,6 +313,7 @@ async fn ask(
             has_waited,
             budget_ms,
             topology: route.topology,
+            reply_credit,
             request: &request,
             ids: &ids,
             tracker_id: shared.tracker_id.get(),

@@ -69,5 +69,5 @@ async fn attempt(
     fetch.append_to(&mut request).await?;
     let split =
         SplitRequest { head: RequestHead { spec, ..command.head }, args: request.as_args() };
-    split::run_in_one_slot(shared, &split, command).await
+    split::run_for_barrier(shared, &split, command, true).await
 }

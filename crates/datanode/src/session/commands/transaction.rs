@@ -380,11 +380,8 @@ async fn run_at_owners(
     }
     let split = SplitRequest { head, args };
     chunked::check_slot(shared, &split).await?;
-    match has_one_slot {
-        true => split::run_in_one_slot(shared, &split, command).await,
-        false => {
-            stats::add(&shared.node.stats.split_transactions, 1);
-            split::run_parts(shared, &split, 0..split.keys(), &command.report).await
-        }
+    if !has_one_slot {
+        stats::add(&shared.node.stats.split_transactions, 1);
     }
+    split::run_for_barrier(shared, &split, command, has_one_slot).await
 }

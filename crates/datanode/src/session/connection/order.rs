@@ -496,12 +496,19 @@ impl<O: PartialEq> CommandOrder<O> {
         self.newly_stalled = true;
     }
 
-    /// Lets a command be tried again after its task has ended without running it. `progress_ms` is when the task last made progress.
-    pub(crate) fn put_back(&mut self, command: &Rc<PendingCommand>, progress_ms: u64) {
+    /// Lets a command be tried again after its task has ended without running it. With a `wait_reason`, the command waits for a retry.
+    /// `progress_ms` is when the task last made progress.
+    pub(crate) fn put_back(
+        &mut self,
+        command: &Rc<PendingCommand>,
+        wait_reason: Option<WaitReason>,
+        progress_ms: u64,
+    ) {
         self.end_lone();
         for slot in &command.slots {
             if let Some(slot_queue) = self.slot_queues.get_mut(slot) {
                 slot_queue.insert(Rc::clone(command));
+                wait_reason.iter().for_each(|it| slot_queue.set_wait_reason(it.clone()));
             }
             self.free(*slot, progress_ms);
         }

@@ -12,6 +12,7 @@ use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
+use super::credit::CreditRequest;
 use super::failover::InDoubtRequests;
 use super::features::{
     BarrierState, BlockingState, ClosingState, Cork, OutputState, RoutingState, WatchedKeys,
@@ -31,6 +32,7 @@ use crate::peer::PeerLink;
 use crate::peer::requests::Peers;
 use crate::session::retry::WaitReason;
 use crate::state::clients::Client;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::stall::Stall;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
@@ -70,6 +72,7 @@ pub(crate) struct ConnectionState {
     order: RefCell<Option<Box<CommandOrder<Rc<PeerLink>>>>>,
     /// The forwarded commands whose responses were lost, so that they may or may not have run.
     pub(crate) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
+    pub(super) credit: RefCell<Option<Box<CreditRequest>>>,
     pub(crate) routing: RoutingState,
     pub(crate) output: OutputState,
     pub(crate) barrier: BarrierState,
@@ -109,6 +112,7 @@ impl ConnectionState {
             held_count: Cell::new(0),
             order: RefCell::default(),
             in_doubt: RefCell::default(),
+            credit: RefCell::default(),
             output: OutputState::default(),
             barrier: BarrierState::default(),
             blocking: BlockingState::default(),
@@ -229,6 +233,8 @@ impl ConnectionState {
     pub(crate) fn abandon(&self) {
         self.cancel_wait();
         self.closing.is_abandoned.set(true);
+        // Other connections may queue behind this one.
+        self.release_credit();
         self.closing.abandoned.notify_waiters();
         self.routing.stalled.raise();
     }
@@ -395,6 +401,15 @@ impl ConnectionState {
     /// Returns the total length of the replies that the client could read now, in bytes.
     pub(crate) fn owed_bytes(&self) -> usize {
         self.output.unsent_bytes.get() + self.replies.borrow().front_bytes()
+    }
+
+    /// Returns whether all replies before this one are ready and, if memory is short, nearly all read.
+    ///
+    /// With enough memory, a command must not wait for the client to read. The connection may then have stopped reading, and some clients
+    /// read only after they have sent all of their requests.
+    pub(crate) fn is_read_next(&self, reply_index: ReplyIndex) -> bool {
+        self.replies.borrow().is_next(reply_index)
+            && (self.owed_bytes() < LARGE_REPLY_BYTES || !self.node.clients.is_memory_short())
     }
 
     /// Returns whether the connection may queue one more command, within its own limits and the node-wide limit on queued commands.

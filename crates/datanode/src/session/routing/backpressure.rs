@@ -5,14 +5,15 @@
 use std::time::Duration;
 
 use annulet_net::clock;
+use annulet_resp::Error;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
 
+use crate::session::connection::credit::client_has_left;
 use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::clients::reply_room::{LARGE_REPLY_BYTES, ReplyWaiter};
 
 /// Forwarding pauses while this many bytes of replies wait for the client to read them.
 const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -30,7 +31,7 @@ const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum SendWindow {
     /// All commands may be forwarded.
     Open,
-    /// Many replies wait for the reply with this index, so only its command may be forwarded.
+    /// Many replies wait for the reply with this index, or it has reserved credit that no other reply may use. So only its command may be forwarded.
     Only(ReplyIndex),
     /// The client has to read its replies first.
     Closed,
@@ -42,7 +43,9 @@ impl SendWindow {
         let replies = shared.replies.borrow();
         if shared.owed_bytes() >= OWED_BYTES_MAX {
             Self::Closed
-        } else if replies.ready_bytes() - replies.front_bytes() >= OUT_OF_ORDER_BYTES_MAX {
+        } else if replies.ready_bytes() - replies.front_bytes() >= OUT_OF_ORDER_BYTES_MAX
+            || shared.reserved_credit().is_some()
+        {
             Self::Only(replies.first_missing())
         } else {
             Self::Open
@@ -68,22 +71,16 @@ pub(super) fn resume(shared: &ConnectionState) {
 pub(super) fn resume_local(shared: &ConnectionState) {
     let has_resumed = shared.order().resume_stalled(|reply_index, reason| match reason {
         Some(WaitReason::UnreadReplies) => shared.has_room_at(reply_index),
-        Some(WaitReason::NoRoomForReply) => is_read_next(shared, reply_index),
+        Some(WaitReason::NoRoomForReply) => shared.is_read_next(reply_index),
+        Some(WaitReason::NeedsCredit(bytes)) => {
+            shared.claim_credit(reply_index, *bytes) != Ok(false)
+        }
         _ => false,
     });
     if has_resumed {
         // The connection's loop has to send the new replies.
         shared.wake.raise();
     }
-}
-
-/// Returns whether all replies before this one are ready and, if memory is short, nearly all read.
-///
-/// With enough memory, a command must not wait for the client to read. The connection may then have stopped reading, and some clients
-/// read only after they have sent all of their requests.
-pub(super) fn is_read_next(shared: &ConnectionState, reply_index: ReplyIndex) -> bool {
-    shared.replies.borrow().is_next(reply_index)
-        && (shared.owed_bytes() < LARGE_REPLY_BYTES || !shared.node.clients.is_memory_short())
 }
 
 /// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
@@ -93,11 +90,11 @@ pub(super) struct SendPermit<'a> {
 }
 
 impl SendPermit<'_> {
-    /// Waits until the client [reads the command's reply next](is_read_next), or the connection has ended.
+    /// Waits until the client [reads the command's reply next](ConnectionState::is_read_next), or the connection has ended.
     async fn wait_until_next(self, shared: &ConnectionState) {
         // An earlier command may need this permit.
         drop(self.permit);
-        while !is_read_next(shared, self.reply_index) && !shared.is_abandoned() {
+        while !shared.is_read_next(self.reply_index) && !shared.is_abandoned() {
             // Nothing wakes this task when a shortage of memory ends.
             let _ = tokio::time::timeout(SHORTAGE_CHECK_INTERVAL, wait_for_replies(shared)).await;
         }
@@ -163,7 +160,7 @@ pub(super) async fn wait_for_reply_room(
     let turn = tokio::select! {
         biased;
         () = shared.abandoned() => return None,
-        turn = shared.node.clients.wait_in_turn(ReplyWaiter::Read) => turn,
+        turn = shared.node.clients.wait_in_turn() => turn,
     };
     let (sender, dropped) = oneshot::channel();
     tokio::task::spawn_local(async move {
@@ -171,4 +168,23 @@ pub(super) async fn wait_for_reply_room(
         drop(turn);
     });
     Some(sender)
+}
+
+/// Waits until a declined command that runs as a task has its [credit](ConnectionState::claim_credit) of `bytes`.
+///
+/// # Errors
+/// Fails if the client has left meanwhile.
+pub(crate) async fn wait_for_credit(
+    shared: &ConnectionState,
+    reply_index: ReplyIndex,
+    bytes: u32,
+) -> Result<(), Error> {
+    while !shared.is_abandoned() {
+        if shared.claim_credit(reply_index, bytes)? {
+            return Ok(());
+        }
+        // Nothing wakes this task when a shortage of memory ends.
+        let _ = tokio::time::timeout(SHORTAGE_CHECK_INTERVAL, wait_for_replies(shared)).await;
+    }
+    Err(client_has_left())
 }

@@ -345,6 +345,7 @@ impl CoalescedFrame {
         let handler = Rc::clone(&self) as Rc<dyn ResponseHandler>;
         let sent = self.link.ask((handler, 0), now_ms, self.deadline, |id, out| {
             ForwardRequest {
+                reply_credit: 0,
                 id,
                 db: self.db,
                 version: self.version,

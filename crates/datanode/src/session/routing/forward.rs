@@ -138,6 +138,7 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
         WaitReason::Overloaded
         | WaitReason::UnreadReplies
         | WaitReason::NoRoomForReply
+        | WaitReason::NeedsCredit(_)
         | WaitReason::Unreachable(_) => shared.deadline(since_ms).min(soon),
     });
     tries.min()
@@ -167,26 +168,18 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             shared.replies.borrow_mut().fill(command.reply_index, &[]);
             return AttemptOutcome::Settled;
         }
-        // A large reply that has to wait for room is not fetched before the client can read it.
-        let is_next = || backpressure::is_read_next(shared, command.reply_index);
-        if last == Some(&WaitReason::NoRoomForReply) {
-            *progress_ms = now;
-            return match is_next() {
-                true => AttemptOutcome::NeedsOffload,
-                false => AttemptOutcome::Stalled(WaitReason::NoRoomForReply),
-            };
-        }
-        if !shared.has_room_at(command.reply_index)
-            && node.topology.view().owner(slot) == Some(&node.topology.me())
-        {
-            // This is backpressure. The command waits for as long as the client needs to read its replies.
-            *progress_ms = now;
-            return AttemptOutcome::Stalled(WaitReason::UnreadReplies);
-        }
         let fail = |error: &Error| {
             shared.fail(command.reply_index, command.head.spec, error);
             AttemptOutcome::Settled
         };
+        if let Some(outcome) = apply_backpressure(shared, slot, command, last).transpose() {
+            // The command waits for as long as the clients need to read their replies.
+            *progress_ms = now;
+            return outcome.unwrap_or_else(|error| fail(&error));
+        }
+        if let Some(WaitReason::NeedsCredit(_)) = last {
+            *progress_ms = now;
+        }
         let is_late = |progress_ms| now >= shared.deadline(command.waiting_since_ms(progress_ms));
         if let Some(reason) = shared.pending_failover_reason(slot) {
             let wait_reason = WaitReason::Unreachable(reason);
@@ -201,12 +194,16 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
             Err(NotRun::NeedsOffload)
                 if may_defer_reply(node, command.head.spec)
                     && !node.clients.has_room_for_large_replies()
-                    && !is_next() =>
+                    && !shared.is_read_next(command.reply_index) =>
             {
                 *progress_ms = now;
                 WaitReason::NoRoomForReply
             }
             Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
+            Err(NotRun::NeedsCredit(bytes)) => {
+                *progress_ms = now;
+                WaitReason::NeedsCredit(bytes)
+            }
             Err(NotRun::Stalled(stall)) => {
                 if stall.ends_by_itself(node.network.has_namenode()) {
                     *progress_ms = now;
@@ -252,6 +249,36 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
     }
 }
 
+/// Returns the outcome for a queued command whose reply has to wait for room, or `None` if the command may be tried. `last` says why it
+/// did not run before.
+///
+/// # Errors
+/// Fails if the client has left while the command waited for credit.
+fn apply_backpressure(
+    shared: &ConnectionState,
+    slot: Slot,
+    command: &PendingCommand,
+    last: Option<&WaitReason>,
+) -> Result<Option<AttemptOutcome<Rc<PeerLink>>>, Error> {
+    let topology = &shared.node.topology;
+    let index = command.reply_index;
+    let wait_reason = match last {
+        // A large reply that has to wait for room is not fetched before the client can read it.
+        Some(WaitReason::NoRoomForReply) if shared.is_read_next(index) => {
+            return Ok(Some(AttemptOutcome::NeedsOffload));
+        }
+        Some(WaitReason::NoRoomForReply) => WaitReason::NoRoomForReply,
+        Some(&WaitReason::NeedsCredit(bytes)) if !shared.claim_credit(index, bytes)? => {
+            WaitReason::NeedsCredit(bytes)
+        }
+        _ if !shared.has_room_at(index) && topology.view().owner(slot) == Some(&topology.me()) => {
+            WaitReason::UnreadReplies
+        }
+        _ => return Ok(None),
+    };
+    Ok(Some(AttemptOutcome::Stalled(wait_reason)))
+}
+
 /// Returns the `host:port` of a slot's owner, for a `-MOVED` reply. Returns `None` if the slot has no owner, or if this node owns it.
 pub(crate) fn address(shared: &ConnectionState, slot: Slot) -> Option<String> {
     let view = shared.node.topology.view();
@@ -295,6 +322,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     let call = Call {
         dedup: dedup.as_ref(),
         tracker_id: shared.tracker_id.get(),
+        reply_credit: shared.reply_credit(command.reply_index),
         ..command.head.call(parser.args(&command.request))
     };
     let executed =

@@ -152,6 +152,11 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     let ids = frame.retryable_since.map(|sent| connection.encode_ids(sent, commands.clone()));
     let ids = ids.as_deref().unwrap_or_default();
     connection.debug_assert_retries_have_ids(commands, ids);
+    // A command with a reservation is [alone](SendWindow::Only) in its frame.
+    let reply_credit = match frame.only_reads {
+        true => 0,
+        false => connection.reply_credit(frame.commands[0].reply_index),
+    };
     let handler = Rc::clone(connection) as Rc<dyn ResponseHandler>;
     let deadline = connection.deadline(frame.since_ms);
     let sent = frame.owner.ask((handler, id), now_ms, deadline, |id, out| {
@@ -160,6 +165,7 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
             db: frame.db,
             version: frame.version,
             budget_ms: deadline.saturating_sub(now_ms),
+            reply_credit,
             topology: frame.topology,
             count: count as u32,
             requests,

@@ -139,6 +139,10 @@ impl ConnectionState {
             }
             ForwardResult::Deferred => return,
             ForwardResult::Again => FrameOutcome::Again,
+            ForwardResult::NeedsCredit(bytes) => {
+                self.tried_at(change(&self.node));
+                FrameOutcome::Stalled(WaitReason::NeedsCredit(bytes))
+            }
             ForwardResult::NotOwner | ForwardResult::Stalled(_) => {
                 // The change counter is read before the topology. A change between the two reads then causes one more
                 // attempt, and is never missed.

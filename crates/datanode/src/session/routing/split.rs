@@ -4,20 +4,26 @@
 //! Each owner runs its part atomically. A command whose slots are all on one node is therefore atomic, unless it is so large
 //! that it runs in [chunks](super::chunked).
 
+mod request;
+
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use annulet_commands::{Keys, Run};
+use annulet_commands::Run;
 use annulet_net::clock;
-use annulet_resp::{Args, Error, OwnedArgs, Progress, Reply, RequestParser, write_request};
+use annulet_resp::{
+    Args, Error, OwnedArgs, Progress, Reply, RequestParser, reply_too_large, write_request,
+};
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::backpressure::{SendPermit, wait_for_reply_room, wait_for_window};
+pub(crate) use self::request::SplitRequest;
+use super::backpressure::{SendPermit, wait_for_credit, wait_for_reply_room, wait_for_window};
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
+use crate::durability::dedup::SendTime;
 use crate::exec::call::{
     NotRun, OwnedCall, RequestHead, may_defer_reply, outcome_unknown, slots_of,
 };
@@ -35,6 +41,7 @@ use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::{Retry, WaitReason};
 use crate::state::clients::Clients;
+use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
@@ -68,12 +75,6 @@ pub(crate) fn spawn(
     });
 }
 
-/// A multi-key request, such as MGET, that can be split into one smaller request for each node that owns some of its keys.
-pub(crate) struct SplitRequest<'a> {
-    pub(crate) head: RequestHead,
-    pub(crate) args: Args<'a>,
-}
-
 async fn run(
     shared: &ConnectionState,
     command: &PendingCommand,
@@ -89,8 +90,9 @@ async fn run(
     let mut retry = Retry::new(&shared.node);
     retry.since_ms = command.waiting_since_ms(*progress_ms);
     retry.needs_reply_room = command.slots.len() == 1;
+    let target = Some(ReplyTarget { index: command.reply_index, is_retryable: false });
     let merged =
-        run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, None, Some(permit))
+        run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, target, Some(permit))
             .await;
     *progress_ms = retry.since_ms;
     let mut report: CallReport = report.into_inner();
@@ -123,32 +125,39 @@ pub(crate) async fn run_parts(
     run_parts_until(shared, split, keys, report, &mut Retry::new(&shared.node), None, None).await
 }
 
-/// Runs a command whose keys are all in one slot, such as a whole transaction, on the node that owns the slot. If that node
-/// [fails](crate::session::connection::failover), the command is retried on the new owner where possible, but never runs twice.
-pub(crate) async fn run_in_one_slot(
+/// Runs the parts of a barrier command, such as a transaction, on their owners. If the command `has_one_slot` and its owner
+/// [fails](crate::session::connection::failover), it is retried on the new owner where possible, but never runs twice.
+pub(crate) async fn run_for_barrier(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     command: &BarrierCommand,
+    has_one_slot: bool,
 ) -> Result<MergedReply, Error> {
-    let keys = 0..split.keys();
     let retry = &mut Retry::new(&shared.node);
-    run_parts_until(shared, split, keys, &command.report, retry, Some(command.reply_index), None)
-        .await
+    let target = Some(ReplyTarget { index: command.reply_index, is_retryable: has_one_slot });
+    run_parts_until(shared, split, 0..split.keys(), &command.report, retry, target, None).await
 }
 
-/// Runs a multi-key command for a range of its keys, and tries again for those keys whose parts have not run.
-///
-/// If `retry_as` is `None`, a write whose response is lost fails. Otherwise the write may be retried after a failover, and `retry_as` (the
-/// position of its reply) identifies the retry. A command that is part of a pipeline has a `permit`.
+/// The reply to the client that the parts of a command become. They need credit for it.
+#[derive(Clone, Copy)]
+struct ReplyTarget {
+    index: ReplyIndex,
+    /// Whether a write whose response is lost may be retried after a failover. Otherwise it fails.
+    is_retryable: bool,
+}
+
+/// Runs a multi-key command for a range of its keys, and tries again for those keys whose parts have not run. A command that is part of
+/// a pipeline has a `permit`.
 async fn run_parts_until(
     shared: &ConnectionState,
     split: &SplitRequest<'_>,
     keys: Range<usize>,
     report: &RefCell<CallReport>,
     retry: &mut Retry<'_>,
-    retry_as: Option<ReplyIndex>,
+    target: Option<ReplyTarget>,
     mut permit: Option<SendPermit<'_>>,
 ) -> Result<MergedReply, Error> {
+    let retry_as = target.filter(|it| it.is_retryable).map(|it| it.index);
     let merged = MergedReply::new(&split.head.spec.run, keys.clone());
     let parts = Rc::new(SplitParts::new(merged, Arc::clone(&shared.node.clients)));
     let _interest = Interest(&parts);
@@ -173,12 +182,15 @@ async fn run_parts_until(
             .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
             .unwrap_or_default();
         shared.debug_assert_retries_have_ids(retry_as, &ids);
+        let reply_credit = target.map_or(UNLIMITED_CREDIT, |it| shared.reply_credit(it.index));
+        let keys_left = std::mem::take(&mut todo);
         let local =
-            send_parts(shared, split, &parts, std::mem::take(&mut todo), retry.deadline(), &ids);
+            send_parts(shared, split, &parts, keys_left, retry.deadline(), &ids, reply_credit);
         if let Some((part, args)) = local {
             let dedup = retry_as.and_then(|index| shared.local_retry(index)).map(Box::new);
             run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());
-            match run_local(shared, OwnedCall { dedup, ..OwnedCall::new(split.head, args) }).await {
+            let call = OwnedCall { dedup, reply_credit, ..OwnedCall::new(split.head, args) };
+            match run_local(shared, call).await {
                 Ok(done) => parts.add_reply(part, &done.reply, done.report),
                 Err(reason) => parts.add_failure(part, PartFailure::NotRun(reason.into())),
             }
@@ -186,40 +198,10 @@ async fn run_parts_until(
         parts.finished.raised().await;
         drop(reply_turn);
 
-        // The error reply of an owner, such as `-OOM`.
-        let mut refusal = None;
-        // The slot of a key that is left, and why its part has not run.
-        let mut obstacle = None;
-        {
-            let mut state = parts.state.borrow_mut();
-            report.borrow_mut().merge(std::mem::take(&mut state.report));
-            for (part, failure) in std::mem::take(&mut state.failures) {
-                let (owner, range) = &state.owners[part];
-                let slot = split.slot(state.keys[range.start]);
-                todo.extend(&state.keys[range.clone()]);
-                match failure {
-                    PartFailure::Refused(error) => _ = refusal.get_or_insert(error),
-                    PartFailure::NoRoom => retry.needs_reply_room = true,
-                    PartFailure::NotRun(wait_reason) => obstacle = Some((slot, wait_reason)),
-                    PartFailure::Unknown { reason, may_fail_over } => {
-                        let spec = split.head.spec;
-                        match (retryable.filter(|_| may_fail_over), owner) {
-                            _ if !spec.is_write() => {}
-                            (Some((index, sent)), SlotOwner::Remote(route)) => {
-                                let owner = route.owner.peer().clone();
-                                let reason = reason.clone();
-                                shared.note_in_doubt(
-                                    index,
-                                    InDoubtRequest { spec, slot, owner, sent, reason },
-                                );
-                            }
-                            _ => return Err(outcome_unknown(&shared.node.network, spec, &reason)),
-                        }
-                        obstacle = Some((slot, WaitReason::Unreachable(reason)));
-                    }
-                }
-            }
-        }
+        report.borrow_mut().merge(std::mem::take(&mut parts.state.borrow_mut().report));
+        let Failures { refusal, obstacle, needs_reply_room, needed_credit } =
+            take_failures(shared, split, &mut parts.state.borrow_mut(), retryable, &mut todo)?;
+        retry.needs_reply_room = needs_reply_room;
         if obstacle.is_none() {
             // Every owner has answered. That is progress, even if an answer is an error.
             retry.renew();
@@ -229,6 +211,15 @@ async fn run_parts_until(
             (Some(error), _) => Err(error),
             (None, Some((slot, wait_reason))) => retry.wait(slot, &wait_reason).await,
             (None, None) if retry.needs_reply_room => Ok(()),
+            (None, None) if let (Some(target), 1..) = (target, needed_credit) => {
+                // An earlier command may need this permit.
+                permit = None;
+                let waited = Box::pin(wait_for_credit(shared, target.index, needed_credit)).await;
+                retry.renew();
+                // A command that has begun is completed, even if its client has left.
+                if todo.len() < keys.len() { Ok(()) } else { waited }
+            }
+            (None, None) if !todo.is_empty() => Err(reply_too_large()),
             (None, None) => {
                 return Ok(std::mem::replace(
                     &mut parts.state.borrow_mut().merged,
@@ -238,6 +229,64 @@ async fn run_parts_until(
         };
         outcome.map_err(|error| split.failure(keys.end - todo.len(), error))?;
     }
+}
+
+/// Why some parts of one attempt have no reply.
+#[derive(Default)]
+struct Failures {
+    /// The error reply of an owner, such as `-OOM`.
+    refusal: Option<Error>,
+    /// The slot of a key that is left, and why its part has not run.
+    obstacle: Option<(Slot, WaitReason)>,
+    /// Whether the large reply to a read was dropped.
+    needs_reply_room: bool,
+    /// The credit in bytes that the declined parts need together.
+    needed_credit: u32,
+}
+
+/// Takes the failures of an attempt, and adds their keys to `todo`. A write that is `retryable` has the index of its reply, and the time
+/// at which it was sent.
+///
+/// # Errors
+/// Fails if a write may have run, and cannot be retried.
+fn take_failures(
+    shared: &ConnectionState,
+    split: &SplitRequest<'_>,
+    state: &mut PartsState,
+    retryable: Option<(ReplyIndex, SendTime)>,
+    todo: &mut Vec<usize>,
+) -> Result<Failures, Error> {
+    let mut all = Failures::default();
+    for (part, failure) in std::mem::take(&mut state.failures) {
+        let (owner, range) = &state.owners[part];
+        let slot = split.slot(state.keys[range.start]);
+        todo.extend(&state.keys[range.clone()]);
+        match failure {
+            PartFailure::Refused(error) => _ = all.refusal.get_or_insert(error),
+            PartFailure::NoRoom => all.needs_reply_room = true,
+            PartFailure::NotRun(WaitReason::NeedsCredit(bytes)) => {
+                all.needed_credit = all.needed_credit.saturating_add(bytes)
+            }
+            PartFailure::NotRun(wait_reason) => all.obstacle = Some((slot, wait_reason)),
+            PartFailure::Unknown { reason, may_fail_over } => {
+                let spec = split.head.spec;
+                match (retryable.filter(|_| may_fail_over), owner) {
+                    _ if !spec.is_write() => {}
+                    (Some((index, sent)), SlotOwner::Remote(route)) => {
+                        let owner = route.owner.peer().clone();
+                        let reason = reason.clone();
+                        shared.note_in_doubt(
+                            index,
+                            InDoubtRequest { spec, slot, owner, sent, reason },
+                        );
+                    }
+                    _ => return Err(outcome_unknown(&shared.node.network, spec, &reason)),
+                }
+                all.obstacle = Some((slot, WaitReason::Unreachable(reason)));
+            }
+        }
+    }
+    Ok(all)
 }
 
 /// The parts of one multi-key command, with the replies that have arrived. The links to the owners hand their responses to it, and it
@@ -306,6 +355,7 @@ fn send_parts(
     mut todo: Vec<usize>,
     deadline: u64,
     ids: &[u8],
+    reply_credit: u32,
 ) -> Option<(usize, OwnedArgs)> {
     let owners = sort_by_owner(shared, &mut todo, |key| split.slot(key));
     let mut state = parts.state.borrow_mut();
@@ -335,7 +385,7 @@ fn send_parts(
                 let sent = route.owner.ask((handler, part), now_ms, deadline, |id, out| {
                     let budget_ms = deadline.saturating_sub(now_ms);
                     let frame = single_command(shared, route, split.head, &request, ids);
-                    ForwardRequest { id, budget_ms, ..frame }.encode(out);
+                    ForwardRequest { id, budget_ms, reply_credit, ..frame }.encode(out);
                 });
                 let Err(error) = sent else {
                     forwarded += 1;
@@ -427,6 +477,9 @@ impl ResponseHandler for SplitParts {
                 Some(ForwardResult::Stalled(stall)) => {
                     PartFailure::NotRun(WaitReason::StalledAtOwner(stall))
                 }
+                Some(ForwardResult::NeedsCredit(bytes)) => {
+                    PartFailure::NotRun(WaitReason::NeedsCredit(bytes))
+                }
                 Some(ForwardResult::Overloaded) => PartFailure::NotRun(WaitReason::Overloaded),
                 Some(ForwardResult::NotOwner | ForwardResult::Again | ForwardResult::Malformed)
                 | None => PartFailure::NotRun(WaitReason::Unavailable),
@@ -493,71 +546,12 @@ fn single_command<'a>(
         db: head.db,
         version: head.version,
         budget_ms: 0,
+        reply_credit: UNLIMITED_CREDIT,
         topology: route.topology,
         count: 1,
         ids,
         requests: request,
         tracker_id: shared.tracker_id.get(),
         duplicates: &[],
-    }
-}
-
-impl SplitRequest<'_> {
-    /// Returns the error for a multi-key command that has succeeded for `ran` keys and failed with `error` for the others. A partly
-    /// applied write gets `-INDETERMINATE`, because `error` alone would suggest that nothing was changed.
-    fn failure(&self, ran: usize, error: Error) -> Error {
-        if ran == 0 || !self.head.spec.is_write() {
-            return error;
-        }
-        let keys = self.keys();
-        let reason =
-            format!("The command ran for {ran} of its {keys} keys; for the others: {error}");
-        Error::Indeterminate { reason }
-    }
-
-    /// Returns the arguments of a smaller request: the command's name and only the keys with the given indices. For a command such as
-    /// MSET, each key is followed by its value.
-    pub(crate) fn part(&self, keys: &[usize]) -> OwnedArgs {
-        self.part_args(keys).collect()
-    }
-
-    fn part_args(&self, keys: &[usize]) -> impl ExactSizeIterator<Item = &[u8]> + Clone {
-        let (first, step) = key_layout(self.head.spec.keys);
-        (0..1 + keys.len() * step).map(move |at| match at.checked_sub(1) {
-            None => self.args.name(),
-            Some(at) if step == 1 => self.args.at(first + keys[at]),
-            Some(at) => self.args.at(first + keys[at / step] * step + at % step),
-        })
-    }
-
-    /// Returns the number of keys in the request.
-    pub(crate) fn keys(&self) -> usize {
-        self.head.spec.keys.positions(self.args).len()
-    }
-
-    /// Returns the key with this index.
-    pub(crate) fn key(&self, index: usize) -> &[u8] {
-        let (first, step) = key_layout(self.head.spec.keys);
-        self.args.at(first + index * step)
-    }
-
-    /// Returns the slot of the key with this index.
-    pub(crate) fn slot(&self, key: usize) -> Slot {
-        self.head.db.slot_of(self.key(key))
-    }
-
-    /// Returns the length of the key with this index, plus the length of its value if the request has one.
-    pub(crate) fn key_bytes(&self, key: usize) -> usize {
-        let (first, step) = key_layout(self.head.spec.keys);
-        (first + key * step..first + (key + 1) * step).map(|at| self.args.at(at).len()).sum()
-    }
-}
-
-const fn key_layout(keys: Keys) -> (usize, usize) {
-    match keys {
-        Keys::Every { first, step } => (first as usize, step as usize),
-        Keys::Counted(count) => (count as usize + 1, 1),
-        // Only commands with keys at equal distances are split.
-        _ => (1, 1),
     }
 }

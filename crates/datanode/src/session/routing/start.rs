@@ -48,6 +48,7 @@ pub(crate) fn run_or_queue(
             dedup: None,
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
+            reply_credit: if spec.is_write() { connection.shared.unreserved_credit() } else { 0 },
         };
         if !connection.shared.replies.borrow().is_empty() {
             if run_behind_replies(connection, node, &call, slots) {
@@ -208,6 +209,6 @@ pub(crate) fn resume_after_write(shared: &Rc<ConnectionState>, unsent_bytes: usi
     shared.output.unsent_bytes.set(unsent_bytes);
     shared.output.progress.raise();
     if shared.routing.is_paused.get() || shared.routing.is_retrying.get() {
-        start_queued(shared, unsent_bytes);
+        forward::start(shared);
     }
 }

@@ -7,8 +7,9 @@
 //! | more than their limit, without the admitted requests and one large reply | The client with the largest buffers is closed. |
 //!
 //! The reply to a write may be the only copy of what it has popped. So after a write, all replies of the connection are *protected* until
-//! none is left to send. They have a limit of their own. At that limit, pops [wait](super::reply_room) and a client that has stalled is
-//! closed. Other clients are closed only at twice the limit. Clients that have not authenticated share a small limit.
+//! none is left to send. They have a limit of their own. At that limit, writes with large replies wait for
+//! [credit](super::reply_credit), and a client that has stalled is closed for them. Small replies need no credit, so any client can be
+//! closed at twice the limit. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -20,7 +21,6 @@ use annulet_net::{LogRateLimiter, clock};
 use tokio::sync::Notify;
 
 use super::admission::SMALL_REQUEST_BYTES;
-use super::reply_room::ReplyWaiter::{Link, Pop, Read};
 use super::{Client, Clients};
 use crate::state::buffer_budget::BufferClass;
 use crate::state::stats;
@@ -46,6 +46,8 @@ pub(crate) struct BufferUsage {
     pub(crate) bytes: usize,
     /// The part of `bytes` that replies take.
     pub(crate) reply_bytes: usize,
+    /// The part of `reply_bytes` that the socket's output buffer takes.
+    pub(crate) output_bytes: usize,
     /// The bytes of the replies that the client could read now. Other replies wait for an earlier one.
     pub(crate) unsent_bytes: usize,
     /// The part of `bytes` that [admission](super::admission) limits. The client is not closed for it unless it stalls.
@@ -66,6 +68,11 @@ impl BufferUsage {
 
     fn protected_bytes(self) -> usize {
         if self.answers_writes { self.reply_bytes } else { 0 }
+    }
+
+    /// Returns the part of the protected bytes that is freed when the client reads.
+    fn protected_output_bytes(self) -> usize {
+        if self.answers_writes && self.unsent_bytes > 0 { self.output_bytes } else { 0 }
     }
 }
 
@@ -97,6 +104,7 @@ pub(super) struct BufferTotals {
     unsent_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
+    protected_output_bytes: AtomicU64,
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
     next_check_ms: AtomicU64,
     next_check_bytes: AtomicU64,
@@ -124,6 +132,11 @@ impl BufferTotals {
                 usage.unsent_memory_bytes(),
             );
             stats::adjust(&self.protected_bytes, before.protected_bytes(), usage.protected_bytes());
+            stats::adjust(
+                &self.protected_output_bytes,
+                before.protected_output_bytes(),
+                usage.protected_output_bytes(),
+            );
         }
         before
     }
@@ -198,6 +211,11 @@ impl Clients {
         stats::get(&self.buffers.protected_bytes)
     }
 
+    /// Returns the part of the protected replies that is freed when the clients read.
+    pub(super) fn protected_output_bytes(&self) -> u64 {
+        stats::get(&self.buffers.protected_output_bytes)
+    }
+
     /// Returns by how many bytes the buffers exceed a quarter of their limit.
     pub(super) fn shortage_bytes(&self) -> u64 {
         stats::get(&self.buffers.bytes).saturating_sub(self.buffer_bytes_max() as u64 / 4)
@@ -258,9 +276,18 @@ impl Clients {
 
     /// Closes clients by the rules of this module, until no rule applies any more.
     pub(crate) fn keep_to_limit(&self) {
+        self.close_victims(false);
+    }
+
+    /// Closes stalled clients with protected replies too, until a write can reserve credit.
+    pub(super) fn make_room_for_credit(&self) {
+        self.close_victims(true);
+    }
+
+    fn close_victims(&self, is_credit_awaited: bool) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         let limit = self.buffer_bytes_max();
-        while let Some(victim) = self.next_victim() {
+        while let Some(victim) = self.next_victim(is_credit_awaited && !self.can_reserve_credit()) {
             let bytes = self.evict(&victim);
             let client = victim.session().remote.clone();
             LOG.log(|others| tracing::warn!(
@@ -271,15 +298,13 @@ impl Clients {
                 "closed a client to free its buffers: it does not read its replies, or does not finish its request"
             ));
         }
-        self.room(Read).lower_lasting(self.reply_bytes());
-        self.room(Pop).lower_lasting(self.protected_bytes());
-        self.room(Link).lower_lasting(self.protected_bytes());
+        self.reply_room.lower_lasting(self.reply_bytes());
         let next_bytes = self.buffer_bytes() + limit as u64 / CHECK_GROWTH_SHARE;
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
 
-    /// Returns the client that has to be closed next, if there is one.
-    fn next_victim(&self) -> Option<Arc<Client>> {
+    /// Returns the client that has to be closed next, if there is one. `lacks_credit` says that a write waits for room.
+    fn next_victim(&self, lacks_credit: bool) -> Option<Arc<Client>> {
         let limit = self.buffer_bytes_max();
         let unauthenticated_limit = limit / UNAUTHENTICATED_SHARE;
         let is_short = self.is_memory_short();
@@ -305,31 +330,28 @@ impl Clients {
             } else if is_short
                 && stall_ms >= STALL_MS_MAX
                 && usage.bytes >= SMALL_REQUEST_BYTES
-                && protected_bytes == 0
+                && (protected_bytes == 0 || lacks_credit)
             {
                 return Some(Arc::clone(client));
             } else {
                 let bytes = usage.bytes - usage.admitted_bytes - protected_bytes;
                 let reply_bytes = (usage.reply_bytes - protected_bytes).min(reply_bytes_max);
                 ordinary.add(client, is_suspect(bytes), bytes, reply_bytes);
-                let has_stalled = stall_ms >= STALL_MS_MAX && protected_bytes > 0;
-                protected.add(client, has_stalled, protected_bytes, protected_bytes);
+                protected.add(
+                    client,
+                    is_suspect(protected_bytes),
+                    protected_bytes,
+                    protected_bytes,
+                );
             }
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
-        let mut protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
-        self.room(Read).raise_lasting(largest_reply_bytes as u64);
-        self.room(Link).raise_lasting(protected.largest_reply_bytes as u64);
-        self.room(Pop).limit_lasting((protected.largest_reply_bytes + protected_limit) as u64);
-        self.room(Pop).raise_lasting(protected.largest_reply_bytes as u64);
-        if protected.victim.is_some_and(|((has_stalled, _), _)| !has_stalled) {
-            // None of these clients has stalled. Further pops wait, but the replies to those that have begun still arrive.
-            protected_limit *= 2;
-        }
+        self.reply_room.raise_lasting(largest_reply_bytes as u64);
+        let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
         unauthenticated
             .victim_above(unauthenticated_limit)
             .or_else(|| ordinary.victim_above(limit))
-            .or_else(|| protected.victim_above(protected_limit))
+            .or_else(|| protected.victim_above(2 * protected_limit))
     }
 
     /// Closes a connection at once, and returns how many bytes its buffers take.
@@ -432,15 +454,38 @@ mod tests {
         assert!(!clients.has_room_for_large_replies());
         clients.measured(&last, replies(LIMIT, true), false);
         assert_eq!(clients.evicted(), 1, "the limit is twice as high while all of them read");
-        poppers[0].buffers.lock().changed_ms -= SUSPECT_MS;
-        clients.keep_to_limit();
-        assert_eq!(clients.evicted(), 1, "a slow reader has not stalled");
         poppers[0].buffers.lock().changed_ms -= STALL_MS_MAX;
         clients.keep_to_limit();
-        assert_eq!(clients.protected_bytes(), 5 * LIMIT as u64, "they have a limit, too");
+        assert_eq!(clients.evicted(), 1, "no write waits for this stalled client");
         clients.measured(&last, replies(7 * LIMIT, true), false);
+        assert!(poppers[0].is_evicted(), "they have a limit, too");
         clients.measured(&poppers[1], replies(7 * LIMIT, true), false);
         assert_eq!(clients.evicted(), 3, "also while they read");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_waits_for_slow_readers_and_has_only_stalled_ones_closed_for_its_credit() {
+        let clients = Arc::new(registry(10, LIMIT));
+        let reserve = |bytes: usize| {
+            tokio::time::timeout(
+                std::time::Duration::from_secs(3),
+                Arc::clone(&clients).reserve_credit(bytes as u32),
+            )
+        };
+        let queued = replies(3 * LIMIT, true);
+        let unread = BufferUsage { output_bytes: 3 * LIMIT, unsent_bytes: 1, ..queued };
+        let readers = [(); 2].map(|()| client(&clients, true));
+        readers.iter().for_each(|reader| clients.measured(reader, queued, false));
+        assert_eq!(clients.credit_share(), 0);
+        let first = reserve(5 * LIMIT).await.expect("queued replies may wait for this one");
+        assert!(reserve(1).await.is_err(), "a reservation takes room");
+        drop(first);
+        readers.iter().for_each(|reader| clients.measured(reader, unread, false));
+        assert!(reserve(1).await.is_err());
+        assert_eq!(clients.evicted(), 0);
+        readers.iter().for_each(|reader| reader.buffers.lock().changed_ms -= STALL_MS_MAX);
+        assert!(reserve(1).await.is_ok());
+        assert_eq!(clients.evicted(), 1, "that has made enough room");
     }
 
     #[test]

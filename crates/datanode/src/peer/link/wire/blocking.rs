@@ -27,6 +27,8 @@ pub(crate) struct BlockRequest<'a> {
     pub(crate) budget_ms: u64,
     /// The version of the cluster topology that the forwarding node used to find the owner of the slot.
     pub(crate) topology: u64,
+    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
+    pub(crate) reply_credit: u32,
     pub(crate) request: &'a [u8],
     /// The encoded [id](super::dedup) of the command. After a failover, the new owner uses it to recognize the retry of a command that
     /// has already run. Empty if the command will not be retried.
@@ -37,9 +39,9 @@ pub(crate) struct BlockRequest<'a> {
 
 impl<'a> BlockRequest<'a> {
     pub(crate) fn encode(&self, out: &mut BytesMut) {
-        let mut numbers = [[0; DIGITS_MAX]; 8];
-        let [id, db, version, micros, random, budget, topology, tracker_id] = &mut numbers;
-        let args: [&[u8]; 12] = [
+        let mut numbers = [[0; DIGITS_MAX]; 9];
+        let [id, db, version, micros, random, budget, topology, credit, tracker_id] = &mut numbers;
+        let args: [&[u8]; 13] = [
             b"BLOCK",
             decimal(id, self.id),
             decimal(db, u64::from(self.db.code())),
@@ -49,18 +51,19 @@ impl<'a> BlockRequest<'a> {
             if self.has_waited { b"1" } else { b"0" },
             decimal(budget, self.budget_ms),
             decimal(topology, self.topology),
+            decimal(credit, self.reply_credit.into()),
             self.request,
             self.ids,
             decimal(tracker_id, self.tracker_id),
         ];
         annulet_resp::write_request(
             out,
-            args[..10 + optional_args(self.ids, self.tracker_id)].iter().copied(),
+            args[..11 + optional_args(self.ids, self.tracker_id)].iter().copied(),
         );
     }
 
     pub(crate) fn decode(args: Args<'a>) -> Option<Self> {
-        (10..=12).contains(&args.len()).then_some(())?;
+        (11..=13).contains(&args.len()).then_some(())?;
         Some(Self {
             id: number(args.at(1))?,
             db: Db::of_code(number(args.at(2))?)?,
@@ -77,9 +80,10 @@ impl<'a> BlockRequest<'a> {
             },
             budget_ms: number(args.at(7))?,
             topology: number(args.at(8))?,
-            request: args.at(9),
-            ids: args.get(10).unwrap_or_default(),
-            tracker_id: args.get(11).map_or(Some(0), number)?,
+            reply_credit: number(args.at(9))?,
+            request: args.at(10),
+            ids: args.get(11).unwrap_or_default(),
+            tracker_id: args.get(12).map_or(Some(0), number)?,
         })
     }
 }
@@ -95,6 +99,10 @@ pub(crate) fn encode_outcome(outcome: &WaitOutcome) -> BytesMut {
             done.report.append_to(&mut out);
         }
         WaitOutcome::NotRun => out.put_u8(b'-'),
+        WaitOutcome::NeedsCredit(bytes) => {
+            out.put_u8(b'>');
+            out.put_slice(decimal(&mut [0; DIGITS_MAX], (*bytes).into()));
+        }
         WaitOutcome::Again(args) => {
             out.put_u8(b'+');
             annulet_resp::write_request(&mut out, args.as_args().iter());
@@ -109,6 +117,7 @@ pub(crate) fn decode_outcome(bytes: &[u8]) -> Option<WaitOutcome> {
         (b'=', pending) => CallReport::split(pending)
             .map(|(reply, report)| WaitOutcome::Reply(Completion::decode(reply, report))),
         (b'-', _) => Some(WaitOutcome::NotRun),
+        (b'>', bytes) => number(bytes).map(WaitOutcome::NeedsCredit),
         (b'+', pending) => parse_request(pending).map(WaitOutcome::Again),
         _ => None,
     }

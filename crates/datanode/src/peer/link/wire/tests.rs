@@ -51,7 +51,7 @@ fn every_frame_reads_as_it_was_written() {
 #[test]
 fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     let mut out = BytesMut::from("before");
-    let results = ResultWriter::begin(&mut out, 12, 6);
+    let results = ResultWriter::begin(&mut out, 12, 7);
     for (index, reply) in [(0, "+OK\r\n"), (3, "$-1\r\n")] {
         out.extend_from_slice(reply.as_bytes());
         results.set(&mut out, index, ForwardStatus::Reply { length: reply.len() });
@@ -59,6 +59,7 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
     results.set(&mut out, 1, ForwardStatus::NotOwner);
     results.set(&mut out, 4, ForwardStatus::Malformed);
     results.set(&mut out, 5, ForwardStatus::Overloaded);
+    results.set(&mut out, 6, ForwardStatus::NeedsCredit(512 << 20));
     let bytes = &out["before".len()..];
     let Decoded::Frame { frame, length } = ForwardResponse::decode(bytes) else {
         panic!("no frame: {bytes:?}")
@@ -79,6 +80,7 @@ fn an_answer_tells_the_end_of_each_request_and_is_followed_by_the_replies() {
             ForwardResult::Reply { reply: b"$-1\r\n", report: b"" },
             ForwardResult::Malformed,
             ForwardResult::Overloaded,
+            ForwardResult::NeedsCredit(512 << 20),
         ]
     );
 }
@@ -91,6 +93,7 @@ fn forward_request() -> (ForwardRequest<'static>, BytesMut) {
         db: Db::new(15).expect("a database"),
         version: Version::Resp3,
         budget_ms: 5,
+        reply_credit: 70_000,
         topology: 7,
         count: 1,
         requests: b"*1\r\n$4\r\nPING\r\n",

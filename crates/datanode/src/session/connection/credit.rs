@@ -1,0 +1,136 @@
+//! A connection's side of the [credit for replies](crate::state::clients::reply_credit).
+//!
+//! Only the command whose reply the client reads next may reserve credit. So a reservation never waits for another command of its
+//! connection, and a connection has at most one.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use annulet_resp::Error;
+
+use super::Connection;
+use super::replies::ReplyIndex;
+use super::state::ConnectionState;
+use crate::state::clients::reply_credit::{CreditReservation, UNLIMITED_CREDIT};
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
+
+/// The reservation that one command has or awaits. It lasts until the command's reply is in the socket's output buffer.
+pub(super) struct CreditRequest {
+    reply_index: ReplyIndex,
+    bytes: u32,
+    state: CreditState,
+}
+
+enum CreditState {
+    Waiting {
+        reserve: Pin<Box<dyn Future<Output = CreditReservation>>>,
+        has_waited: bool,
+    },
+    Reserved {
+        _reservation: CreditReservation,
+        /// Whether the client has closed its sending side during the wait. It has probably timed out then.
+        has_client_left: bool,
+    },
+}
+
+impl ConnectionState {
+    /// Returns the credit in bytes for a write that has no reservation. It is enough for a reply that is not large, unless there is no
+    /// room and the client has to read its earlier replies first.
+    #[inline]
+    pub(crate) fn unreserved_credit(&self) -> u32 {
+        match self.node.clients.credit_share() {
+            // The simulator's replies are small, and its faults have to meet declined writes too.
+            _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
+            0 if self.owed_bytes() >= LARGE_REPLY_BYTES => 0,
+            share => share.max(LARGE_REPLY_BYTES as u32),
+        }
+    }
+
+    /// Returns the credit in bytes for the reply with this index.
+    pub(crate) fn reply_credit(&self, reply_index: ReplyIndex) -> u32 {
+        match self.reserved_credit() {
+            // The reply will be dropped.
+            _ if self.is_abandoned() => UNLIMITED_CREDIT,
+            Some((index, bytes)) if index == reply_index => bytes.max(self.unreserved_credit()),
+            Some(_) | None => self.unreserved_credit(),
+        }
+    }
+
+    /// Returns the index of the unfinished reply that has a reservation, and the reserved bytes.
+    #[inline]
+    pub(crate) fn reserved_credit(&self) -> Option<(ReplyIndex, u32)> {
+        let request = self.credit.borrow();
+        let CreditRequest { reply_index, bytes, ref state } = **request.as_ref()?;
+        (matches!(state, CreditState::Reserved { .. })
+            && self.replies.borrow().is_next(reply_index))
+        .then_some((reply_index, bytes))
+    }
+
+    /// Returns whether a declined command has its credit of `bytes` now. If not, this asks for a reservation as soon as the client reads
+    /// the command's reply next. The connection's loop runs again when the reservation has been made.
+    ///
+    /// # Errors
+    /// Fails if the client has left during the wait. The command should not run then, because what it pops would be lost.
+    pub(crate) fn claim_credit(
+        &self,
+        reply_index: ReplyIndex,
+        mut bytes: u32,
+    ) -> Result<bool, Error> {
+        match self.credit.borrow().as_deref().filter(|it| it.reply_index == reply_index) {
+            None if self.unreserved_credit() >= bytes => return Ok(true),
+            None => {}
+            Some(CreditRequest { state: CreditState::Waiting { .. }, .. }) => return Ok(false),
+            // Doubling keeps the number of attempts small.
+            Some(request) if request.bytes < bytes => {
+                bytes = bytes.max(request.bytes.saturating_mul(2))
+            }
+            Some(CreditRequest {
+                state: CreditState::Reserved { has_client_left, .. }, ..
+            }) => {
+                return if *has_client_left { Err(client_has_left()) } else { Ok(true) };
+            }
+        }
+        if self.is_read_next(reply_index) {
+            let reserve = Box::pin(Arc::clone(&self.node.clients).reserve_credit(bytes));
+            let state = CreditState::Waiting { reserve, has_waited: false };
+            self.credit.replace(Some(Box::new(CreditRequest { reply_index, bytes, state })));
+            self.wake.raise();
+        }
+        Ok(false)
+    }
+
+    /// Gives up the reservation that the connection has or awaits.
+    pub(crate) fn release_credit(&self) {
+        self.credit.take();
+    }
+}
+
+impl Connection {
+    /// Makes the reservation that a command has asked for, and ends it after the reply. Returns `Ready` when it has just been made.
+    #[inline]
+    pub(crate) fn poll_credit(&self, cx: &mut Context<'_>) -> Poll<()> {
+        let mut credit = self.shared.credit.borrow_mut();
+        let Some(request) = &mut *credit else { return Poll::Pending };
+        if !self.shared.replies.borrow().is_next(request.reply_index) {
+            *credit = None;
+            return Poll::Pending;
+        }
+        let CreditState::Waiting { reserve, has_waited } = &mut request.state else {
+            return Poll::Pending;
+        };
+        let had_waited = std::mem::replace(has_waited, true);
+        let _reservation = ready!(reserve.as_mut().poll(cx));
+        // While memory is short, the connection does not read to the end of a long pipeline.
+        let has_client_left =
+            had_waited && (self.shared.has_hung_up() || self.socket.is_read_closed());
+        request.state = CreditState::Reserved { _reservation, has_client_left };
+        Poll::Ready(())
+    }
+}
+
+/// Returns the error for a command whose client has left while the command waited for credit.
+pub(crate) fn client_has_left() -> Error {
+    let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
+    Error::TryAgain { reason }
+}
