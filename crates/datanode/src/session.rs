@@ -185,6 +185,8 @@ impl ConnectionLoop {
                 && !self.connection.session.closing
             {
                 let delay_ms = self.connection.shared.node.settings.initial.auth_failure_delay_ms;
+                // Other connections must not queue behind this one meanwhile.
+                self.connection.shared.release_credit();
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
@@ -269,6 +271,7 @@ impl ConnectionLoop {
 
     /// Closes the connection after its last reply has been sent.
     async fn finish(&mut self) {
+        self.connection.shared.release_credit();
         self.discard_input();
         match self.connection.record.lingers() {
             true => Box::pin(self.connection.socket.linger()).await,

@@ -87,7 +87,8 @@ async fn blocked_clients_wait_for_room_and_those_that_find_no_element_block_agai
     until_queued(&member, references, 3).await;
     drop(credit);
     workers[0].receives(format!("*2\r\n$1\r\nb\r\n{}", bulk(&job)).as_bytes()).await;
-    until_queued(&member, references, 0).await;
+    // The test has given up its own reference with its credit.
+    until_queued(&member, references - 1, 0).await;
     // The others have kept their order.
     for (worker, element) in workers[1..].iter_mut().zip(["1", "2"]) {
         check(&mut producer, &[(&format!("RPUSH b {element}"), ":1\r\n")]).await;
@@ -100,13 +101,15 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     let member = member_in_a_small_container();
     let job = large_job();
     let mut patient = Wire::to(&member.client).await;
-    check(&mut patient, &[(&format!("RPUSH b {job} {job}"), ":2\r\n")]).await;
+    check(&mut patient, &[(&format!("RPUSH b {job} small"), ":2\r\n")]).await;
     let credit = take_all_credit(&member).await;
     let references = Arc::strong_count(&member.node.clients);
     let mut leaving = Vec::new();
     for count in 1..=2 {
         let mut wire = Wire::to(&member.client).await;
-        check(&mut wire, &[(["LPOP b", &format!("EVAL {POP_SCRIPT} 1 b")][count - 1], "")]).await;
+        let pop = [&["LPOP", "b"][..], &["EVAL", POP_SCRIPT, "1", "b"]][count - 1];
+        // The second pop needs no credit, but its element would be lost too.
+        wire.send(&[request(pop), request(&["RPOP", "b"])].concat()).await;
         until_queued(&member, references, count).await;
         wire.0.shutdown().await.expect("a socket");
         leaving.push(wire);
@@ -116,7 +119,9 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     until_queued(&member, references, 3).await;
     drop(credit);
     for wire in &mut leaving {
-        wire.receives(b"-TRYAGAIN ").await;
+        for _ in 0..2 {
+            assert!(wire.line().await.starts_with("-TRYAGAIN "));
+        }
     }
     patient.receives(bulk(&job).as_bytes()).await;
     check(&mut patient, &[("LLEN b", ":1\r\n")]).await;

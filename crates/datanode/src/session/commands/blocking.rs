@@ -37,6 +37,9 @@ use crate::util::notify::Cancellation;
 const KEYS_MAX: usize = 4096;
 /// The estimated bytes that a blocked command such as BLPOP takes per key, on the node that owns the keys.
 const WAITING_KEY_BYTES: usize = 512;
+/// A blocked command gets only 1/8 of its client's credit. It may keep that credit for long, and the room shrinks to about a fifth while
+/// the node fills with keys.
+const BLOCKED_CREDIT_SHARES: usize = 8;
 
 /// Returns the timeout of a blocking command in milliseconds, where 0 means no limit. Returns `None` if the command does not
 /// block.
@@ -268,7 +271,7 @@ async fn ask(
     retry: &mut Retry<'_>,
 ) -> Result<WaitOutcome, Error> {
     let head = RequestHead { db, ..command.head };
-    let reply_credit = shared.reply_credit(command.reply_index);
+    let reply_credit = shared.reply_credit(command.reply_index, BLOCKED_CREDIT_SHARES);
     let view = shared.node.topology.view();
     if view.owner(slot) == Some(&shared.node.topology.me()) {
         let RequestHead { spec, db, version } = head;

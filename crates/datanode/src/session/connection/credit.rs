@@ -23,37 +23,35 @@ pub(super) struct CreditRequest {
 }
 
 enum CreditState {
-    Waiting {
-        reserve: Pin<Box<dyn Future<Output = CreditReservation>>>,
-        has_waited: bool,
-    },
-    Reserved {
-        _reservation: CreditReservation,
-        /// Whether the client has closed its sending side during the wait. It has probably timed out then.
-        has_client_left: bool,
-    },
+    Waiting { reserve: Pin<Box<dyn Future<Output = CreditReservation>>>, has_lacked_room: bool },
+    Reserved { _reservation: CreditReservation },
 }
 
 impl ConnectionState {
-    /// Returns the credit in bytes for a write that has no reservation. It is enough for a reply that is not large, unless there is no
-    /// room and the client has to read its earlier replies first.
+    /// Returns the credit in bytes for a write that has no reservation. The client's share is divided by `shares`, which is the number
+    /// of such credits that the connection may use at a time.
+    ///
+    /// The result is enough for a reply that is not large, unless there is no room and the client has to read its earlier replies first.
     #[inline]
-    pub(crate) fn unreserved_credit(&self) -> u32 {
+    pub(crate) fn unreserved_credit(&self, shares: usize) -> u32 {
         match self.node.clients.credit_share() {
             // The simulator's replies are small, and its faults have to meet declined writes too.
             _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
             0 if self.owed_bytes() >= LARGE_REPLY_BYTES => 0,
-            share => share.max(LARGE_REPLY_BYTES as u32),
+            bytes => (bytes as usize / shares.max(1)).max(LARGE_REPLY_BYTES) as u32,
         }
     }
 
-    /// Returns the credit in bytes for the reply with this index.
-    pub(crate) fn reply_credit(&self, reply_index: ReplyIndex) -> u32 {
+    /// Returns the credit in bytes for the reply with this index: the reserved one if there is one, and otherwise
+    /// [one of `shares`](Self::unreserved_credit).
+    pub(crate) fn reply_credit(&self, reply_index: ReplyIndex, shares: usize) -> u32 {
         match self.reserved_credit() {
             // The reply will be dropped.
             _ if self.is_abandoned() => UNLIMITED_CREDIT,
-            Some((index, bytes)) if index == reply_index => bytes.max(self.unreserved_credit()),
-            Some(_) | None => self.unreserved_credit(),
+            Some((index, bytes)) if index == reply_index => {
+                bytes.max(self.unreserved_credit(shares))
+            }
+            Some(_) | None => self.unreserved_credit(shares),
         }
     }
 
@@ -78,26 +76,27 @@ impl ConnectionState {
         mut bytes: u32,
     ) -> Result<bool, Error> {
         match self.credit.borrow().as_deref().filter(|it| it.reply_index == reply_index) {
-            None if self.unreserved_credit() >= bytes => return Ok(true),
+            None if self.unreserved_credit(usize::MAX) >= bytes => return Ok(true),
             None => {}
             Some(CreditRequest { state: CreditState::Waiting { .. }, .. }) => return Ok(false),
             // Doubling keeps the number of attempts small.
             Some(request) if request.bytes < bytes => {
                 bytes = bytes.max(request.bytes.saturating_mul(2))
             }
-            Some(CreditRequest {
-                state: CreditState::Reserved { has_client_left, .. }, ..
-            }) => {
-                return if *has_client_left { Err(client_has_left()) } else { Ok(true) };
-            }
+            Some(_) => return self.check_client().map(|()| true),
         }
         if self.is_read_next(reply_index) {
             let reserve = Box::pin(Arc::clone(&self.node.clients).reserve_credit(bytes));
-            let state = CreditState::Waiting { reserve, has_waited: false };
+            let state = CreditState::Waiting { reserve, has_lacked_room: false };
             self.credit.replace(Some(Box::new(CreditRequest { reply_index, bytes, state })));
             self.wake.raise();
         }
         Ok(false)
+    }
+
+    /// Fails if the client has closed its sending side while one of its commands waited for credit. It has probably timed out then.
+    pub(crate) fn check_client(&self) -> Result<(), Error> {
+        if self.closing.has_given_up.get() { Err(client_has_left()) } else { Ok(()) }
     }
 
     /// Gives up the reservation that the connection has or awaits.
@@ -109,22 +108,24 @@ impl ConnectionState {
 impl Connection {
     /// Makes the reservation that a command has asked for, and ends it after the reply. Returns `Ready` when it has just been made.
     #[inline]
-    pub(crate) fn poll_credit(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_credit(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut credit = self.shared.credit.borrow_mut();
         let Some(request) = &mut *credit else { return Poll::Pending };
         if !self.shared.replies.borrow().is_next(request.reply_index) {
             *credit = None;
             return Poll::Pending;
         }
-        let CreditState::Waiting { reserve, has_waited } = &mut request.state else {
+        let CreditState::Waiting { reserve, has_lacked_room } = &mut request.state else {
             return Poll::Pending;
         };
-        let had_waited = std::mem::replace(has_waited, true);
+        *has_lacked_room |= !self.shared.node.clients.can_reserve_credit();
         let _reservation = ready!(reserve.as_mut().poll(cx));
         // While memory is short, the connection does not read to the end of a long pipeline.
-        let has_client_left =
-            had_waited && (self.shared.has_hung_up() || self.socket.is_read_closed());
-        request.state = CreditState::Reserved { _reservation, has_client_left };
+        if *has_lacked_room && (self.shared.has_hung_up() || self.socket.is_read_closed()) {
+            self.shared.closing.has_given_up.set(true);
+            self.session.closing = true;
+        }
+        request.state = CreditState::Reserved { _reservation };
         Poll::Ready(())
     }
 }

@@ -85,7 +85,7 @@ pub(crate) struct ConnectionState {
     /// The sequence number of the last pub/sub message that the client has published. The message may still be on its way to other
     /// nodes. It is 0 if there is no such message.
     pub(crate) published: Cell<u64>,
-    closing: ClosingState,
+    pub(super) closing: ClosingState,
     /// What this connection has currently added to the node-wide statistics of waiting commands: the number of commands, and their
     /// bytes.
     counted: Cell<(usize, usize)>,
@@ -429,7 +429,8 @@ impl ConnectionState {
                     && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
 
-    fn waiting(&self) -> usize {
+    /// Returns the number of unfinished commands.
+    pub(crate) fn waiting(&self) -> usize {
         self.queued().0 + usize::from(self.barrier.is_running.get()) + self.held_count.get()
     }
 

@@ -31,7 +31,8 @@ const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) enum SendWindow {
     /// All commands may be forwarded.
     Open,
-    /// Many replies wait for the reply with this index, or it has reserved credit that no other reply may use. So only its command may be forwarded.
+    /// Only the command with this reply index may be forwarded. Either many replies wait behind it, or it has reserved credit that no
+    /// other command may use.
     Only(ReplyIndex),
     /// The client has to read its replies first.
     Closed,
@@ -127,7 +128,7 @@ pub(super) async fn wait_for_window<'a>(
 ) -> Option<SendPermit<'a>> {
     let reply_index = command.reply_index;
     let is_admitted = || SendWindow::of(shared).admits(reply_index);
-    // The replies to writes are small, and a short pipeline limits itself.
+    // Credit limits the replies to writes, and a short pipeline limits itself.
     if is_admitted() && (command.head.spec.is_write() || shared.order().len() <= SPLIT_READS_MAX) {
         return Some(SendPermit { reply_index, permit: None });
     }

@@ -253,7 +253,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
 /// did not run before.
 ///
 /// # Errors
-/// Fails if the client has left while the command waited for credit.
+/// Fails if the client has left while this command or an earlier one waited for credit.
 fn apply_backpressure(
     shared: &ConnectionState,
     slot: Slot,
@@ -262,6 +262,9 @@ fn apply_backpressure(
 ) -> Result<Option<AttemptOutcome<Rc<PeerLink>>>, Error> {
     let topology = &shared.node.topology;
     let index = command.reply_index;
+    if command.head.spec.may_pop() {
+        shared.check_client()?;
+    }
     let wait_reason = match last {
         // A large reply that has to wait for room is not fetched before the client can read it.
         Some(WaitReason::NoRoomForReply) if shared.is_read_next(index) => {
@@ -322,7 +325,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     let call = Call {
         dedup: dedup.as_ref(),
         tracker_id: shared.tracker_id.get(),
-        reply_credit: shared.reply_credit(command.reply_index),
+        reply_credit: shared.reply_credit(command.reply_index, 1),
         ..command.head.call(parser.args(&command.request))
     };
     let executed =

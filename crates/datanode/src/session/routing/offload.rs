@@ -42,7 +42,7 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
         // A script without keys can pop nothing.
         let may_pop = !command.slots.is_empty() && spec.may_pop();
         if !command.slots.is_empty() {
-            call.reply_credit = shared.reply_credit(command.reply_index);
+            call.reply_credit = shared.reply_credit(command.reply_index, 1);
         }
         // A pop does not begin after its client has left, because the data would be lost.
         let deadline = || if may_pop && shared.is_abandoned() { 0 } else { u64::MAX };

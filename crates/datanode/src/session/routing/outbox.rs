@@ -135,6 +135,7 @@ impl Outbox {
 /// for a retry. `buffer` is scratch space.
 fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buffer: &mut Vec<u8>) {
     let mut order = connection.order();
+    let frames_in_flight = order.frames_in_flight();
     let Some(frame) = order.frame_mut(id) else { return };
     let count = frame.commands.len() - frame.coalesced;
     if count == 0 {
@@ -155,7 +156,7 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     // A command with a reservation is [alone](SendWindow::Only) in its frame.
     let reply_credit = match frame.only_reads {
         true => 0,
-        false => connection.reply_credit(frame.commands[0].reply_index),
+        false => connection.reply_credit(frame.commands[0].reply_index, frames_in_flight),
     };
     let handler = Rc::clone(connection) as Rc<dyn ResponseHandler>;
     let deadline = connection.deadline(frame.since_ms);

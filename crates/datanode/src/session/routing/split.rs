@@ -182,7 +182,14 @@ async fn run_parts_until(
             .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
             .unwrap_or_default();
         shared.debug_assert_retries_have_ids(retry_as, &ids);
-        let reply_credit = target.map_or(UNLIMITED_CREDIT, |it| shared.reply_credit(it.index));
+        let reply_credit = match target.filter(|_| split.head.spec.is_write()) {
+            // Each part gets the credit, and so do the parts of the connection's other commands.
+            Some(target) => {
+                let owners = shared.node.topology.view().members().len().min(todo.len());
+                shared.reply_credit(target.index, owners * shared.waiting())
+            }
+            None => UNLIMITED_CREDIT,
+        };
         let keys_left = std::mem::take(&mut todo);
         let local =
             send_parts(shared, split, &parts, keys_left, retry.deadline(), &ids, reply_credit);

@@ -21,6 +21,7 @@ use crate::session::connection::order::PendingCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
+use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::slots::fence::NOT_FORWARDED;
 
 /// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
@@ -48,7 +49,10 @@ pub(crate) fn run_or_queue(
             dedup: None,
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
-            reply_credit: if spec.is_write() { connection.shared.unreserved_credit() } else { 0 },
+            reply_credit: match spec.is_write() && !slots.is_empty() {
+                true => connection.shared.unreserved_credit(1),
+                false => UNLIMITED_CREDIT,
+            },
         };
         if !connection.shared.replies.borrow().is_empty() {
             if run_behind_replies(connection, node, &call, slots) {

@@ -8,7 +8,7 @@
 //!
 //! The reply to a write may be the only copy of what it has popped. So after a write, all replies of the connection are *protected* until
 //! none is left to send. They have a limit of their own. At that limit, writes with large replies wait for
-//! [credit](super::reply_credit), and a client that has stalled is closed for them. Small replies need no credit, so any client can be
+//! [credit](super::reply_credit), and a client that has stalled is closed for them. Small replies need no reservation, so any client can be
 //! closed at twice the limit. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
@@ -287,7 +287,7 @@ impl Clients {
     fn close_victims(&self, is_credit_awaited: bool) {
         static LOG: LogRateLimiter = LogRateLimiter::new();
         let limit = self.buffer_bytes_max();
-        while let Some(victim) = self.next_victim(is_credit_awaited && !self.can_reserve_credit()) {
+        while let Some(victim) = self.next_victim(is_credit_awaited) {
             let bytes = self.evict(&victim);
             let client = victim.session().remote.clone();
             LOG.log(|others| tracing::warn!(
@@ -303,8 +303,12 @@ impl Clients {
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
 
-    /// Returns the client that has to be closed next, if there is one. `lacks_credit` says that a write waits for room.
-    fn next_victim(&self, lacks_credit: bool) -> Option<Arc<Client>> {
+    /// Returns the client that has to be closed next, if there is one. `is_credit_awaited` says that a write waits for room.
+    fn next_victim(&self, is_credit_awaited: bool) -> Option<Arc<Client>> {
+        let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
+        // Reservations end by themselves, so no client is closed for the room that they take.
+        let lacks_credit =
+            is_credit_awaited && self.protected_output_bytes() > protected_limit as u64;
         let limit = self.buffer_bytes_max();
         let unauthenticated_limit = limit / UNAUTHENTICATED_SHARE;
         let is_short = self.is_memory_short();
@@ -347,7 +351,6 @@ impl Clients {
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
         self.reply_room.raise_lasting(largest_reply_bytes as u64);
-        let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
         unauthenticated
             .victim_above(unauthenticated_limit)
             .or_else(|| ordinary.victim_above(limit))

@@ -2,7 +2,7 @@
 //!
 //! The reply to a write such as LPOP may be the only copy of its data. It can be neither dropped nor produced again. So the client's node
 //! gives each write a *credit*, which is the number of bytes that its reply may take. A write that needs more is declined before it changes
-//! anything. The client's node then waits for room, *reserves* the missing credit, and sends the write again.
+//! anything. The client's node then waits for room, *reserves* credit for the whole reply, and sends the write again.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -19,7 +19,7 @@ use crate::state::buffer_budget::BufferClass;
 
 /// The credit of a command whose reply is not for a client.
 pub(crate) const UNLIMITED_CREDIT: u32 = u32::MAX;
-/// The free room is divided among at least this many clients, because one client may have several commands under way.
+/// The free room is divided among at least this many clients, so that the first clients leave room for later ones.
 const SHARES_MIN: usize = 16;
 /// When no reservation has been made for this long, stalled clients are closed to make room.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -57,7 +57,7 @@ impl Clients {
     /// Returns whether a reservation of any size may be made. So the last reservation may exceed the limit.
     ///
     /// The replies that wait for an earlier reply do not count, because that one may need a reservation.
-    pub(super) fn can_reserve_credit(&self) -> bool {
+    pub(crate) fn can_reserve_credit(&self) -> bool {
         self.protected_output_bytes() + self.credit.reserved_bytes.load(Relaxed)
             <= self.budget.limit(BufferClass::ProtectedReplies)
     }

@@ -9,6 +9,11 @@ impl<O: PartialEq> CommandOrder<O> {
         !self.open.is_empty()
     }
 
+    /// Returns the number of frames that are marked as sent, and have unsettled commands.
+    pub(crate) fn frames_in_flight(&self) -> usize {
+        self.in_flight
+    }
+
     /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.
     /// Returns `None` if no frame is unsent, or if `in_flight_max` frames already wait for a response. Further commands are then
     /// collected in frames that are sent later.
