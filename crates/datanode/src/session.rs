@@ -366,7 +366,7 @@ impl ConnectionLoop {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
         // This comes after the check for a wake-up, so a reply has been measured before its reservation ends.
-        if self.connection.poll_credit(cx).is_ready() {
+        if self.connection.shared.uses_credit() && self.connection.poll_credit(cx).is_ready() {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
         if self.connection.shared.held_count.get() > 0

@@ -32,7 +32,6 @@ impl ConnectionState {
     /// of such credits that the connection may use at a time.
     ///
     /// The result is enough for a reply that is not large, unless there is no room and the client has to read its earlier replies first.
-    #[inline]
     pub(crate) fn unreserved_credit(&self, shares: usize) -> u32 {
         match self.node.clients.credit_share() {
             // The simulator's replies are small, and its faults have to meet declined writes too.
@@ -99,6 +98,12 @@ impl ConnectionState {
         if self.closing.has_given_up.get() { Err(client_has_left()) } else { Ok(()) }
     }
 
+    /// Returns whether the connection has or awaits a reservation.
+    #[inline]
+    pub(crate) fn uses_credit(&self) -> bool {
+        self.credit.borrow().is_some()
+    }
+
     /// Gives up the reservation that the connection has or awaits.
     pub(crate) fn release_credit(&self) {
         self.credit.take();
@@ -107,7 +112,7 @@ impl ConnectionState {
 
 impl Connection {
     /// Makes the reservation that a command has asked for, and ends it after the reply. Returns `Ready` when it has just been made.
-    #[inline]
+    #[cold]
     pub(crate) fn poll_credit(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let mut credit = self.shared.credit.borrow_mut();
         let Some(request) = &mut *credit else { return Poll::Pending };

@@ -22,6 +22,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
+use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::slots::fence::NOT_FORWARDED;
 
 /// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
@@ -49,9 +50,12 @@ pub(crate) fn run_or_queue(
             dedup: None,
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
-            reply_credit: match spec.is_write() && !slots.is_empty() {
+            reply_credit: match spec.runs_other_commands() {
+                // Most replies are small. Other commands are declined before they do much, and get their whole credit in the queue.
+                false => LARGE_REPLY_BYTES as u32,
+                // A script without keys can pop nothing.
+                true if slots.is_empty() => UNLIMITED_CREDIT,
                 true => connection.shared.unreserved_credit(1),
-                false => UNLIMITED_CREDIT,
             },
         };
         if !connection.shared.replies.borrow().is_empty() {
