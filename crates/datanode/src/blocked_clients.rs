@@ -64,7 +64,7 @@ pub(crate) enum WaiterState {
     Waiting,
     /// It is too slow for that: its own task offloads it, and later requests wait meanwhile.
     Offloaded,
-    /// Its element has come, but the reply needs a credit of this many bytes. Later requests may take the element meanwhile.
+    /// Its element has come, but the reply needs a credit of this many bytes.
     NeedsCredit(u32),
     /// It has run.
     Served(Gated<Completion>),

@@ -7,7 +7,7 @@
 //! A request waits as long as this node owns the slot. Then the node of the client sends it again with its original time
 //! of arrival, to the node that owns the slot by then.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use annulet_ring::Slot;
 use annulet_store::SpilledValue;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Sleep;
 
 use super::admission::{Refusal, admit};
 use super::call::{Call, NotRun, OwnedCall, Slots, is_null};
@@ -96,9 +97,9 @@ async fn wait_for_element(
     let mut pinned = PinnedValues::default();
     let is_retry = request.dedup.is_some_and(|dedup| dedup.first_attempt.is_some());
     let mut timeout = pin!(tokio::time::sleep(Duration::from_millis(budget_ms)));
-    let has_disk_fault = || node.durability.log().is_some_and(|log| log.fault().is_some());
     let waiter = loop {
-        let refuses_writes = (has_disk_fault() || node.durability.replication.lacks_replicas(slot))
+        let refuses_writes = (has_disk_fault(node)
+            || node.durability.replication.lacks_replicas(slot))
             && node.slots.holds(slot);
         // A retry is not refused: `-OOM` or `-BUSY` would say that it did not run.
         let mut call = call_of(&request);
@@ -141,11 +142,19 @@ async fn wait_for_element(
         }
     };
     drop((request, turn, pinned));
-    let request = &waiter.request;
     let _guard = WaiterGuard { node, waiter: &waiter };
+    wait_in_queue(node, &waiter, timeout).await;
+    end_wait(node, slot, &waiter).await
+}
+
+/// Waits until a queued request has been served, has timed out, or cannot be served at this node any more.
+async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep>) {
+    let Waiter { ref request, slot, .. } = *waiter;
+    let mut changes = node.slots.changes();
     let mut state_changes = node.slots.state_changes();
     let mut is_due = false;
     let mut is_woken = false;
+    let mut is_timing_out = false;
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.slots.holds(slot)
         && !node.slots.fence.rejects(slot, request.routed_by)
@@ -158,7 +167,7 @@ async fn wait_for_element(
             match admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()) {
                 Ok(()) => {
                     (is_due, is_woken) = (false, false);
-                    retry(node, &waiter);
+                    retry(node, waiter, is_timing_out);
                 }
                 Err(Refusal::NotRun(NotRun::Stalled(stall))) => {
                     will_be_admitted = stall.ends_by_itself(node.network.has_namenode())
@@ -167,11 +176,14 @@ async fn wait_for_element(
             }
         }
         // An element may have come in time, and backpressure has kept it from this request. A faulty disk's backpressure may never end.
-        let is_delayed = is_woken && will_be_admitted && !has_disk_fault();
+        let is_delayed = is_woken && will_be_admitted && !has_disk_fault(node);
         tokio::select! {
             biased;
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
-            () = &mut timeout, if !is_delayed => break,
+            () = &mut timeout, if !is_delayed => match is_timing_out {
+                false => (is_due, is_timing_out) = (true, true),
+                true => break,
+            },
             () = request.cancellation.cancelled() => break,
             _ = state_changes.changed() => {}
             // The request may wait for read leases too, if it was not admitted.
@@ -182,7 +194,10 @@ async fn wait_for_element(
             break;
         }
     }
-    end_wait(node, slot, &waiter).await
+}
+
+fn has_disk_fault(node: &Node) -> bool {
+    node.durability.log().is_some_and(|log| log.fault().is_some())
 }
 
 /// Returns the outcome of a request that was not admitted: an error reply if the refusal is final, and otherwise no reply.

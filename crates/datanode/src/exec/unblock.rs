@@ -65,17 +65,25 @@ pub(super) fn serve(node: &Node, changes: Vec<KeyChange>) {
 }
 
 /// Tries a request, after those that arrived earlier if it would take an element from them.
-pub(super) fn retry(node: &Node, waiter: &Waiter) {
+///
+/// A request that `is_timing_out` does not wait behind one that lacks credit. Otherwise it would report that there is no element.
+pub(super) fn retry(node: &Node, waiter: &Waiter, is_timing_out: bool) {
     let mut keys = VecDeque::new();
     if waiter.request.spec.takes_awaited() {
         keys.extend(waiter.request.keys());
     } else if !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
         try_serve(node, waiter, None, &mut keys);
     }
-    serve_keys(node, keys);
+    if serve_keys(node, keys) && is_timing_out {
+        let mut keys = VecDeque::new();
+        try_serve(node, waiter, None, &mut keys);
+        serve_keys(node, keys);
+    }
 }
 
-pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
+/// Serves the requests in the queues of `keys`. Returns whether an element is left for a request that lacks credit.
+pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> bool {
+    let mut has_declined = false;
     while let Some(key) = keys.pop_front() {
         let mut last = None;
         let mut step = QueueStep::Next;
@@ -87,10 +95,14 @@ pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
             last = Some(waiter.request.since);
             match step {
                 QueueStep::Next => step = try_serve(node, &waiter, Some(&key), &mut keys),
+                // Only reads go on. Otherwise each large element would send all blocked clients back to their nodes.
+                QueueStep::Declined if waiter.request.spec.is_write() => {}
                 _ => waiter.wake.notify_one(),
             }
         }
+        has_declined |= step == QueueStep::Declined;
     }
+    has_declined
 }
 
 /// How to go on in the queue of a key.
@@ -100,6 +112,9 @@ enum QueueStep {
     Next,
     /// Nothing is left for later requests.
     Stop,
+    /// The request lacks credit, and will be sent again. Its change then serves the next request. If it stays away, the
+    /// [regular check](super::blocking::CHECK_INTERVAL) of any later request does so.
+    Declined,
     /// The slot is unavailable: the tasks of all requests try again when that has changed.
     WakeAll,
 }
@@ -148,7 +163,11 @@ fn try_serve(
     keys.extend(node.blocked.awaited(deferred.changes));
     node.memory.free_large(deferred.garbage);
     waiter.wake.notify_one();
-    if let WaiterState::Offloaded = *state { QueueStep::Stop } else { QueueStep::Next }
+    match *state {
+        WaiterState::Offloaded => QueueStep::Stop,
+        WaiterState::NeedsCredit(_) => QueueStep::Declined,
+        _ => QueueStep::Next,
+    }
 }
 
 pub(super) fn head_of(request: &BlockedRequest) -> RequestHead {

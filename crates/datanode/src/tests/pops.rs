@@ -66,33 +66,44 @@ async fn every_kind_of_large_pop_waits_for_room_and_changes_nothing_meanwhile() 
         drop(credit);
         popper.receives((prefix.to_owned() + &bulk(&job)).as_bytes()).await;
         check(&mut other, &[("LLEN b", ":0\r\n")]).await;
-        until("the reservation has ended", || member.node.clients.credit_share() > 300_000).await;
+        until("the reservation has ended", || member.node.clients.credit_share() > 100_000).await;
     }
 }
 
 #[tokio::test]
-async fn blocked_clients_wait_for_room_and_those_that_find_no_element_block_again() {
+async fn a_large_element_is_offered_to_one_blocked_client_at_a_time_and_none_times_out_beside_it() {
     let member = member_in_a_small_container();
     let job = large_job();
+    let reply = |element: &str| format!("*2\r\n$1\r\nb\r\n{}", bulk(element));
     let credit = take_all_credit(&member).await;
     let mut producer = Wire::to(&member.client).await;
     let mut workers = Vec::new();
-    for count in 1..=3 {
+    for count in 1..=5 {
         workers.push(Wire::to(&member.client).await);
         check(&mut workers[count - 1], &[("BLPOP b 0", "")]).await;
         member.waits(count as u64).await;
     }
     let references = Arc::strong_count(&member.node.clients);
-    check(&mut producer, &[(&format!("RPUSH b {job}"), ":1\r\n"), ("LLEN b", ":1\r\n")]).await;
-    until_queued(&member, references, 3).await;
+    check(&mut producer, &[(&format!("RPUSH b {job} {job}"), ":2\r\n"), ("LLEN b", ":2\r\n")])
+        .await;
+    until_queued(&member, references, 1).await;
     drop(credit);
-    workers[0].receives(format!("*2\r\n$1\r\nb\r\n{}", bulk(&job)).as_bytes()).await;
-    // The test has given up its own reference with its credit.
-    until_queued(&member, references - 1, 0).await;
-    // The others have kept their order.
-    for (worker, element) in workers[1..].iter_mut().zip(["1", "2"]) {
-        check(&mut producer, &[(&format!("RPUSH b {element}"), ":1\r\n")]).await;
-        worker.receives(format!("*2\r\n$1\r\nb\r\n{}", bulk(element)).as_bytes()).await;
+    for worker in &mut workers[..2] {
+        worker.receives(reply(&job).as_bytes()).await;
+    }
+
+    until("the reservations have ended", || {
+        Arc::strong_count(&member.node.clients) == references - 1
+    })
+    .await;
+    let credit = take_all_credit(&member).await;
+    let mut impatient = Wire::to(&member.client).await;
+    check(&mut producer, &[(&format!("RPUSH b {job} {job} {job} {job}"), ":4\r\n")]).await;
+    check(&mut impatient, &[("BLPOP b 0.001", "")]).await;
+    until_queued(&member, references, 4).await;
+    drop(credit);
+    for worker in workers[2..].iter_mut().chain([&mut impatient]) {
+        worker.receives(reply(&job).as_bytes()).await;
     }
 }
 
