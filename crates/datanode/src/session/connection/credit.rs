@@ -28,40 +28,35 @@ enum CreditState {
 }
 
 impl ConnectionState {
-    /// Returns the credit in bytes for a write that has no reservation. The client's share is divided by `shares`, which is the number
-    /// of such credits that the connection may use at a time.
+    /// Returns the credit in bytes for the reply with this index. The client's share is divided by `shares`, which is the number of such
+    /// credits that the connection may use at a time.
     ///
-    /// The result is enough for a reply that is not large, unless there is no room and the client has to read its earlier replies first.
-    pub(crate) fn unreserved_credit(&self, shares: usize) -> u32 {
-        match self.node.clients.credit_share() {
+    /// The reply that the client reads next gets more. It has what it has reserved. It also has enough for a reply that is not large,
+    /// unless there is no room and the client has to read its earlier replies first.
+    pub(crate) fn reply_credit(&self, reply_index: ReplyIndex, shares: usize) -> u32 {
+        if self.is_abandoned() {
+            // The reply will be dropped.
+            return UNLIMITED_CREDIT;
+        }
+        let share = self.node.clients.credit_share();
+        let is_next = self.replies.borrow().is_next(reply_index);
+        let has_floor = is_next && (share > 0 || self.owed_bytes() < LARGE_REPLY_BYTES);
+        let unreserved = match share as usize / shares.max(1) {
             // The simulator's replies are small, and its faults have to meet declined writes too.
             _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
-            0 if self.owed_bytes() >= LARGE_REPLY_BYTES => 0,
-            bytes => (bytes as usize / shares.max(1)).max(LARGE_REPLY_BYTES) as u32,
-        }
+            bytes if has_floor => bytes.max(LARGE_REPLY_BYTES),
+            bytes => bytes,
+        };
+        self.reserved_credit().filter(|_| is_next).unwrap_or(0).max(unreserved as u32)
     }
 
-    /// Returns the credit in bytes for the reply with this index: the reserved one if there is one, and otherwise
-    /// [one of `shares`](Self::unreserved_credit).
-    pub(crate) fn reply_credit(&self, reply_index: ReplyIndex, shares: usize) -> u32 {
-        match self.reserved_credit() {
-            // The reply will be dropped.
-            _ if self.is_abandoned() => UNLIMITED_CREDIT,
-            Some((index, bytes)) if index == reply_index => {
-                bytes.max(self.unreserved_credit(shares))
-            }
-            Some(_) | None => self.unreserved_credit(shares),
-        }
-    }
-
-    /// Returns the index of the unfinished reply that has a reservation, and the reserved bytes.
+    /// Returns the bytes that are reserved for the connection's first unfinished reply, if there are any.
     #[inline]
-    pub(crate) fn reserved_credit(&self) -> Option<(ReplyIndex, u32)> {
+    pub(crate) fn reserved_credit(&self) -> Option<u32> {
         let request = self.credit.borrow();
         let CreditRequest { reply_index, bytes, ref state } = **request.as_ref()?;
-        (matches!(state, CreditState::Reserved { .. })
-            && self.replies.borrow().is_next(reply_index))
-        .then_some((reply_index, bytes))
+        let is_reserved = matches!(state, CreditState::Reserved { .. });
+        (is_reserved && self.replies.borrow().is_next(reply_index)).then_some(bytes)
     }
 
     /// Returns whether a declined command has its credit of `bytes` now. If not, this asks for a reservation as soon as the client reads
@@ -75,7 +70,7 @@ impl ConnectionState {
         mut bytes: u32,
     ) -> Result<bool, Error> {
         match self.credit.borrow().as_deref().filter(|it| it.reply_index == reply_index) {
-            None if self.unreserved_credit(usize::MAX) >= bytes => return Ok(true),
+            None if self.reply_credit(reply_index, usize::MAX) >= bytes => return Ok(true),
             None => {}
             Some(CreditRequest { state: CreditState::Waiting { .. }, .. }) => return Ok(false),
             // Doubling keeps the number of attempts small.

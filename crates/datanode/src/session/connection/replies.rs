@@ -11,7 +11,7 @@ const KEPT_BYTES_MAX: usize = 64 * 1024;
 const SPARE_BYTES_MAX: usize = 8 * 1024;
 /// The buffer for replies that wait for an earlier reply is compacted when the replies already moved out of it waste more than about
 /// this many bytes.
-const DEAD_BYTES_MAX: usize = 1024 * 1024;
+const DEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// The position of one request's reply in a connection's queue of replies. A later request has a greater index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -304,10 +304,10 @@ impl ReplyQueue {
             self.ready_bytes -= end - start;
             self.advance();
         }
-        if self.segments.is_empty() {
-            self.bytes.clear();
-        } else if self.bytes.len() > 2 * self.ready_bytes + DEAD_BYTES_MAX {
+        if self.bytes.len() > 2 * self.ready_bytes + DEAD_BYTES_MAX {
             self.compact();
+        } else if self.segments.is_empty() {
+            self.bytes.clear();
         }
     }
 

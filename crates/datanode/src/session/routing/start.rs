@@ -55,7 +55,7 @@ pub(crate) fn run_or_queue(
                 false => LARGE_REPLY_BYTES as u32,
                 // A script without keys can pop nothing.
                 true if slots.is_empty() => UNLIMITED_CREDIT,
-                true => connection.shared.unreserved_credit(1),
+                true => node.clients.credit_share().max(LARGE_REPLY_BYTES as u32),
             },
         };
         if !connection.shared.replies.borrow().is_empty() {

@@ -21,6 +21,9 @@ use crate::state::buffer_budget::BufferClass;
 pub(crate) const UNLIMITED_CREDIT: u32 = u32::MAX;
 /// The free room is divided among at least this many clients, so that the first clients leave room for later ones.
 const SHARES_MIN: usize = 16;
+/// Credit is given without a reservation only within 1/4 of the limit. Such replies may be queued out of order, where their buffers grow by
+/// doubling, and they come on top of the reservations.
+const UNRESERVED_SHARE: u64 = 4;
 /// When no reservation has been made for this long, stalled clients are closed to make room.
 const PATIENCE: Duration = Duration::from_secs(1);
 
@@ -49,8 +52,8 @@ impl Clients {
     #[inline]
     pub(crate) fn credit_share(&self) -> u32 {
         let used_bytes = self.protected_bytes() + self.credit.reserved_bytes.load(Relaxed);
-        let free_bytes =
-            self.budget.limit(BufferClass::ProtectedReplies).saturating_sub(used_bytes);
+        let limit = self.budget.limit(BufferClass::ProtectedReplies) / UNRESERVED_SHARE;
+        let free_bytes = limit.saturating_sub(used_bytes);
         (free_bytes / self.count().max(SHARES_MIN) as u64).min(u32::MAX.into()) as u32
     }
 
