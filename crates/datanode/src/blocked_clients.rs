@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use annulet_commands::Spec;
 use annulet_resp::{OwnedArgs, Version};
@@ -56,6 +57,8 @@ pub(crate) struct Waiter {
     pub(crate) state: Mutex<WaiterState>,
     /// Wakes the request's task: the state has changed, or the slot was unavailable when the request should have been served.
     pub(crate) wake: Notify,
+    /// Whether the request was not tried for an element, because an earlier request lacked credit for it. It publishes nothing else.
+    pub(crate) was_skipped: AtomicBool,
 }
 
 /// How far a blocked request is.

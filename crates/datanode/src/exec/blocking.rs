@@ -9,6 +9,7 @@
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_commands::{BlockingSpec, Run};
@@ -154,7 +155,7 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
     let mut state_changes = node.slots.state_changes();
     let mut is_due = false;
     let mut is_woken = false;
-    let mut is_timing_out = false;
+    let mut next_check = pin!(tokio::time::sleep(CHECK_INTERVAL));
     while matches!(*waiter.state.lock(), WaiterState::Waiting)
         && node.slots.holds(slot)
         && !node.slots.fence.rejects(slot, request.routed_by)
@@ -167,7 +168,7 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
             match admit(&mut Invocation::new(node), &call_of(request), &[slot], |_| ()) {
                 Ok(()) => {
                     (is_due, is_woken) = (false, false);
-                    retry(node, waiter, is_timing_out);
+                    retry(node, waiter, timeout.is_elapsed());
                 }
                 Err(Refusal::NotRun(NotRun::Stalled(stall))) => {
                     will_be_admitted = stall.ends_by_itself(node.network.has_namenode())
@@ -180,15 +181,18 @@ async fn wait_in_queue(node: &Node, waiter: &Waiter, mut timeout: Pin<&mut Sleep
         tokio::select! {
             biased;
             () = waiter.wake.notified() => (is_due, is_woken) = (true, true),
-            () = &mut timeout, if !is_delayed => match is_timing_out {
-                false => (is_due, is_timing_out) = (true, true),
-                true => break,
+            () = &mut timeout, if !is_delayed => match waiter.was_skipped.swap(false, Relaxed) {
+                true => (is_due, is_woken) = (true, true),
+                false => break,
             },
             () = request.cancellation.cancelled() => break,
             _ = state_changes.changed() => {}
             // The request may wait for read leases too, if it was not admitted.
             _ = changes.changed(), if is_due => {}
-            () = tokio::time::sleep(CHECK_INTERVAL) => is_due = true,
+            () = &mut next_check => {
+                is_due = true;
+                next_check.set(tokio::time::sleep(CHECK_INTERVAL));
+            }
         }
         if predates_replica(node, slot, request) {
             break;
@@ -296,7 +300,13 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
         Attempt::Offloaded => WaiterState::Offloaded,
     };
     request.has_waited = true;
-    let waiter = Arc::new(Waiter { request, slot, state: Mutex::new(state), wake: Notify::new() });
+    let waiter = Arc::new(Waiter {
+        request,
+        slot,
+        state: Mutex::new(state),
+        wake: Notify::new(),
+        was_skipped: false.into(),
+    });
     node.blocked.insert(&waiter);
     locked.collect_changes();
     if is_behind {

@@ -4,6 +4,7 @@
 //! The task of each request [waits](super::blocking) for the outcome.
 
 use std::collections::VecDeque;
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_resp::Reply;
 use annulet_store::KeyChange;
@@ -74,16 +75,15 @@ pub(super) fn retry(node: &Node, waiter: &Waiter, is_timing_out: bool) {
     } else if !waiter.request.keys().all(|key| node.blocked.defer(&key)) {
         try_serve(node, waiter, None, &mut keys);
     }
-    if serve_keys(node, keys) && is_timing_out {
+    serve_keys(node, keys);
+    if is_timing_out && waiter.was_skipped.swap(false, Relaxed) {
         let mut keys = VecDeque::new();
         try_serve(node, waiter, None, &mut keys);
         serve_keys(node, keys);
     }
 }
 
-/// Serves the requests in the queues of `keys`. Returns whether an element is left for a request that lacks credit.
-pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> bool {
-    let mut has_declined = false;
+pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) {
     while let Some(key) = keys.pop_front() {
         let mut last = None;
         let mut step = QueueStep::Next;
@@ -95,14 +95,14 @@ pub(super) fn serve_keys(node: &Node, mut keys: VecDeque<DbKey>) -> bool {
             last = Some(waiter.request.since);
             match step {
                 QueueStep::Next => step = try_serve(node, &waiter, Some(&key), &mut keys),
-                // Only reads go on. Otherwise each large element would send all blocked clients back to their nodes.
-                QueueStep::Declined if waiter.request.spec.is_write() => {}
+                // Later writes stay asleep, so that one large element does not send them all back to their nodes.
+                QueueStep::Declined if waiter.request.spec.is_write() => {
+                    waiter.was_skipped.store(true, Relaxed)
+                }
                 _ => waiter.wake.notify_one(),
             }
         }
-        has_declined |= step == QueueStep::Declined;
     }
-    has_declined
 }
 
 /// How to go on in the queue of a key.
@@ -112,8 +112,8 @@ enum QueueStep {
     Next,
     /// Nothing is left for later requests.
     Stop,
-    /// The request lacks credit, and will be sent again. Its change then serves the next request. If it stays away, the
-    /// [regular check](super::blocking::CHECK_INTERVAL) of any later request does so.
+    /// The request lacks credit, and will be sent again. When it has run, the next request is tried. If it never returns, a later
+    /// request finds the element at its [regular check](super::blocking::CHECK_INTERVAL).
     Declined,
     /// The slot is unavailable: the tasks of all requests try again when that has changed.
     WakeAll,

@@ -119,8 +119,11 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     for count in 1..=2 {
         let mut wire = Wire::to(&member.client).await;
         let pop = [&["LPOP", "b"][..], &["EVAL", POP_SCRIPT, "1", "b"]][count - 1];
-        // The second pop needs no credit, but its element would be lost too.
-        wire.send(&[request(pop), request(&["RPOP", "b"])].concat()).await;
+        // The last pop needs no credit, but its element would be lost too.
+        wire.send(
+            &[request(pop), request(&["SET", "{b}x", "1"]), request(&["RPOP", "b"])].concat(),
+        )
+        .await;
         until_queued(&member, references, count).await;
         wire.0.shutdown().await.expect("a socket");
         leaving.push(wire);
@@ -130,7 +133,7 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     until_queued(&member, references, 3).await;
     drop(credit);
     for wire in &mut leaving {
-        for _ in 0..2 {
+        for _ in 0..3 {
             assert!(wire.line().await.starts_with("-TRYAGAIN "));
         }
     }

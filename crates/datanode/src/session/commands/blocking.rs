@@ -37,8 +37,8 @@ use crate::util::notify::Cancellation;
 const KEYS_MAX: usize = 4096;
 /// The estimated bytes that a blocked command such as BLPOP takes per key, on the node that owns the keys.
 const WAITING_KEY_BYTES: usize = 512;
-/// A blocked command gets only 1/8 of its client's credit. It may keep that credit for long, and the room shrinks to about a fifth while
-/// the node fills with keys.
+/// A blocked command gets only 1/8 of its client's credit. It may hold that credit for long, and meanwhile new keys can take most of the
+/// free room.
 const BLOCKED_CREDIT_SHARES: usize = 8;
 
 /// Returns the timeout of a blocking command in milliseconds, where 0 means no limit. Returns `None` if the command does not

@@ -15,6 +15,10 @@ use super::state::ConnectionState;
 use crate::state::clients::reply_credit::{CreditReservation, UNLIMITED_CREDIT};
 use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 
+/// While the node has room, every credit has at least this many bytes. So pipelines do not run command by command on a node with very many
+/// clients.
+const CREDIT_BYTES_MIN: usize = 4 * 1024;
+
 /// The reservation that one command has or awaits. It lasts until the command's reply is in the socket's output buffer.
 pub(super) struct CreditRequest {
     reply_index: ReplyIndex,
@@ -31,8 +35,8 @@ impl ConnectionState {
     /// Returns the credit in bytes for the reply with this index. The client's share is divided by `shares`, which is the number of such
     /// credits that the connection may use at a time.
     ///
-    /// The reply that the client reads next gets more. It has what it has reserved. It also has enough for a reply that is not large,
-    /// unless there is no room and the client has to read its earlier replies first.
+    /// The reply that the client reads next also gets its reservation, and at least 64 KiB. That minimum does not apply while the node has
+    /// no room and the client has 64 KiB unread.
     pub(crate) fn reply_credit(&self, reply_index: ReplyIndex, shares: usize) -> u32 {
         if self.is_abandoned() {
             // The reply will be dropped.
@@ -45,7 +49,8 @@ impl ConnectionState {
             // The simulator's replies are small, and its faults have to meet declined writes too.
             _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
             bytes if has_floor => bytes.max(LARGE_REPLY_BYTES),
-            bytes => bytes,
+            bytes if share > 0 => bytes.max(CREDIT_BYTES_MIN),
+            _ => 0,
         };
         self.reserved_credit().filter(|_| is_next).unwrap_or(0).max(unreserved as u32)
     }

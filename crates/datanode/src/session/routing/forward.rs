@@ -262,9 +262,7 @@ fn apply_backpressure(
 ) -> Result<Option<AttemptOutcome<Rc<PeerLink>>>, Error> {
     let topology = &shared.node.topology;
     let index = command.reply_index;
-    if command.head.spec.may_pop() {
-        shared.check_client()?;
-    }
+    shared.check_client()?;
     let wait_reason = match last {
         // A large reply that has to wait for room is not fetched before the client can read it.
         Some(WaitReason::NoRoomForReply) if shared.is_read_next(index) => {

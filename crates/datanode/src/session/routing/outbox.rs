@@ -141,6 +141,12 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     if count == 0 {
         return;
     }
+    if connection.check_client().is_err() {
+        // The commands return to their queues, where they fail.
+        drop(order);
+        connection.answered(id, LinkResponse::Unsent("its client has left"));
+        return;
+    }
     frame.timed_since_ms = frame.only_reads.then_some(now_ms);
     let requests = if frame.coalesced == 0 {
         &frame.requests[..]

@@ -82,7 +82,8 @@ async fn run(
     permit: SendPermit<'_>,
     progress_ms: &mut u64,
 ) {
-    if let Err(error) = check_outages(shared, command, progress_ms, clock::boot_millis()) {
+    let checked = check_outages(shared, command, progress_ms, clock::boot_millis());
+    if let Err(error) = checked.and(shared.check_client()) {
         return shared.fail(command.reply_index, command.head.spec, &error);
     }
     let split = SplitRequest { head: command.head, args };

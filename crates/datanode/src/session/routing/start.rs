@@ -51,7 +51,7 @@ pub(crate) fn run_or_queue(
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
             reply_credit: match spec.runs_other_commands() {
-                // Most replies are small. Other commands are declined before they do much, and get their whole credit in the queue.
+                // A constant is cheaper than the share. A command that needs more is declined early, and gets its full credit when it is retried.
                 false => LARGE_REPLY_BYTES as u32,
                 // A script without keys can pop nothing.
                 true if slots.is_empty() => UNLIMITED_CREDIT,
