@@ -113,7 +113,13 @@ async fn wait_for_element(
             });
         let hold = invocation.finish();
         match admitted {
-            Ok(Arrival::Served(done)) => return WaitOutcome::Reply(Gated::new(done, hold)),
+            Ok(Arrival::Served(done)) => {
+                if request.has_waited {
+                    // Later requests may have been skipped for an element of another key than the one that this request has popped.
+                    serve_keys(node, request.keys().collect());
+                }
+                return WaitOutcome::Reply(Gated::new(done, hold));
+            }
             Ok(Arrival::NeedsCredit(bytes)) => return WaitOutcome::NeedsCredit(bytes),
             Ok(Arrival::Enqueued(waiter)) => break waiter,
             Ok(Arrival::Missing(values)) => {

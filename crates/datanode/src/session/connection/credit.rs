@@ -32,27 +32,35 @@ enum CreditState {
 }
 
 impl ConnectionState {
-    /// Returns the credit in bytes for the reply with this index. The client's share is divided by `shares`, which is the number of such
-    /// credits that the connection may use at a time.
+    /// Returns the credit in bytes for replies that may have to wait for an earlier one. The client's share is divided by `shares`, which
+    /// is the number of such credits that the connection may use at a time.
+    pub(crate) fn shared_credit(&self, shares: usize) -> u32 {
+        match self.node.clients.credit_share() as usize {
+            // The simulator's replies are small, and its faults have to meet declined writes too.
+            _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
+            0 => 0,
+            share => (share / shares.max(1)).max(CREDIT_BYTES_MIN) as u32,
+        }
+    }
+
+    /// Returns the credit in bytes for the reply with this index, which is normally the [shared credit](Self::shared_credit).
     ///
     /// The reply that the client reads next also gets its reservation, and at least 64 KiB. That minimum does not apply while the node has
     /// no room and the client has 64 KiB unread.
     pub(crate) fn reply_credit(&self, reply_index: ReplyIndex, shares: usize) -> u32 {
+        let shared = self.shared_credit(shares);
         if self.is_abandoned() {
             // The reply will be dropped.
             return UNLIMITED_CREDIT;
         }
-        let share = self.node.clients.credit_share();
-        let is_next = self.replies.borrow().is_next(reply_index);
-        let has_floor = is_next && (share > 0 || self.owed_bytes() < LARGE_REPLY_BYTES);
-        let unreserved = match share as usize / shares.max(1) {
-            // The simulator's replies are small, and its faults have to meet declined writes too.
-            _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
-            bytes if has_floor => bytes.max(LARGE_REPLY_BYTES),
-            bytes if share > 0 => bytes.max(CREDIT_BYTES_MIN),
-            _ => 0,
-        };
-        self.reserved_credit().filter(|_| is_next).unwrap_or(0).max(unreserved as u32)
+        if !self.replies.borrow().is_next(reply_index) {
+            return shared;
+        }
+        // The simulator's credit stays small.
+        let has_minimum = shared as usize >= CREDIT_BYTES_MIN
+            || shared == 0 && self.owed_bytes() < LARGE_REPLY_BYTES;
+        let minimum = if has_minimum { LARGE_REPLY_BYTES as u32 } else { 0 };
+        shared.max(minimum).max(self.reserved_credit().unwrap_or(0))
     }
 
     /// Returns the bytes that are reserved for the connection's first unfinished reply, if there are any.

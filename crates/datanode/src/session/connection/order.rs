@@ -275,7 +275,7 @@ impl<O: PartialEq> CommandOrder<O> {
             AttemptOutcome::NotOwner(route) => {
                 let since_ms = command.waiting_since_ms(progress_ms);
                 let id = self.open_frame(route, (command.head, command.request.len()), since_ms);
-                self.load(slot, id);
+                self.load(slot, id, executor.has_credit());
                 false
             }
         }
@@ -348,21 +348,32 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Moves as many commands as fit from the front of a slot's queue into the batch `id`, which will be forwarded to the slot's
     /// owner.
-    fn load(&mut self, slot: Slot, id: FrameId) {
+    ///
+    /// A command that has lacked credit takes only the commands with directly following replies along, so that the frame gets the higher
+    /// credit of the next reply. The other commands wait until the node `has_credit` or their reply is next.
+    fn load(&mut self, slot: Slot, id: FrameId, has_credit: bool) {
         let (Some(slot_queue), Some(frame)) =
             (self.slot_queues.get_mut(&slot), &mut self.frames[id])
         else {
             return;
         };
         let mut commands = 0;
-        while let Some(command) = slot_queue
-            .pop_if(|next| next.slots.len() == 1 && frame.takes(next.head, next.request.len()))
-        {
+        let lacked_credit = matches!(slot_queue.wait_reason(), Some(&WaitReason::NeedsCredit(bytes)) if bytes > 1 || !has_credit);
+        let mut last = None;
+        while let Some(command) = slot_queue.pop_if(|next| {
+            next.slots.len() == 1
+                && frame.takes(next.head, next.request.len())
+                && (!lacked_credit || last.is_none_or(|last| next.reply_index.follows(last)))
+        }) {
+            last = Some(command.reply_index);
             let since_ms = command.waiting_since_ms(slot_queue.progress_ms());
             frame.since_ms = frame.since_ms.min(since_ms);
             let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
             frame.add(slot, (command.reply_index, command.head), command.arrival_ms, write);
             commands += 1;
+        }
+        if lacked_credit && slot_queue.first().is_some() {
+            slot_queue.set_wait_reason(WaitReason::NeedsCredit(1));
         }
         slot_queue.state = SlotQueueState::Frame { id, commands };
     }

@@ -21,6 +21,11 @@ impl ReplyIndex {
     pub(crate) fn get(self) -> u64 {
         self.0
     }
+
+    /// Returns whether this reply comes directly after `earlier`.
+    pub(crate) fn follows(self, earlier: Self) -> bool {
+        self.0 == earlier.0 + 1
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -244,6 +244,10 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         fail(&wait_reason.error(&node.network, slot))
     }
 
+    fn has_credit(&self) -> bool {
+        self.shared.shared_credit(1) > 0
+    }
+
     fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64) {
         self.started.push((command, progress_ms));
     }

@@ -159,10 +159,13 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     let ids = frame.retryable_since.map(|sent| connection.encode_ids(sent, commands.clone()));
     let ids = ids.as_deref().unwrap_or_default();
     connection.debug_assert_retries_have_ids(commands, ids);
-    // A command with a reservation is [alone](SendWindow::Only) in its frame.
-    let reply_credit = match frame.only_reads {
-        true => 0,
-        false => connection.reply_credit(frame.commands[0].reply_index, frames_in_flight),
+    // The higher credit of the next reply is only for replies that directly follow it, because the client can read those at once.
+    let reply_credit = match &frame.commands[..] {
+        _ if frame.only_reads => 0,
+        all @ [first, ..] if all.is_sorted_by(|a, b| b.reply_index.follows(a.reply_index)) => {
+            connection.reply_credit(first.reply_index, frames_in_flight)
+        }
+        _ => connection.shared_credit(frames_in_flight),
     };
     let handler = Rc::clone(connection) as Rc<dyn ResponseHandler>;
     let deadline = connection.deadline(frame.since_ms);

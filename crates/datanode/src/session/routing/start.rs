@@ -99,6 +99,11 @@ fn run_behind_replies(
     call: &Call<'_>,
     slots: &[Slot],
 ) -> bool {
+    let reply_credit = match call.spec.is_write() && !slots.is_empty() {
+        true => connection.shared.shared_credit(1),
+        false => UNLIMITED_CREDIT,
+    };
+    let call = &Call { reply_credit, ..*call };
     let mut held: Option<(Hold, SmallVec<[u8; 64]>)> = None;
     let has_run = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
