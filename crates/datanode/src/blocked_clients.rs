@@ -57,7 +57,8 @@ pub(crate) struct Waiter {
     pub(crate) state: Mutex<WaiterState>,
     /// Wakes the request's task: the state has changed, or the slot was unavailable when the request should have been served.
     pub(crate) wake: Notify,
-    /// Whether the request was not tried for an element, because an earlier request lacked credit for it. It publishes nothing else.
+    /// Whether the request was not tried for an element, because an earlier request lacked credit for it.
+    /// No other data depends on it, so relaxed accesses suffice.
     pub(crate) was_skipped: AtomicBool,
 }
 

@@ -56,7 +56,7 @@ impl ConnectionState {
         if !self.replies.borrow().is_next(reply_index) {
             return shared;
         }
-        // The simulator's credit stays small.
+        // A credit between 0 and the floor occurs only in the simulator, and is not raised.
         let has_minimum = shared as usize >= CREDIT_BYTES_MIN
             || shared == 0 && self.owed_bytes() < LARGE_REPLY_BYTES;
         let minimum = if has_minimum { LARGE_REPLY_BYTES as u32 } else { 0 };

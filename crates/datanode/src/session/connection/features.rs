@@ -188,7 +188,7 @@ pub(super) struct ClosingState {
     /// True once the client has closed its sending side. Commands such as BLPOP no longer block after that, because their replies
     /// might never be read.
     pub(super) has_hung_up: Cell<bool>,
-    /// True if the client has closed its sending side while a command waited for [credit](super::credit). No further command begins then.
+    /// True if the client has closed its sending side while a command waited for [credit](super::credit). Its queued commands then fail.
     pub(super) has_given_up: Cell<bool>,
     /// True once the connection has ended. Commands that still run need no reply.
     pub(super) is_abandoned: Cell<bool>,

@@ -37,6 +37,9 @@ use crate::session::retry::WaitReason;
 /// A connection keeps at most this many bytes of the buffers of frames that have ended, for its next frames.
 const SPARE_BYTES_MAX: usize = 32 * 1024;
 
+/// The reason for a write that has not been declined itself, but waits until there is some credit for it.
+const NEEDS_ANY_CREDIT: WaitReason = WaitReason::NeedsCredit(1);
+
 /// Identifies a frame (a batch of forwarded commands) within one connection. The id is reused once each command of the frame has been
 /// answered or queued again.
 pub(crate) type FrameId = usize;
@@ -274,8 +277,17 @@ impl<O: PartialEq> CommandOrder<O> {
             }
             AttemptOutcome::NotOwner(route) => {
                 let since_ms = command.waiting_since_ms(progress_ms);
-                let id = self.open_frame(route, (command.head, command.request.len()), since_ms);
-                self.load(slot, id, executor.has_credit());
+                let lacked_credit = match slot_queue.wait_reason() {
+                    Some(&NEEDS_ANY_CREDIT) => !executor.has_credit(),
+                    reason => matches!(reason, Some(WaitReason::NeedsCredit(_))),
+                };
+                let id = match lacked_credit {
+                    true => self.new_frame(route, command.head, since_ms),
+                    false => {
+                        self.open_frame(route, (command.head, command.request.len()), since_ms)
+                    }
+                };
+                self.load(slot, id, lacked_credit);
                 false
             }
         }
@@ -321,7 +333,7 @@ impl<O: PartialEq> CommandOrder<O> {
         if self.latest_frames.len() <= route.index {
             self.latest_frames.resize(route.index + 1, 0);
         }
-        let latest = &mut self.latest_frames[route.index];
+        let latest = &self.latest_frames[route.index];
         let open_to_owner = |id: FrameId| {
             self.frames.get(id)?.as_ref().filter(|frame| frame.owner == route.owner && !frame.sent)
         };
@@ -335,47 +347,21 @@ impl<O: PartialEq> CommandOrder<O> {
         {
             return id;
         }
+        let index = route.index;
+        self.latest_frames[index] = self.new_frame(route, head, since_ms);
+        self.latest_frames[index]
+    }
+
+    /// Creates an unsent frame for the owner in `route`, and returns its id.
+    fn new_frame(&mut self, route: Route<O>, head: RequestHead, since_ms: u64) -> FrameId {
         let (id, buffers) = self.spare.pop().unwrap_or_else(|| {
             self.frames.push(None);
             (self.frames.len() - 1, FrameBuffers::default())
         });
         self.spare_bytes -= buffers.memory_bytes();
         self.frames[id] = Some(ForwardFrame::new(route, head, since_ms, buffers));
-        *latest = id;
         self.open.push_back(id);
         id
-    }
-
-    /// Moves as many commands as fit from the front of a slot's queue into the batch `id`, which will be forwarded to the slot's
-    /// owner.
-    ///
-    /// A command that has lacked credit takes only the commands with directly following replies along, so that the frame gets the higher
-    /// credit of the next reply. The other commands wait until the node `has_credit` or their reply is next.
-    fn load(&mut self, slot: Slot, id: FrameId, has_credit: bool) {
-        let (Some(slot_queue), Some(frame)) =
-            (self.slot_queues.get_mut(&slot), &mut self.frames[id])
-        else {
-            return;
-        };
-        let mut commands = 0;
-        let lacked_credit = matches!(slot_queue.wait_reason(), Some(&WaitReason::NeedsCredit(bytes)) if bytes > 1 || !has_credit);
-        let mut last = None;
-        while let Some(command) = slot_queue.pop_if(|next| {
-            next.slots.len() == 1
-                && frame.takes(next.head, next.request.len())
-                && (!lacked_credit || last.is_none_or(|last| next.reply_index.follows(last)))
-        }) {
-            last = Some(command.reply_index);
-            let since_ms = command.waiting_since_ms(slot_queue.progress_ms());
-            frame.since_ms = frame.since_ms.min(since_ms);
-            let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
-            frame.add(slot, (command.reply_index, command.head), command.arrival_ms, write);
-            commands += 1;
-        }
-        if lacked_credit && slot_queue.first().is_some() {
-            slot_queue.set_wait_reason(WaitReason::NeedsCredit(1));
-        }
-        slot_queue.state = SlotQueueState::Frame { id, commands };
     }
 
     /// Returns the batch of forwarded commands with this id. Returns `None` if each of its commands has been answered or queued again.

@@ -45,7 +45,8 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
             call.reply_credit = shared.reply_credit(command.reply_index, 1);
         }
         // A pop does not begin after its client has left, because the data would be lost.
-        let deadline = || if may_pop && shared.is_abandoned() { 0 } else { u64::MAX };
+        let has_left = || shared.is_abandoned() || shared.check_client().is_err();
+        let deadline = || if may_pop && has_left() { 0 } else { u64::MAX };
         scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), deadline).await
     };
     let done = tokio::select! {
