@@ -1,7 +1,7 @@
 //! What the simulator reads of a node: the state of its slots, and every command that runs on them. Only in its build.
 
 use std::borrow::Cow;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Weak;
@@ -26,8 +26,19 @@ thread_local! {
     static RAN: RefCell<Vec<ExecutedCommand>> = const { RefCell::new(Vec::new()) };
     static SAID: RefCell<Vec<MigrationReport>> = const { RefCell::new(Vec::new()) };
     static RESTORED: RefCell<Vec<RestoredCopy>> = const { RefCell::new(Vec::new()) };
+    static HAS_SMALL_CREDITS: Cell<bool> = const { Cell::new(false) };
     /// For [`Mutant::M40`]: the latest error of each host's wall clock that was not 0, in milliseconds.
     static STALE_OFFSETS: RefCell<BTreeMap<u32, i64>> = const { RefCell::new(BTreeMap::new()) };
+}
+
+/// Gives every fourth client a credit of a few bytes. The simulator's replies are small, and its faults have to meet declined writes too.
+pub fn use_small_credits() {
+    HAS_SMALL_CREDITS.set(true);
+}
+
+/// Returns whether a client has a [small credit](use_small_credits).
+pub(crate) fn has_small_credit(client_id: u64) -> bool {
+    HAS_SMALL_CREDITS.get() && client_id.is_multiple_of(4)
 }
 
 /// A command that a node let run on one of its slots.

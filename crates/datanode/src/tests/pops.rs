@@ -217,3 +217,19 @@ async fn a_pop_that_waits_for_a_thread_does_not_run_after_its_connection_has_end
     member.waits(0).await;
     check(&mut Wire::to(&member.client).await, &[("SCARD {b}one", ":60000\r\n")]).await;
 }
+
+#[tokio::test]
+async fn a_command_that_finds_nothing_needs_no_credit_even_for_a_large_key() {
+    let member = member_in_a_small_container();
+    let key = large_job();
+    let mut client = Wire::to(&member.client).await;
+    let _credit = take_all_credit(&member).await;
+    let steps = [
+        (format!("BZPOPMIN {key} 0.001"), "*-1\r\n"),
+        (format!("XGROUP CREATE {key} g $ MKSTREAM"), "+OK\r\n"),
+        (format!("XREADGROUP GROUP g c BLOCK 1 STREAMS {key} >"), "*-1\r\n"),
+    ];
+    for (command, reply) in &steps {
+        check(&mut client, &[(command, reply)]).await;
+    }
+}

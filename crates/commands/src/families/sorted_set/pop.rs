@@ -149,8 +149,9 @@ fn take(
         PopSide::Max => set.view().range(len - count..len).rev().map(owned).collect(),
     };
     let bytes = taken.iter().map(|(member, _)| Reply::bulk_bytes(member) + SCORE_BYTES_MAX);
-    reply.check_room(Reply::bulk_bytes(key) + bytes.sum::<usize>())?;
     if let (Some(first), Some(last)) = (taken.first(), taken.last()) {
+        // A command that finds nothing must need no credit. Otherwise it could never block.
+        reply.check_room(Reply::bulk_bytes(key) + bytes.sum::<usize>())?;
         // With their scores, the members are removed without a lookup by name.
         let ends = if side == PopSide::Min { [first, last] } else { [last, first] };
         let [first, last] = ends.map(|(member, score)| (*score, &member[..]));

@@ -77,7 +77,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
         for &(key, from) in &streams {
             let Some(view) = cx.view::<Stream>(key)? else { continue };
             let Some(delivery) = Delivery::find(view, &request, from, now) else { continue };
-            reply_bytes += Reply::bulk_bytes(key) + delivery.entries.reply_bytes(view);
+            reply_bytes += delivery.entries.reply_bytes(key, view);
         }
         reply.check_credit(reply_bytes)?;
         reply.set_credit(usize::MAX);
@@ -87,7 +87,7 @@ fn run(cx: &mut Context<'_>, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     for (key, from) in streams {
         let Some(view) = cx.view::<Stream>(key)? else { continue };
         let Some(delivery) = Delivery::find(view, &request, from, now) else { continue };
-        reply_bytes += Reply::bulk_bytes(key) + delivery.entries.reply_bytes(view);
+        reply_bytes += delivery.entries.reply_bytes(key, view);
         if let Err(error) = reply.check_room(reply_bytes) {
             // New entries of earlier streams are delivered already. Those of this one stay for the next read.
             if found.iter().any(|(_, entries)| matches!(entries, DeliveredEntries::New(..))) {
@@ -226,14 +226,16 @@ impl Delivery {
 
 impl DeliveredEntries {
     /// Returns about how many bytes [`Self::write`] writes.
-    fn reply_bytes(&self, stream: StreamView<'_>) -> usize {
-        match self {
-            Self::None => 0,
+    fn reply_bytes(&self, key: &[u8], stream: StreamView<'_>) -> usize {
+        let entries_bytes: usize = match self {
+            // A command that finds nothing must need no credit. Otherwise it could never block.
+            Self::None => return 0,
             Self::New(first, last) => stream.range(*first, *last).map(replies::entry_bytes).sum(),
             Self::Pending(ids) => {
                 ids.iter().filter_map(|id| stream.get(*id)).map(replies::entry_bytes).sum()
             }
-        }
+        };
+        Reply::bulk_bytes(key) + entries_bytes
     }
 
     fn write(&self, stream: StreamView<'_>, reply: &mut Reply<'_>) {

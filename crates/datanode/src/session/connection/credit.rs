@@ -36,8 +36,8 @@ impl ConnectionState {
     /// is the number of such credits that the connection may use at a time.
     pub(crate) fn shared_credit(&self, shares: usize) -> u32 {
         match self.node.clients.credit_share() as usize {
-            // The simulator's replies are small, and its faults have to meet declined writes too.
-            _ if cfg!(annulet_sim) && self.client_id.is_multiple_of(4) => 8,
+            #[cfg(annulet_sim)]
+            _ if crate::sim_hooks::has_small_credit(self.client_id) => 8,
             0 => 0,
             share => (share / shares.max(1)).max(CREDIT_BYTES_MIN) as u32,
         }
