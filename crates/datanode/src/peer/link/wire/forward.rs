@@ -320,7 +320,9 @@ impl<'a> ForwardResponse<'a> {
             DEFERRED => ForwardResult::Deferred,
             NOT_OWNER => ForwardResult::NotOwner,
             AGAIN => ForwardResult::Again,
-            ..=FIRST_CREDIT_CODE => ForwardResult::NeedsCredit(FIRST_CREDIT_CODE.abs_diff(cell)),
+            _ if cell <= FIRST_CREDIT_CODE => {
+                ForwardResult::NeedsCredit(FIRST_CREDIT_CODE.abs_diff(cell))
+            }
             ..=FIRST_STALL_CODE => Stall::ALL
                 .get(FIRST_STALL_CODE.abs_diff(cell) as usize)
                 .map_or(ForwardResult::Malformed, |stall| ForwardResult::Stalled(*stall)),
