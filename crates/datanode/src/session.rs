@@ -169,6 +169,7 @@ impl ConnectionLoop {
             // This comes first, so that buffers which return to the worker do not count as this client's memory.
             self.connection.shared.return_spare_buffers();
             self.measure();
+            self.connection.shared.return_used_credit();
             if self.connection.record.is_evicted() {
                 return self.close_evicted().await;
             }
@@ -186,7 +187,7 @@ impl ConnectionLoop {
             {
                 let delay_ms = self.connection.shared.node.settings.initial.auth_failure_delay_ms;
                 // Other connections must not queue behind this one meanwhile.
-                self.connection.shared.release_credit();
+                self.connection.shared.release_reservation();
                 tokio::time::sleep(Duration::from_millis(delay_ms)).await;
                 continue;
             }
@@ -271,7 +272,7 @@ impl ConnectionLoop {
 
     /// Closes the connection after its last reply has been sent.
     async fn finish(&mut self) {
-        self.connection.shared.release_credit();
+        self.connection.shared.release_reservation();
         self.discard_input();
         match self.connection.record.lingers() {
             true => Box::pin(self.connection.socket.linger()).await,
@@ -366,7 +367,9 @@ impl ConnectionLoop {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
         // This comes after the check for a wake-up, so a reply has been measured before its reservation ends.
-        if self.connection.shared.uses_credit() && self.connection.poll_credit(cx).is_ready() {
+        if self.connection.shared.uses_reservation()
+            && self.connection.poll_reservation(cx).is_ready()
+        {
             return Poll::Ready(Ok(IoOutcome::Progress));
         }
         if self.connection.shared.held_count.get() > 0

@@ -31,14 +31,14 @@ thread_local! {
     static STALE_OFFSETS: RefCell<BTreeMap<u32, i64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-/// Gives every fourth client a credit of a few bytes. The simulator's replies are small, and its faults have to meet declined writes too.
+/// Gives every fourth client a credit of a few bytes. The simulator's replies are small, and its faults have to meet declined commands too.
 pub fn use_small_credits() {
     HAS_SMALL_CREDITS.set(true);
 }
 
-/// Returns whether a client has a [small credit](use_small_credits).
-pub(crate) fn has_small_credit(client_id: u64) -> bool {
-    HAS_SMALL_CREDITS.get() && client_id.is_multiple_of(4)
+/// Returns the credit of a client that would normally get `bytes`. It is lower if the client has a [small credit](use_small_credits).
+pub(crate) fn limit_credit(client_id: u64, bytes: usize) -> usize {
+    if HAS_SMALL_CREDITS.get() && client_id.is_multiple_of(4) { bytes.min(8) } else { bytes }
 }
 
 /// A command that a node let run on one of its slots.

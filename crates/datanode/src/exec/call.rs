@@ -1,6 +1,6 @@
 //! A command on keys with its arguments, and the reasons why it may not run now.
 
-use annulet_commands::{CrossDbTransfer, Flags, Run, Spec};
+use annulet_commands::{CrossDbTransfer, Spec};
 use annulet_net::clock;
 use annulet_resp::{Args, Error, OwnedArgs, Version};
 use annulet_ring::{ShardedDatabases, Slot};
@@ -8,7 +8,6 @@ use annulet_store::{Db, UnixMillis};
 use smallvec::SmallVec;
 
 use crate::durability::dedup::DedupRequest;
-use crate::node::Node;
 use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::network::Network;
 use crate::state::slots::fence::NOT_FORWARDED;
@@ -33,7 +32,7 @@ pub(crate) struct Call<'a> {
     pub(crate) tracker_id: u64,
     /// The topology version by which another node has chosen this one as the owner, or [`NOT_FORWARDED`].
     pub(crate) routed_by: u64,
-    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes. It applies only to writes.
+    /// The [credit](crate::state::clients::reply_credit) for the reply in bytes.
     pub(crate) reply_credit: u32,
 }
 
@@ -71,7 +70,7 @@ pub(crate) enum NotRun {
     Stalled(Stall),
     /// The command is too slow for a worker, or has to wait for the disk: see [`super::offload::run`].
     NeedsOffload,
-    /// The command is a write whose reply needs a [credit](Call::reply_credit) of at least this many bytes.
+    /// The reply needs a [credit](Call::reply_credit) of at least this many bytes.
     NeedsCredit(u32),
 }
 
@@ -163,16 +162,4 @@ pub(crate) fn outcome_unknown(network: &Network, spec: &Spec, reason: &str) -> E
 /// Returns whether a reply says that a blocking command has found nothing.
 pub(super) fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
-}
-
-/// Returns whether a command is a plain read, which may be given up and run again when there is room for its large reply.
-#[inline]
-pub(crate) fn may_defer_reply(node: &Node, spec: &Spec) -> bool {
-    let reads_values =
-        spec.flags.contains(Flags::ACCESS) && spec.is_short() || spec.reads_whole_values();
-    // A blocking read would pause its slot meanwhile, and each attempt would publish its misses.
-    reads_values
-        && spec.is_coalescable()
-        && !matches!(spec.run, Run::Blocking(_))
-        && !node.pubsub.key_events.has_misses()
 }

@@ -1,21 +1,22 @@
 //! Calls the function of a command, on locked slots, checked-out slots or a snapshot.
 
 use annulet_cluster::gate::Ticket;
-use annulet_commands::{Context, Outcome, TABLE, number};
+use annulet_commands::{Context, Flags, Outcome, TABLE, number};
 use annulet_resp::{Error, Reply, reply_too_large};
 use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledValue};
 
 use super::accounting::is_out_of_memory;
-use super::call::{Call, NotRun, may_defer_reply};
+use super::call::{Call, NotRun};
 use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill::{self, Readmission};
 use crate::node::Node;
 use crate::pubsub::broker::Publication;
 use crate::pubsub::pending_messages::PendingMessagesGuard;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::slots::SlotLock;
 use crate::state::slots::busy::{OffloadedCall, StopReason};
+use crate::state::slots::fence::NOT_FORWARDED;
 use crate::state::stats::{CallReport, Lookups};
 
 /// One attempt to run a command: where it runs, and what it leaves. Ends with [`finish`](Self::finish).
@@ -197,18 +198,10 @@ impl<'n> Invocation<'n> {
         }
         let start = reply.position();
         let began = node.stats.calls.start_timer(spec, call.args);
-        // While there is no room for a large reply, such a read is offloaded, because it can wait there.
-        let mut defers_large_reply = false;
         if spec.is_write() {
             reply.set_credit(call.reply_credit as usize);
         } else if !spec.is_short() || !spec.keys.is_single() {
-            defers_large_reply = !node.clients.has_room_for_large_replies()
-                && self.offloaded.is_none()
-                && may_defer_reply(node, spec);
-            reply.limit(match defers_large_reply {
-                true => LARGE_REPLY_BYTES,
-                false => node.memory.read_reply_bytes_max(),
-            });
+            reply.limit(node.memory.read_reply_bytes_max());
         }
         let mut outcome = if node.memory.spill.is_some() {
             self.load_and_run(call, context, reply)
@@ -222,8 +215,11 @@ impl<'n> Invocation<'n> {
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
         }
-        if defers_large_reply && outcome == Err(reply_too_large()) {
-            outcome = Err(Error::NeedsOffload);
+        if call.reply_credit != UNLIMITED_CREDIT
+            && !spec.is_write()
+            && reply.bytes_since(start) > call.reply_credit as usize
+        {
+            outcome = outcome.and_then(|()| decline_read(node, call, reply, start));
         }
         if context.collects_events() {
             self.collect_events(call, context, outcome == Err(Error::NeedsOffload));
@@ -338,4 +334,24 @@ impl<'n> Invocation<'n> {
         deferred.messages.append(&mut self.node.pubsub.key_events.messages(events.list));
         deferred.changes.append(&mut events.changes);
     }
+}
+
+/// Discards the reply at `start`, which exceeds the credit of a read that has run. The read then runs again with enough credit.
+///
+/// On the client's own node, the read keeps its reply if there is room now. So a large read normally runs only once.
+#[cold]
+fn decline_read(node: &Node, call: &Call<'_>, reply: &mut Reply<'_>, start: usize) -> Outcome {
+    let flags = call.spec.flags;
+    let bytes = reply.bytes_since(start);
+    // PFCOUNT and commands such as SPUBLISH have had an effect, and their replies are tiny. A reply above the limit becomes an error.
+    if !flags.contains(Flags::READ)
+        || flags.contains(Flags::MAY_REPLICATE)
+        || bytes > node.memory.read_reply_bytes_max()
+        || call.routed_by == NOT_FORWARDED && node.clients.has_room_for_reply(bytes)
+    {
+        return Ok(());
+    }
+    reply.truncate(start);
+    reply.set_credit(call.reply_credit as usize);
+    reply.check_credit(bytes)
 }

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_cluster::gate::Ticket;
+use annulet_commands::{Flags, Run, Spec};
 use annulet_net::{clock, task};
 use annulet_resp::Reply;
 use annulet_ring::Slot;
@@ -13,7 +14,7 @@ use bytes::BytesMut;
 use tokio::sync::{AcquireError, OwnedMutexGuard, OwnedSemaphorePermit, oneshot};
 
 use super::admission::admit;
-use super::call::{NotRun, OwnedCall, Slots, may_defer_reply};
+use super::call::{NotRun, OwnedCall, Slots};
 use super::load::{self, PinnedValues};
 use super::recall;
 use crate::exec::call::Call;
@@ -53,14 +54,10 @@ pub(crate) async fn run(
             return Ok(result?.pass(&node.pubsub, &node.network, call.head.spec.is_write()).await);
         }
     }
-    let may_wait_for_room = may_defer_reply(node, call.head.spec);
-    let reads_snapshot = (call.head.spec.reads_whole_values() || may_wait_for_room)
-        && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
+    let reads_snapshot =
+        may_read_snapshot(call.head.spec) && call.call().keys().len() <= SNAPSHOT_KEYS_MAX;
     let turn = async {
         let turn = wait_for_turn(node, &call, &slots, reads_snapshot).await;
-        if reads_snapshot && may_wait_for_room {
-            node.clients.wait_for_reply_room().await;
-        }
         // Only now, so that no pins wait behind another slow command.
         pinned.prepare_offload(node, &call, &slots, !reads_snapshot).await;
         // The keys may have got new leases during the wait. If admission refused the command for them, it would lose its turn.
@@ -128,6 +125,13 @@ pub(crate) async fn run(
         notify::for_change(&mut changes, clock::boot_millis() + RETRY_PAUSE_MS).await;
     }
     Ok(result?.pass(&node.pubsub, &node.network, spec.is_write()).await)
+}
+
+/// Returns whether a slow command can run on a snapshot of its keys, so that it makes no other command wait.
+fn may_read_snapshot(spec: &Spec) -> bool {
+    let is_plain_read = spec.is_coalescable() && !matches!(spec.run, Run::Blocking(_));
+    spec.reads_whole_values()
+        || is_plain_read && spec.is_short() && spec.flags.contains(Flags::ACCESS)
 }
 
 /// The right to run a slow command.

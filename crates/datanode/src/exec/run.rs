@@ -8,13 +8,12 @@ use bytes::BytesMut;
 use smallvec::SmallVec;
 
 use super::admission::{Refusal, admit, switched_error};
-use super::call::{Call, NotRun, may_defer_reply};
+use super::call::{Call, NotRun};
 use super::recall;
 use crate::exec::invoke::Invocation;
 use crate::gated::Executed;
 use crate::memory::spill::Readmission;
 use crate::node::Node;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::lock_time::measured;
 use crate::state::stall::Stall;
 
@@ -126,13 +125,6 @@ pub(crate) fn execute_buffered(
     if !is_write && out.len() - start + attached.bytes() > node.memory.read_reply_bytes_max() {
         out.truncate(start);
         Reply::new(out, version).error(&reply_too_large());
-    } else if attached.bytes() >= LARGE_REPLY_BYTES
-        && may_defer_reply(node, call.spec)
-        && !node.clients.has_room_for_large_replies()
-    {
-        // The read has changed no key, so it can run again on a background thread, where it waits for room.
-        out.truncate(start);
-        return Err(NotRun::NeedsOffload);
     } else {
         attached.copy_into(out, start);
     }

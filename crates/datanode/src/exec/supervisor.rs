@@ -101,9 +101,6 @@ pub(super) fn run(
         if reply.is_too_long() {
             return Err(annulet_resp::reply_too_large());
         }
-        if !call.spec.is_write() {
-            return Ok(());
-        }
         reply.set_credit(call.reply_credit as usize);
         reply.check_credit(reply.bytes_since(start))
     });

@@ -122,6 +122,8 @@ pub(crate) struct PendingRequests {
     deferred: DeferredSlots,
     /// The encoded ids by which retries are deduplicated, for all commands of the forwarded batch. Empty if no command is left to run.
     ids: Vec<u8>,
+    /// The credit in bytes that is left for these commands.
+    reply_credit: u32,
 }
 
 /// The replies to a batch of forwarded commands, which must not be sent yet. They are held back until replicas or the disk have
@@ -207,8 +209,14 @@ pub(crate) fn run_frames(
         let later = deferred.ready.borrow_mut().add(frame.id, |out| {
             let start = out.len();
             let indices = 0..frame.count;
-            let (pending, hold) =
-                frame.answer(node, &commands, indices, may_wait, &mut now_micros, out);
+            let (pending, hold) = frame.answer(
+                node,
+                &commands,
+                indices,
+                (may_wait, frame.reply_credit),
+                &mut now_micros,
+                out,
+            );
             let length = out.len() - start;
             if pending.is_empty() && hold.is_empty() {
                 return None;
@@ -317,8 +325,14 @@ impl FrameHeader {
         parsed.prefetch(node);
         let commands = parsed.frame(commands, &pending.requests, &pending.ids);
         let indices = pending.indices.iter().map(|(index, _)| *index);
-        let (left, hold) =
-            self.answer(node, &commands, indices, true, &mut clock::unix_micros(), out);
+        let (left, hold) = self.answer(
+            node,
+            &commands,
+            indices,
+            (true, pending.reply_credit),
+            &mut clock::unix_micros(),
+            out,
+        );
         parsed.put_back();
         if left.indices.len() == pending.indices.len() {
             out.truncate(start);
@@ -351,7 +365,7 @@ impl FrameHeader {
             dedup,
             tracker_id: self.tracker_id,
             routed_by: self.topology,
-            reply_credit: self.reply_credit,
+            reply_credit: pending.reply_credit,
             ..OwnedCall::new(head, args)
         };
         let outcome = fetch_and_offload(node, call, slots, deadline).await;
@@ -361,6 +375,7 @@ impl FrameHeader {
         let done = outcome.ok()?;
         // No other task has `pending`, so its positions are still valid. Later commands on these slots have waited in it meanwhile.
         pending.requests.drain(bytes);
+        pending.reply_credit = pending.reply_credit.saturating_sub(done.reply.len() as u32);
         Some((pending.indices.remove(place).0, done))
     }
 
@@ -409,7 +424,7 @@ impl FrameHeader {
 
     /// Runs those of the forwarded commands that can run now, and appends the answer to `out`. Returns the commands that must be tried
     /// again later on this node, and what the answer has to wait for. If `may_wait` is false, commands that cannot run now are rejected as
-    /// overloaded instead.
+    /// overloaded instead. `reply_credit` is what earlier answers have left of the credit.
     ///
     /// `indices` has the position of each command in the batch as it was forwarded. `now_micros` is the latest reading of the wall clock.
     /// It is updated after each command that may be slow.
@@ -418,7 +433,7 @@ impl FrameHeader {
         node: &Node,
         commands: &FrameCommands<'_>,
         mut indices: impl Iterator<Item = u32>,
-        may_wait: bool,
+        (may_wait, mut reply_credit): (bool, u32),
         now_micros: &mut u64,
         out: &mut BytesMut,
     ) -> (PendingRequests, Hold) {
@@ -427,7 +442,6 @@ impl FrameHeader {
         let began_micros = *now_micros;
         let ids = commands.ids;
         let mut is_over = false;
-        let mut reply_credit = self.reply_credit;
         let mut untimed_bytes = 0;
         let mut pending = PendingRequests::default();
         let mut answer_hold = Hold::default();
@@ -464,9 +478,7 @@ impl FrameHeader {
                                 report
                             }
                         };
-                        if spec.is_write() {
-                            reply_credit = reply_credit.saturating_sub((out.len() - start) as u32);
-                        }
+                        reply_credit = reply_credit.saturating_sub((out.len() - start) as u32);
                         let is_needed = !report.is_empty()
                             || self.is_coalesced && report.lookups != Lookups::ONE_HIT;
                         results.complete(out, index, start, is_needed.then_some(report));
@@ -509,7 +521,7 @@ impl FrameHeader {
             "the waiting commands are out of order"
         );
         if !pending.is_empty() {
-            pending.ids = ids.to_vec();
+            (pending.ids, pending.reply_credit) = (ids.to_vec(), reply_credit);
         }
         (pending, answer_hold)
     }

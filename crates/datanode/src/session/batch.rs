@@ -127,8 +127,7 @@ impl ConnectionLoop {
         let unsent_bytes = self.connection.socket.unsent_bytes();
         // The choice of path holds for the whole batch, because a request that changes the user ends its batch.
         let authenticated = self.connection.session.authenticated;
-        self.is_fast_path =
-            self.dispatcher.allows_fast_path(&self.connection.session, &node, now_micros);
+        self.is_fast_path = self.dispatcher.allows_fast_path(&self.connection, &node, now_micros);
         let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         for (index, request) in runnable.iter().enumerate() {

@@ -1,8 +1,7 @@
 //! Decides how a request runs: at once, in the queues of its slots, or as a barrier.
 
 use annulet_commands::{
-    DenialContext, Flags, Group, Mode, NodeCommand, Run, Session, Spec, Transaction,
-    with_permissions,
+    DenialContext, Flags, Group, Mode, NodeCommand, Run, Spec, Transaction, with_permissions,
 };
 use annulet_resp::Error;
 use annulet_ring::Slot;
@@ -34,10 +33,17 @@ pub(super) struct RequestDispatcher {
 
 impl RequestDispatcher {
     /// Returns whether the connection's next requests may skip [`Self::dispatch_slow_path`]. They may if the client is authenticated,
-    /// has no ACL restrictions, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
+    /// has not left, has no ACL restrictions, and CLIENT PAUSE, MONITOR and CLIENT TRACKING are all off.
     #[inline]
-    pub(super) fn allows_fast_path(&self, session: &Session, node: &Node, now_micros: u64) -> bool {
+    pub(super) fn allows_fast_path(
+        &self,
+        connection: &Connection,
+        node: &Node,
+        now_micros: u64,
+    ) -> bool {
+        let session = &connection.session;
         session.authenticated
+            && !connection.shared.has_given_up()
             && !session.user.is_restricted()
             && session.tracking.is_none()
             && !self.monitor_feed.has_seen_request
@@ -59,7 +65,8 @@ impl RequestDispatcher {
         let queue = self.transaction.queue();
         let context =
             if queue.is_some() { DenialContext::Transaction } else { DenialContext::TopLevel };
-        if let Err(error) = acl::authorize(connection, context, spec, args) {
+        let client = connection.shared.check_client();
+        if let Err(error) = client.and_then(|()| acl::authorize(connection, context, spec, args)) {
             self.monitor_feed.has_seen_request = false;
             self.reject(connection, Some(spec), &error);
             return BatchFlow::Continue;

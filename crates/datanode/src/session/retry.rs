@@ -23,9 +23,7 @@ pub(crate) enum WaitReason {
     Overloaded,
     /// The command's connection has too many replies that the client has not read.
     UnreadReplies,
-    /// The command is a read whose large reply was dropped, because the clients of this node have too many unread replies.
-    NoRoomForReply,
-    /// The command is a write whose reply needs a [credit](crate::state::clients::reply_credit) of this many bytes.
+    /// The command's reply needs a [credit](crate::state::clients::reply_credit) of this many bytes.
     NeedsCredit(u32),
     /// A Redis Cluster client was redirected to this node for a slot that is migrating here. This node owns the slot only once the
     /// cluster's coordinator (the NameNode) has committed the migration.
@@ -65,7 +63,7 @@ impl WaitReason {
             Self::Overloaded => {
                 Self::Unreachable("too many commands wait there".to_owned()).plain_error(slot)
             }
-            Self::UnreadReplies | Self::NoRoomForReply | Self::NeedsCredit(_) => Error::TryAgain {
+            Self::UnreadReplies | Self::NeedsCredit(_) => Error::TryAgain {
                 reason: "Earlier replies are unread; the command did not run".to_owned(),
             },
             Self::NoOwner => Error::ClusterDown { reason: format!("Hash slot {slot} not served") },
@@ -93,8 +91,6 @@ pub(crate) struct Retry<'a> {
     backoff: Backoff,
     /// The time from which the timeout counts, in milliseconds since boot. It restarts while the slot is expected to become available.
     pub(super) since_ms: u64,
-    /// Whether the command is a read that has to wait for room for its large reply before its next attempt.
-    pub(super) needs_reply_room: bool,
     renewals: u32,
 }
 
@@ -102,14 +98,7 @@ impl<'a> Retry<'a> {
     pub(super) fn new(node: &'a Node) -> Self {
         let since_ms = clock::boot_millis();
         let backoff = Backoff::new(PAUSE_FIRST_MS, PAUSE_MAX_MS);
-        Self {
-            node,
-            changes: node.slots.changes(),
-            backoff,
-            since_ms,
-            needs_reply_room: false,
-            renewals: 0,
-        }
+        Self { node, changes: node.slots.changes(), backoff, since_ms, renewals: 0 }
     }
 
     /// Returns the time at which the command times out, in milliseconds since boot.
@@ -143,10 +132,7 @@ impl<'a> Retry<'a> {
                 self.renewals += 1;
                 self.renewals <= RENEWALS_MAX && self.node.network.has_namenode()
             }
-            WaitReason::Overloaded
-            | WaitReason::UnreadReplies
-            | WaitReason::NoRoomForReply
-            | WaitReason::NeedsCredit(_) => true,
+            WaitReason::Overloaded | WaitReason::UnreadReplies | WaitReason::NeedsCredit(_) => true,
             WaitReason::Unreachable(_) | WaitReason::AwaitingCommit | WaitReason::NoOwner => false,
         };
         if !ends_by_itself {

@@ -6,7 +6,6 @@ pub(crate) mod graceful_close;
 mod parking;
 pub(crate) mod pause;
 pub(crate) mod reply_credit;
-pub(crate) mod reply_room;
 mod unblock;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,7 +22,6 @@ use self::admission::BufferAdmission;
 use self::buffers::{BufferTotals, ClientBuffers};
 use self::graceful_close::GracefulClose;
 use self::reply_credit::CreditPool;
-use self::reply_room::ReplyRoom;
 use self::unblock::BlockState;
 use super::buffer_budget::BufferBudget;
 
@@ -153,7 +151,6 @@ pub(crate) struct Clients {
     /// Whether a connection that sends a blocking command is closed instead: see [`Self::close_consumers`].
     closes_consumers: AtomicBool,
     buffers: BufferTotals,
-    reply_room: ReplyRoom,
     credit: CreditPool,
     budget: Arc<BufferBudget>,
 }
@@ -186,7 +183,6 @@ impl Clients {
             blocked: AtomicUsize::new(0),
             closes_consumers: AtomicBool::new(false),
             buffers: BufferTotals::default(),
-            reply_room: ReplyRoom::default(),
             credit: CreditPool::default(),
             budget,
         }

@@ -37,9 +37,6 @@ use crate::util::notify::Cancellation;
 const KEYS_MAX: usize = 4096;
 /// The estimated bytes that a blocked command such as BLPOP takes per key, on the node that owns the keys.
 const WAITING_KEY_BYTES: usize = 512;
-/// A blocked command gets only 1/8 of its client's credit. It may hold that credit for long, and meanwhile new keys can take most of the
-/// free room.
-const BLOCKED_CREDIT_SHARES: usize = 8;
 
 /// Returns the timeout of a blocking command in milliseconds, where 0 means no limit. Returns `None` if the command does not
 /// block.
@@ -103,7 +100,7 @@ async fn run(
         // The command keeps reserved credit only for one attempt, in which it does not block.
         let was_declined = std::mem::take(&mut is_declined);
         if !was_declined {
-            shared.release_credit();
+            shared.release_reservation();
         }
         let now = clock::boot_millis();
         // This is checked after `begin_blocking`. An earlier close shows here, and a later close cancels the wait.
@@ -127,9 +124,9 @@ async fn run(
         }
         let turn_ms = match spec.run {
             _ if was_declined => 0,
-            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
-            // The owner says at once what `$` stands for, which its successor could not.
+            // The owner says at once what `$` stands for. A retry after a failover or for lack of credit needs that.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
+            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
             _ => LONG_POLL_MS_MAX,
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);
@@ -187,7 +184,7 @@ async fn await_credit(
         biased;
         // An earlier hang-up has only cancelled the wait for an element.
         () = cancellation.cancelled(), if !shared.has_hung_up() => Ok(()),
-        waited = wait_for_credit(shared, command.reply_index, bytes) => waited,
+        waited = wait_for_credit(shared, command.reply_index, bytes, || false) => waited,
     }
 }
 
@@ -271,7 +268,7 @@ async fn ask(
     retry: &mut Retry<'_>,
 ) -> Result<WaitOutcome, Error> {
     let head = RequestHead { db, ..command.head };
-    let reply_credit = shared.reply_credit(command.reply_index, BLOCKED_CREDIT_SHARES);
+    let reply_credit = shared.blocked_credit(command.reply_index);
     let view = shared.node.topology.view();
     if view.owner(slot) == Some(&shared.node.topology.me()) {
         let RequestHead { spec, db, version } = head;

@@ -3,77 +3,164 @@
 //! Only the command whose reply the client reads next may reserve credit. So a reservation never waits for another command of its
 //! connection, and a connection has at most one.
 
+use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use annulet_commands::Spec;
 use annulet_resp::Error;
 
 use super::Connection;
 use super::replies::ReplyIndex;
 use super::state::ConnectionState;
-use crate::state::clients::reply_credit::{CreditReservation, UNLIMITED_CREDIT};
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_credit::{
+    ALLOWANCE_BYTES_MIN, CreditReservation, ReplyClass, UNLIMITED_CREDIT,
+};
 
-/// While the node has room, every credit has at least this many bytes. So pipelines do not run command by command on a node with very many
-/// clients.
-const CREDIT_BYTES_MIN: usize = 4 * 1024;
+/// The credit that one connection holds.
+#[derive(Default)]
+pub(super) struct ConnectionCredit {
+    request: RefCell<Option<Box<CreditRequest>>>,
+    /// The bytes that count as booked on the node.
+    booked_bytes: Cell<usize>,
+    /// The part of `booked_bytes` that the connection's tasks still use. Its frames know their own part.
+    task_bytes: Cell<usize>,
+}
 
 /// The reservation that one command has or awaits. It lasts until the command's reply is in the socket's output buffer.
-pub(super) struct CreditRequest {
+struct CreditRequest {
     reply_index: ReplyIndex,
     bytes: u32,
     state: CreditState,
 }
 
 enum CreditState {
-    Waiting { reserve: Pin<Box<dyn Future<Output = CreditReservation>>>, has_lacked_room: bool },
-    Reserved { _reservation: CreditReservation },
+    /// The connection's loop has not seen the request yet.
+    New,
+    Waiting {
+        reserve: Pin<Box<dyn Future<Output = CreditReservation>>>,
+        has_lacked_room: bool,
+    },
+    /// A reply that fits into the client's allowance takes no room from the node.
+    Reserved {
+        _reservation: Option<CreditReservation>,
+    },
+}
+
+/// The credit of a command that runs as a task. Drop it when the command has its reply.
+pub(crate) struct TaskCredit<'a> {
+    /// The credit in bytes for each part of the command.
+    pub(crate) bytes: u32,
+    booked_bytes: usize,
+    credit: &'a ConnectionCredit,
+}
+
+impl Drop for TaskCredit<'_> {
+    fn drop(&mut self) {
+        self.credit.task_bytes.update(|bytes| bytes - self.booked_bytes);
+    }
 }
 
 impl ConnectionState {
-    /// Returns the credit in bytes for replies that may have to wait for an earlier one. The client's share is divided by `shares`, which
-    /// is the number of such credits that the connection may use at a time.
-    pub(crate) fn shared_credit(&self, shares: usize) -> u32 {
-        match self.node.clients.credit_share() as usize {
-            #[cfg(annulet_sim)]
-            _ if crate::sim_hooks::has_small_credit(self.client_id) => 8,
-            0 => 0,
-            share => (share / shares.max(1)).max(CREDIT_BYTES_MIN) as u32,
+    /// Returns the credit in bytes for a command on this node. Nothing is booked, so a write or a script has to run at once. A read gets
+    /// only the smallest allowance, and looks for more room when it has its reply.
+    pub(crate) fn local_credit(&self, spec: &Spec, reply_index: Option<ReplyIndex>) -> u32 {
+        let is_read = !spec.is_write() && !spec.runs_other_commands();
+        let bytes = if is_read { ALLOWANCE_BYTES_MIN } else { self.available_credit(1) };
+        self.with_reservation(reply_index, bytes)
+    }
+
+    /// Returns the credit in bytes for a command that may block.
+    pub(crate) fn blocked_credit(&self, reply_index: ReplyIndex) -> u32 {
+        let bytes = self.node.clients.blocked_credit().saturating_sub(self.unread_bytes());
+        self.with_reservation(Some(reply_index), bytes)
+    }
+
+    /// Books the credit for one of `frames` frames in flight. Returns the booked bytes, and the frame's credit in bytes. `only_reply` is set
+    /// if the frame has a single command.
+    #[inline]
+    pub(crate) fn book_for_frame(
+        &self,
+        frames: usize,
+        only_reply: Option<ReplyIndex>,
+    ) -> (usize, u32) {
+        let bytes = self.book(frames);
+        (bytes, self.with_reservation(only_reply, bytes))
+    }
+
+    /// Books the credit for a command that runs as a task, in at most this many `parts`.
+    pub(crate) fn book_for_task(&self, reply_index: ReplyIndex, parts: usize) -> TaskCredit<'_> {
+        let booked_bytes = self.book(self.waiting());
+        self.credit.task_bytes.update(|bytes| bytes + booked_bytes);
+        let bytes = self.with_reservation(Some(reply_index), booked_bytes / parts.max(1));
+        TaskCredit { bytes, booked_bytes, credit: &self.credit }
+    }
+
+    /// Books and returns the credit for one of `requests` requests that the connection has under way.
+    #[inline]
+    fn book(&self, requests: usize) -> usize {
+        let bytes = if self.is_abandoned() { 0 } else { self.available_credit(requests) };
+        self.set_booked(self.credit.booked_bytes.get() + bytes);
+        bytes
+    }
+
+    /// Gives back the booked credit of the requests that have ended. The connection's loop calls this when it has measured their replies.
+    #[inline]
+    pub(crate) fn return_used_credit(&self) {
+        if self.credit.booked_bytes.get() > 0 {
+            self.set_booked(self.credit.task_bytes.get() + self.frame_credit_bytes());
         }
     }
 
-    /// Returns the credit in bytes for the reply with this index, which is normally the [shared credit](Self::shared_credit).
-    ///
-    /// The reply that the client reads next also gets its reservation, and at least 64 KiB. That minimum does not apply while the node has
-    /// no room and the client has 64 KiB unread.
-    pub(crate) fn reply_credit(&self, reply_index: ReplyIndex, shares: usize) -> u32 {
-        let shared = self.shared_credit(shares);
+    #[inline]
+    pub(super) fn set_booked(&self, bytes: usize) {
+        self.node.clients.book_credit(self.credit.booked_bytes.replace(bytes), bytes);
+    }
+
+    /// Returns a share of the node's free room, and a part of the unused allowance for each of `requests` requests.
+    #[inline]
+    fn available_credit(&self, requests: usize) -> usize {
+        let allowance = self.node.clients.credit_allowance().saturating_sub(self.unread_bytes());
+        self.node.clients.credit_share() + allowance / requests.max(1)
+    }
+
+    /// Returns the bytes of all replies that are ready and unread, also of those that wait for an earlier reply.
+    #[inline]
+    fn unread_bytes(&self) -> usize {
+        self.output.unsent_bytes.get() + self.replies.borrow().ready_bytes()
+    }
+
+    /// Returns a credit of `bytes`, or the reservation for this reply if that is larger.
+    #[inline]
+    fn with_reservation(&self, reply_index: Option<ReplyIndex>, bytes: usize) -> u32 {
         if self.is_abandoned() {
             // The reply will be dropped.
             return UNLIMITED_CREDIT;
         }
-        if !self.replies.borrow().is_next(reply_index) {
-            return shared;
-        }
-        // A credit between 0 and the floor occurs only in the simulator, and is not raised.
-        let has_minimum = shared as usize >= CREDIT_BYTES_MIN
-            || shared == 0 && self.owed_bytes() < LARGE_REPLY_BYTES;
-        let minimum = if has_minimum { LARGE_REPLY_BYTES as u32 } else { 0 };
-        shared.max(minimum).max(self.reserved_credit().unwrap_or(0))
+        #[cfg(annulet_sim)]
+        let bytes = crate::sim_hooks::limit_credit(self.client_id, bytes);
+        let is_next = || reply_index.is_some_and(|index| self.replies.borrow().is_next(index));
+        let reserved = self.reserved_credit().filter(|_| is_next());
+        u32::try_from(bytes).unwrap_or(UNLIMITED_CREDIT).max(reserved.unwrap_or(0))
     }
 
     /// Returns the bytes that are reserved for the connection's first unfinished reply, if there are any.
     #[inline]
     pub(crate) fn reserved_credit(&self) -> Option<u32> {
-        let request = self.credit.borrow();
+        let request = self.credit.request.borrow();
         let CreditRequest { reply_index, bytes, ref state } = **request.as_ref()?;
         let is_reserved = matches!(state, CreditState::Reserved { .. });
         (is_reserved && self.replies.borrow().is_next(reply_index)).then_some(bytes)
     }
 
-    /// Returns whether a declined command has its credit of `bytes` now. If not, this asks for a reservation as soon as the client reads
-    /// the command's reply next. The connection's loop runs again when the reservation has been made.
+    /// Returns whether the node has so much room again that a declined command of `bytes` needs no reservation.
+    pub(crate) fn has_ample_credit(&self, bytes: u32) -> bool {
+        self.with_reservation(None, self.node.clients.credit_share() / 2) >= bytes
+    }
+
+    /// Returns whether a declined command has its reservation of `bytes` now. If not, this asks for one as soon as the client reads the
+    /// command's reply next. The connection's loop runs again when the reservation has been made.
     ///
     /// # Errors
     /// Fails if the client has left during the wait. The command should not run then, because what it pops would be lost.
@@ -82,68 +169,93 @@ impl ConnectionState {
         reply_index: ReplyIndex,
         mut bytes: u32,
     ) -> Result<bool, Error> {
-        match self.credit.borrow().as_deref().filter(|it| it.reply_index == reply_index) {
-            None if self.reply_credit(reply_index, usize::MAX) >= bytes => return Ok(true),
+        let mut request = self.credit.request.borrow_mut();
+        let mut is_waiting = false;
+        match request.as_deref().filter(|it| it.reply_index == reply_index) {
             None => {}
-            Some(CreditRequest { state: CreditState::Waiting { .. }, .. }) => return Ok(false),
-            // Doubling keeps the number of attempts small.
-            Some(request) if request.bytes < bytes => {
-                bytes = bytes.max(request.bytes.saturating_mul(2))
+            Some(CreditRequest {
+                state: CreditState::Reserved { .. }, bytes: reserved, ..
+            }) => {
+                if *reserved >= bytes {
+                    return self.check_client().map(|()| true);
+                }
+                // Doubling keeps the number of attempts small.
+                bytes = bytes.max(reserved.saturating_mul(2));
             }
-            Some(_) => return self.check_client().map(|()| true),
+            Some(awaited) => (bytes, is_waiting) = (awaited.bytes, true),
         }
-        if self.is_read_next(reply_index) {
-            let reserve = Box::pin(Arc::clone(&self.node.clients).reserve_credit(bytes));
-            let state = CreditState::Waiting { reserve, has_lacked_room: false };
-            self.credit.replace(Some(Box::new(CreditRequest { reply_index, bytes, state })));
-            self.wake.raise();
+        if !self.is_read_next(reply_index) {
+            return Ok(false);
         }
-        Ok(false)
+        // The replies behind this one do not count, because the client cannot read them before it.
+        let fits = self.owed_bytes() + bytes as usize <= self.node.clients.credit_allowance();
+        let state = match fits {
+            true => CreditState::Reserved { _reservation: None },
+            false if is_waiting => return Ok(false),
+            false => CreditState::New,
+        };
+        *request = Some(Box::new(CreditRequest { reply_index, bytes, state }));
+        self.wake.raise();
+        Ok(fits)
     }
 
-    /// Fails if the client has closed its sending side while one of its commands waited for credit. It has probably timed out then.
+    /// Returns whether the client has closed its sending side while one of its writes waited for credit. It has probably timed out then.
+    #[inline]
+    pub(crate) fn has_given_up(&self) -> bool {
+        self.closing.has_given_up.get()
+    }
+
+    /// Fails if the client [has given up](Self::has_given_up).
     pub(crate) fn check_client(&self) -> Result<(), Error> {
-        if self.closing.has_given_up.get() { Err(client_has_left()) } else { Ok(()) }
+        if self.has_given_up() { Err(client_has_left()) } else { Ok(()) }
     }
 
     /// Returns whether the connection has or awaits a reservation.
     #[inline]
-    pub(crate) fn uses_credit(&self) -> bool {
-        self.credit.borrow().is_some()
+    pub(crate) fn uses_reservation(&self) -> bool {
+        self.credit.request.borrow().is_some()
     }
 
     /// Gives up the reservation that the connection has or awaits.
-    pub(crate) fn release_credit(&self) {
-        self.credit.take();
+    pub(crate) fn release_reservation(&self) {
+        self.credit.request.take();
     }
 }
 
 impl Connection {
     /// Makes the reservation that a command has asked for, and ends it after the reply. Returns `Ready` when it has just been made.
     #[cold]
-    pub(crate) fn poll_credit(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        let mut credit = self.shared.credit.borrow_mut();
-        let Some(request) = &mut *credit else { return Poll::Pending };
+    pub(crate) fn poll_reservation(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let clients = &self.shared.node.clients;
+        let mut slot = self.shared.credit.request.borrow_mut();
+        let Some(request) = &mut *slot else { return Poll::Pending };
         if !self.shared.replies.borrow().is_next(request.reply_index) {
-            *credit = None;
+            *slot = None;
             return Poll::Pending;
+        }
+        let class = if self.has_written { ReplyClass::Protected } else { ReplyClass::Ordinary };
+        if let CreditState::New = request.state {
+            let reserve = Box::pin(Arc::clone(clients).reserve_credit(class, request.bytes));
+            request.state = CreditState::Waiting { reserve, has_lacked_room: false };
         }
         let CreditState::Waiting { reserve, has_lacked_room } = &mut request.state else {
             return Poll::Pending;
         };
-        *has_lacked_room |= !self.shared.node.clients.can_reserve_credit();
-        let _reservation = ready!(reserve.as_mut().poll(cx));
+        *has_lacked_room |= !clients.can_reserve_credit(class, request.bytes);
+        let reservation = ready!(reserve.as_mut().poll(cx));
         // While memory is short, the connection does not read to the end of a long pipeline.
-        if *has_lacked_room && (self.shared.has_hung_up() || self.socket.is_read_closed()) {
+        if *has_lacked_room
+            && self.has_written
+            && (self.shared.has_hung_up() || self.socket.is_read_closed())
+        {
             self.shared.closing.has_given_up.set(true);
-            self.session.closing = true;
         }
-        request.state = CreditState::Reserved { _reservation };
+        request.state = CreditState::Reserved { _reservation: Some(reservation) };
         Poll::Ready(())
     }
 }
 
-/// Returns the error for a command whose client has left while the command waited for credit.
+/// Returns the error for a command whose client has left while a write waited for credit.
 pub(crate) fn client_has_left() -> Error {
     let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
     Error::TryAgain { reason }

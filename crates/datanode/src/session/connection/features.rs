@@ -111,9 +111,6 @@ pub(crate) struct RoutingState {
     /// True if a command that [may pop](Spec::may_pop) data, such as LPOP, was queued since the connection last had no queued
     /// commands. Such a command must not run after the client has disconnected, because the data would be lost.
     pub(crate) has_queued_pop: Cell<bool>,
-    /// Whether the connection must start no further request, because a queued command may produce a large reply for which there is no
-    /// room. It applies until no command is queued.
-    pub(crate) awaits_reply_room: Cell<bool>,
     /// Reads whose reply index is below this number are not coalesced. It is raised when a coalesced read comes back without a reply
     /// for lack of room, so that this happens to each read at most once.
     pub(crate) coalesces_from: Cell<u64>,
@@ -139,7 +136,6 @@ impl RoutingState {
             is_paused: Cell::new(false),
             split_waits: OnceCell::new(),
             has_queued_pop: Cell::new(false),
-            awaits_reply_room: Cell::new(false),
             coalesces_from: Cell::new(0),
             offload_permit: OnceCell::new(),
         }
@@ -188,7 +184,7 @@ pub(super) struct ClosingState {
     /// True once the client has closed its sending side. Commands such as BLPOP no longer block after that, because their replies
     /// might never be read.
     pub(super) has_hung_up: Cell<bool>,
-    /// True if the client has closed its sending side while a command waited for [credit](super::credit). Its queued commands then fail.
+    /// True if the client has closed its sending side while a command waited for [credit](super::credit). Its remaining commands then fail.
     pub(super) has_given_up: Cell<bool>,
     /// True once the connection has ended. Commands that still run need no reply.
     pub(super) is_abandoned: Cell<bool>,

@@ -66,8 +66,10 @@ pub(crate) struct ForwardFrame<O> {
     pub(crate) retryable_since: Option<SendTime>,
     /// True if every command of this batch is a read that [may be coalesced](Spec::is_coalescable).
     pub(crate) only_reads: bool,
-    /// Whether the frame takes no further command, although it has not been sent.
-    pub(super) is_closed: bool,
+    /// The [credit](super::credit) for the frame's replies in bytes. It is set when the frame is sent.
+    pub(crate) credit: u32,
+    /// The credit in bytes that is booked for the frame. A reservation is not part of it.
+    pub(super) booked_bytes: usize,
     /// The time at which a batch of reads was given to its link, in milliseconds since boot. It is cleared at the first response,
     /// so that the round trip is measured once.
     pub(crate) timed_since_ms: Option<u64>,
@@ -109,7 +111,8 @@ impl<O> ForwardFrame<O> {
             sent: false,
             retryable_since: None,
             only_reads: true,
-            is_closed: false,
+            credit: 0,
+            booked_bytes: 0,
             timed_since_ms: None,
             coalesced: 0,
             coalesced_reply_bytes: 0,
@@ -127,7 +130,6 @@ impl<O> ForwardFrame<O> {
     /// use the same database and RESP version. An empty batch takes a request of any length.
     pub(crate) fn takes(&self, head: RequestHead, length: usize) -> bool {
         !self.sent
-            && !self.is_closed
             && self.db == head.db
             && self.version == head.version
             && self.commands.len() < FRAME_COMMANDS_MAX

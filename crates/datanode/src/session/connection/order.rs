@@ -37,9 +37,6 @@ use crate::session::retry::WaitReason;
 /// A connection keeps at most this many bytes of the buffers of frames that have ended, for its next frames.
 const SPARE_BYTES_MAX: usize = 32 * 1024;
 
-/// The reason for a write that has not been declined itself, but waits until there is some credit for it.
-const NEEDS_ANY_CREDIT: WaitReason = WaitReason::NeedsCredit(1);
-
 /// Identifies a frame (a batch of forwarded commands) within one connection. The id is reused once each command of the frame has been
 /// answered or queued again.
 pub(crate) type FrameId = usize;
@@ -74,6 +71,8 @@ pub(crate) struct CommandOrder<O> {
     /// The batches of commands to forward that have not been sent yet and can take more commands, oldest first.
     open: VecDeque<FrameId>,
     in_flight: usize,
+    /// The credit in bytes that is booked for the frames in flight.
+    booked_bytes: usize,
     /// The slots whose first queued command can be tried.
     ready: VecDeque<Slot>,
     /// The slots whose first queued command could not run, and waits for a retry.
@@ -95,6 +94,7 @@ impl<O> Default for CommandOrder<O> {
             latest_frames: Vec::new(),
             open: VecDeque::new(),
             in_flight: 0,
+            booked_bytes: 0,
             ready: VecDeque::new(),
             stalled: Vec::new(),
             newly_stalled: false,
@@ -208,6 +208,14 @@ impl<O: PartialEq> CommandOrder<O> {
         None
     }
 
+    /// Notes why the first command in the queue of `slot` has not run, if there is such a command.
+    pub(crate) fn set_wait_reason(&mut self, slot: Slot, reason: WaitReason) {
+        if let Some(slot_queue) = self.slot_queues.get_mut(&slot).filter(|it| it.first().is_some())
+        {
+            slot_queue.set_wait_reason(reason);
+        }
+    }
+
     /// Prepares this value for use by another connection, after all commands have been answered. Returns its memory in bytes.
     pub(crate) fn recycle(&mut self) -> usize {
         debug_assert!(self.is_empty() && self.slot_queues.is_empty() && self.in_flight == 0);
@@ -277,17 +285,8 @@ impl<O: PartialEq> CommandOrder<O> {
             }
             AttemptOutcome::NotOwner(route) => {
                 let since_ms = command.waiting_since_ms(progress_ms);
-                let lacked_credit = match slot_queue.wait_reason() {
-                    Some(&NEEDS_ANY_CREDIT) => !executor.has_credit(),
-                    reason => matches!(reason, Some(WaitReason::NeedsCredit(_))),
-                };
-                let id = match lacked_credit {
-                    true => self.new_frame(route, command.head, since_ms),
-                    false => {
-                        self.open_frame(route, (command.head, command.request.len()), since_ms)
-                    }
-                };
-                self.load(slot, id, lacked_credit);
+                let id = self.open_frame(route, (command.head, command.request.len()), since_ms);
+                self.load(slot, id);
                 false
             }
         }
@@ -347,18 +346,12 @@ impl<O: PartialEq> CommandOrder<O> {
         {
             return id;
         }
-        let index = route.index;
-        self.latest_frames[index] = self.new_frame(route, head, since_ms);
-        self.latest_frames[index]
-    }
-
-    /// Creates an unsent frame for the owner in `route`, and returns its id.
-    fn new_frame(&mut self, route: Route<O>, head: RequestHead, since_ms: u64) -> FrameId {
         let (id, buffers) = self.spare.pop().unwrap_or_else(|| {
             self.frames.push(None);
             (self.frames.len() - 1, FrameBuffers::default())
         });
         self.spare_bytes -= buffers.memory_bytes();
+        self.latest_frames[route.index] = id;
         self.frames[id] = Some(ForwardFrame::new(route, head, since_ms, buffers));
         self.open.push_back(id);
         id
@@ -463,7 +456,8 @@ impl<O: PartialEq> CommandOrder<O> {
 
     /// Removes a frame whose commands are all settled, and keeps its buffers if they are small.
     fn end_frame(&mut self, id: FrameId) {
-        let buffers = self.frames[id].take().map(ForwardFrame::into_buffers);
+        let frame = self.frames[id].take().inspect(|it| self.booked_bytes -= it.booked_bytes);
+        let buffers = frame.map(ForwardFrame::into_buffers);
         let buffers = buffers.filter(|it| self.spare_bytes + it.memory_bytes() <= SPARE_BYTES_MAX);
         let buffers = buffers.unwrap_or_default();
         self.spare_bytes += buffers.memory_bytes();

@@ -21,11 +21,6 @@ impl ReplyIndex {
     pub(crate) fn get(self) -> u64 {
         self.0
     }
-
-    /// Returns whether this reply comes directly after `earlier`.
-    pub(crate) fn follows(self, earlier: Self) -> bool {
-        self.0 == earlier.0 + 1
-    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -293,6 +288,16 @@ impl ReplyQueue {
             front: std::mem::take(&mut self.front),
             segments: std::mem::take(&mut self.segments),
             bytes: std::mem::take(&mut self.bytes),
+        }
+    }
+
+    /// Frees the spare memory of the buffers.
+    pub(crate) fn shrink(&mut self) {
+        if self.front.is_empty() {
+            self.front = BytesMut::new();
+        }
+        if self.bytes.capacity() > 2 * self.ready_bytes {
+            self.compact();
         }
     }
 

@@ -12,7 +12,7 @@ use annulet_store::Db;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 
-use super::credit::CreditRequest;
+use super::credit::ConnectionCredit;
 use super::failover::InDoubtRequests;
 use super::features::{
     BarrierState, BlockingState, ClosingState, Cork, OutputState, RoutingState, WatchedKeys,
@@ -32,7 +32,7 @@ use crate::peer::PeerLink;
 use crate::peer::requests::Peers;
 use crate::session::retry::WaitReason;
 use crate::state::clients::Client;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_credit::{ALLOWANCE_BYTES_MIN, LARGE_REPLY_BYTES};
 use crate::state::stall::Stall;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
@@ -72,7 +72,7 @@ pub(crate) struct ConnectionState {
     order: RefCell<Option<Box<CommandOrder<Rc<PeerLink>>>>>,
     /// The forwarded commands whose responses were lost, so that they may or may not have run.
     pub(crate) in_doubt: RefCell<Option<Box<InDoubtRequests>>>,
-    pub(super) credit: RefCell<Option<Box<CreditRequest>>>,
+    pub(super) credit: ConnectionCredit,
     pub(crate) routing: RoutingState,
     pub(crate) output: OutputState,
     pub(crate) barrier: BarrierState,
@@ -112,7 +112,7 @@ impl ConnectionState {
             held_count: Cell::new(0),
             order: RefCell::default(),
             in_doubt: RefCell::default(),
-            credit: RefCell::default(),
+            credit: ConnectionCredit::default(),
             output: OutputState::default(),
             barrier: BarrierState::default(),
             blocking: BlockingState::default(),
@@ -137,6 +137,12 @@ impl ConnectionState {
     #[inline]
     fn queued(&self) -> (usize, usize) {
         self.order.borrow().as_ref().map_or((0, 0), |order| (order.len(), order.bytes()))
+    }
+
+    /// Returns the credit in bytes that is booked for the frames in flight.
+    #[inline]
+    pub(super) fn frame_credit_bytes(&self) -> usize {
+        self.order.borrow().as_ref().map_or(0, |order| order.booked_bytes())
     }
 
     /// Returns whether some command has been forwarded, runs as a task or waits for its slots.
@@ -234,7 +240,8 @@ impl ConnectionState {
         self.cancel_wait();
         self.closing.is_abandoned.set(true);
         // Other connections may queue behind this one.
-        self.release_credit();
+        self.release_reservation();
+        self.set_booked(0);
         self.closing.abandoned.notify_waiters();
         self.routing.stalled.raise();
     }
@@ -424,9 +431,7 @@ impl ConnectionState {
         let bytes = self.queued().1;
         self.waiting() < commands_max
             && (bytes == 0
-                || !self.routing.awaits_reply_room.get()
-                    && bytes_fit(bytes)
-                    && self.node.stats.has_room_to_wait(&self.node.memory.budget))
+                || bytes_fit(bytes) && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
 
     /// Returns the number of unfinished commands.
@@ -466,7 +471,7 @@ impl ConnectionState {
         stats::adjust(&stats.client_waiting_bytes, before.1, now.1);
     }
 
-    /// Returns the buffers that the connection no longer needs to its worker.
+    /// Returns the buffers that the connection no longer needs to its worker. While memory is short, it keeps no spare memory in the others.
     #[inline]
     pub(crate) fn return_spare_buffers(&self) {
         if self.order.borrow().is_some() || self.replies.borrow().has_buffers() {
@@ -486,6 +491,10 @@ impl ConnectionState {
             let buffers = replies.take_buffers();
             let bytes = buffers.memory_bytes();
             worker.spare_replies.put(buffers, bytes);
+        } else if replies.memory_bytes() > ALLOWANCE_BYTES_MIN
+            && self.node.clients.is_memory_short()
+        {
+            replies.shrink();
         }
     }
 
@@ -515,8 +524,9 @@ pub(crate) fn encode(error: &Error) -> BytesMut {
 }
 
 impl Drop for ConnectionState {
-    /// Subtracts the connection's unfinished commands from the node's counters of waiting commands.
+    /// Subtracts the connection's unfinished commands and its credit from the node's counters.
     fn drop(&mut self) {
         self.count_as((0, 0));
+        self.set_booked(0);
     }
 }

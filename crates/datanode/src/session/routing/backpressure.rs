@@ -1,12 +1,13 @@
 //! Limits the memory of a connection's replies from other nodes, by pausing its forwarded commands.
 //!
-//! The size of a reply is not known in advance. So the replies to commands that have already been forwarded can exceed these limits.
+//! The replies to commands that have already been forwarded come on top of these limits. Their [credit](crate::session::connection::credit)
+//! limits them.
 
 use std::time::Duration;
 
 use annulet_net::clock;
 use annulet_resp::Error;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit, oneshot};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 use crate::session::connection::credit::client_has_left;
 use crate::session::connection::features::SplitWaits;
@@ -21,9 +22,7 @@ const OWED_BYTES_MAX: usize = 64 * 1024 * 1024;
 const OUT_OF_ORDER_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// In a long pipeline, at most this many reads of several slots, such as MGET, are forwarded at a time.
 const SPLIT_READS_MAX: usize = 32;
-/// A repeated read keeps its turn for at most this long, so that a slow owner does not stop the reads of the others.
-const REPLY_TURN_MAX: Duration = Duration::from_millis(250);
-/// How often a read that waits for its client checks whether memory is still short.
+/// How often a command that waits for its client checks whether memory is still short.
 const SHORTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The commands of a connection that may be forwarded now.
@@ -72,9 +71,8 @@ pub(super) fn resume(shared: &ConnectionState) {
 pub(super) fn resume_local(shared: &ConnectionState) {
     let has_resumed = shared.order().resume_stalled(|reply_index, reason| match reason {
         Some(WaitReason::UnreadReplies) => shared.has_room_at(reply_index),
-        Some(WaitReason::NoRoomForReply) => shared.is_read_next(reply_index),
         Some(WaitReason::NeedsCredit(bytes)) => {
-            shared.claim_credit(reply_index, *bytes) != Ok(false)
+            has_credit(shared, reply_index, *bytes) != Ok(false)
         }
         _ => false,
     });
@@ -84,22 +82,21 @@ pub(super) fn resume_local(shared: &ConnectionState) {
     }
 }
 
-/// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
-pub(super) struct SendPermit<'a> {
+/// Returns whether a queued command that needs a credit of `bytes` may be tried again.
+///
+/// # Errors
+/// Fails if the client has left during the wait.
+pub(super) fn has_credit(
+    shared: &ConnectionState,
     reply_index: ReplyIndex,
-    permit: Option<SemaphorePermit<'a>>,
+    bytes: u32,
+) -> Result<bool, Error> {
+    Ok(shared.has_ample_credit(bytes) || shared.claim_credit(reply_index, bytes)?)
 }
 
-impl SendPermit<'_> {
-    /// Waits until the client [reads the command's reply next](ConnectionState::is_read_next), or the connection has ended.
-    async fn wait_until_next(self, shared: &ConnectionState) {
-        // An earlier command may need this permit.
-        drop(self.permit);
-        while !shared.is_read_next(self.reply_index) && !shared.is_abandoned() {
-            // Nothing wakes this task when a shortage of memory ends.
-            let _ = tokio::time::timeout(SHORTAGE_CHECK_INTERVAL, wait_for_replies(shared)).await;
-        }
-    }
+/// The right of a command's task to forward its parts. The task keeps it until the command has its reply.
+pub(super) struct SendPermit<'a> {
+    _permit: Option<SemaphorePermit<'a>>,
 }
 
 fn split_waits(shared: &ConnectionState) -> &SplitWaits {
@@ -128,9 +125,9 @@ pub(super) async fn wait_for_window<'a>(
 ) -> Option<SendPermit<'a>> {
     let reply_index = command.reply_index;
     let is_admitted = || SendWindow::of(shared).admits(reply_index);
-    // Credit limits the replies to writes, and a short pipeline limits itself.
+    // The permits leave each read of a long pipeline a useful part of the credit.
     if is_admitted() && (command.head.spec.is_write() || shared.order().len() <= SPLIT_READS_MAX) {
-        return Some(SendPermit { reply_index, permit: None });
+        return Some(SendPermit { _permit: None });
     }
     while !shared.is_abandoned() {
         if !is_admitted() {
@@ -141,37 +138,13 @@ pub(super) async fn wait_for_window<'a>(
         let permit = split_waits(shared).permits.acquire().await.ok();
         if is_admitted() && !shared.is_abandoned() {
             *progress_ms = clock::boot_millis();
-            return Some(SendPermit { reply_index, permit });
+            return Some(SendPermit { _permit: permit });
         }
     }
     None
 }
 
-/// Waits until it is the turn of a repeated read, and the node has room for its large reply. The turn ends when the result is dropped,
-/// or after [`REPLY_TURN_MAX`]. Returns `None` if the connection has ended meanwhile.
-///
-/// A read in a pipeline has a `permit`. It first waits until the client has read the earlier replies.
-pub(super) async fn wait_for_reply_room(
-    shared: &ConnectionState,
-    permit: Option<SendPermit<'_>>,
-) -> Option<oneshot::Sender<()>> {
-    if let Some(permit) = permit {
-        permit.wait_until_next(shared).await;
-    }
-    let turn = tokio::select! {
-        biased;
-        () = shared.abandoned() => return None,
-        turn = shared.node.clients.wait_in_turn() => turn,
-    };
-    let (sender, dropped) = oneshot::channel();
-    tokio::task::spawn_local(async move {
-        let _ = tokio::time::timeout(REPLY_TURN_MAX, dropped).await;
-        drop(turn);
-    });
-    Some(sender)
-}
-
-/// Waits until a declined command that runs as a task has its [credit](ConnectionState::claim_credit) of `bytes`.
+/// Waits until a declined command that runs as a task has its [credit](ConnectionState::claim_credit) of `bytes`, or until it `is_urgent`.
 ///
 /// # Errors
 /// Fails if the client has left meanwhile.
@@ -179,9 +152,10 @@ pub(crate) async fn wait_for_credit(
     shared: &ConnectionState,
     reply_index: ReplyIndex,
     bytes: u32,
+    is_urgent: impl Fn() -> bool,
 ) -> Result<(), Error> {
     while !shared.is_abandoned() {
-        if shared.claim_credit(reply_index, bytes)? {
+        if is_urgent() || shared.claim_credit(reply_index, bytes)? {
             return Ok(());
         }
         // Nothing wakes this task when a shortage of memory ends.

@@ -98,9 +98,6 @@ pub(super) struct Coalescer {
     reads: Vec<(Candidate, u8)>,
     /// The expected bytes of the replies to the reads that have been taken out of the current frames.
     expected_bytes: usize,
-    /// The bytes of replies that the worker has copied, and that their connections have not counted as client buffers yet. A corked
-    /// connection counts its few kilobytes only later.
-    copied_bytes: Rc<Cell<usize>>,
 }
 
 impl Coalescer {
@@ -225,7 +222,7 @@ impl Coalescer {
                 requests: SmallVec::from_slice(&self.requests[sequences[0].requests.clone()]),
                 count,
                 timed_since_ms: Cell::new(None),
-                copied_bytes: Rc::clone(&self.copied_bytes),
+                credit: 0,
                 readers: RefCell::new(Vec::with_capacity(sequences.len())),
             })?;
         for sequence in sequences {
@@ -240,6 +237,7 @@ impl Coalescer {
                 reader.reads.push(CoalescedRead { index: candidate.index() as u8, position });
             }
             frame.coalesced += reads.len();
+            coalesced.credit = coalesced.credit.max(frame.credit);
             coalesced.deadline = coalesced.deadline.max(connection.deadline(frame.since_ms));
             coalesced.readers.get_mut().push(reader);
         }
@@ -272,8 +270,7 @@ pub(super) fn may_coalesce(connection: &ConnectionState, since_ms: u64, now_ms: 
         && since_ms + AGE_MS_MAX >= now_ms
 }
 
-/// Returns how many bytes of replies a worker may copy now. The coalesced reads of one connection's frame get no more than this either.
-/// Further reads are sent again without coalescing.
+/// Returns how many bytes of replies a worker may expect to copy now. Further reads are not coalesced.
 fn copy_room(node: &Node) -> usize {
     let limit = node.clients.buffer_bytes_max() / COPY_BUFFERS_DIVISOR;
     let free = limit.saturating_sub(node.clients.buffer_bytes() as usize);
@@ -310,8 +307,8 @@ pub(super) struct CoalescedFrame {
     /// The time at which the frame was given to its link, in milliseconds since boot. It is cleared at the first response,
     /// so that the round trip is measured once.
     timed_since_ms: Cell<Option<u64>>,
-    /// The counter [`Coalescer::copied_bytes`] of the worker.
-    copied_bytes: Rc<Cell<usize>>,
+    /// The highest credit of a reader in bytes. Each copy of a reply is charged to the credit of its reader.
+    credit: u32,
     /// The connections that still wait for a reply.
     readers: RefCell<Vec<Reader>>,
 }
@@ -345,7 +342,7 @@ impl CoalescedFrame {
         let handler = Rc::clone(&self) as Rc<dyn ResponseHandler>;
         let sent = self.link.ask((handler, 0), now_ms, self.deadline, |id, out| {
             ForwardRequest {
-                reply_credit: 0,
+                reply_credit: self.credit,
                 id,
                 db: self.db,
                 version: self.version,
@@ -373,8 +370,6 @@ impl CoalescedFrame {
         if let Some(sent_ms) = self.timed_since_ms.take().filter(|_| response.has_replies()) {
             self.link.queue_delay.add_sample(sent_ms, received_ms);
         }
-        let had_copies = self.copied_bytes.get() > 0;
-        let bytes_max = copy_room(node);
         // Each result, with the number of reads that have got its reply.
         let mut results: SmallVec<[_; 4]> = response.results().map(|it| (it, 0_u32)).collect();
         results.resize(self.count, (ForwardResult::Malformed, 0));
@@ -389,15 +384,9 @@ impl CoalescedFrame {
                 let (result, replies) = &mut results[usize::from(read.position)];
                 let Some(frame) = order.frame_mut(*id) else { return false };
                 if let ForwardResult::Reply { reply, .. } = result {
-                    let copied =
-                        self.copied_bytes.get() + if *replies > 0 { reply.len() } else { 0 };
-                    is_full |= frame.coalesced_reply_bytes > bytes_max
-                        || *replies > 0 && copied > bytes_max;
-                    if !is_full {
-                        frame.coalesced_reply_bytes += reply.len();
-                        self.copied_bytes.set(copied);
-                        *replies += 1;
-                    }
+                    frame.coalesced_reply_bytes += reply.len();
+                    is_full |= frame.coalesced_reply_bytes > frame.credit as usize;
+                    *replies += u32::from(!is_full);
                 }
                 // This read is sent again, and may then see a newer value. The connection's later reads on the slot must not
                 // return an older value, so they are sent again too.
@@ -413,11 +402,6 @@ impl CoalescedFrame {
             connection.wake_unless_corked(reads.is_empty());
             !reads.is_empty()
         });
-        if !had_copies && self.copied_bytes.get() > 0 {
-            // This task runs when the link has yielded, and the connections that it has woken get their turns.
-            let copied_bytes = Rc::clone(&self.copied_bytes);
-            tokio::task::spawn_local(async move { copied_bytes.set(0) });
-        }
         for (result, replies) in results {
             if let (ForwardResult::Reply { report, .. }, 2..) = (result, replies) {
                 // The owner has counted the lookups of one read.

@@ -15,9 +15,9 @@ use bytes::BytesMut;
 
 use super::backpressure::{self, SendWindow};
 use super::owners::check_outages;
-use super::response::{change, is_repeatable};
+use super::response::change;
 use super::{offload, outbox, split};
-use crate::exec::call::{Call, NotRun, may_defer_reply};
+use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
 use crate::info::server_view::cluster_host_and_port;
 use crate::peer::PeerLink;
@@ -81,13 +81,10 @@ fn advance(shared: &Rc<ConnectionState>) {
     }
 }
 
-/// Starts the task of a command that is slow, has several slots, or is a forwarded read that waits for room for its reply.
+/// Starts the task of a command that is slow or has several slots.
 /// `progress_ms` is when the commands before it last made progress, or 0.
 pub(super) fn spawn(shared: &Rc<ConnectionState>, command: Rc<PendingCommand>, progress_ms: u64) {
     match command.slots[..] {
-        [slot] if is_repeatable(command.head.spec) && shared.node.topology.is_remote(slot) => {
-            split::spawn(shared, command, progress_ms)
-        }
         [] | [_] => offload::spawn(shared, command),
         _ => split::spawn(shared, command, progress_ms),
     }
@@ -137,7 +134,6 @@ fn next_try(shared: &ConnectionState, soon: u64) -> Option<u64> {
         WaitReason::AwaitingCommit => since_ms + REDIRECT_DELAY_MS,
         WaitReason::Overloaded
         | WaitReason::UnreadReplies
-        | WaitReason::NoRoomForReply
         | WaitReason::NeedsCredit(_)
         | WaitReason::Unreachable(_) => shared.deadline(since_ms).min(soon),
     });
@@ -191,14 +187,6 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         let redirects = shared.redirects(command.head.db);
         let wait_reason = match run_local(shared, slot, command) {
             Ok(()) => return AttemptOutcome::Settled,
-            Err(NotRun::NeedsOffload)
-                if may_defer_reply(node, command.head.spec)
-                    && !node.clients.has_room_for_large_replies()
-                    && !shared.is_read_next(command.reply_index) =>
-            {
-                *progress_ms = now;
-                WaitReason::NoRoomForReply
-            }
             Err(NotRun::NeedsOffload) => return AttemptOutcome::NeedsOffload,
             Err(NotRun::NeedsCredit(bytes)) => {
                 *progress_ms = now;
@@ -244,10 +232,6 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
         fail(&wait_reason.error(&node.network, slot))
     }
 
-    fn has_credit(&self) -> bool {
-        self.shared.shared_credit(1) > 0
-    }
-
     fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64) {
         self.started.push((command, progress_ms));
     }
@@ -268,12 +252,9 @@ fn apply_backpressure(
     let index = command.reply_index;
     shared.check_client()?;
     let wait_reason = match last {
-        // A large reply that has to wait for room is not fetched before the client can read it.
-        Some(WaitReason::NoRoomForReply) if shared.is_read_next(index) => {
-            return Ok(Some(AttemptOutcome::NeedsOffload));
-        }
-        Some(WaitReason::NoRoomForReply) => WaitReason::NoRoomForReply,
-        Some(&WaitReason::NeedsCredit(bytes)) if !shared.claim_credit(index, bytes)? => {
+        Some(&WaitReason::NeedsCredit(bytes))
+            if !backpressure::has_credit(shared, index, bytes)? =>
+        {
             WaitReason::NeedsCredit(bytes)
         }
         _ if !shared.has_room_at(index) && topology.view().owner(slot) == Some(&topology.me()) => {
@@ -327,7 +308,7 @@ fn run_local(shared: &ConnectionState, slot: Slot, command: &PendingCommand) -> 
     let call = Call {
         dedup: dedup.as_ref(),
         tracker_id: shared.tracker_id.get(),
-        reply_credit: shared.reply_credit(command.reply_index, 1),
+        reply_credit: shared.local_credit(command.head.spec, Some(command.reply_index)),
         ..command.head.call(parser.args(&command.request))
     };
     let executed =

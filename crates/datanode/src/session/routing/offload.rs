@@ -11,6 +11,7 @@ use crate::peer::scripts;
 use crate::peer::wire::parse_request;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::state::ConnectionState;
+use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 
 /// Starts a task that runs a slow command on a background thread and stores its reply. If the command has a slot, all earlier commands
 /// of the connection on that slot must have finished.
@@ -41,11 +42,14 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
         call.tracker_id = shared.tracker_id.get();
         // A script without keys can pop nothing.
         let may_pop = !command.slots.is_empty() && spec.may_pop();
-        if !command.slots.is_empty() {
-            call.reply_credit = shared.reply_credit(command.reply_index, 1);
-        }
+        let mut booked = None;
+        call.reply_credit = match spec.is_write() || spec.runs_other_commands() {
+            _ if command.slots.is_empty() => UNLIMITED_CREDIT,
+            true => booked.insert(shared.book_for_task(command.reply_index, 1)).bytes,
+            false => shared.local_credit(spec, Some(command.reply_index)),
+        };
         // A pop does not begin after its client has left, because the data would be lost.
-        let has_left = || shared.is_abandoned() || shared.check_client().is_err();
+        let has_left = || shared.is_abandoned() || shared.has_given_up();
         let deadline = || if may_pop && has_left() { 0 } else { u64::MAX };
         scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), deadline).await
     };

@@ -72,6 +72,10 @@ pub(super) fn add_frames(shared: &Rc<ConnectionState>, window: SendWindow) {
             true => outbox.push(link.index + 1, delay_ms, outgoing),
             false => outbox.push(0, 0, outgoing),
         }
+        let only_reply =
+            if let [only] = &frame.commands[..] { Some(only.reply_index) } else { None };
+        let (booked_bytes, credit) = shared.book_for_frame(order.frames_in_flight(), only_reply);
+        order.set_credit(id, booked_bytes, credit);
     }
     stats::add(&shared.node.stats.forwarded, forwarded);
 }
@@ -135,13 +139,12 @@ impl Outbox {
 /// for a retry. `buffer` is scratch space.
 fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buffer: &mut Vec<u8>) {
     let mut order = connection.order();
-    let frames_in_flight = order.frames_in_flight();
     let Some(frame) = order.frame_mut(id) else { return };
     let count = frame.commands.len() - frame.coalesced;
     if count == 0 {
         return;
     }
-    if connection.check_client().is_err() {
+    if connection.has_given_up() {
         // The commands return to their queues, where they fail.
         drop(order);
         connection.answered(id, LinkResponse::Unsent("its client has left"));
@@ -159,14 +162,6 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     let ids = frame.retryable_since.map(|sent| connection.encode_ids(sent, commands.clone()));
     let ids = ids.as_deref().unwrap_or_default();
     connection.debug_assert_retries_have_ids(commands, ids);
-    // The higher credit of the next reply is only for replies that directly follow it, because the client can read those at once.
-    let reply_credit = match &frame.commands[..] {
-        _ if frame.only_reads => 0,
-        all @ [first, ..] if all.is_sorted_by(|a, b| b.reply_index.follows(a.reply_index)) => {
-            connection.reply_credit(first.reply_index, frames_in_flight)
-        }
-        _ => connection.shared_credit(frames_in_flight),
-    };
     let handler = Rc::clone(connection) as Rc<dyn ResponseHandler>;
     let deadline = connection.deadline(frame.since_ms);
     let sent = frame.owner.ask((handler, id), now_ms, deadline, |id, out| {
@@ -175,7 +170,7 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
             db: frame.db,
             version: frame.version,
             budget_ms: deadline.saturating_sub(now_ms),
-            reply_credit,
+            reply_credit: frame.credit,
             topology: frame.topology,
             count: count as u32,
             requests,

@@ -2,7 +2,6 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Keys, Run, Spec};
 use annulet_net::clock;
 
 use crate::exec::accounting::RequestArgs;
@@ -15,18 +14,11 @@ use crate::session::connection::features::{CORKED_BYTES_MAX, Cork};
 use crate::session::connection::order::{CommandOrder, FrameId, FrameOutcome};
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::stats::CallReport;
 
 /// Returns a counter that rises whenever the state of a slot on this node or the cluster topology changes.
 pub(super) fn change(node: &Node) -> u64 {
     *node.slots.changes().borrow()
-}
-
-/// Returns whether a command only reads the key in its first argument, so that it can be repeated as a task. Only reads with large
-/// replies are repeated. Their key exists, so no `keymiss` event is published twice.
-pub(super) fn is_repeatable(spec: &Spec) -> bool {
-    spec.is_coalescable() && spec.keys == Keys::At(1) && matches!(spec.run, Run::Keys(_))
 }
 
 impl ResponseHandler for ConnectionState {
@@ -109,12 +101,6 @@ impl ConnectionState {
     ) {
         let Some(sent) = order.unsettled(id, index) else { return };
         let settled = match result {
-            ForwardResult::Reply { reply, .. }
-                if reply.len() >= LARGE_REPLY_BYTES && self.must_drop_reply(order, id, index) =>
-            {
-                self.tried_at(change(&self.node));
-                FrameOutcome::Stalled(WaitReason::NoRoomForReply)
-            }
             ForwardResult::Reply { reply, report } => {
                 let request = order
                     .frame(id)
@@ -171,24 +157,6 @@ impl ConnectionState {
             }
         };
         order.settle(id, index, settled);
-    }
-
-    /// Returns whether the large reply to the command at `index` in the frame `id` is dropped for lack of memory. The command is
-    /// repeated later, so it has to be a plain read. No later command of its slot may have run, because the
-    /// repeated read would see a newer value than that command did.
-    #[cold]
-    fn must_drop_reply(
-        &self,
-        order: &CommandOrder<Rc<PeerLink>>,
-        id: FrameId,
-        index: usize,
-    ) -> bool {
-        let Some([read, later @ ..]) = order.frame(id).map(|it| &it.commands[index..]) else {
-            return false;
-        };
-        !self.node.clients.has_room_for_large_replies()
-            && is_repeatable(read.spec)
-            && later.iter().all(|command| command.slot != read.slot)
     }
 
     /// Wakes the connection's loop after a response, unless it is [corked](Cork) and still waits for other responses. `is_final` says

@@ -20,13 +20,11 @@ use annulet_ring::Slot;
 use bytes::BytesMut;
 
 pub(crate) use self::request::SplitRequest;
-use super::backpressure::{SendPermit, wait_for_credit, wait_for_reply_room, wait_for_window};
+use super::backpressure::{SendPermit, wait_for_credit, wait_for_window};
 use super::merge::MergedReply;
 use super::owners::{check_outages, sort_by_owner};
 use crate::durability::dedup::SendTime;
-use crate::exec::call::{
-    NotRun, OwnedCall, RequestHead, may_defer_reply, outcome_unknown, slots_of,
-};
+use crate::exec::call::{NotRun, OwnedCall, RequestHead, outcome_unknown, slots_of};
 use crate::exec::run;
 use crate::peer::scripts::fetch_and_offload;
 use crate::peer::wire::LIMITS;
@@ -42,7 +40,6 @@ use crate::session::connection::state::{ConnectionState, is_rejection};
 use crate::session::retry::{Retry, WaitReason};
 use crate::state::clients::Clients;
 use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
 use crate::state::stats;
 use crate::state::stats::{CallReport, Completion};
 use crate::util::notify::Signal;
@@ -52,8 +49,6 @@ const PART_BYTES: usize = 1024;
 
 /// Starts a task that runs a command whose keys are in several slots, and stores its reply. All earlier commands of the connection on
 /// those slots must have finished. `progress_ms` is when they last made progress, or 0.
-///
-/// A command with one slot is a read whose reply was dropped for lack of memory.
 pub(crate) fn spawn(
     shared: &Rc<ConnectionState>,
     command: Rc<PendingCommand>,
@@ -90,7 +85,6 @@ async fn run(
     let report = RefCell::default();
     let mut retry = Retry::new(&shared.node);
     retry.since_ms = command.waiting_since_ms(*progress_ms);
-    retry.needs_reply_room = command.slots.len() == 1;
     let target = Some(ReplyTarget { index: command.reply_index, is_retryable: false });
     let merged =
         run_parts_until(shared, &split, 0..split.keys(), &report, &mut retry, target, Some(permit))
@@ -163,34 +157,23 @@ async fn run_parts_until(
     let parts = Rc::new(SplitParts::new(merged, Arc::clone(&shared.node.clients)));
     let _interest = Interest(&parts);
     let mut todo: Vec<usize> = keys.clone().collect();
+    // A write that has begun is completed, even if its client has left or its node stops. It then needs no credit.
+    let has_begun = |todo: &[usize]| split.head.spec.is_write() && todo.len() < keys.len();
+    let is_urgent = |todo: &[usize]| has_begun(todo) && shared.client.is_ending();
     loop {
         if let Some(reason) = retry_as.and_then(|_| shared.pending_failover_reason(split.slot(0))) {
             retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;
             continue;
         }
-        let mut reply_turn = None;
-        if std::mem::take(&mut retry.needs_reply_room) {
-            let turn = Box::pin(wait_for_reply_room(shared, permit.take())).await;
-            let ended = || WaitReason::NoRoomForReply.error(&shared.node.network, split.slot(0));
-            reply_turn = Some(turn.ok_or_else(ended)?);
-            retry.renew();
-        }
-        parts
-            .may_drop_replies
-            .set(reply_turn.is_none() && may_defer_reply(&shared.node, split.head.spec));
         let retryable = retry_as.and_then(|index| Some((index, shared.retryable_send_time()?)));
         let ids = retryable
             .map(|(index, sent)| shared.encode_ids(sent, std::iter::once(index)))
             .unwrap_or_default();
         shared.debug_assert_retries_have_ids(retry_as, &ids);
-        let reply_credit = match target.filter(|_| split.head.spec.is_write()) {
-            // Each part gets the credit, and so do the parts of the connection's other commands.
-            Some(target) => {
-                let owners = shared.node.topology.view().members().len().min(todo.len());
-                shared.reply_credit(target.index, owners * shared.waiting())
-            }
-            None => UNLIMITED_CREDIT,
-        };
+        let owners = shared.node.topology.view().members().len().min(todo.len());
+        let credit =
+            target.filter(|_| !is_urgent(&todo)).map(|it| shared.book_for_task(it.index, owners));
+        let reply_credit = credit.as_ref().map_or(UNLIMITED_CREDIT, |it| it.bytes);
         let keys_left = std::mem::take(&mut todo);
         let local =
             send_parts(shared, split, &parts, keys_left, retry.deadline(), &ids, reply_credit);
@@ -204,12 +187,14 @@ async fn run_parts_until(
             }
         }
         parts.finished.raised().await;
-        drop(reply_turn);
+        drop(credit);
 
         report.borrow_mut().merge(std::mem::take(&mut parts.state.borrow_mut().report));
-        let Failures { refusal, obstacle, needs_reply_room, needed_credit } =
+        let Failures { refusal, obstacle, needed_credit } =
             take_failures(shared, split, &mut parts.state.borrow_mut(), retryable, &mut todo)?;
-        retry.needs_reply_room = needs_reply_room;
+        if !todo.is_empty() {
+            parts.count_merged();
+        }
         if obstacle.is_none() {
             // Every owner has answered. That is progress, even if an answer is an error.
             retry.renew();
@@ -218,14 +203,14 @@ async fn run_parts_until(
         let outcome = match (refusal, obstacle) {
             (Some(error), _) => Err(error),
             (None, Some((slot, wait_reason))) => retry.wait(slot, &wait_reason).await,
-            (None, None) if retry.needs_reply_room => Ok(()),
             (None, None) if let (Some(target), 1..) = (target, needed_credit) => {
                 // An earlier command may need this permit.
-                permit = None;
-                let waited = Box::pin(wait_for_credit(shared, target.index, needed_credit)).await;
+                drop(permit.take());
+                let wait =
+                    wait_for_credit(shared, target.index, needed_credit, || is_urgent(&todo));
+                let waited = Box::pin(wait).await;
                 retry.renew();
-                // A command that has begun is completed, even if its client has left.
-                if todo.len() < keys.len() { Ok(()) } else { waited }
+                if has_begun(&todo) { Ok(()) } else { waited }
             }
             (None, None) if !todo.is_empty() => Err(reply_too_large()),
             (None, None) => {
@@ -246,8 +231,6 @@ struct Failures {
     refusal: Option<Error>,
     /// The slot of a key that is left, and why its part has not run.
     obstacle: Option<(Slot, WaitReason)>,
-    /// Whether the large reply to a read was dropped.
-    needs_reply_room: bool,
     /// The credit in bytes that the declined parts need together.
     needed_credit: u32,
 }
@@ -271,7 +254,6 @@ fn take_failures(
         todo.extend(&state.keys[range.clone()]);
         match failure {
             PartFailure::Refused(error) => _ = all.refusal.get_or_insert(error),
-            PartFailure::NoRoom => all.needs_reply_room = true,
             PartFailure::NotRun(WaitReason::NeedsCredit(bytes)) => {
                 all.needed_credit = all.needed_credit.saturating_add(bytes)
             }
@@ -306,15 +288,13 @@ struct SplitParts {
     /// True once `run_parts_until` has returned, or was cancelled because the client has gone.
     has_left: Cell<bool>,
     clients: Arc<Clients>,
-    /// The bytes of the large replies that have been merged, which count among the replies of all clients.
-    large_bytes: Cell<usize>,
-    /// Whether a large reply is dropped if there is no room for it. This is so for a read that does not have its turn.
-    may_drop_replies: Cell<bool>,
+    /// The bytes of the merged replies that count among the replies of all clients.
+    counted_bytes: Cell<usize>,
 }
 
 impl Drop for SplitParts {
     fn drop(&mut self) {
-        self.clients.note_merging(self.large_bytes.get(), 0);
+        self.clients.note_merging(self.counted_bytes.get(), 0);
     }
 }
 
@@ -335,8 +315,6 @@ struct PartsState {
 enum PartFailure {
     /// The part has not run, and can be tried again.
     NotRun(WaitReason),
-    /// The part is a read whose large reply was dropped for lack of memory.
-    NoRoom,
     /// The owner has answered with an error.
     Refused(Error),
     /// The response was lost, so the part may have run. See [`LinkResponse::Unknown`].
@@ -428,20 +406,18 @@ impl SplitParts {
             finished: Signal::default(),
             has_left: Cell::new(false),
             clients,
-            large_bytes: Cell::new(0),
-            may_drop_replies: Cell::new(false),
+            counted_bytes: Cell::new(0),
         }
+    }
+
+    /// Counts the merged replies among those of all clients. The credit of the attempt has ended, and they have to wait for other parts.
+    fn count_merged(&self) {
+        let bytes = self.state.borrow().merged.length();
+        self.clients.note_merging(self.counted_bytes.replace(bytes), bytes);
     }
 
     /// Merges the reply of a part that has run.
     fn add_reply(&self, part: usize, reply: &[u8], report: CallReport) {
-        if reply.len() >= LARGE_REPLY_BYTES {
-            if self.may_drop_replies.get() && !self.clients.has_room_for_large_replies() {
-                return self.add_failure(part, PartFailure::NoRoom);
-            }
-            self.clients.note_merging(0, reply.len());
-            self.large_bytes.update(|bytes| bytes + reply.len());
-        }
         let mut state = self.state.borrow_mut();
         let PartsState { merged, keys, owners, failures, .. } = &mut *state;
         if let Err(error) = merged.add(&keys[owners[part].1.clone()], reply) {

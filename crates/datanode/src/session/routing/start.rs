@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use super::{forward, near_cache};
 use crate::exec::accounting::{RequestArgs, record};
-use crate::exec::call::Call;
+use crate::exec::call::{Call, NotRun};
 use crate::exec::run;
 use crate::gated::{Hold, ReplyState};
 use crate::node::Node;
@@ -21,8 +21,10 @@ use crate::session::connection::order::PendingCommand;
 use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
-use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
+use crate::session::retry::WaitReason;
+use crate::state::clients::reply_credit::{
+    ALLOWANCE_BYTES_MIN, LARGE_REPLY_BYTES, UNLIMITED_CREDIT,
+};
 use crate::state::slots::fence::NOT_FORWARDED;
 
 /// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
@@ -50,36 +52,33 @@ pub(crate) fn run_or_queue(
             dedup: None,
             tracker_id: connection.shared.tracker_id.get(),
             routed_by: NOT_FORWARDED,
-            reply_credit: match spec.runs_other_commands() {
-                // A constant is cheaper than the share. A command that needs more is declined early, and gets its full credit when it is retried.
-                false => LARGE_REPLY_BYTES as u32,
-                // A script without keys can pop nothing.
-                true if slots.is_empty() => UNLIMITED_CREDIT,
-                true => node.clients.credit_share().max(LARGE_REPLY_BYTES as u32),
-            },
+            reply_credit: direct_credit(&connection.shared, spec, slots),
         };
-        if !connection.shared.replies.borrow().is_empty() {
-            if run_behind_replies(connection, node, &call, slots) {
-                return;
-            }
+        let not_run = if !connection.shared.replies.borrow().is_empty() {
+            let Err(not_run) = run_behind_replies(connection, node, &call, slots) else { return };
+            not_run
         } else {
             let mut reply = connection.socket.reply(version);
             let start = reply.position();
-            if let Ok(executed) = &run::execute(node, &call, slots, &mut reply) {
-                let client_id = connection.session.id;
-                let args = RequestArgs::Parsed(args);
-                match connection.shared.reply_state(executed) {
-                    ReplyState::Ready(report) => {
-                        record(node, client_id, spec, args, report, reply.since(start));
+            match &run::execute(node, &call, slots, &mut reply) {
+                Err(not_run) => *not_run,
+                Ok(executed) => {
+                    let client_id = connection.session.id;
+                    let args = RequestArgs::Parsed(args);
+                    match connection.shared.reply_state(executed) {
+                        ReplyState::Ready(report) => {
+                            record(node, client_id, spec, args, report, reply.since(start));
+                        }
+                        ReplyState::Held(report, hold) => {
+                            record(node, client_id, spec, args, report, reply.since(start));
+                            hold_output(connection, spec, hold, start);
+                        }
                     }
-                    ReplyState::Held(report, hold) => {
-                        record(node, client_id, spec, args, report, reply.since(start));
-                        hold_output(connection, spec, hold, start);
-                    }
+                    return;
                 }
-                return;
             }
-        }
+        };
+        return queue_after_attempt(&connection.shared, slots, request, not_run);
     }
     if node.network.near_cache.bytes_max() > 0
         && request.is_remote
@@ -90,28 +89,43 @@ pub(crate) fn run_or_queue(
     queue(&connection.shared, slots, request);
 }
 
-/// Runs a command at once, and queues its reply behind earlier replies that are not ready. Returns false if the command has not
-/// run.
+/// Returns the credit in bytes for a command whose reply goes straight to the socket.
+#[inline(always)]
+fn direct_credit(shared: &ConnectionState, spec: &Spec, slots: &[Slot]) -> u32 {
+    match spec.may_pop() {
+        true if !slots.is_empty() => shared.local_credit(spec, None),
+        // A constant is cheaper. A write that needs more is declined early, and gets its full credit when it is retried.
+        false if spec.is_write() => LARGE_REPLY_BYTES as u32,
+        // The reply to a short read such as GET shares a large value with the store, so it needs no credit.
+        false if !spec.is_short() || !spec.keys.is_single() => read_credit(slots),
+        _ => UNLIMITED_CREDIT,
+    }
+}
+
+/// Returns the [credit](ConnectionState::local_credit) for the first attempt of a read. Only a command with a slot can wait in a queue.
+#[inline]
+fn read_credit(slots: &[Slot]) -> u32 {
+    if slots.is_empty() { UNLIMITED_CREDIT } else { ALLOWANCE_BYTES_MIN as u32 }
+}
+
+/// Runs a command at once, and queues its reply behind earlier replies that are not ready.
 #[inline(never)]
 fn run_behind_replies(
     connection: &Connection,
     node: &Node,
     call: &Call<'_>,
     slots: &[Slot],
-) -> bool {
-    let reply_credit = match call.spec.is_write() && !slots.is_empty() {
-        true => connection.shared.shared_credit(1),
-        false => UNLIMITED_CREDIT,
+) -> Result<(), NotRun> {
+    let reply_credit = match call.spec.may_pop() {
+        true => call.reply_credit,
+        false if call.spec.is_write() => connection.shared.local_credit(call.spec, None),
+        false => read_credit(slots),
     };
     let call = &Call { reply_credit, ..*call };
     let mut held: Option<(Hold, SmallVec<[u8; 64]>)> = None;
-    let has_run = connection.shared.replies.borrow_mut().push_with(|out| {
+    let result = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
-        let Ok(executed) =
-            run::execute_buffered(node, call, slots, out, connection.session.version)
-        else {
-            return false;
-        };
+        let executed = run::execute_buffered(node, call, slots, out, connection.session.version)?;
         let args = RequestArgs::Parsed(call.args);
         match connection.shared.reply_state(&executed) {
             ReplyState::Ready(report) => {
@@ -123,13 +137,13 @@ fn run_behind_replies(
                 out.truncate(start);
             }
         }
-        true
+        Ok(())
     });
     if let Some((hold, reply)) = &held {
         let reply_index = connection.shared.reserve_reply();
         connection.shared.hold(reply_index, call.spec, hold, reply);
     }
-    has_run
+    result
 }
 
 /// Takes the reply that begins at offset `start` back out of the socket's output buffer. The reply is held back until the
@@ -151,6 +165,20 @@ fn hold_output(connection: &mut Connection, spec: &Spec, hold: &Hold, start: usi
     connection.socket.truncate_output(start);
 }
 
+/// Queues a command that was tried on this node. If it lacked credit, it waits for that before its next attempt.
+#[inline(never)]
+fn queue_after_attempt(
+    shared: &Rc<ConnectionState>,
+    slots: &[Slot],
+    request: &Request<'_>,
+    not_run: NotRun,
+) {
+    queue(shared, slots, request);
+    if let (&[slot], NotRun::NeedsCredit(bytes)) = (slots, not_run) {
+        shared.order().set_wait_reason(slot, WaitReason::NeedsCredit(bytes));
+    }
+}
+
 /// Queues a command that cannot run at once, and reserves the position of its reply. [`start_queued`] later runs the command or
 /// forwards it to another node.
 fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
@@ -161,9 +189,6 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
     let mut order = shared.order();
     let had_pop = routing.has_queued_pop.get() && !order.is_empty();
     routing.has_queued_pop.set(had_pop || head.spec.may_pop());
-    let was_awaiting = routing.awaits_reply_room.get() && !order.is_empty();
-    let lacks_room = !request.is_remote && !shared.node.clients.has_room_for_large_replies();
-    routing.awaits_reply_room.set(was_awaiting || lacks_room);
     let length = request.length();
     if let [slot] = slots[..]
         && !shared.redirects(head.db)

@@ -8,7 +8,7 @@
 //!
 //! The reply to a write may be the only copy of what it has popped. So after a write, all replies of the connection are *protected* until
 //! none is left to send. They have a limit of their own. At that limit, writes with large replies wait for
-//! [credit](super::reply_credit), and a client that has stalled is closed for them. Small replies need no reservation, so any client can be
+//! [credit](super::reply_credit), and a client that has stalled is closed for them. Allowances come on top of that limit, so any client can be
 //! closed at twice the limit. Clients that have not authenticated share a small limit.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
@@ -21,6 +21,7 @@ use annulet_net::{LogRateLimiter, clock};
 use tokio::sync::Notify;
 
 use super::admission::SMALL_REQUEST_BYTES;
+use super::reply_credit::ReplyClass;
 use super::{Client, Clients};
 use crate::state::buffer_budget::BufferClass;
 use crate::state::stats;
@@ -61,18 +62,14 @@ pub(crate) struct BufferUsage {
 }
 
 impl BufferUsage {
-    /// Returns about the memory of the unsent replies. A value that they share with the store takes less than its length.
-    fn unsent_memory_bytes(self) -> usize {
-        self.unsent_bytes.min(self.reply_bytes)
-    }
-
     fn protected_bytes(self) -> usize {
         if self.answers_writes { self.reply_bytes } else { 0 }
     }
 
-    /// Returns the part of the protected bytes that is freed when the client reads.
-    fn protected_output_bytes(self) -> usize {
-        if self.answers_writes && self.unsent_bytes > 0 { self.output_bytes } else { 0 }
+    /// Returns the memory that is freed when the client reads, if its replies are of this class.
+    fn readable_bytes(self, class: ReplyClass) -> usize {
+        let is_of_class = self.answers_writes == (class == ReplyClass::Protected);
+        if is_of_class && self.unsent_bytes > 0 { self.output_bytes } else { 0 }
     }
 }
 
@@ -101,10 +98,12 @@ pub(super) struct BufferTotals {
     bytes: AtomicU64,
     /// The part of `bytes` that replies take, and the replies that are being [merged](Clients::note_merging).
     reply_bytes: AtomicU64,
-    unsent_bytes: AtomicU64,
+    /// The most that the replies of one client took when all clients were last examined. It is 0 unless memory was short then.
+    largest_reply_bytes: AtomicU64,
     /// The part of `reply_bytes` that is protected.
     protected_bytes: AtomicU64,
-    protected_output_bytes: AtomicU64,
+    /// For each [`ReplyClass`], the part of `reply_bytes` that is freed when the clients read.
+    output_bytes: [AtomicU64; 2],
     /// All clients are examined again at this boot time in milliseconds, or when their buffers reach `next_check_bytes`.
     next_check_ms: AtomicU64,
     next_check_bytes: AtomicU64,
@@ -126,17 +125,11 @@ impl BufferTotals {
         } else {
             stats::adjust(&self.bytes, before.bytes, usage.bytes);
             stats::adjust(&self.reply_bytes, before.reply_bytes, usage.reply_bytes);
-            stats::adjust(
-                &self.unsent_bytes,
-                before.unsent_memory_bytes(),
-                usage.unsent_memory_bytes(),
-            );
             stats::adjust(&self.protected_bytes, before.protected_bytes(), usage.protected_bytes());
-            stats::adjust(
-                &self.protected_output_bytes,
-                before.protected_output_bytes(),
-                usage.protected_output_bytes(),
-            );
+            for class in [ReplyClass::Ordinary, ReplyClass::Protected] {
+                let total = &self.output_bytes[class as usize];
+                stats::adjust(total, before.readable_bytes(class), usage.readable_bytes(class));
+            }
         }
         before
     }
@@ -199,10 +192,9 @@ impl Clients {
         stats::get(&self.buffers.reply_bytes)
     }
 
-    /// Returns the bytes of the replies that clients could read now.
-    #[inline]
-    pub(super) fn unsent_bytes(&self) -> u64 {
-        stats::get(&self.buffers.unsent_bytes)
+    /// Returns about the most bytes that the replies of one client take, or 0 unless memory is short.
+    pub(super) fn largest_reply_bytes(&self) -> u64 {
+        stats::get(&self.buffers.largest_reply_bytes)
     }
 
     /// Returns the bytes of the protected replies of all clients.
@@ -211,9 +203,9 @@ impl Clients {
         stats::get(&self.buffers.protected_bytes)
     }
 
-    /// Returns the part of the protected replies that is freed when the clients read.
-    pub(super) fn protected_output_bytes(&self) -> u64 {
-        stats::get(&self.buffers.protected_output_bytes)
+    /// Returns the bytes of the replies of a class that are freed when the clients read.
+    pub(super) fn output_bytes(&self, class: ReplyClass) -> u64 {
+        stats::get(&self.buffers.output_bytes[class as usize])
     }
 
     /// Returns by how many bytes the buffers exceed a quarter of their limit.
@@ -226,7 +218,7 @@ impl Clients {
         self.shortage_bytes() > 0
     }
 
-    /// Notes that the large parts of a reply from several owners take `after` bytes instead of `before`.
+    /// Notes that the parts of a reply from several owners, which wait for the other parts, take `after` bytes instead of `before`.
     pub(crate) fn note_merging(&self, before: usize, after: usize) {
         stats::adjust(&self.buffers.reply_bytes, before, after);
     }
@@ -279,9 +271,9 @@ impl Clients {
         self.close_victims(false);
     }
 
-    /// Closes stalled clients with protected replies too, until a write can reserve credit.
-    pub(super) fn make_room_for_credit(&self) {
-        self.close_victims(true);
+    /// Closes stalled clients for a command that waits for credit. Protected replies are given up only for other protected replies.
+    pub(super) fn make_room_for_credit(&self, class: ReplyClass) {
+        self.close_victims(class == ReplyClass::Protected);
     }
 
     fn close_victims(&self, is_credit_awaited: bool) {
@@ -298,7 +290,6 @@ impl Clients {
                 "closed a client to free its buffers: it does not read its replies, or does not finish its request"
             ));
         }
-        self.reply_room.lower_lasting(self.reply_bytes());
         let next_bytes = self.buffer_bytes() + limit as u64 / CHECK_GROWTH_SHARE;
         self.buffers.next_check_bytes.store(next_bytes, Relaxed);
     }
@@ -308,13 +299,14 @@ impl Clients {
         let protected_limit = self.budget.limit(BufferClass::ProtectedReplies) as usize;
         // Reservations end by themselves, so no client is closed for the room that they take.
         let lacks_credit =
-            is_credit_awaited && self.protected_output_bytes() > protected_limit as u64;
+            is_credit_awaited && self.output_bytes(ReplyClass::Protected) > protected_limit as u64;
         let limit = self.buffer_bytes_max();
         let unauthenticated_limit = limit / UNAUTHENTICATED_SHARE;
         let is_short = self.is_memory_short();
         if !is_short
             && stats::get(&self.buffers.unauthenticated_bytes) <= unauthenticated_limit as u64
         {
+            self.buffers.largest_reply_bytes.store(0, Relaxed);
             return None;
         }
         // A pipeline can have any number of replies, but only as much as one reply may take is exempt.
@@ -350,7 +342,7 @@ impl Clients {
             }
         }
         let largest_reply_bytes = ordinary.largest_reply_bytes.max(protected.largest_reply_bytes);
-        self.reply_room.raise_lasting(largest_reply_bytes as u64);
+        self.buffers.largest_reply_bytes.store(largest_reply_bytes as u64, Relaxed);
         unauthenticated
             .victim_above(unauthenticated_limit)
             .or_else(|| ordinary.victim_above(limit))
@@ -447,14 +439,14 @@ mod tests {
         let clients = registry(10, LIMIT);
         let [reader, second, poppers @ .., last] = [(); 6].map(|()| client(&clients, true));
         clients.measured(&reader, replies(2 * LIMIT, false), false);
-        assert!(clients.has_room_for_large_replies());
+        assert!(clients.has_room_for_reply(LIMIT / 4) && !clients.has_room_for_reply(LIMIT));
         clients.measured(&second, replies(3 * LIMIT, false), false);
         assert!(second.is_evicted());
         for (popper, bytes) in poppers.iter().zip([10 * LIMIT, 2 * LIMIT, 2 * LIMIT]) {
             clients.measured(popper, replies(bytes, true), false);
         }
         assert_eq!((clients.evicted(), clients.buffer_bytes()), (1, 16 * LIMIT as u64));
-        assert!(!clients.has_room_for_large_replies());
+        assert!(!clients.has_room_for_reply(LIMIT / 4));
         clients.measured(&last, replies(LIMIT, true), false);
         assert_eq!(clients.evicted(), 1, "the limit is twice as high while all of them read");
         poppers[0].buffers.lock().changed_ms -= STALL_MS_MAX;
@@ -472,7 +464,7 @@ mod tests {
         let reserve = |bytes: usize| {
             tokio::time::timeout(
                 std::time::Duration::from_secs(3),
-                Arc::clone(&clients).reserve_credit(bytes as u32),
+                Arc::clone(&clients).reserve_credit(ReplyClass::Protected, bytes as u32),
             )
         };
         let queued = replies(3 * LIMIT, true);

@@ -1,8 +1,11 @@
-//! Credit-based flow control for the replies to writes (decision 0075).
+//! Credit-based flow control for replies (decision 0075).
 //!
-//! The reply to a write such as LPOP may be the only copy of its data. It can be neither dropped nor produced again. So the client's node
-//! gives each write a *credit*, which is the number of bytes that its reply may take. A write that needs more is declined before it changes
-//! anything. The client's node then waits for room, *reserves* credit for the whole reply, and sends the write again.
+//! The size of a reply is known only where its command runs. So the client's node gives each command a *credit*,
+//! which is the number of bytes that its reply may take. A command that needs more is declined, and has no effect. Credit has three sources:
+//!
+//! - Each client has an *allowance*, which no other client can take. So small replies never wait for other clients.
+//! - Each request gets a *share* of the free room. It is *booked* until the reply has arrived, so that it is not given out twice.
+//! - A declined command waits for room, makes a *reservation* for its whole reply, and runs again.
 //!
 //! Nothing is published through the counters, so all accesses are relaxed.
 
@@ -14,23 +17,46 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 
 use super::Clients;
-use super::reply_room::CHECK_INTERVAL;
 use crate::state::buffer_budget::BufferClass;
+use crate::state::stats;
 
-/// The credit of a command whose reply is not for a client.
+/// The credit of a command whose reply is limited in another way, or is not for a client.
 pub(crate) const UNLIMITED_CREDIT: u32 = u32::MAX;
-/// The free room is divided among at least this many clients, so that the first clients leave room for later ones.
-const SHARES_MIN: usize = 16;
-/// Credit is given without a reservation only within 1/4 of the limit. Such replies may be queued out of order, where their buffers grow by
-/// doubling, and they come on top of the reservations.
-const UNRESERVED_SHARE: u64 = 4;
+/// A reply of at least this many bytes is large.
+pub(crate) const LARGE_REPLY_BYTES: usize = 64 * 1024;
+/// Allowances are computed for at least this many clients, so that the first clients leave room for later ones.
+const CLIENTS_MIN: usize = 16;
+/// The smallest allowance in bytes.
+pub(crate) const ALLOWANCE_BYTES_MIN: usize = 4 * 1024;
+/// One request gets 1/8 of the free room.
+const SHARES: u64 = 8;
+/// How often the first waiting command checks for room.
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// When no reservation has been made for this long, stalled clients are closed to make room.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The reservations of all clients of a node.
+/// The limit that the replies of a connection count towards. Each has its own reservations.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ReplyClass {
+    /// The connection has only read.
+    Ordinary,
+    /// Some of the connection's replies answer writes, so they are [protected](super::buffers).
+    Protected,
+}
+
+/// The credit that all clients of a node hold.
 #[derive(Debug, Default)]
 pub(super) struct CreditPool {
-    reserved_bytes: AtomicU64,
+    booked_bytes: AtomicU64,
+    /// The number of commands that wait for a reservation.
+    waiting: AtomicU64,
+    /// The reservations of each [`ReplyClass`].
+    reservations: [Reservations; 2],
+}
+
+#[derive(Debug, Default)]
+struct Reservations {
+    bytes: AtomicU64,
     /// The commands that wait for a reservation, first in, first out.
     queue: Mutex<()>,
 }
@@ -38,47 +64,120 @@ pub(super) struct CreditPool {
 /// The credit that is reserved for one reply. Drop it when the reply counts among the buffers of its client.
 pub(crate) struct CreditReservation {
     clients: Arc<Clients>,
+    class: ReplyClass,
     bytes: u32,
 }
 
 impl Drop for CreditReservation {
     fn drop(&mut self) {
-        self.clients.credit.reserved_bytes.fetch_sub(self.bytes.into(), Relaxed);
+        self.clients.reservations(self.class).bytes.fetch_sub(self.bytes.into(), Relaxed);
+    }
+}
+
+/// Counts a command among those that wait for a reservation, until it is dropped.
+struct WaitGuard<'a>(&'a AtomicU64);
+
+impl Drop for WaitGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 
 impl Clients {
-    /// Returns the credit in bytes that a write gets without a reservation. It is one client's share of the free room.
-    #[inline]
-    pub(crate) fn credit_share(&self) -> u32 {
-        let used_bytes = self.protected_bytes() + self.credit.reserved_bytes.load(Relaxed);
-        let limit = self.budget.limit(BufferClass::ProtectedReplies) / UNRESERVED_SHARE;
-        let free_bytes = limit.saturating_sub(used_bytes);
-        (free_bytes / self.count().max(SHARES_MIN) as u64).min(u32::MAX.into()) as u32
+    /// Returns the number of clients that wait for a reservation.
+    pub(crate) fn waiting_for_credit(&self) -> u64 {
+        self.credit.waiting.load(Relaxed)
     }
 
-    /// Returns whether a reservation of any size may be made. So the last reservation may exceed the limit.
+    fn reservations(&self, class: ReplyClass) -> &Reservations {
+        &self.credit.reservations[class as usize]
+    }
+
+    /// Returns the room in bytes that is given out in shares. It is only a quarter of the limits, because reply buffers grow by doubling,
+    /// and because allowances and reservations come on top of it.
+    #[inline]
+    fn shared_room(&self) -> u64 {
+        let limit = |class| self.budget.limit(class);
+        limit(BufferClass::Clients).min(limit(BufferClass::ProtectedReplies)) / 4
+    }
+
+    /// Returns the bytes of replies that each client may have, whatever the others do.
+    #[inline]
+    pub(crate) fn credit_allowance(&self) -> usize {
+        (self.shared_room() as usize / 2 / self.count().max(CLIENTS_MIN)).max(ALLOWANCE_BYTES_MIN)
+    }
+
+    /// Returns the credit in bytes for a blocked command. It may hold that credit for hours, while new keys take most of the node's memory.
+    /// So it books none, and the credits of all clients together are only 1/32 of their limit. Most jobs still need no second round trip.
+    pub(crate) fn blocked_credit(&self) -> usize {
+        let room = self.budget.limit(BufferClass::ProtectedReplies) as usize / 32;
+        (room / self.count().max(CLIENTS_MIN)).max(LARGE_REPLY_BYTES)
+    }
+
+    /// Returns the share of the free room that the next request gets, in bytes.
+    #[inline]
+    pub(crate) fn credit_share(&self) -> usize {
+        let reserved = self.credit.reservations.iter().map(|it| it.bytes.load(Relaxed));
+        let used_bytes =
+            self.reply_bytes() + self.credit.booked_bytes.load(Relaxed) + reserved.sum::<u64>();
+        (self.shared_room().saturating_sub(used_bytes) / SHARES) as usize
+    }
+
+    /// Notes that a connection has booked `after` bytes of credit instead of `before`.
+    #[inline]
+    pub(crate) fn book_credit(&self, before: usize, after: usize) {
+        stats::adjust(&self.credit.booked_bytes, before, after);
+    }
+
+    /// Returns whether a read on this node may keep a reply of `bytes` that exceeds its credit.
+    pub(crate) fn has_room_for_reply(&self, bytes: usize) -> bool {
+        bytes <= self.credit_allowance()
+            || self.fits(self.reply_bytes() + self.reserved_bytes(ReplyClass::Ordinary), bytes)
+    }
+
+    /// Returns whether `bytes` may be reserved now. While there is any room, a reservation of any size may be made.
     ///
     /// The replies that wait for an earlier reply do not count, because that one may need a reservation.
-    pub(crate) fn can_reserve_credit(&self) -> bool {
-        self.protected_output_bytes() + self.credit.reserved_bytes.load(Relaxed)
-            <= self.budget.limit(BufferClass::ProtectedReplies)
+    pub(crate) fn can_reserve_credit(&self, class: ReplyClass, bytes: u32) -> bool {
+        let used_bytes = self.output_bytes(class) + self.reserved_bytes(class);
+        match class {
+            ReplyClass::Ordinary => self.fits(used_bytes, bytes as usize),
+            ReplyClass::Protected => used_bytes <= self.budget.limit(BufferClass::ProtectedReplies),
+        }
+    }
+
+    /// Returns the memory that the reserved replies may take. A buffer can grow by twice the size of its new reply.
+    fn reserved_bytes(&self, class: ReplyClass) -> u64 {
+        2 * self.reservations(class).bytes.load(Relaxed)
+    }
+
+    /// Returns whether replies of `used_bytes` leave room for one more reply to a read. They may take a quarter of the buffers of clients.
+    /// The client with the most replies comes on top of that, so that one slow reader does not stop the others.
+    fn fits(&self, used_bytes: u64, bytes: usize) -> bool {
+        let limit = self.buffer_bytes_max() as u64 / 4;
+        used_bytes <= limit || used_bytes + bytes as u64 <= limit + self.largest_reply_bytes()
     }
 
     /// Waits for the earlier reservations and for room, and reserves `bytes`. Cancel safe.
-    pub(crate) async fn reserve_credit(self: Arc<Self>, bytes: u32) -> CreditReservation {
+    pub(crate) async fn reserve_credit(
+        self: Arc<Self>,
+        class: ReplyClass,
+        bytes: u32,
+    ) -> CreditReservation {
+        self.credit.waiting.fetch_add(1, Relaxed);
+        let waiting = WaitGuard(&self.credit.waiting);
         // The check and the addition both happen in the turn, so two commands cannot take the same room.
-        let turn = self.credit.queue.lock().await;
+        let turn = self.reservations(class).queue.lock().await;
         let wait = async || {
-            while !self.can_reserve_credit() {
+            while !self.can_reserve_credit(class, bytes) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
         while tokio::time::timeout(PATIENCE, wait()).await.is_err() {
-            self.make_room_for_credit();
+            self.make_room_for_credit(class);
         }
-        self.credit.reserved_bytes.fetch_add(bytes.into(), Relaxed);
-        drop(turn);
-        CreditReservation { clients: self, bytes }
+        self.reservations(class).bytes.fetch_add(bytes.into(), Relaxed);
+        drop((turn, waiting));
+        CreditReservation { clients: self, class, bytes }
     }
 }

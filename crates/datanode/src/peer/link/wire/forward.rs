@@ -61,7 +61,7 @@ pub(crate) struct ForwardRequest<'a> {
     /// If a slot is unavailable at the receiving node, for example during a migration, the commands may wait there for this many
     /// milliseconds.
     pub(crate) budget_ms: u64,
-    /// The [credit](crate::state::clients::reply_credit) in bytes for the replies to all writes of one answer.
+    /// The [credit](crate::state::clients::reply_credit) in bytes for all replies of the frame.
     pub(crate) reply_credit: u32,
     /// The version of the cluster topology that the forwarding node used. If the receiving node has an older version, it waits for
     /// this version before it answers that it does not own a slot.

@@ -55,11 +55,6 @@ pub(crate) trait Executor<O> {
         progress_ms: &mut u64,
     ) -> AttemptOutcome<O>;
 
-    /// Returns whether replies that have to wait for an earlier one get any credit.
-    fn has_credit(&self) -> bool {
-        true
-    }
-
     /// Starts a task for a command on several slots, or for a slow command. The task calls [`release`](super::CommandOrder::release) when the
     /// command has ended. `progress_ms` is when the commands before it last made progress.
     fn start(&mut self, command: Rc<PendingCommand>, progress_ms: u64);

@@ -3,38 +3,27 @@
 use annulet_ring::Slot;
 use bytes::BytesMut;
 
-use super::{CommandOrder, FrameId, FrameOutcome, NEEDS_ANY_CREDIT, SlotQueueState};
+use super::{CommandOrder, FrameId, FrameOutcome, SlotQueueState};
 use crate::session::connection::replies::ReplyIndex;
 
 impl<O: PartialEq> CommandOrder<O> {
     /// Moves as many commands as fit from the front of a slot's queue into the batch `id`, which will be forwarded to the slot's
     /// owner.
-    ///
-    /// If the first command has `lacked_credit`, the frame gets only consecutive commands of this slot. So it can have the higher credit of
-    /// the next reply.
-    pub(super) fn load(&mut self, slot: Slot, id: FrameId, lacked_credit: bool) {
+    pub(super) fn load(&mut self, slot: Slot, id: FrameId) {
         let (Some(slot_queue), Some(frame)) =
             (self.slot_queues.get_mut(&slot), &mut self.frames[id])
         else {
             return;
         };
         let mut commands = 0;
-        let mut last = None;
-        while let Some(command) = slot_queue.pop_if(|next| {
-            next.slots.len() == 1
-                && frame.takes(next.head, next.request.len())
-                && (!lacked_credit || last.is_none_or(|last| next.reply_index.follows(last)))
-        }) {
-            last = Some(command.reply_index);
+        while let Some(command) = slot_queue
+            .pop_if(|next| next.slots.len() == 1 && frame.takes(next.head, next.request.len()))
+        {
             let since_ms = command.waiting_since_ms(slot_queue.progress_ms());
             frame.since_ms = frame.since_ms.min(since_ms);
             let write = |out: &mut BytesMut| out.extend_from_slice(&command.request);
             frame.add(slot, (command.reply_index, command.head), command.arrival_ms, write);
             commands += 1;
-        }
-        frame.is_closed = lacked_credit;
-        if lacked_credit && slot_queue.first().is_some_and(|it| it.head.spec.is_write()) {
-            slot_queue.set_wait_reason(NEEDS_ANY_CREDIT);
         }
         slot_queue.state = SlotQueueState::Frame { id, commands };
     }
@@ -47,6 +36,20 @@ impl<O: PartialEq> CommandOrder<O> {
     /// Returns the number of frames that are marked as sent, and have unsettled commands.
     pub(crate) fn frames_in_flight(&self) -> usize {
         self.in_flight
+    }
+
+    /// Returns the credit in bytes that is booked for the frames in flight.
+    pub(crate) fn booked_bytes(&self) -> usize {
+        self.booked_bytes
+    }
+
+    /// Gives a frame its `credit`, of which `booked_bytes` are booked until the frame ends.
+    #[inline]
+    pub(crate) fn set_credit(&mut self, id: FrameId, booked_bytes: usize, credit: u32) {
+        if let Some(frame) = &mut self.frames[id] {
+            (frame.booked_bytes, frame.credit) = (booked_bytes, credit);
+            self.booked_bytes += booked_bytes;
+        }
     }
 
     /// Marks the oldest unsent frame (a batch of commands to forward) as sent, and returns its id. The caller has to send the frame.

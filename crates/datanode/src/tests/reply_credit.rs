@@ -1,4 +1,4 @@
-//! Tests of the credit for the replies to writes.
+//! Tests of the credit for replies.
 
 use tokio::io::AsyncWriteExt;
 
@@ -6,21 +6,26 @@ use super::member::until;
 use super::memory::member_in_a_small_container;
 use super::offload::{check, take_all_threads, with_sets_and};
 use super::*;
-use crate::state::clients::reply_credit::CreditReservation;
-use crate::state::clients::reply_room::LARGE_REPLY_BYTES;
+use crate::state::clients::reply_credit::{CreditReservation, LARGE_REPLY_BYTES, ReplyClass};
 use crate::state::slots::busy::CHECKOUT_THREADS_MAX;
 
 const POP_SCRIPT: &str = "return(redis.call('LPOP',KEYS[1]))";
 
-/// Takes all room for the replies to writes, until the result is dropped.
-async fn take_all_credit(member: &Member) -> CreditReservation {
-    Arc::clone(&member.node.clients).reserve_credit(u32::MAX).await
+/// Takes all room for replies, until the result is dropped.
+async fn take_all_credit(member: &Member) -> [CreditReservation; 2] {
+    let take = |class| Arc::clone(&member.node.clients).reserve_credit(class, u32::MAX);
+    [take(ReplyClass::Ordinary).await, take(ReplyClass::Protected).await]
 }
 
-/// Waits until this many writes wait for a reservation. Each holds a reference to the registry.
-async fn until_queued(member: &Member, references_before: usize, writes: usize) {
-    let references = || Arc::strong_count(&member.node.clients);
-    until("the writes wait for credit", || references() == references_before + writes).await;
+/// Waits until this many commands wait for a reservation.
+async fn until_queued(member: &Member, commands: usize) {
+    let waiting = || member.node.clients.waiting_for_credit() as usize;
+    until("the commands wait for credit", || waiting() == commands).await;
+}
+
+/// Waits until no credit is booked or reserved, and no reply is unread.
+async fn until_all_credit_is_free(member: &Member, share_at_start: usize) {
+    until("all credit is free", || member.node.clients.credit_share() == share_at_start).await;
 }
 
 fn large_job() -> String {
@@ -51,6 +56,7 @@ async fn every_kind_of_large_pop_waits_for_room_and_changes_nothing_meanwhile() 
         (&watched, "*2\r\n:1\r\n"),
     ] {
         let member = member_in_a_small_container();
+        let share = member.node.clients.credit_share();
         let mut popper = Wire::to(&member.client).await;
         let mut other = Wire::to(&member.client).await;
         let credit = take_all_credit(&member).await;
@@ -66,7 +72,7 @@ async fn every_kind_of_large_pop_waits_for_room_and_changes_nothing_meanwhile() 
         drop(credit);
         popper.receives((prefix.to_owned() + &bulk(&job)).as_bytes()).await;
         check(&mut other, &[("LLEN b", ":0\r\n")]).await;
-        until("the reservation has ended", || member.node.clients.credit_share() > 100_000).await;
+        until_all_credit_is_free(&member, share).await;
     }
 }
 
@@ -75,6 +81,7 @@ async fn a_large_element_is_offered_to_one_blocked_client_at_a_time_and_none_tim
     let member = member_in_a_small_container();
     let job = large_job();
     let reply = |element: &str| format!("*2\r\n$1\r\nb\r\n{}", bulk(element));
+    let share = member.node.clients.credit_share();
     let credit = take_all_credit(&member).await;
     let mut producer = Wire::to(&member.client).await;
     let mut workers = Vec::new();
@@ -83,24 +90,20 @@ async fn a_large_element_is_offered_to_one_blocked_client_at_a_time_and_none_tim
         check(&mut workers[count - 1], &[("BLPOP b 0", "")]).await;
         member.waits(count as u64).await;
     }
-    let references = Arc::strong_count(&member.node.clients);
     check(&mut producer, &[(&format!("RPUSH b {job} {job}"), ":2\r\n"), ("LLEN b", ":2\r\n")])
         .await;
-    until_queued(&member, references, 1).await;
+    until_queued(&member, 1).await;
     drop(credit);
     for worker in &mut workers[..2] {
         worker.receives(reply(&job).as_bytes()).await;
     }
 
-    until("the reservations have ended", || {
-        Arc::strong_count(&member.node.clients) == references - 1
-    })
-    .await;
+    until_all_credit_is_free(&member, share).await;
     let credit = take_all_credit(&member).await;
     let mut impatient = Wire::to(&member.client).await;
     check(&mut producer, &[(&format!("RPUSH b {job} {job} {job} {job}"), ":4\r\n")]).await;
     check(&mut impatient, &[("BLPOP b 0.001", "")]).await;
-    until_queued(&member, references, 4).await;
+    until_queued(&member, 4).await;
     drop(credit);
     for worker in workers[2..].iter_mut().chain([&mut impatient]) {
         worker.receives(reply(&job).as_bytes()).await;
@@ -114,7 +117,6 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     let mut patient = Wire::to(&member.client).await;
     check(&mut patient, &[(&format!("RPUSH b {job} small"), ":2\r\n")]).await;
     let credit = take_all_credit(&member).await;
-    let references = Arc::strong_count(&member.node.clients);
     let mut leaving = Vec::new();
     for count in 1..=2 {
         let mut wire = Wire::to(&member.client).await;
@@ -124,16 +126,18 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
             &[request(pop), request(&["SET", "{b}x", "1"]), request(&["RPOP", "b"])].concat(),
         )
         .await;
-        until_queued(&member, references, count).await;
+        until_queued(&member, count).await;
+        // These are more than a connection starts at a time.
+        wire.send(&request(&["RPOP", "b"]).repeat(1100)).await;
         wire.0.shutdown().await.expect("a socket");
         leaving.push(wire);
     }
     // The only worker sees the end of those inputs before the second of these requests.
     check(&mut patient, &[("LLEN b", ":2\r\n"), ("LLEN b", ":2\r\n"), ("LPOP b", "")]).await;
-    until_queued(&member, references, 3).await;
+    until_queued(&member, 3).await;
     drop(credit);
     for wire in &mut leaving {
-        for _ in 0..3 {
+        for _ in 0..1103 {
             assert!(wire.line().await.starts_with("-TRYAGAIN "));
         }
     }
@@ -156,7 +160,7 @@ async fn an_owner_declines_a_pop_beyond_its_credit_and_the_later_commands_of_its
     check(&mut client, &[("LPOP c", &bulk(&job))]).await;
     link.send(&forward_with_credit(100, 1, 20_000, 2, &[&pop, &request(&["DEL", "c"])])).await;
     link.receives(&answer(2, &[-1024 - 134; 2], b"")).await;
-    link.send(&forward_with_credit(134, 1, 20_000, 3, &[&other_slot, &pop])).await;
+    link.send(&forward_with_credit(139, 1, 20_000, 3, &[&other_slot, &pop])).await;
     let replies = "$-1\r\n".to_owned() + &bulk(&job.repeat(2));
     link.receives(&answer(3, &[5, 128], replies.as_bytes())).await;
 
@@ -180,9 +184,8 @@ async fn an_offloaded_pop_waits_for_credit() {
     let mut popper = Wire::to(&member.client).await;
     let mut other = Wire::to(&member.client).await;
     let credit = take_all_credit(&member).await;
-    let references = Arc::strong_count(&member.node.clients);
     check(&mut popper, &[("SPOP {b}one 59999", "")]).await;
-    until_queued(&member, references, 1).await;
+    until_queued(&member, 1).await;
     check(&mut other, &[("SCARD {b}one", ":60000\r\n")]).await;
     drop(credit);
     popper.receives(b"*59999\r\n").await;
@@ -232,4 +235,48 @@ async fn a_command_that_finds_nothing_needs_no_credit_even_for_a_large_key() {
     for (command, reply) in &steps {
         check(&mut client, &[(command, reply)]).await;
     }
+}
+
+#[tokio::test]
+async fn every_kind_of_large_read_waits_for_room_and_counts_once() {
+    let value = large_job();
+    for (read, prefix) in [
+        ("LRANGE b 0 -1", "*1\r\n"),
+        ("MGET {b}string", "*1\r\n"),
+        ("SRANDMEMBER {b}set 1", "*1\r\n"),
+        ("EVAL_RO return(redis.call('GET',KEYS[1])) 1 {b}string", ""),
+    ] {
+        let member = member_in_a_small_container();
+        let share = member.node.clients.credit_share();
+        let mut reader = Wire::to(&member.client).await;
+        let mut other = Wire::to(&member.client).await;
+        for (write, reply) in [("RPUSH b", ":1"), ("SADD {b}set", ":1"), ("SET {b}string", "+OK")] {
+            check(&mut other, &[(&format!("{write} {value}"), &format!("{reply}\r\n"))]).await;
+        }
+        let credit = take_all_credit(&member).await;
+        // The second read has to wait behind the first one, where a value is copied.
+        check(&mut reader, &[(read, ""), ("GET {b}string", "")]).await;
+        // Unlike a pop, a read still runs after this.
+        reader.0.shutdown().await.expect("a socket");
+        until_queued(&member, 1).await;
+        check(&mut other, &[("LLEN b", ":1\r\n")]).await;
+        drop(credit);
+        reader.receives((prefix.to_owned() + &bulk(&value).repeat(2)).as_bytes()).await;
+        assert_eq!(member.node.stats.tally().hits, 3, "{read}");
+        until_all_credit_is_free(&member, share).await;
+    }
+}
+
+#[tokio::test]
+async fn an_owner_declines_a_read_beyond_its_credit_and_the_later_commands_of_its_slot() {
+    let member = with_sets_and(Config::default()).await;
+    let mut client = Wire::to(&member.client).await;
+    let value = "x".repeat(60);
+    check(&mut client, &[(&format!("SET c {value}"), "+OK\r\n")]).await;
+    let mut link = Wire::link(&member).await;
+    let get = request(&["GET", "c"]);
+    link.send(&forward_with_credit(66, 1, 20_000, 1, &[&get, &request(&["DEL", "c"])])).await;
+    link.receives(&answer(1, &[-1024 - 67; 2], b"")).await;
+    link.send(&forward_with_credit(134, 1, 20_000, 2, &[&get, &get, &get])).await;
+    link.receives(&answer(2, &[67, 67, -2], bulk(&value).repeat(2).as_bytes())).await;
 }
