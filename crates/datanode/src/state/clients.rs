@@ -135,7 +135,7 @@ impl Client {
 pub(crate) struct Clients {
     /// The state of CLIENT PAUSE.
     pub(crate) pause: pause::PauseState,
-    /// Makes large requests and large reads wait while the buffers are short of memory.
+    /// Makes large requests wait while the buffers are short of memory.
     pub(crate) admission: BufferAdmission,
     issued: AtomicU64,
     /// The setting `maxclients`.

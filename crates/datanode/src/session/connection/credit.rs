@@ -18,14 +18,32 @@ use crate::state::clients::reply_credit::{
     ALLOWANCE_BYTES_MIN, CreditReservation, ReplyClass, UNLIMITED_CREDIT,
 };
 
+/// A new connection expects replies of this many bytes.
+const FIRST_REPLY_ESTIMATE: usize = 1024;
+
 /// The credit that one connection holds.
-#[derive(Default)]
 pub(super) struct ConnectionCredit {
     request: RefCell<Option<Box<CreditRequest>>>,
     /// The bytes that count as booked on the node.
     booked_bytes: Cell<usize>,
     /// The part of `booked_bytes` that the connection's tasks still use. Its frames know their own part.
     task_bytes: Cell<usize>,
+    /// A moving average of the bytes of one forwarded reply.
+    average_reply_bytes: Cell<usize>,
+    /// The bytes of replies that the connection could expect credit for when its latest batch began.
+    window_bytes: Cell<usize>,
+}
+
+impl Default for ConnectionCredit {
+    fn default() -> Self {
+        Self {
+            request: RefCell::default(),
+            booked_bytes: Cell::new(0),
+            task_bytes: Cell::new(0),
+            average_reply_bytes: Cell::new(FIRST_REPLY_ESTIMATE),
+            window_bytes: Cell::new(0),
+        }
+    }
 }
 
 /// The reservation that one command has or awaits. It lasts until the command's reply is in the socket's output buffer.
@@ -63,11 +81,38 @@ impl Drop for TaskCredit<'_> {
 }
 
 impl ConnectionState {
-    /// Returns the credit in bytes for a command on this node. Nothing is booked, so a write or a script has to run at once. A read gets
-    /// only the smallest allowance, and looks for more room when it has its reply.
+    /// Returns whether credit can be expected for the replies to this many queued commands, beside the replies that wait for them.
+    ///
+    /// A connection starts no more requests than that. Otherwise the end of a long pipeline would take the credit that its beginning needs.
+    #[inline]
+    pub(super) fn expects_credit_for(&self, commands: usize) -> bool {
+        commands * self.credit.average_reply_bytes.get() + self.replies.borrow().ready_bytes()
+            < self.credit.window_bytes.get()
+    }
+
+    /// Computes anew how much credit [can be expected](Self::expects_credit_for).
+    #[inline]
+    pub(crate) fn update_credit_window(&self) {
+        let clients = &self.node.clients;
+        self.credit.window_bytes.set(clients.credit_share() + clients.credit_allowance());
+    }
+
+    /// Notes that `count` forwarded commands have got replies of `bytes` together.
+    #[inline]
+    pub(crate) fn note_replies(&self, count: usize, bytes: usize) {
+        if let Some(reply_bytes) = bytes.checked_div(count) {
+            self.credit.average_reply_bytes.update(|average| average.midpoint(reply_bytes));
+        }
+    }
+
+    /// Returns the credit in bytes for a command on this node. Nothing is booked, so the caller must run a write or a script without
+    /// a wait. A read gets only the allowance, and looks for more room when it has its reply.
     pub(crate) fn local_credit(&self, spec: &Spec, reply_index: Option<ReplyIndex>) -> u32 {
         let is_read = !spec.is_write() && !spec.runs_other_commands();
-        let bytes = if is_read { ALLOWANCE_BYTES_MIN } else { self.available_credit(1) };
+        let bytes = match is_read {
+            true => self.unused_allowance().max(ALLOWANCE_BYTES_MIN),
+            false => self.available_credit(1),
+        };
         self.with_reservation(reply_index, bytes)
     }
 
@@ -105,7 +150,7 @@ impl ConnectionState {
         bytes
     }
 
-    /// Gives back the booked credit of the requests that have ended. The connection's loop calls this when it has measured their replies.
+    /// Gives back the booked credit of the requests that have ended. Their replies must have been measured.
     #[inline]
     pub(crate) fn return_used_credit(&self) {
         if self.credit.booked_bytes.get() > 0 {
@@ -121,8 +166,12 @@ impl ConnectionState {
     /// Returns a share of the node's free room, and a part of the unused allowance for each of `requests` requests.
     #[inline]
     fn available_credit(&self, requests: usize) -> usize {
-        let allowance = self.node.clients.credit_allowance().saturating_sub(self.unread_bytes());
-        self.node.clients.credit_share() + allowance / requests.max(1)
+        self.node.clients.credit_share() + self.unused_allowance() / requests.max(1)
+    }
+
+    #[inline]
+    fn unused_allowance(&self) -> usize {
+        self.node.clients.credit_allowance().saturating_sub(self.unread_bytes())
     }
 
     /// Returns the bytes of all replies that are ready and unread, also of those that wait for an earlier reply.
@@ -156,7 +205,9 @@ impl ConnectionState {
 
     /// Returns whether the node has so much room again that a declined command of `bytes` needs no reservation.
     pub(crate) fn has_ample_credit(&self, bytes: u32) -> bool {
-        self.with_reservation(None, self.node.clients.credit_share() / 2) >= bytes
+        let clients = &self.node.clients;
+        self.with_reservation(None, clients.credit_share() / 2) >= bytes
+            && clients.has_room_for_reply(bytes as usize)
     }
 
     /// Returns whether a declined command has its reservation of `bytes` now. If not, this asks for one as soon as the client reads the
@@ -199,7 +250,8 @@ impl ConnectionState {
         Ok(fits)
     }
 
-    /// Returns whether the client has closed its sending side while one of its writes waited for credit. It has probably timed out then.
+    /// Returns whether the client has closed its sending side while a command waited for credit and a write was unanswered. It
+    /// has probably timed out then.
     #[inline]
     pub(crate) fn has_given_up(&self) -> bool {
         self.closing.has_given_up.get()
@@ -255,7 +307,7 @@ impl Connection {
     }
 }
 
-/// Returns the error for a command whose client has left while a write waited for credit.
+/// Returns the error for a command whose client has left while a command waited for credit.
 pub(crate) fn client_has_left() -> Error {
     let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
     Error::TryAgain { reason }

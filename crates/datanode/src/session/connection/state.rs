@@ -428,10 +428,12 @@ impl ConnectionState {
         commands_max: usize,
         bytes_fit: impl FnOnce(usize) -> bool,
     ) -> bool {
-        let bytes = self.queued().1;
+        let (commands, bytes) = self.queued();
         self.waiting() < commands_max
             && (bytes == 0
-                || bytes_fit(bytes) && self.node.stats.has_room_to_wait(&self.node.memory.budget))
+                || self.expects_credit_for(commands)
+                    && bytes_fit(bytes)
+                    && self.node.stats.has_room_to_wait(&self.node.memory.budget))
     }
 
     /// Returns the number of unfinished commands.

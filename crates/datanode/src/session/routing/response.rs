@@ -74,6 +74,7 @@ impl ConnectionState {
             // The owner makes progress: the rest of a pipeline that it slows down must not time out.
             order.note_frame_progress(id, received_ms);
         }
+        let (commands_before, bytes_before) = (order.len(), self.replies.borrow().ready_bytes());
         let mut index = 0;
         for result in response.results() {
             // The response has no results for the commands that were left out of the message.
@@ -88,6 +89,8 @@ impl ConnectionState {
             self.settle(&mut order, id, index, result);
             index += 1;
         }
+        let bytes = self.replies.borrow().ready_bytes() - bytes_before;
+        self.note_replies(commands_before - order.len(), bytes);
     }
 
     /// Stores the reply to the command at `index` in the frame `id`, or queues the command for a retry if it did not run.

@@ -106,6 +106,7 @@ async fn run(
             );
         }
     }
+    shared.note_replies(1, out.len());
     shared.answer(command, &report, &out);
 }
 
@@ -182,7 +183,12 @@ async fn run_parts_until(
             run::prefetch_keys(&shared.node, split.head.spec, split.head.db, args.as_args());
             let call = OwnedCall { dedup, reply_credit, ..OwnedCall::new(split.head, args) };
             match run_local(shared, call).await {
-                Ok(done) => parts.add_reply(part, &done.reply, done.report),
+                Ok(done) => {
+                    parts.add_reply(part, &done.reply, done.report);
+                    if done.reply.len() > reply_credit as usize {
+                        parts.count_merged();
+                    }
+                }
                 Err(reason) => parts.add_failure(part, PartFailure::NotRun(reason.into())),
             }
         }
@@ -194,6 +200,7 @@ async fn run_parts_until(
             take_failures(shared, split, &mut parts.state.borrow_mut(), retryable, &mut todo)?;
         if !todo.is_empty() {
             parts.count_merged();
+            shared.return_used_credit();
         }
         if obstacle.is_none() {
             // Every owner has answered. That is progress, even if an answer is an error.
@@ -410,7 +417,7 @@ impl SplitParts {
         }
     }
 
-    /// Counts the merged replies among those of all clients. The credit of the attempt has ended, and they have to wait for other parts.
+    /// Counts the merged replies among those of all clients. This is needed when no booked credit covers them while they wait for other parts.
     fn count_merged(&self) {
         let bytes = self.state.borrow().merged.length();
         self.clients.note_merging(self.counted_bytes.replace(bytes), bytes);

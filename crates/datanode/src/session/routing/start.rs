@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use annulet_commands::{Mode, Run, Spec};
+use annulet_commands::{Flags, Mode, Run, Spec};
 use annulet_net::clock;
 use annulet_resp::{Error, reply_too_large};
 use annulet_ring::Slot;
@@ -22,9 +22,7 @@ use crate::session::connection::request::Request;
 use crate::session::connection::routes::SlotOwner;
 use crate::session::connection::state::ConnectionState;
 use crate::session::retry::WaitReason;
-use crate::state::clients::reply_credit::{
-    ALLOWANCE_BYTES_MIN, LARGE_REPLY_BYTES, UNLIMITED_CREDIT,
-};
+use crate::state::clients::reply_credit::{LARGE_REPLY_BYTES, UNLIMITED_CREDIT};
 use crate::state::slots::fence::NOT_FORWARDED;
 
 /// Runs a command with keys at once if possible, and otherwise queues it to be run or forwarded later. It runs at once if this node
@@ -92,20 +90,22 @@ pub(crate) fn run_or_queue(
 /// Returns the credit in bytes for a command whose reply goes straight to the socket.
 #[inline(always)]
 fn direct_credit(shared: &ConnectionState, spec: &Spec, slots: &[Slot]) -> u32 {
-    match spec.may_pop() {
-        true if !slots.is_empty() => shared.local_credit(spec, None),
+    if !spec.is_short() || !spec.keys.is_single() || spec.flags.contains(Flags::DELETE) {
+        first_credit(shared, spec, slots)
+    } else if spec.flags.contains(Flags::READ) {
+        // The reply to a command such as GET shares a large value with the store.
+        UNLIMITED_CREDIT
+    } else {
         // A constant is cheaper. A write that needs more is declined early, and gets its full credit when it is retried.
-        false if spec.is_write() => LARGE_REPLY_BYTES as u32,
-        // The reply to a short read such as GET shares a large value with the store, so it needs no credit.
-        false if !spec.is_short() || !spec.keys.is_single() => read_credit(slots),
-        _ => UNLIMITED_CREDIT,
+        LARGE_REPLY_BYTES as u32
     }
 }
 
-/// Returns the [credit](ConnectionState::local_credit) for the first attempt of a read. Only a command with a slot can wait in a queue.
-#[inline]
-fn read_credit(slots: &[Slot]) -> u32 {
-    if slots.is_empty() { UNLIMITED_CREDIT } else { ALLOWANCE_BYTES_MIN as u32 }
+/// Returns the credit in bytes for the first attempt of a command on this node.
+#[inline(never)]
+fn first_credit(shared: &ConnectionState, spec: &Spec, slots: &[Slot]) -> u32 {
+    // A script without keys has no slot in whose queue it could wait, and it can pop nothing.
+    if slots.is_empty() { UNLIMITED_CREDIT } else { shared.local_credit(spec, None) }
 }
 
 /// Runs a command at once, and queues its reply behind earlier replies that are not ready.
@@ -116,12 +116,7 @@ fn run_behind_replies(
     call: &Call<'_>,
     slots: &[Slot],
 ) -> Result<(), NotRun> {
-    let reply_credit = match call.spec.may_pop() {
-        true => call.reply_credit,
-        false if call.spec.is_write() => connection.shared.local_credit(call.spec, None),
-        false => read_credit(slots),
-    };
-    let call = &Call { reply_credit, ..*call };
+    let call = &Call { reply_credit: first_credit(&connection.shared, call.spec, slots), ..*call };
     let mut held: Option<(Hold, SmallVec<[u8; 64]>)> = None;
     let result = connection.shared.replies.borrow_mut().push_with(|out| {
         let start = out.len();
@@ -219,7 +214,7 @@ fn queue(shared: &Rc<ConnectionState>, slots: &[Slot], request: &Request<'_>) {
 }
 
 /// Returns the arrival time of a command that is queued now, in milliseconds since this machine booted. The first call for a batch of
-/// pipelined requests reads the clock and the topology, and the whole batch uses them.
+/// pipelined requests reads the clock, the topology and the free memory, and the whole batch uses them.
 #[inline]
 fn begin_batch(shared: &ConnectionState) -> u64 {
     let routing = &shared.routing;
@@ -227,6 +222,7 @@ fn begin_batch(shared: &ConnectionState) -> u64 {
         // The simulator's clock begins at 0.
         routing.arrival_ms.set(clock::boot_millis().max(1));
         routing.worker.routes.borrow_mut().refresh(&shared.node);
+        shared.update_credit_window();
     }
     routing.arrival_ms.get()
 }

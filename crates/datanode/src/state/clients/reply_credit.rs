@@ -108,7 +108,7 @@ impl Clients {
     }
 
     /// Returns the credit in bytes for a blocked command. It may hold that credit for hours, while new keys take most of the node's memory.
-    /// So it books none, and the credits of all clients together are only 1/32 of their limit. Most jobs still need no second round trip.
+    /// So it books none, and all clients share only 1/32 of their limit. Each gets at least 64 KiB, which its idle socket can take at once.
     pub(crate) fn blocked_credit(&self) -> usize {
         let room = self.budget.limit(BufferClass::ProtectedReplies) as usize / 32;
         (room / self.count().max(CLIENTS_MIN)).max(LARGE_REPLY_BYTES)
@@ -131,8 +131,7 @@ impl Clients {
 
     /// Returns whether a read on this node may keep a reply of `bytes` that exceeds its credit.
     pub(crate) fn has_room_for_reply(&self, bytes: usize) -> bool {
-        bytes <= self.credit_allowance()
-            || self.fits(self.reply_bytes() + self.reserved_bytes(ReplyClass::Ordinary), bytes)
+        self.fits(self.reply_bytes() + self.reserved_bytes(ReplyClass::Ordinary), bytes)
     }
 
     /// Returns whether `bytes` may be reserved now. While there is any room, a reservation of any size may be made.
