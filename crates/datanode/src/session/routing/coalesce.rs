@@ -8,10 +8,10 @@
 //! - No client waits for a command that it did not send, because every reader has requested every read in the frame.
 //!
 //! Taking reads out of a pipeline makes its replies arrive out of order, and the connection has to buffer them. So this is done only for
-//! reads whose last replies were small enough to be copied for all readers.
+//! reads whose last replies would fit into their connection's credit.
 
 use std::cell::{Cell, RefCell};
-use std::ops::{Range, RangeInclusive};
+use std::ops::Range;
 use std::rc::Rc;
 
 use annulet_resp::Version;
@@ -19,7 +19,6 @@ use annulet_store::Db;
 use smallvec::SmallVec;
 
 use super::response::change;
-use crate::node::Node;
 use crate::peer::wire::forward::{
     FRAME_COMMANDS_MAX, ForwardRequest, ForwardResponse, ForwardResult,
 };
@@ -38,10 +37,6 @@ const SPARE_BYTES_MAX: usize = 64 * 1024;
 /// A frame is not coalesced once it has used up this many milliseconds of its timeout. Coalesced reads share the latest of their
 /// deadlines, so this is how much later a read may time out.
 const AGE_MS_MAX: u64 = 250;
-/// The range of [`copy_room`], in bytes. The minimum keeps small replies coalesced when other clients have filled the buffers.
-const COPY_BYTES: RangeInclusive<usize> = 512 * 1024..=16 * 1024 * 1024;
-/// Copies of replies may fill the client buffers up to their limit divided by this number.
-const COPY_BUFFERS_DIVISOR: usize = 4;
 
 /// A frame of a connection that is complete, and has not been given to its link yet.
 pub(super) struct OutgoingFrame {
@@ -85,6 +80,8 @@ struct ReadSequence {
     reads: Range<usize>,
     /// Whether the connection has no unfinished command on another slot.
     is_only_slot: bool,
+    /// The credit of the connection's frame in bytes.
+    credit: u32,
 }
 
 /// Finds identical reads among outgoing frames. Its buffers are only scratch space.
@@ -96,8 +93,6 @@ pub(super) struct Coalescer {
     requests: Vec<u8>,
     /// The reads of those sequences, each with the position of its request in its sequence.
     reads: Vec<(Candidate, u8)>,
-    /// The expected bytes of the replies to the reads that have been taken out of the current frames.
-    expected_bytes: usize,
 }
 
 impl Coalescer {
@@ -108,7 +103,6 @@ impl Coalescer {
         now_ms: u64,
     ) -> Vec<Rc<CoalescedFrame>> {
         let mut coalesced = Vec::new();
-        self.expected_bytes = 0;
         let mut candidates = std::mem::take(&mut self.candidates);
         for frames in frames.chunks(FRAMES_MAX) {
             find_candidates(frames, now_ms, &mut candidates);
@@ -146,17 +140,11 @@ impl Coalescer {
             }
             let outgoing = &frames[reads[0].0.frame()];
             let reply_bytes = largest_reply(outgoing, reads);
-            // Half of the room is left for values that grow, for frames that are still in flight, and for other workers.
-            let bytes_max = copy_room(&outgoing.connection.node) / 2;
-            let mut chosen = SmallVec::<[&ReadSequence; 32]>::new();
-            for sequence in equal {
-                match reply_bytes.map(|bytes| self.expected_bytes + bytes * sequence.reads.len()) {
-                    None if sequence.is_only_slot => {}
-                    Some(total) if total <= bytes_max => self.expected_bytes = total,
-                    Some(_) | None => continue,
-                }
-                chosen.push(sequence);
-            }
+            let fits = |sequence: &&ReadSequence| match reply_bytes {
+                Some(bytes) => bytes * sequence.reads.len() <= sequence.credit as usize,
+                None => sequence.is_only_slot,
+            };
+            let chosen: SmallVec<[&ReadSequence; 32]> = equal.iter().filter(fits).collect();
             if chosen.iter().map(|it| it.reads.len()).sum::<usize>() > sent {
                 coalesced.extend(self.build_frame(frames, &chosen, sent));
             }
@@ -201,6 +189,7 @@ impl Coalescer {
             requests: requests_start..self.requests.len(),
             reads: reads_start..self.reads.len(),
             is_only_slot: order.has_one_slot(),
+            credit: frame.credit,
         });
     }
 
@@ -268,14 +257,6 @@ pub(super) fn may_coalesce(connection: &ConnectionState, since_ms: u64, now_ms: 
     connection.in_doubt.borrow().is_none()
         && !node.pubsub.key_events.has_misses()
         && since_ms + AGE_MS_MAX >= now_ms
-}
-
-/// Returns how many bytes of replies a worker may expect to copy now. Further reads are not coalesced.
-fn copy_room(node: &Node) -> usize {
-    let limit = node.clients.buffer_bytes_max() / COPY_BUFFERS_DIVISOR;
-    let free = limit.saturating_sub(node.clients.buffer_bytes() as usize);
-    // A buffer may be twice as large as the replies in it.
-    (free / 2).clamp(*COPY_BYTES.start(), *COPY_BYTES.end())
 }
 
 /// Appends the reads in `frames` that may be coalesced to `candidates`.

@@ -194,10 +194,10 @@ fn a_coalesced_read_does_not_wait_for_another_command_of_the_first_reader() {
 fn a_large_reply_is_copied_only_up_to_a_limit_and_the_other_reads_are_sent_again() {
     let ([near, _], [mut client, ..], key) = start();
     near.call("CONFIG SET maxmemory-clients 8mb").ok();
-    let value = "v".repeat(300_000);
+    let value = "v".repeat(75_000);
     client.call(["SET", &key, &value]).ok();
     client.pipeline([["GET", &key]; 8]).iter().for_each(|reply| reply.is(value.as_str()));
-    assert_eq!(near.info("annulet_coalesced_reads"), 3, "an eighth of the limit");
+    assert_eq!(near.info("annulet_coalesced_reads"), 3, "four replies fit into the credit");
     assert_eq!(cluster::total("keyspace_hits"), 8);
 }
 
@@ -209,7 +209,8 @@ fn reads_are_taken_out_of_a_pipeline_only_if_their_replies_are_known_to_be_small
         cluster::owners()[slot.index()] == Some(far) && slot != Slot::of_key(small.as_bytes())
     });
     far.call(["SET", &large, &"v".repeat(300_000)]).ok();
-    for coalesced in [0, 2] {
+    // Only the first client has credit for the large value. The other two are declined, and share their second attempt.
+    for coalesced in [1, 1 + 1 + 2] {
         together(near, || {
             clients.iter_mut().for_each(|it| it.send_all([["GET", &large], ["GET", &small]]));
         });
