@@ -343,13 +343,13 @@ impl<'n> Invocation<'n> {
 fn decline_read(node: &Node, call: &Call<'_>, reply: &mut Reply<'_>, start: usize) -> Outcome {
     let flags = call.spec.flags;
     let bytes = reply.bytes_since(start);
-    // One write may serve many blocked reads, before any of their replies is measured.
-    let is_measured_at_once = call.routed_by == NOT_FORWARDED && !call.is_blocked;
     // PFCOUNT and commands such as SPUBLISH have had an effect, and their replies are tiny. A reply above the limit becomes an error.
+    // A blocked read would miss its entry if the stream is trimmed before the next attempt.
     if !flags.contains(Flags::READ)
         || flags.contains(Flags::MAY_REPLICATE)
+        || call.is_blocked
         || bytes > node.memory.read_reply_bytes_max()
-        || is_measured_at_once && node.clients.has_room_for_reply(bytes)
+        || call.routed_by == NOT_FORWARDED && node.clients.has_room_for_reply(bytes)
     {
         return Ok(());
     }

@@ -112,7 +112,7 @@ enum QueueStep {
     Next,
     /// Nothing is left for later requests.
     Stop,
-    /// The request is a write that lacks credit, and will be sent again. When it has run, the next request is tried. If it never returns, a later
+    /// The request lacks credit, and will be sent again. When it has run, the next request is tried. If it never returns, a later
     /// request finds the element at its [regular check](super::blocking::CHECK_INTERVAL).
     Declined,
     /// The slot is unavailable: the tasks of all requests try again when that has changed.
@@ -165,7 +165,7 @@ fn try_serve(
     waiter.wake.notify_one();
     match *state {
         WaiterState::Offloaded => QueueStep::Stop,
-        WaiterState::NeedsCredit(_) if call.spec.is_write() => QueueStep::Declined,
+        WaiterState::NeedsCredit(_) => QueueStep::Declined,
         _ => QueueStep::Next,
     }
 }

@@ -280,3 +280,30 @@ async fn an_owner_declines_a_read_beyond_its_credit_and_the_later_commands_of_it
     link.send(&forward_with_credit(134, 1, 20_000, 2, &[&get, &get, &get])).await;
     link.receives(&answer(2, &[67, 67, -2], bulk(&value).repeat(2).as_bytes())).await;
 }
+
+#[tokio::test]
+async fn a_small_reply_does_not_wait_behind_large_ones() {
+    let member = member_in_a_small_container();
+    // This is more than the allowance.
+    let small = "x".repeat(LARGE_REPLY_BYTES - 100);
+    let mut client = Wire::to(&member.client).await;
+    check(&mut client, &[(&format!("RPUSH b {small}"), ":1\r\n")]).await;
+    assert!(member.node.clients.credit_allowance() < small.len());
+    let _credit = take_all_credit(&member).await;
+    let list = format!("*1\r\n{}", bulk(&small));
+    check(&mut client, &[("LRANGE b 0 -1", &list), ("LPOP b", &bulk(&small))]).await;
+}
+
+#[tokio::test]
+async fn a_blocked_read_gets_a_large_entry_before_it_is_trimmed() {
+    let member = member_in_a_small_container();
+    let value = large_job();
+    let mut reader = Wire::to(&member.client).await;
+    let mut writer = Wire::to(&member.client).await;
+    let _credit = take_all_credit(&member).await;
+    check(&mut reader, &[("XREAD BLOCK 0 STREAMS b $", "")]).await;
+    member.waits(1).await;
+    let add = format!("XADD b 1-0 f {value}");
+    check(&mut writer, &[(&add, "$3\r\n1-0\r\n"), ("XTRIM b MAXLEN 0", ":1\r\n")]).await;
+    reader.receives(b"*1\r\n*2\r\n$1\r\nb\r\n*1\r\n*2\r\n$3\r\n1-0\r\n").await;
+}

@@ -124,9 +124,9 @@ async fn run(
         }
         let turn_ms = match spec.run {
             _ if was_declined => 0,
-            // The owner says at once what `$` stands for. A retry after a failover or for lack of credit needs that.
-            Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
             _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
+            // The owner says at once what `$` stands for, which its successor could not.
+            Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
             _ => LONG_POLL_MS_MAX,
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);

@@ -145,7 +145,7 @@ impl ConnectionState {
     /// Books and returns the credit for one of `requests` requests that the connection has under way.
     #[inline]
     fn book(&self, requests: usize) -> usize {
-        let bytes = if self.is_abandoned() { 0 } else { self.available_credit(requests) };
+        let bytes = self.available_credit(requests);
         self.set_booked(self.credit.booked_bytes.get() + bytes);
         bytes
     }
@@ -183,10 +183,6 @@ impl ConnectionState {
     /// Returns a credit of `bytes`, or the reservation for this reply if that is larger.
     #[inline]
     fn with_reservation(&self, reply_index: Option<ReplyIndex>, bytes: usize) -> u32 {
-        if self.is_abandoned() {
-            // The reply will be dropped.
-            return UNLIMITED_CREDIT;
-        }
         #[cfg(annulet_sim)]
         let bytes = crate::sim_hooks::limit_credit(self.client_id, bytes);
         let is_next = || reply_index.is_some_and(|index| self.replies.borrow().is_next(index));
@@ -287,6 +283,12 @@ impl Connection {
         }
         let class = if self.has_written { ReplyClass::Protected } else { ReplyClass::Ordinary };
         if let CreditState::New = request.state {
+            if self.socket.unsent_bytes() == 0
+                && let Some(reservation) = clients.reserve_small_credit(class, request.bytes)
+            {
+                request.state = CreditState::Reserved { _reservation: Some(reservation) };
+                return Poll::Ready(());
+            }
             let reserve = Box::pin(Arc::clone(clients).reserve_credit(class, request.bytes));
             request.state = CreditState::Waiting { reserve, has_lacked_room: false };
         }

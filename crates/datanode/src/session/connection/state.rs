@@ -217,12 +217,14 @@ impl ConnectionState {
 
     /// Returns whether the connection's unfinished commands may still run after the client has disconnected. A [pop](Spec::may_pop)
     /// such as LPOP must not run, because the popped data would be lost. A write that waits for a retry must not run either, because
-    /// it could overwrite a later write that the same client sends on a new connection.
+    /// it could overwrite a later write that the same client sends on a new connection. Commands that need a reservation would delay other clients.
     ///
     /// Commands that only wait for read leases are the exception. Without the near cache they would have run already, so they
     /// count like commands that are on their way to another node.
     pub(crate) fn may_outlive_client(&self) -> bool {
-        let is_unsafe = self.routing.has_queued_pop.get() || self.routing.is_retrying.get();
+        let is_unsafe = self.routing.has_queued_pop.get()
+            || self.routing.is_retrying.get()
+            || self.uses_reservation();
         !self.blocking.is_blocked.get()
             && (!is_unsafe || !self.has_any_queued() || self.only_awaits_recalls())
     }
@@ -241,7 +243,6 @@ impl ConnectionState {
         self.closing.is_abandoned.set(true);
         // Other connections may queue behind this one.
         self.release_reservation();
-        self.set_booked(0);
         self.closing.abandoned.notify_waiters();
         self.routing.stalled.raise();
     }

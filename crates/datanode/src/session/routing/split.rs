@@ -160,7 +160,8 @@ async fn run_parts_until(
     let mut todo: Vec<usize> = keys.clone().collect();
     // A write that has begun is completed, even if its client has left or its node stops. It then needs no credit.
     let has_begun = |todo: &[usize]| split.head.spec.is_write() && todo.len() < keys.len();
-    let is_urgent = |todo: &[usize]| has_begun(todo) && shared.client.is_ending();
+    let is_urgent =
+        |todo: &[usize]| has_begun(todo) && (shared.is_abandoned() || shared.client.is_ending());
     loop {
         if let Some(reason) = retry_as.and_then(|_| shared.pending_failover_reason(split.slot(0))) {
             retry.wait(split.slot(0), &WaitReason::Unreachable(reason)).await?;

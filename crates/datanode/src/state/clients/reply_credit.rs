@@ -52,6 +52,8 @@ pub(super) struct CreditPool {
     waiting: AtomicU64,
     /// The reservations of each [`ReplyClass`].
     reservations: [Reservations; 2],
+    /// The bytes of the [small reservations](Clients::reserve_small_credit).
+    small_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -64,13 +66,18 @@ struct Reservations {
 /// The credit that is reserved for one reply. Drop it when the reply counts among the buffers of its client.
 pub(crate) struct CreditReservation {
     clients: Arc<Clients>,
-    class: ReplyClass,
+    /// This is `None` for a small reservation.
+    class: Option<ReplyClass>,
     bytes: u32,
 }
 
 impl Drop for CreditReservation {
     fn drop(&mut self) {
-        self.clients.reservations(self.class).bytes.fetch_sub(self.bytes.into(), Relaxed);
+        let total = match self.class {
+            Some(class) => &self.clients.reservations(class).bytes,
+            None => &self.clients.credit.small_bytes,
+        };
+        total.fetch_sub(self.bytes.into(), Relaxed);
     }
 }
 
@@ -141,8 +148,33 @@ impl Clients {
         let used_bytes = self.output_bytes(class) + self.reserved_bytes(class);
         match class {
             ReplyClass::Ordinary => self.fits(used_bytes, bytes as usize),
-            ReplyClass::Protected => used_bytes <= self.budget.limit(BufferClass::ProtectedReplies),
+            ReplyClass::Protected => used_bytes <= self.reservation_limit(class),
         }
+    }
+
+    /// Returns the bytes of the replies of a class up to which a reservation of any size may be made.
+    fn reservation_limit(&self, class: ReplyClass) -> u64 {
+        match class {
+            ReplyClass::Ordinary => self.buffer_bytes_max() as u64 / 4,
+            ReplyClass::Protected => self.budget.limit(BufferClass::ProtectedReplies),
+        }
+    }
+
+    /// Reserves `bytes` at once for a client that has read all its replies. Returns `None` if the reply is large, or if there is no room.
+    ///
+    /// Small replies have some room above what large ones can take, so that they do not wait for slow readers.
+    pub(crate) fn reserve_small_credit(
+        self: &Arc<Self>,
+        class: ReplyClass,
+        bytes: u32,
+    ) -> Option<CreditReservation> {
+        let limit = self.reservation_limit(class) + self.largest_reply_bytes() + self.shared_room();
+        // Several workers may pass this check together, each with one small reply.
+        let used_bytes = self.output_bytes(class) + self.credit.small_bytes.load(Relaxed);
+        (bytes as usize <= LARGE_REPLY_BYTES && used_bytes <= limit).then(|| {
+            self.credit.small_bytes.fetch_add(bytes.into(), Relaxed);
+            CreditReservation { clients: Arc::clone(self), class: None, bytes }
+        })
     }
 
     /// Returns the memory that the reserved replies may take. A buffer can grow by twice the size of its new reply.
@@ -153,7 +185,7 @@ impl Clients {
     /// Returns whether replies of `used_bytes` leave room for one more reply to a read. They may take a quarter of the buffers of clients.
     /// The client with the most replies comes on top of that, so that one slow reader does not stop the others.
     fn fits(&self, used_bytes: u64, bytes: usize) -> bool {
-        let limit = self.buffer_bytes_max() as u64 / 4;
+        let limit = self.reservation_limit(ReplyClass::Ordinary);
         used_bytes <= limit || used_bytes + bytes as u64 <= limit + self.largest_reply_bytes()
     }
 
@@ -177,6 +209,6 @@ impl Clients {
         }
         self.reservations(class).bytes.fetch_add(bytes.into(), Relaxed);
         drop((turn, waiting));
-        CreditReservation { clients: self, class, bytes }
+        CreditReservation { clients: self, class: Some(class), bytes }
     }
 }
