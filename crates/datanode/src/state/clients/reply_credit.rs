@@ -100,18 +100,18 @@ impl Clients {
         &self.credit.reservations[class as usize]
     }
 
-    /// Returns the room in bytes that is given out in shares. It is only a quarter of the limits, because reply buffers grow by doubling,
+    /// Returns the room in bytes that is given out in shares. It is only a quarter of what closes a client, because reply buffers grow by doubling,
     /// and because allowances and reservations come on top of it.
     #[inline]
     fn shared_room(&self) -> u64 {
         let limit = |class| self.budget.limit(class);
-        limit(BufferClass::Clients).min(limit(BufferClass::ProtectedReplies)) / 4
+        (limit(BufferClass::Clients) / 4).min(limit(BufferClass::ProtectedReplies) / 2)
     }
 
     /// Returns the bytes of replies that each client may have, whatever the others do.
     #[inline]
     pub(crate) fn credit_allowance(&self) -> usize {
-        (self.shared_room() as usize / 2 / self.count().max(CLIENTS_MIN)).max(ALLOWANCE_BYTES_MIN)
+        (self.shared_room() as usize / 3 / self.count().max(CLIENTS_MIN)).max(ALLOWANCE_BYTES_MIN)
     }
 
     /// Returns the credit in bytes for a blocked command. It may hold that credit for hours, while new keys take most of the node's memory.
