@@ -77,6 +77,8 @@ const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
 /// How often a connection measures its memory again while its unsent replies share large values, for example with the store. Once the
 /// store drops such a value, the value's memory counts against this connection.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// A client that has read none of its replies for this many milliseconds probably wants to send all of its requests first.
+const READ_AHEAD_DELAY_MS: u64 = 500;
 /// A closing connection is dropped when its client has read nothing of the remaining replies for this long.
 const LAST_REPLIES_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection yields to the other connections on its thread after it has run this many batches of requests.
@@ -140,6 +142,8 @@ struct ConnectionLoop {
     batches: usize,
     /// The size of the connection's buffers, as last reported to the registry of clients.
     usage: BufferUsage,
+    /// Since when the socket has taken none of the unsent replies, in milliseconds since boot. It is `None` if all replies are sent.
+    unread_since_ms: Option<u64>,
     /// True once the client has reset the TCP connection, so that no reply can reach it.
     is_reset: bool,
     /// True if the current batch of requests needs no checks for ACL, CLIENT PAUSE, MONITOR or CLIENT TRACKING, and so skips
@@ -205,8 +209,9 @@ impl ConnectionLoop {
                 // Only reads are left.
                 return;
             }
+            let delay = self.read_ahead_delay();
             let read = !self.connection.shared.has_hung_up()
-                && if ending { self.discard_input() } else { self.may_read(has_room) };
+                && if ending { self.discard_input() } else { self.may_read(has_room, delay) };
             let limit = match self.connection.shared.has_hung_up()
                 || ending && self.connection.shared.is_idle()
             {
@@ -216,9 +221,9 @@ impl ConnectionLoop {
                 false => self.auth_time_left().or_else(|| self.idle_timeout()),
             };
             let waited = match limit {
-                None => self.wait(read).await,
+                None => self.wait(read, delay).await,
                 Some(Duration::ZERO) => return,
-                Some(limit) => match tokio::time::timeout(limit, self.wait(read)).await {
+                Some(limit) => match tokio::time::timeout(limit, self.wait(read, delay)).await {
                     Ok(waited) => waited,
                     Err(_) => return,
                 },
@@ -316,8 +321,13 @@ impl ConnectionLoop {
     }
 
     /// Waits until bytes were received or sent, a command of this connection has finished, or the connection has to close. The socket
-    /// is read only if `read` is true.
-    async fn wait(&mut self, read: bool) -> io::Result<IoOutcome> {
+    /// is read only if `read` is true. Otherwise the wait also ends after the [`delay`](Self::read_ahead_delay).
+    async fn wait(&mut self, read: bool, delay: Option<Duration>) -> io::Result<IoOutcome> {
+        if !read && let Some(delay) = delay.filter(|it| !it.is_zero()) {
+            let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
+            let moved = Box::pin(tokio::time::timeout(delay, moved)).await;
+            return moved.unwrap_or(Ok(IoOutcome::Progress));
+        }
         while self.connection.socket.is_sharing() {
             let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
             if let Ok(moved) = tokio::time::timeout(MEASURE_INTERVAL, moved).await {
@@ -419,7 +429,7 @@ impl ConnectionLoop {
     }
 
     /// Returns whether the socket should be read now. Within limits, requests are read even while they cannot start.
-    fn may_read(&self, has_room: bool) -> bool {
+    fn may_read(&self, has_room: bool, delay: Option<Duration>) -> bool {
         if has_room && !self.must_wait {
             return true;
         }
@@ -427,13 +437,21 @@ impl ConnectionLoop {
             // The end of the connection is seen only behind all of its requests. `maxmemory-clients` limits them.
             return true;
         }
-        // Some clients read replies only after they have sent all of their requests.
+        let buffered_bytes = self.connection.socket.input.len() + self.parser.memory_bytes();
         self.connection.session.authenticated
-            && (!self.connection.has_room_for_replies()
-                || self.may_buffer(
-                    self.connection.socket.input.len() + self.parser.memory_bytes(),
-                    READ_AHEAD_BYTES_MAX,
-                ))
+            && (delay == Some(Duration::ZERO)
+                || self.may_buffer(buffered_bytes, READ_AHEAD_BYTES_MAX))
+    }
+
+    /// Returns after which time requests are read without a limit, or `None` unless they wait for the client to read replies.
+    ///
+    /// Some clients read only after they have sent all of their requests. While memory is short, that is assumed only after a delay.
+    #[inline]
+    fn read_ahead_delay(&self) -> Option<Duration> {
+        let since_ms = self.unread_since_ms.filter(|_| !self.connection.has_room_for_replies())?;
+        let is_short = self.connection.shared.node.clients.is_memory_short();
+        let until_ms = if is_short { since_ms + READ_AHEAD_DELAY_MS } else { 0 };
+        Some(Duration::from_millis(until_ms.saturating_sub(clock::boot_millis())))
     }
 
     /// Measures the memory of the connection's buffers, and reports a change to the registry of clients.
@@ -559,6 +577,9 @@ impl ConnectionLoop {
     fn count(&mut self) {
         let IoCounters { reads, input_bytes, writes, output_bytes } =
             std::mem::take(&mut self.connection.socket.traffic);
+        self.unread_since_ms = (self.connection.socket.unsent_bytes() > 0).then(|| {
+            self.unread_since_ms.filter(|_| output_bytes == 0).unwrap_or_else(clock::boot_millis)
+        });
         let counters = &mut self.counters;
         (counters.reads, counters.input_bytes) = (reads, input_bytes);
         (counters.writes, counters.output_bytes) = (writes, output_bytes);

@@ -1,6 +1,7 @@
 //! Clients that together need more memory than the buffers have, and clients that read their replies late or not at all.
 
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Read, Write};
+use std::net::TcpStream;
 use std::time::Duration;
 
 use rustix::process::Signal;
@@ -245,4 +246,30 @@ fn large_replies_arrive_through_every_node_and_evict_nothing() {
         assert!(client.call(&["LPOP", "list", "200"]) == all);
     }
     assert_eq!(cache.call(&["DBSIZE"]), Value::Integer(80));
+}
+
+#[test]
+fn clients_that_stream_large_writes_and_reads_are_not_closed_for_their_requests() {
+    let cluster = Cluster::start_patient(2);
+    let port = cluster.ports()[0];
+    limit_buffers(&cluster, 4 * MIB);
+    let value = "v".repeat(40_000);
+    together(port, 20, |number, _| {
+        let pair = |index: usize| {
+            let key = format!("{number}:{}", index % 10);
+            [request(&["SET", &key, &value]), request(&["GET", &key])].concat()
+        };
+        let requests: Vec<u8> = (0..300).flat_map(pair).collect();
+        let expected = format!("+OK\r\n${}\r\n{value}\r\n", value.len()).into_bytes();
+        let stream = TcpStream::connect(("127.0.0.1", port)).expect("a connection");
+        std::thread::scope(|threads| {
+            threads.spawn(|| (&stream).write_all(&requests).expect("the connection stays open"));
+            let mut replies = vec![0; expected.len()];
+            for _ in 0..300 {
+                (&stream).read_exact(&mut replies).expect("the connection stays open");
+                assert!(replies == expected, "client {number} has got a wrong reply");
+            }
+        });
+    });
+    assert_eq!(info(port, "evicted_clients"), 0);
 }

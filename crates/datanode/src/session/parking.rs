@@ -112,6 +112,7 @@ impl ConnectionLoop {
             auth_deadline_ms: None,
             idle_timeout_s: 0,
             is_parking: false,
+            unread_since_ms: None,
         }
     }
 
