@@ -23,7 +23,7 @@
 //!   `-INDETERMINATE`.
 //! - A reply that a failover could undo is [held](connection::held_replies) until that is no longer possible.
 //! - A client may close its connection without reading its replies, and its writes still run. Once the client is known to be
-//!   gone, its requests end at the first one that [may pop](annulet_commands::Spec::may_pop) or that has to wait for its slot.
+//!   gone, its requests end at the first one that [may pop](annulet_commands::Spec::may_pop) or that has to wait for its slot or for credit.
 //! - Each request is recorded in the statistics once, when its reply is final.
 
 mod accept;

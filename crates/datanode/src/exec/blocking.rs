@@ -32,6 +32,7 @@ use crate::exec::invoke::Invocation;
 use crate::gated::{Gated, Hold};
 use crate::memory::spill;
 use crate::node::Node;
+use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
 use crate::state::slots::paused::PauseMode;
 use crate::state::stats::{CallReport, Completion};
 
@@ -299,10 +300,19 @@ fn run_or_enqueue(locked: &mut LockedSlots<'_, '_>, mut request: BlockedRequest)
     let is_behind = request.spec.takes_awaited()
         && request.keys().any(has_earlier)
         && request.spec.ends_wait(&mut locked.context(&call_of(&request)), request.args.as_args());
+    // A read that has waited is never declined. It would miss its entry if the stream is trimmed before the next attempt.
+    let credit_after_wait =
+        if request.spec.is_write() { request.reply_credit } else { UNLIMITED_CREDIT };
+    if request.has_waited {
+        request.reply_credit = credit_after_wait;
+    }
     let state = match if is_behind { Attempt::Waiting } else { run(locked, &request) } {
         Attempt::Served(done) => return Arrival::Served(done),
         Attempt::NeedsCredit(bytes) => return Arrival::NeedsCredit(bytes),
-        Attempt::Waiting => WaiterState::Waiting,
+        Attempt::Waiting => {
+            request.reply_credit = credit_after_wait;
+            WaiterState::Waiting
+        }
         Attempt::Offloaded => WaiterState::Offloaded,
     };
     request.has_waited = true;

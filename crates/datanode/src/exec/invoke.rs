@@ -344,10 +344,8 @@ fn decline_read(node: &Node, call: &Call<'_>, reply: &mut Reply<'_>, start: usiz
     let flags = call.spec.flags;
     let bytes = reply.bytes_since(start);
     // PFCOUNT and commands such as SPUBLISH have had an effect, and their replies are tiny. A reply above the limit becomes an error.
-    // A blocked read would miss its entry if the stream is trimmed before the next attempt.
     if !flags.contains(Flags::READ)
         || flags.contains(Flags::MAY_REPLICATE)
-        || call.is_blocked
         || bytes > node.memory.read_reply_bytes_max()
         || call.routed_by == NOT_FORWARDED && node.clients.has_room_for_reply(bytes)
     {

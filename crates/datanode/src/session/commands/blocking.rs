@@ -125,7 +125,7 @@ async fn run(
         let turn_ms = match spec.run {
             _ if was_declined => 0,
             _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
-            // The owner says at once what `$` stands for, which its successor could not.
+            // The first poll returns at once with the ID that `$` stands for. A retry after a failover needs it.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
             _ => LONG_POLL_MS_MAX,
         };

@@ -283,20 +283,21 @@ impl Connection {
         }
         let class = if self.has_written { ReplyClass::Protected } else { ReplyClass::Ordinary };
         if let CreditState::New = request.state {
-            if self.socket.unsent_bytes() == 0
-                && let Some(reservation) = clients.reserve_small_credit(class, request.bytes)
-            {
-                request.state = CreditState::Reserved { _reservation: Some(reservation) };
-                return Poll::Ready(());
-            }
             let reserve = Box::pin(Arc::clone(clients).reserve_credit(class, request.bytes));
             request.state = CreditState::Waiting { reserve, has_lacked_room: false };
         }
         let CreditState::Waiting { reserve, has_lacked_room } = &mut request.state else {
             return Poll::Pending;
         };
-        *has_lacked_room |= !clients.can_reserve_credit(class, request.bytes);
-        let reservation = ready!(reserve.as_mut().poll(cx));
+        let has_read_all = self.socket.unsent_bytes() == 0;
+        let reservation = if has_read_all
+            && let Some(small) = clients.reserve_small_credit(class, request.bytes)
+        {
+            small
+        } else {
+            *has_lacked_room |= !clients.can_reserve_credit(class, request.bytes);
+            ready!(reserve.as_mut().poll(cx))
+        };
         // While memory is short, the connection does not read to the end of a long pipeline.
         if *has_lacked_room
             && self.has_written

@@ -74,7 +74,8 @@ impl ConnectionState {
             // The owner makes progress: the rest of a pipeline that it slows down must not time out.
             order.note_frame_progress(id, received_ms);
         }
-        let (commands_before, bytes_before) = (order.len(), self.replies.borrow().ready_bytes());
+        let commands_before = order.len();
+        let bytes_before = self.replies.borrow().ready_bytes();
         let mut index = 0;
         for result in response.results() {
             // The response has no results for the commands that were left out of the message.

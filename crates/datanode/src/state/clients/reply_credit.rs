@@ -124,7 +124,12 @@ impl Clients {
     /// Returns the share of the free room that the next request gets, in bytes.
     #[inline]
     pub(crate) fn credit_share(&self) -> usize {
-        let reserved = self.credit.reservations.iter().map(|it| it.bytes.load(Relaxed));
+        let reserved = self
+            .credit
+            .reservations
+            .iter()
+            .map(|it| it.bytes.load(Relaxed))
+            .chain([self.credit.small_bytes.load(Relaxed)]);
         let used_bytes =
             self.reply_bytes() + self.credit.booked_bytes.load(Relaxed) + reserved.sum::<u64>();
         (self.shared_room().saturating_sub(used_bytes) / SHARES) as usize
@@ -179,7 +184,7 @@ impl Clients {
 
     /// Returns the memory that the reserved replies may take. A buffer can grow by twice the size of its new reply.
     fn reserved_bytes(&self, class: ReplyClass) -> u64 {
-        2 * self.reservations(class).bytes.load(Relaxed)
+        2 * self.reservations(class).bytes.load(Relaxed) + self.credit.small_bytes.load(Relaxed)
     }
 
     /// Returns whether replies of `used_bytes` leave room for one more reply to a read. They may take a quarter of the buffers of clients.
