@@ -124,9 +124,9 @@ async fn run(
         }
         let turn_ms = match spec.run {
             _ if was_declined => 0,
-            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
-            // The first poll returns at once with the ID that `$` stands for. A retry after a failover needs it.
+            // The first poll returns at once with the ID that `$` stands for. A retry after a broken link or a failover needs it.
             Run::Blocking(BlockingSpec { pin: Some(_), .. }) if !has_run => 0,
+            _ if !shared.node.durability.replication.allows_retries() => TURN_MS,
             _ => LONG_POLL_MS_MAX,
         };
         let budget_ms = deadline.saturating_sub(now).min(turn_ms);

@@ -132,3 +132,15 @@ fn a_client_that_waits_for_a_list_goes_on_when_its_key_has_another_type_meanwhil
     client.call("RPUSH queue element").is(1);
     waiting.read().is(["queue", "element"]);
 }
+
+#[test]
+fn a_reader_of_new_entries_skips_none_when_its_link_breaks() {
+    let [a, b] = cluster::start();
+    let key = b.key();
+    let (mut blocked, _) = block(a, &[&format!("XREAD BLOCK 5000 STREAMS {key} $")]);
+    run_for(Duration::from_millis(20));
+    let trap = Trap::set(b, a, "1-0");
+    b.call(["XADD", &key, "1-0", "field", "value"]).is("1-0");
+    trap.wait().cut();
+    blocked.read().item(0).item(1).item(0).item(0).is("1-0");
+}
