@@ -198,7 +198,8 @@ impl<'n> Invocation<'n> {
         }
         let start = reply.position();
         let began = node.stats.calls.start_timer(spec, call.args);
-        if spec.is_write() {
+        let is_write = spec.is_write();
+        if is_write {
             reply.set_credit(call.reply_credit as usize);
         } else if !spec.is_short() || !spec.keys.is_single() {
             reply.limit(node.memory.read_reply_bytes_max());
@@ -215,8 +216,8 @@ impl<'n> Invocation<'n> {
         if reply.is_too_long() {
             outcome = Err(reply_too_large());
         }
-        if call.reply_credit != UNLIMITED_CREDIT
-            && !spec.is_write()
+        if !is_write
+            && call.reply_credit != UNLIMITED_CREDIT
             && reply.bytes_since(start) > call.reply_credit as usize
         {
             outcome = outcome.and_then(|()| decline_read(node, call, reply, start));
@@ -237,7 +238,7 @@ impl<'n> Invocation<'n> {
             }
             reply.error(&error);
         }
-        if !spec.is_write() || spec.runs_other_commands() {
+        if !is_write || spec.runs_other_commands() {
             node.stats.count_lookups(context.hits(), context.misses());
             self.report.lookups = Lookups::new(context.hits(), context.misses());
         }

@@ -424,6 +424,7 @@ impl ConnectionState {
     ///
     /// A connection with no queued command is exempt from the node-wide limit, because nothing would wake it to try again. Otherwise,
     /// its queued command ends by its deadline at the latest, and that wakes the connection.
+    #[inline(always)]
     pub(crate) fn has_room(
         &self,
         commands_max: usize,
