@@ -109,8 +109,8 @@ impl ConnectionLoop {
             return;
         }
         // Behind unread replies the input may hold any number of requests, so the limit for one request does not bound it.
-        let input_bytes =
-            if connection.has_room_for_replies() { connection.socket.input.capacity() } else { 0 };
+        let is_bounded = usage.unsent_bytes == 0 || connection.has_room_for_replies();
+        let input_bytes = if is_bounded { connection.socket.input.capacity() } else { 0 };
         usage.admitted_bytes = input_bytes
             + self.parser.memory_bytes()
             + self.dispatcher.transaction.queued_bytes()

@@ -31,7 +31,7 @@ const READ_AHEAD_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A larger buffer is freed instead of being lent again.
 const LENT_BUFFER_BYTES_MAX: usize = 256 * 1024;
 /// Unfinished data up to this size is copied when a buffer is returned; a connection with more keeps the buffer.
-const COPIED_REST_BYTES_MAX: usize = 8 * 1024;
+const COPIED_REST_BYTES_MAX: usize = READ_BYTES;
 /// How long a connection that this side closes may take to accept its last replies.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a lingering close waits for the kernel to send the last replies.
