@@ -7,7 +7,7 @@ use std::task::Context;
 
 use annulet_net::clock;
 
-use super::ConnectionLoop;
+use super::{ConnectionLoop, READ_AHEAD_BYTES_MAX};
 use crate::state::clients::admission::{SMALL_REQUEST_BYTES, Turn, TurnState};
 use crate::state::clients::buffers::BufferUsage;
 
@@ -109,8 +109,11 @@ impl ConnectionLoop {
             return;
         }
         // Behind unread replies the input may hold any number of requests, so the limit for one request does not bound it.
-        let is_bounded = usage.unsent_bytes == 0 || connection.has_room_for_replies();
-        let input_bytes = if is_bounded { connection.socket.input.capacity() } else { 0 };
+        let input_bytes = match connection.socket.input.capacity() {
+            bytes if connection.has_room_for_replies() => bytes,
+            bytes if usage.unsent_bytes == 0 => bytes.min(2 * READ_AHEAD_BYTES_MAX),
+            _ => 0,
+        };
         usage.admitted_bytes = input_bytes
             + self.parser.memory_bytes()
             + self.dispatcher.transaction.queued_bytes()

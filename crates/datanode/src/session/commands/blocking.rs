@@ -141,7 +141,7 @@ async fn run(
             WaitOutcome::NeedsCredit(bytes) => {
                 // A client that has hung up before still gets an element that is there already, if there is room for it.
                 (has_run, is_failing, is_declined) =
-                    (has_run || !shared.has_hung_up(), false, true);
+                    (has_run || spec.is_write() && !shared.has_hung_up(), false, true);
                 await_credit(shared, command, bytes, cancellation).await?;
                 retry.renew();
             }

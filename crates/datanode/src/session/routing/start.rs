@@ -90,10 +90,11 @@ pub(crate) fn run_or_queue(
 /// Returns the credit in bytes for a command whose reply goes straight to the socket.
 #[inline(always)]
 fn direct_credit(shared: &ConnectionState, spec: &Spec, slots: &[Slot]) -> u32 {
-    if spec.flags.contains(Flags::WRITE) && !spec.flags.contains(Flags::DELETE) {
+    let has = |flags| spec.flags.contains(flags);
+    if has(Flags::WRITE) && !has(Flags::DELETE) && !has(Flags::TRANSACTION_PARTS) {
         // A constant is cheaper. A write that needs more is declined early, and gets its full credit when it is retried.
         LARGE_REPLY_BYTES as u32
-    } else if spec.flags.contains(Flags::READ.and(Flags::FAST)) && spec.keys.is_single() {
+    } else if has(Flags::READ.and(Flags::FAST)) && spec.keys.is_single() {
         // The reply to a command such as GET shares a large value with the store.
         UNLIMITED_CREDIT
     } else {
