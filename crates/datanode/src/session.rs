@@ -443,7 +443,7 @@ impl ConnectionLoop {
                 || self.may_buffer(buffered_bytes, READ_AHEAD_BYTES_MAX))
     }
 
-    /// Returns after which time requests are read without a limit, or `None` unless they wait for the client to read replies.
+    /// Returns the time until requests are read without a limit. Returns `None` if no request waits for the client to read replies.
     ///
     /// Some clients read only after they have sent all of their requests. While memory is short, that is assumed only after a delay.
     #[inline]

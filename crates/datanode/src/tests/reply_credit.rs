@@ -254,7 +254,7 @@ async fn every_kind_of_large_read_waits_for_room_and_counts_once() {
             check(&mut other, &[(&format!("{write} {value}"), &format!("{reply}\r\n"))]).await;
         }
         let credit = take_all_credit(&member).await;
-        // The second read has to wait behind the first one, where a value is copied.
+        // The GET needs credit too, because a reply that waits behind another one is copied.
         check(&mut reader, &[(read, ""), ("GET {b}string", "")]).await;
         // Unlike a pop, a read still runs after this.
         reader.0.shutdown().await.expect("a socket");

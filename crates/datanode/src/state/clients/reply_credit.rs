@@ -100,8 +100,8 @@ impl Clients {
         &self.credit.reservations[class as usize]
     }
 
-    /// Returns the room in bytes that is given out in shares. It is only a quarter of what closes a client, because reply buffers grow by doubling,
-    /// and because allowances and reservations come on top of it.
+    /// Returns the room in bytes that is given out in shares. It is only a quarter of the limit at which clients are closed, because reply
+    /// buffers grow by doubling, and because allowances and reservations come on top of it.
     #[inline]
     fn shared_room(&self) -> u64 {
         let limit = |class| self.budget.limit(class);
@@ -115,7 +115,8 @@ impl Clients {
     }
 
     /// Returns the credit in bytes for a blocked command. It may hold that credit for hours, while new keys take most of the node's memory.
-    /// So it books none, and all clients share only 1/32 of their limit. Each gets at least 64 KiB, which its idle socket can take at once.
+    /// So the credit is not booked, and is small: all clients share 1/32 of the limit for protected replies. Each gets at least 64 KiB,
+    /// which an idle socket can take at once.
     pub(crate) fn blocked_credit(&self) -> usize {
         let room = self.budget.limit(BufferClass::ProtectedReplies) as usize / 32;
         (room / self.count().max(CLIENTS_MIN)).max(LARGE_REPLY_BYTES)
