@@ -279,7 +279,7 @@ impl Spill {
         self.lacks_candidates_below_bytes.store(below_bytes, SeqCst);
     }
 
-    /// Returns whether the store has something to write or to remove, and is worth trying.
+    /// Returns whether a flush has work to do, and need not wait after a failure.
     fn is_flush_due(&self) -> bool {
         let may_retry = || {
             self.write_error
@@ -287,7 +287,9 @@ impl Spill {
                 .as_ref()
                 .is_none_or(|(_, at_ms)| clock::boot_millis() >= at_ms + WRITE_RETRY_MS)
         };
-        (self.area.buffered_bytes() > 0 || self.area.has_pending_removals())
+        (self.area.buffered_bytes() > 0
+            || self.area.has_pending_removals()
+            || self.area.is_unwritable())
             && (!self.has_write_failed() || may_retry())
     }
 

@@ -26,6 +26,8 @@ use crate::value::{AnyCollection, Type};
 pub const SPILLED_VALUE_BYTES_MAX: u64 = 8 * 1024 * 1024;
 /// The most values that one flush removes from the store, so that writes do not wait behind a FLUSHALL.
 const REMOVALS_PER_FLUSH_MAX: usize = 2048;
+/// The size of the dummy value that tests an unwritable store. A nearly full disk may accept a smaller write, and still refuse a batch of values.
+const PROBE_BYTES: usize = 1024 * 1024;
 
 /// The spilled values of one keyspace: their store, and the changes that it has yet to get.
 pub struct SpillArea {
@@ -111,7 +113,8 @@ impl SpillArea {
         self.is_unwritable.load(Relaxed)
     }
 
-    /// Removes some dropped values from the store, and writes the write buffer to it. Waits for the disk.
+    /// Removes some dropped values from the store, and writes the write buffer to it. Waits for the disk. If the buffer is empty
+    /// and the store is [unwritable](Self::is_unwritable), writes a dummy value to test it.
     ///
     /// # Errors
     /// When the store is full or fails. The values stay in the write buffer, where they can be read.
@@ -179,11 +182,25 @@ impl SpillArea {
         let encode = |it: &BufferedValue| {
             Some(StoredValue { id: it.value.0.id, bytes: encode(it.pin.entry().ok()?.value()) })
         };
-        if batch.is_empty() {
-            Ok(())
-        } else {
+        if !batch.is_empty() {
             self.store.write(batch.iter().filter_map(encode).collect())
+        } else if self.is_unwritable() {
+            self.probe()
+        } else {
+            Ok(())
         }
+    }
+
+    /// Tests the store with a dummy value. A successful removal proves nothing, because removing an unknown id writes nothing.
+    fn probe(&self) -> io::Result<()> {
+        let id = self.next_id.fetch_add(1, Relaxed);
+        match self.store.write(vec![StoredValue { id, bytes: vec![0; PROBE_BYTES] }]) {
+            Ok(()) => lock(&self.dropped).push_back(id),
+            // A full store is not unwritable. The error would be reported until real values are written, and none may come.
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => {}
+            Err(error) => return Err(error),
+        }
+        self.remove_dropped()
     }
 
     /// Returns whether the value of an entry can be spilled. The fields of a hash must expire without a read from disk.

@@ -341,15 +341,19 @@ fn the_spiller_is_not_exhausted_while_the_ranks_of_its_candidates_fall() {
     }
 }
 
-/// A store whose removals fail while an error is set.
+/// A store whose writes or removals fail while an error is set.
 struct FaultyStore {
     store: MemoryValueStore,
+    write_error: Mutex<Option<io::ErrorKind>>,
     removal_error: Mutex<Option<io::ErrorKind>>,
 }
 
 impl ValueStore for FaultyStore {
     fn write(&self, values: Vec<StoredValue>) -> io::Result<()> {
-        self.store.write(values)
+        self.write_error
+            .lock()
+            .unwrap()
+            .map_or_else(|| self.store.write(values), |it| Err(it.into()))
     }
 
     fn read(&self, id: u64) -> io::Result<Vec<u8>> {
@@ -369,10 +373,36 @@ impl ValueStore for FaultyStore {
 }
 
 #[test]
+fn a_store_stays_unwritable_until_a_write_succeeds_or_finds_it_full_even_if_no_value_waits() {
+    for later_error in [None, Some(io::ErrorKind::StorageFull)] {
+        let store = Arc::new(FaultyStore {
+            store: MemoryValueStore::new(u64::MAX),
+            write_error: Mutex::new(Some(io::ErrorKind::Other)),
+            removal_error: Mutex::default(),
+        });
+        let area = SpillArea::new(store.clone(), 100);
+        let keyspace = keyspace().with_spill_area(Some(area.clone()));
+        let mut guard = keyspace.lock(slot());
+        let mut entries = guard.entries();
+        entries.put(DAWN, db(0), &key(0), &value(0, 1000), None);
+        entries.spill_all();
+        assert!(area.flush().is_err() && area.is_unwritable());
+        // This drops the value that waits, as an aborted migration does.
+        entries.put(DAWN, db(0), &key(0), b"short", None);
+        assert!(area.flush().is_err() && area.is_unwritable());
+        assert_eq!(area.buffered_bytes(), 0);
+        *store.write_error.lock().unwrap() = later_error;
+        assert!(area.flush().is_ok() && !area.is_unwritable());
+        assert_eq!(store.size_bytes(), 0);
+    }
+}
+
+#[test]
 fn a_failed_removal_is_repeated_unless_the_value_is_damaged() {
     for (error, is_damaged) in [(io::ErrorKind::InvalidData, true), (io::ErrorKind::Other, false)] {
         let store = Arc::new(FaultyStore {
             store: MemoryValueStore::new(u64::MAX),
+            write_error: Mutex::default(),
             removal_error: Mutex::new(Some(error)),
         });
         let area = SpillArea::new(store.clone(), 100);

@@ -91,6 +91,22 @@ fn fill_and_break(cluster: &mut Cluster, port: u16) {
     wait::until("a write has failed", WITHIN, || info(port, "spill_write_errors") > 0);
 }
 
+#[test]
+fn a_node_keeps_trying_its_failing_disk_when_it_has_nothing_to_spill() {
+    let mut cluster = Cluster::start_with(2, &[SMALL_MEMORY, LARGE_DISK]);
+    let [healthy, failing] = cluster.ports()[..] else { panic!("two nodes") };
+    break_disk(&mut cluster, failing, true);
+    each(healthy, 0..KEYS, set);
+    wait::until("a write has failed", WITHIN, || info(failing, "spill_write_errors") > 0);
+    assert_eq!(Client::connect(healthy).call(&["FLUSHALL"]), Value::ok());
+    let errors = info(failing, "spill_write_errors");
+    wait::until("more writes fail", WITHIN, || info(failing, "spill_write_errors") > errors + 2);
+    break_disk(&mut cluster, failing, false);
+    // The node accepts slots only after it has noticed the repair.
+    let mut drain = cluster.start_subcommand(&["drain", &address(healthy)]);
+    assert!(drain.wait_for_exit(2 * WITHIN).success());
+}
+
 /// Writes keys to unsharded database 1, stops its owner with SIGTERM, and checks them through `survivor`.
 fn assert_database_survives_sigterm(cluster: &mut Cluster, survivor: u16, keys: usize) {
     let owner = database_owner(cluster, 1);
