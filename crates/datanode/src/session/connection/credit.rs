@@ -108,8 +108,7 @@ impl ConnectionState {
     /// Returns the credit in bytes for a command on this node. Nothing is booked, so the caller must run a write or a script without
     /// a wait. A read gets only the allowance, and looks for more room when it has its reply.
     pub(crate) fn local_credit(&self, spec: &Spec, reply_index: Option<ReplyIndex>) -> u32 {
-        let is_read = !spec.is_write() && !spec.runs_other_commands();
-        let bytes = match is_read {
+        let bytes = match is_plain_read(spec) {
             true => self.unused_allowance().max(ALLOWANCE_BYTES_MIN),
             false => self.available_credit(1),
         };
@@ -308,6 +307,12 @@ impl Connection {
         request.state = CreditState::Reserved { _reservation: Some(reservation) };
         Poll::Ready(())
     }
+}
+
+/// Returns whether a command is neither a write, a script nor a transaction.
+#[inline]
+pub(crate) fn is_plain_read(spec: &Spec) -> bool {
+    !spec.is_write() && !spec.runs_other_commands()
 }
 
 /// Returns the error for a command whose client has left while a command waited for credit.

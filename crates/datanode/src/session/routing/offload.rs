@@ -9,6 +9,7 @@ use crate::exec::accounting::RequestArgs;
 use crate::exec::call::{NotRun, OwnedCall};
 use crate::peer::scripts;
 use crate::peer::wire::parse_request;
+use crate::session::connection::credit::is_plain_read;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::state::ConnectionState;
 use crate::state::clients::reply_credit::UNLIMITED_CREDIT;
@@ -43,10 +44,10 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
         // A script without keys can pop nothing.
         let may_pop = !command.slots.is_empty() && spec.may_pop();
         let mut booked = None;
-        call.reply_credit = match spec.is_write() || spec.runs_other_commands() {
+        call.reply_credit = match is_plain_read(spec) {
             _ if command.slots.is_empty() => UNLIMITED_CREDIT,
-            true => booked.insert(shared.book_for_task(command.reply_index, 1)).bytes,
-            false => shared.local_credit(spec, Some(command.reply_index)),
+            true => shared.local_credit(spec, Some(command.reply_index)),
+            false => booked.insert(shared.book_for_task(command.reply_index, 1)).bytes,
         };
         // A pop does not begin after its client has left, because the data would be lost.
         let has_left = || shared.is_abandoned() || shared.has_given_up();
