@@ -74,9 +74,9 @@ const WAITING_COMMANDS_MAX: usize = 1024;
 const WAITING_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// While a connection cannot start its next request, it reads ahead at most this many bytes of further requests.
 const READ_AHEAD_BYTES_MAX: usize = 1024 * 1024;
-/// How often a connection measures its memory again while its unsent replies share large values, for example with the store. Once the
-/// store drops such a value, the value's memory counts against this connection.
-const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a connection with unsent replies tries to write again, and measures its memory. Without that write, a slow reader would look
+/// stalled. The memory grows when the store drops a value that a reply shares with it.
+const UNSENT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A client that has read none of its replies for this many milliseconds probably wants to send all of its requests first.
 const READ_AHEAD_DELAY_MS: u64 = 500;
 /// A closing connection is dropped when its client has read nothing of the remaining replies for this long.
@@ -328,10 +328,12 @@ impl ConnectionLoop {
             let moved = Box::pin(tokio::time::timeout(delay, moved)).await;
             return moved.unwrap_or(Ok(IoOutcome::Progress));
         }
-        while self.connection.socket.is_sharing() {
+        while self.connection.socket.unsent_bytes() > 0 {
             let moved = std::future::poll_fn(|cx| self.poll_wait(cx, read));
-            if let Ok(moved) = tokio::time::timeout(MEASURE_INTERVAL, moved).await {
+            if let Ok(moved) = tokio::time::timeout(UNSENT_CHECK_INTERVAL, moved).await {
                 return moved;
+            } else if self.connection.socket.write_ready()? > 0 {
+                return Ok(IoOutcome::Progress);
             }
             self.measure();
         }

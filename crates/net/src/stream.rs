@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::tcp::{DetachedTcpStream, TcpStream};
+use crate::tcp::{self, DetachedTcpStream, TcpStream};
 use crate::tls::TlsSession;
 
 /// A TCP connection with or without TLS; see [`TlsContext`](crate::tls::TlsContext).
@@ -43,19 +43,17 @@ impl Stream {
     /// `WouldBlock` when it takes nothing; others when the connection is broken.
     #[inline]
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match &mut self.tls {
-            None => self.tcp.try_write(bytes),
-            Some(tls) => tls.try_write(&mut self.tcp, &[IoSlice::new(bytes)]),
-        }
+        self.try_write_vectored(&[IoSlice::new(bytes)])
     }
 
     /// Writes as much of several buffers as the kernel takes at once.
     ///
     /// # Errors
     /// `WouldBlock` when it takes nothing; others when the connection is broken.
+    #[inline]
     pub fn try_write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         match &mut self.tls {
-            None => self.tcp.try_write_vectored(parts),
+            None => tcp::try_write(&self.tcp, parts),
             Some(tls) => tls.try_write(&mut self.tcp, parts),
         }
     }

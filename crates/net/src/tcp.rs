@@ -13,6 +13,7 @@ use self::real as system;
 #[cfg(annulet_sim)]
 use self::sim as system;
 
+pub(crate) use self::system::try_write;
 pub use self::system::{
     DetachedTcpStream, ReservedPort, TcpListener, TcpStream, all_sent, descriptor, is_loopback,
     is_read_closed, limit_unsent, reserve, tune,

@@ -273,3 +273,29 @@ fn clients_that_stream_large_writes_and_reads_are_not_closed_for_their_requests(
     });
     assert_eq!(info(port, "evicted_clients"), 0);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_client_that_reads_slowly_outlasts_one_that_reads_nothing() {
+    const VALUE_BYTES: usize = 20_000_000;
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    limit_buffers(&cluster, 32 * MIB);
+    let [slow, _silent] = ["slow", "silent"].map(|key| {
+        let mut client = Client::connect(port);
+        let length = client.call(&["SETRANGE", key, &(VALUE_BYTES - 1).to_string(), "v"]);
+        assert_eq!(length, Value::Integer(VALUE_BYTES as i64));
+        client.send(&request(&["GET", key])).expect("the request is sent");
+        client.socket().peek(&mut [0]).expect("the reply begins");
+        client
+    });
+    let mut socket = slow.socket();
+    let mut missing_bytes = format!("${VALUE_BYTES}\r\n").len() + VALUE_BYTES + 2;
+    wait::until("a client is closed", Duration::from_secs(60), || {
+        // This is at most 160 KB per second, so the socket buffers of the kernel could hide it for five seconds.
+        std::thread::sleep(Duration::from_millis(200));
+        missing_bytes -= socket.read(&mut [0; 32_000]).expect("a part of the reply");
+        info(port, "evicted_clients") > 0
+    });
+    socket.read_exact(&mut vec![0; missing_bytes]).expect("the rest of the reply");
+}

@@ -151,11 +151,6 @@ impl Socket {
         self.output.capacity() + self.output_queue.memory_bytes()
     }
 
-    /// Whether [`output_memory_bytes`](Self::output_memory_bytes) may grow without a read or a write.
-    pub(crate) fn is_sharing(&self) -> bool {
-        self.output_queue.is_shared()
-    }
-
     /// Makes the next read no longer than a first read, unless more of the current argument is missing.
     pub(crate) fn shorten_next_read(&mut self) {
         self.reads_more = false;

@@ -137,6 +137,18 @@ pub fn limit_unsent(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes as much as the kernel takes at once, even if the runtime has not seen the connection become writable. The kernel
+/// signals that only when a third of its buffer is free, which can be megabytes.
+#[inline]
+pub(crate) fn try_write(stream: &TcpStream, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+    let socket = socket2::SockRef::from(stream);
+    match parts {
+        // `send` is cheaper than `sendmsg`.
+        [bytes] => socket.send(bytes),
+        _ => socket.send_vectored(parts),
+    }
+}
+
 /// Waits until the kernel has sent everything that was written to a connection that is about to be closed. On other
 /// systems than Linux it waits only until the connection is writable.
 ///

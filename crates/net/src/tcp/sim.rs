@@ -68,6 +68,11 @@ pub fn limit_unsent(_stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes as much as fits of the first part that is not empty. The caller has to repeat the call for the rest.
+pub(crate) fn try_write(stream: &TcpStream, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
+    parts.iter().find(|part| !part.is_empty()).map_or(Ok(0), |part| stream.try_write(part))
+}
+
 /// Is ready at once: a simulated host sends what is written without delay.
 ///
 /// # Errors
@@ -161,14 +166,6 @@ impl TcpStream {
         ready!(sim::poll_running(cx));
         ready!(trap::poll_released(inbound, cx));
         inbound.poll_delivered(cx).map(|()| trap::check_open(inbound))
-    }
-
-    /// Writes as much as fits of the first part that is not empty. The caller has to repeat the call for the rest.
-    ///
-    /// # Errors
-    /// `WouldBlock` when nothing fits; others when the connection is broken.
-    pub fn try_write_vectored(&self, parts: &[io::IoSlice<'_>]) -> io::Result<usize> {
-        parts.iter().find(|part| !part.is_empty()).map_or(Ok(0), |part| self.try_write(part))
     }
 
     /// Returns the address of this side.

@@ -164,11 +164,9 @@ impl Write for SyncAdapter<'_, '_> {
     }
 
     fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
-        match (&mut self.cx, parts) {
-            // `send` is cheaper than `writev`.
-            (None, [bytes]) => self.tcp.try_write(bytes),
-            (None, _) => self.tcp.try_write_vectored(parts),
-            (Some(cx), _) => from_poll(Pin::new(&mut *self.tcp).poll_write_vectored(cx, parts)),
+        match &mut self.cx {
+            None => crate::tcp::try_write(self.tcp, parts),
+            Some(cx) => from_poll(Pin::new(&mut *self.tcp).poll_write_vectored(cx, parts)),
         }
     }
 

@@ -73,11 +73,6 @@ impl OutputQueue {
         held.sum::<usize>() + self.sent_bytes
     }
 
-    /// Whether the backlog has values that other holders may drop, after which they count in full.
-    pub(super) fn is_shared(&self) -> bool {
-        self.shared > 0
-    }
-
     /// Moves the content of `output` to the backlog.
     pub(super) fn take(&mut self, output: &mut BytesMut) {
         self.bytes += output.len();
