@@ -279,6 +279,7 @@ impl Clients {
     pub(crate) fn reopen(&self) {
         self.open.lock().closing = false;
         self.closes_consumers.store(false, Ordering::SeqCst);
+        self.credit.are_waits_cancelled.store(false, Ordering::Relaxed);
     }
 
     /// Wakes the tasks of all connections, so that they see a changed setting.

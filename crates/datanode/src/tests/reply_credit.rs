@@ -8,6 +8,7 @@ use super::offload::{check, take_all_threads, with_sets_and};
 use super::*;
 use crate::state::clients::reply_credit::{CreditReservation, LARGE_REPLY_BYTES, ReplyClass};
 use crate::state::slots::busy::CHECKOUT_THREADS_MAX;
+use crate::tasks::drain::shutdown;
 
 const POP_SCRIPT: &str = "return(redis.call('LPOP',KEYS[1]))";
 
@@ -143,6 +144,24 @@ async fn a_pop_that_waits_for_room_runs_only_if_its_client_is_still_there() {
     }
     patient.receives(bulk(&job).as_bytes()).await;
     check(&mut patient, &[("LLEN b", ":1\r\n")]).await;
+}
+
+#[tokio::test]
+async fn a_pop_that_waits_for_room_fails_before_its_node_stops() {
+    let member = member_in_a_small_container();
+    let mut poppers = [Wire::to(&member.client).await, Wire::to(&member.client).await];
+    check(&mut poppers[0], &[(&format!("RPUSH b {}", large_job()), ":1\r\n")]).await;
+    let credit = take_all_credit(&member).await;
+    check(&mut poppers[0], &[("LPOP b", "")]).await;
+    check(&mut poppers[1], &[(&format!("EVAL {POP_SCRIPT} 1 b"), "")]).await;
+    until_queued(&member, 2).await;
+    shutdown::close_clients(&member.node, Duration::ZERO).await;
+    // The process may end at any moment now, so a job that is popped may never be sent.
+    until_queued(&member, 0).await;
+    drop(credit);
+    for popper in &mut poppers {
+        assert!(popper.line().await.starts_with("-TRYAGAIN "));
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use annulet_commands::Spec;
 use annulet_resp::Error;
@@ -209,7 +209,7 @@ impl ConnectionState {
     /// command's reply next. The connection's loop runs again when the reservation has been made.
     ///
     /// # Errors
-    /// Fails if the client has left during the wait. The command should not run then, because what it pops would be lost.
+    /// Fails if the connection [has given up](Self::has_given_up). The command should not run then, because what it pops would be lost.
     pub(crate) fn claim_credit(
         &self,
         reply_index: ReplyIndex,
@@ -245,16 +245,16 @@ impl ConnectionState {
         Ok(fits)
     }
 
-    /// Returns whether the client has closed its sending side while a command waited for credit and a write was unanswered. It
-    /// has probably timed out then.
+    /// Returns whether a wait for credit was given up while a write was unanswered. Either the node is about to stop, or the client
+    /// has closed its sending side, probably after a timeout.
     #[inline]
     pub(crate) fn has_given_up(&self) -> bool {
         self.closing.has_given_up.get()
     }
 
-    /// Fails if the client [has given up](Self::has_given_up).
+    /// Fails if the connection [has given up](Self::has_given_up).
     pub(crate) fn check_client(&self) -> Result<(), Error> {
-        if self.has_given_up() { Err(client_has_left()) } else { Ok(()) }
+        if self.has_given_up() { Err(wait_given_up()) } else { Ok(()) }
     }
 
     /// Returns whether the connection has or awaits a reservation.
@@ -292,19 +292,23 @@ impl Connection {
         let reservation = if has_read_all
             && let Some(small) = clients.reserve_small_credit(class, request.bytes)
         {
-            small
+            Some(small)
         } else {
             *has_lacked_room |= !clients.can_reserve_credit(class, request.bytes);
-            ready!(reserve.as_mut().poll(cx))
+            match reserve.as_mut().poll(cx) {
+                Poll::Ready(reservation) => Some(reservation),
+                Poll::Pending if self.has_written && clients.are_credit_waits_cancelled() => None,
+                Poll::Pending => return Poll::Pending,
+            }
         };
         // While memory is short, the connection does not read to the end of a long pipeline.
-        if *has_lacked_room
+        let has_left = *has_lacked_room
             && self.has_written
-            && (self.shared.has_hung_up() || self.socket.is_read_closed())
-        {
+            && (self.shared.has_hung_up() || self.socket.is_read_closed());
+        if has_left || reservation.is_none() {
             self.shared.closing.has_given_up.set(true);
         }
-        request.state = CreditState::Reserved { _reservation: Some(reservation) };
+        request.state = CreditState::Reserved { _reservation: reservation };
         Poll::Ready(())
     }
 }
@@ -315,8 +319,8 @@ pub(crate) fn is_plain_read(spec: &Spec) -> bool {
     !spec.is_write() && !spec.runs_other_commands()
 }
 
-/// Returns the error for a command whose client has left while a command waited for credit.
-pub(crate) fn client_has_left() -> Error {
-    let reason = "The client closed its side of the connection while the command waited for memory. Send it again, and read the reply before you close".to_owned();
+/// Returns the error for the commands of a connection that has given up a wait for credit.
+pub(crate) fn wait_given_up() -> Error {
+    let reason = "The command was waiting for memory when the node stopped or the client closed its side of the connection. Send it again, and read the reply before you close".to_owned();
     Error::TryAgain { reason }
 }

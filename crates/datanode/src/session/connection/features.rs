@@ -184,7 +184,7 @@ pub(super) struct ClosingState {
     /// True once the client has closed its sending side. Commands such as BLPOP no longer block after that, because their replies
     /// might never be read.
     pub(super) has_hung_up: Cell<bool>,
-    /// True if the client has closed its sending side while a command waited for [credit](super::credit). Its remaining commands then fail.
+    /// True if a wait for [credit](super::credit) was given up, because the client has left or the node stops. The remaining commands then fail.
     pub(super) has_given_up: Cell<bool>,
     /// True once the connection has ended. Commands that still run need no reply.
     pub(super) is_abandoned: Cell<bool>,

@@ -9,7 +9,7 @@ use annulet_net::clock;
 use annulet_resp::Error;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
-use crate::session::connection::credit::client_has_left;
+use crate::session::connection::credit::wait_given_up;
 use crate::session::connection::features::SplitWaits;
 use crate::session::connection::order::PendingCommand;
 use crate::session::connection::replies::ReplyIndex;
@@ -161,5 +161,5 @@ pub(crate) async fn wait_for_credit(
         // Nothing wakes this task when a shortage of memory ends.
         let _ = tokio::time::timeout(SHORTAGE_CHECK_INTERVAL, wait_for_replies(shared)).await;
     }
-    Err(client_has_left())
+    Err(wait_given_up())
 }

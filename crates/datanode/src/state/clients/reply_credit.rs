@@ -10,8 +10,8 @@
 //! Nothing is published through the counters, so all accesses are relaxed.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use tokio::sync::Mutex;
@@ -54,6 +54,8 @@ pub(super) struct CreditPool {
     reservations: [Reservations; 2],
     /// The bytes of the [small reservations](Clients::reserve_small_credit).
     small_bytes: AtomicU64,
+    /// Whether the waits of writes [are cancelled](Clients::cancel_credit_waits).
+    pub(super) are_waits_cancelled: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -94,6 +96,17 @@ impl Clients {
     /// Returns the number of clients that wait for a reservation.
     pub(crate) fn waiting_for_credit(&self) -> u64 {
         self.credit.waiting.load(Relaxed)
+    }
+
+    /// Makes writes fail instead of waiting for a reservation, until the node [reopens](Self::reopen).
+    pub(crate) fn cancel_credit_waits(&self) {
+        // A connection that has missed the flag sees it after the wake-up.
+        self.credit.are_waits_cancelled.store(true, Relaxed);
+        self.wake_all();
+    }
+
+    pub(crate) fn are_credit_waits_cancelled(&self) -> bool {
+        self.credit.are_waits_cancelled.load(Relaxed)
     }
 
     fn reservations(&self, class: ReplyClass) -> &Reservations {

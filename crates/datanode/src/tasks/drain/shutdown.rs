@@ -19,6 +19,8 @@ use crate::state::lifecycle::{ClientPortState, DrainState};
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
 const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+/// Writes that wait for room for their replies fail this long before the time for clients ends. A job that was popped later might not be sent.
+const LAST_WRITE_MARGIN: Duration = Duration::from_millis(500);
 /// How long other connections stay open after those with blocking commands were closed.
 pub(crate) const CONSUMER_GRACE: Duration = Duration::from_secs(1);
 /// How long a connection may take to reach the end of a pipeline before it is closed in the middle of one.
@@ -161,7 +163,9 @@ pub(crate) async fn close_clients(node: &Node, timeout: Duration) {
     node.clients.stop_all();
     until_none(PIPELINE_GRACE.min(timeout / 2), || node.clients.count_serving()).await;
     node.clients.close_all();
-    until_none(timeout, || node.clients.count()).await;
+    until_none(timeout.saturating_sub(LAST_WRITE_MARGIN), || node.clients.count()).await;
+    node.clients.cancel_credit_waits();
+    until_none(timeout.min(LAST_WRITE_MARGIN), || node.clients.count()).await;
     let _ = tokio::time::timeout(timeout, node.pubsub.broker.flushed()).await;
     node.lifecycle.client_ports.send_replace(ClientPortState::Closed);
 }
