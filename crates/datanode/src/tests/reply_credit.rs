@@ -162,6 +162,10 @@ async fn a_pop_that_waits_for_room_fails_before_its_node_stops() {
     for popper in &mut poppers {
         assert!(popper.line().await.starts_with("-TRYAGAIN "));
     }
+    let keys = member.node.slots.keyspace().lock(Slot::of_key(b"b")).entries().total_len();
+    assert_eq!(keys, 1, "the job is still there");
+    member.node.clients.reopen();
+    assert!(!member.node.clients.are_credit_waits_cancelled());
 }
 
 #[tokio::test]

@@ -321,6 +321,6 @@ pub(crate) fn is_plain_read(spec: &Spec) -> bool {
 
 /// Returns the error for the commands of a connection that has given up a wait for credit.
 pub(crate) fn wait_given_up() -> Error {
-    let reason = "The command was waiting for memory when the node stopped or the client closed its side of the connection. Send it again, and read the reply before you close".to_owned();
+    let reason = "This command or an earlier one was waiting for memory when the node began to stop, or when the client closed its side of the connection. Send it again, and read the reply before you close".to_owned();
     Error::TryAgain { reason }
 }

@@ -85,7 +85,7 @@ pub(super) fn resume_local(shared: &ConnectionState) {
 /// Returns whether a queued command that needs a credit of `bytes` may be tried again.
 ///
 /// # Errors
-/// Fails if the client has left during the wait.
+/// Fails if the connection [has given up](ConnectionState::has_given_up).
 pub(super) fn has_credit(
     shared: &ConnectionState,
     reply_index: ReplyIndex,
@@ -147,7 +147,7 @@ pub(super) async fn wait_for_window<'a>(
 /// Waits until a declined command that runs as a task has its [credit](ConnectionState::claim_credit) of `bytes`, or until it `is_urgent`.
 ///
 /// # Errors
-/// Fails if the client has left meanwhile.
+/// Fails if the connection has ended or [has given up](ConnectionState::has_given_up).
 pub(crate) async fn wait_for_credit(
     shared: &ConnectionState,
     reply_index: ReplyIndex,

@@ -241,7 +241,7 @@ impl Executor<Rc<PeerLink>> for LocalExecutor<'_> {
 /// did not run before.
 ///
 /// # Errors
-/// Fails if the client has left while this command or an earlier one waited for credit.
+/// Fails if the connection [has given up](ConnectionState::has_given_up) the wait of this command or of an earlier one.
 fn apply_backpressure(
     shared: &ConnectionState,
     slot: Slot,

@@ -49,7 +49,7 @@ async fn run(shared: &ConnectionState, command: &PendingCommand) -> Result<(), N
             true => shared.local_credit(spec, Some(command.reply_index)),
             false => booked.insert(shared.book_for_task(command.reply_index, 1)).bytes,
         };
-        // A pop does not begin after its client has left, because the data would be lost.
+        // A pop does not begin if its connection has ended or has given up, because the data would be lost.
         let has_left = || shared.is_abandoned() || shared.has_given_up();
         let deadline = || if may_pop && has_left() { 0 } else { u64::MAX };
         scripts::fetch_and_offload(&shared.node, call, command.slots.clone(), deadline).await

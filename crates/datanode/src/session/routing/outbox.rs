@@ -147,7 +147,7 @@ fn send(&OutgoingFrame { ref connection, id }: &OutgoingFrame, now_ms: u64, buff
     if connection.has_given_up() {
         // The commands return to their queues, where they fail.
         drop(order);
-        connection.answered(id, LinkResponse::Unsent("its client has left"));
+        connection.answered(id, LinkResponse::Unsent("its connection is ending"));
         return;
     }
     frame.timed_since_ms = frame.only_reads.then_some(now_ms);

@@ -19,7 +19,8 @@ use crate::state::lifecycle::{ClientPortState, DrainState};
 const GRACE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long clients may take to read their last replies, if `drain_timeout_s` is shorter.
 const CLOSE_TIMEOUT_MIN: Duration = Duration::from_secs(10);
-/// Writes that wait for room for their replies fail this long before the time for clients ends. A job that was popped later might not be sent.
+/// Writes that still wait for room for their replies fail this long before the node stops waiting for its clients. A job that was popped
+/// later might never be sent. In a restart, that wait is no longer than this margin, so the writes fail at once.
 const LAST_WRITE_MARGIN: Duration = Duration::from_millis(500);
 /// How long other connections stay open after those with blocking commands were closed.
 pub(crate) const CONSUMER_GRACE: Duration = Duration::from_secs(1);
