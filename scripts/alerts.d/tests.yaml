@@ -475,19 +475,24 @@ tests:
           - exp_labels: {severity: warning, job: annulet, instance: a}
             exp_annotations: {summary: "a keeps dropping pub/sub messages.", runbook: "docs/runbook.md#annuletmessageslost"}
 
-  - name: "AnnuletCrossSlotErrors: a burst, then steady errors"
+  - name: "AnnuletShardingRefusals: a single refusal, and one before the first scrape"
     interval: 1m
     input_series:
-      - {series: 'redis_errors_total{job="annulet",instance="a",err="CROSSSLOT"}', values: 0 50x19 60+10x20}
-      - {series: 'redis_errors_total{job="annulet",instance="b",err="ERR"}', values: 0+10x40}
+      - {series: 'annulet_sharding_refusals_total{job="annulet",instance="a"}', values: 0x4 1x60}
+      - {series: 'annulet_sharding_refusals_total{job="annulet",instance="b"}', values: _x30 1x30}
     alert_rule_test:
-      - {eval_time: 4m, alertname: AnnuletCrossSlotErrors, exp_alerts: []}
-      - {eval_time: 15m, alertname: AnnuletCrossSlotErrors, exp_alerts: []}
-      - eval_time: 35m
-        alertname: AnnuletCrossSlotErrors
+      - {eval_time: 4m, alertname: AnnuletShardingRefusals, exp_alerts: []}
+      - eval_time: 6m
+        alertname: AnnuletShardingRefusals
         exp_alerts:
-          - exp_labels: {severity: warning, job: annulet, instance: a, err: CROSSSLOT}
-            exp_annotations: {summary: "Clients of a get CROSSSLOT errors.", runbook: "docs/runbook.md#annuletcrosssloterrors"}
+          - exp_labels: {severity: warning, job: annulet, instance: a}
+            exp_annotations: {summary: "a refused a command because its database is sharded.", runbook: "docs/runbook.md#annuletshardingrefusals"}
+      - {eval_time: 16m, alertname: AnnuletShardingRefusals, exp_alerts: []}
+      - eval_time: 31m
+        alertname: AnnuletShardingRefusals
+        exp_alerts:
+          - exp_labels: {severity: warning, job: annulet, instance: b}
+            exp_annotations: {summary: "b refused a command because its database is sharded.", runbook: "docs/runbook.md#annuletshardingrefusals"}
 
   - name: "AnnuletCertificateExpiring: until the renewal, and never without TLS"
     interval: 1m

@@ -220,13 +220,16 @@ groups:
           summary: "{{ $labels.instance }} keeps dropping pub/sub messages."
           runbook: docs/runbook.md#annuletmessageslost
 
-      - alert: AnnuletCrossSlotErrors
-        expr: rate(redis_errors_total{job="annulet",err="CROSSSLOT"}[5m]) > 0
-        for: 10m
+      # One refusal is enough, because a worker may exit after it. increase() would miss a refusal before the first scrape.
+      - alert: AnnuletShardingRefusals
+        expr: |
+          last_over_time(annulet_sharding_refusals_total{job="annulet"}[5m]) > 0
+          unless last_over_time(annulet_sharding_refusals_total{job="annulet"}[5m])
+            == last_over_time(annulet_sharding_refusals_total{job="annulet"}[1h] offset 10m)
         labels: {severity: warning}
         annotations:
-          summary: "Clients of {{ $labels.instance }} get CROSSSLOT errors."
-          runbook: docs/runbook.md#annuletcrosssloterrors
+          summary: "{{ $labels.instance }} refused a command because its database is sharded."
+          runbook: docs/runbook.md#annuletshardingrefusals
 
       - alert: AnnuletCertificateExpiring
         expr: (annulet_tls_certificate_expiry_seconds{job="annulet"} > 0) - time() < 7 * 86400

@@ -132,6 +132,26 @@ fn status_names_a_refused_command_and_its_client_even_if_a_remote_script_catches
 }
 
 #[test]
+fn the_first_refusal_in_each_database_is_logged_and_all_are_counted() {
+    let mut cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    assert!(cluster.annulet(&["shard", "2"]).status.success());
+    let requests = "CLIENT SETNAME app, EVAL redis.pcall('scan',0) 0, RENAME a b, SELECT 1, RENAME a b, SELECT 2, RENAME a b";
+    send(&mut Client::connect(port), requests);
+    assert_eq!(info(port, "annulet_sharding_refusals"), 3);
+    let log = wait::until_some("the last refusal is logged", PATIENCE, || {
+        Some(cluster.node(port).log()).filter(|log| log.contains("annulet unshard 2"))
+    });
+    let lines: Vec<_> = log.lines().filter(|line| line.contains("was refused")).collect();
+    assert_eq!(lines.len(), 2, "{log}");
+    for (line, (command, db)) in lines.iter().zip([("SCAN in EVAL", 0), ("RENAME", 2)]) {
+        let cause = format!("{command} was refused because database {db} is sharded (client 127.");
+        let remedy = format!("name=app); run \"annulet unshard {db}\"");
+        assert!(["WARN", &cause, &remedy].iter().all(|part| line.contains(part)), "{line}");
+    }
+}
+
+#[test]
 fn split_transactions_are_counted_once_and_are_no_warning() {
     let cluster = Cluster::start(2);
     for port in cluster.ports() {

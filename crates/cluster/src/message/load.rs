@@ -215,3 +215,13 @@ pub struct ShardingRefusal {
     /// Seconds since the command was refused.
     pub seconds_ago: u64,
 }
+
+impl ShardingRefusal {
+    /// Returns what the user can do about the refusal.
+    pub fn remedy(&self) -> String {
+        format!(
+            "run \"annulet unshard {}\", which keeps the keys, or name all keys and give them one {{hash tag}}",
+            self.db
+        )
+    }
+}

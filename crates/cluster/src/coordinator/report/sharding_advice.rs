@@ -21,11 +21,11 @@ pub(super) fn sharding_warnings(cluster: &Cluster) -> Vec<String> {
     let warning = |db: u8| {
         let refusals = refusals.iter().filter(|it| it.db == db);
         let count = refusals.clone().map(|it| it.count).fold(0, u64::saturating_add);
-        let ShardingRefusal { command, client, seconds_ago, .. } =
+        let latest @ ShardingRefusal { command, client, seconds_ago, .. } =
             refusals.min_by_key(|it| it.seconds_ago)?;
         Some(format!(
-            "{command} was refused {seconds_ago} s ago because database {db} is sharded (client {client}; refused requests: {count}); \
-             use an unsharded database (\"annulet unshard {db}\" switches this one), or name all keys and give them one {{hash tag}}"
+            "{command} was refused {seconds_ago} s ago because database {db} is sharded (client {client}; refused requests: {count}); {}",
+            latest.remedy()
         ))
     };
     let sharded = cluster.settings.sharded_databases();

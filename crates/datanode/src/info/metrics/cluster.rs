@@ -150,6 +150,11 @@ pub(super) const ANNULET: &[MetricRow] = &[
     ),
     MetricRow::counter("annulet_split_transactions", |it| get(&it.node.stats.split_transactions))
         .exported("annulet_split_transactions_total", "Transactions with keys in several slots"),
+    MetricRow::counter("annulet_sharding_refusals", |it| get(&it.node.stats.sharding_refusals.total))
+        .exported(
+            "annulet_sharding_refusals_total",
+            "Requests with a command that was refused because its database is sharded",
+        ),
     MetricRow::counter("annulet_coalesced_reads", |it| get(&it.node.stats.coalesced_reads))
         .exported(
             "annulet_coalesced_reads_total",

@@ -1,4 +1,7 @@
-//! Remembers the latest command that was refused because its database is sharded, for `annulet status` (docs/decisions/0091).
+//! Records the commands that were refused because their database is sharded, for the log, the metrics and `annulet status`
+//! (docs/decisions/0091).
+
+use std::sync::atomic::AtomicU64;
 
 use annulet_cluster::message::ShardingRefusal;
 use annulet_commands::Session;
@@ -25,17 +28,31 @@ impl RefusalRecord {
 
 /// The latest refusal of each database. Times are boot milliseconds.
 #[derive(Debug, Default)]
-pub(crate) struct ShardingRefusals(Mutex<[Option<RefusalRecord>; DATABASES as usize]>);
+pub(crate) struct ShardingRefusals {
+    latest: Mutex<[Option<RefusalRecord>; DATABASES as usize]>,
+    /// The number of requests with a refused command since the start.
+    pub(crate) total: AtomicU64,
+}
 
 impl ShardingRefusals {
-    /// Records a refused command. `session` is `None` if the client has disconnected.
+    /// Records a refused command, and logs it unless its database has a recent refusal. `session` is `None` if the client has
+    /// disconnected.
     pub(crate) fn add(&self, db: u8, command: String, session: Option<&Session>, now_ms: u64) {
         let client = session.map_or_else(|| "disconnected".to_owned(), describe_client);
-        if let Some(record) = self.0.lock().get_mut(usize::from(db)) {
-            let previous = record.take().filter(|it| it.recent_age(now_ms).is_some());
-            let count = previous.map_or(0, |it| it.refusal.count) + 1;
-            let refusal = ShardingRefusal { db, command, client, count, seconds_ago: 0 };
-            *record = Some(RefusalRecord { at_ms: now_ms, refusal });
+        let mut latest = self.latest.lock();
+        let Some(record) = latest.get_mut(usize::from(db)) else { return };
+        super::add(&self.total, 1);
+        let previous = record.take().filter(|it| it.recent_age(now_ms).is_some());
+        let count = previous.map_or(0, |it| it.refusal.count) + 1;
+        let refusal = ShardingRefusal { db, command, client, count, seconds_ago: 0 };
+        let first = (count == 1).then(|| refusal.clone());
+        *record = Some(RefusalRecord { at_ms: now_ms, refusal });
+        drop(latest);
+        if let Some(refusal @ ShardingRefusal { command, client, .. }) = &first {
+            tracing::warn!(
+                "{command} was refused because database {db} is sharded (client {client}); {}",
+                refusal.remedy()
+            );
         }
     }
 
@@ -44,12 +61,12 @@ impl ShardingRefusals {
         let aged = |it: &RefusalRecord| {
             Some(ShardingRefusal { seconds_ago: it.recent_age(now_ms)?, ..it.refusal.clone() })
         };
-        self.0.lock().iter().flatten().filter_map(aged).collect()
+        self.latest.lock().iter().flatten().filter_map(aged).collect()
     }
 
-    /// Forgets all refusals.
+    /// Forgets the latest refusals.
     pub(super) fn reset(&self) {
-        self.0.lock().fill_with(|| None);
+        self.latest.lock().fill_with(|| None);
     }
 }
 
