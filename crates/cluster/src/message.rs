@@ -420,6 +420,8 @@ pub enum ToNode {
         /// The members to which no client should be sent, because they have failed, cannot serve or are still loading.
         /// The list is empty for a node without a Sentinel port, until the cluster has had a Sentinel client.
         unavailable: Vec<NodeId>,
+        /// The unsharded database that the node's `-OOM` errors advise to shard, because other nodes have room for it.
+        database_to_shard: Option<u8>,
     },
     /// `LEAVING`: answer to LEAVE, also sent when an administrator has asked for the drain.
     Leaving {

@@ -34,6 +34,7 @@ mod load;
 mod locked_slots;
 pub(crate) mod mode_switch;
 pub(crate) mod offload;
+mod oom_advice;
 pub(crate) mod read_leases;
 mod recall;
 pub(crate) mod run;

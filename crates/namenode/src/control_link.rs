@@ -64,7 +64,7 @@ async fn write(
                     continue;
                 }
                 // No heartbeat has this number.
-                event_loop::frame(&ToNode::Grant { sequence: 0, problem: None, suspects: Vec::new(), unavailable: Vec::new() })
+                event_loop::frame(&ToNode::Grant { sequence: 0, problem: None, suspects: Vec::new(), unavailable: Vec::new(), database_to_shard: None })
             }
         };
         writer.buffer_mut().extend_from_slice(&frame);

@@ -93,6 +93,54 @@ fn oom_errors_count_at_the_full_node_and_not_at_the_node_that_forwards_them() {
     assert!(!warnings.contains(&format!("{} was full", address(forwarder))), "{warnings}");
 }
 
+#[test]
+fn oom_errors_name_the_database_to_shard_while_another_node_has_room() {
+    const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+    let cluster = Cluster::start(2);
+    let mut ports = cluster.ports();
+    let mut cache = Client::connect(unsharded(ports[0]));
+    let value = "x".repeat(50_000);
+    assert!((0..400).all(|_| !cache.call(&["RPUSH", "list", &value]).is_error()));
+    ports.sort_by_key(|&port| info(port, "used_memory"));
+    let mut queued = Client::connect(unsharded(ports[0]));
+    send(&mut queued, "MULTI, SET k v");
+    assert_eq!(cache.call(&["CONFIG", "SET", "maxmemory", "16mb"]), Value::ok());
+    wait::until("the error has advice", PATIENCE, || {
+        let reply = cache.call(&["SET", "k", "v"]);
+        reply.is_error() && reply.text().contains("annulet shard 1")
+    });
+    wait_for_status(&cluster, "ago); other nodes have room, so if database 1 is a cache");
+
+    let assert_advises = |reply: &Value, prefix: &str| {
+        let text = reply.text();
+        assert!(text.starts_with(&format!("{prefix}{OOM}")), "{text}");
+        assert!(text.ends_with("\"annulet shard 1\""), "{text}");
+        assert_eq!(text.matches("annulet shard").count(), 1, "{text}");
+    };
+    assert_advises(&queued.call(&["EXEC"]), "EXECABORT Transaction discarded because of: ");
+    for &port in &ports {
+        let mut client = Client::connect(unsharded(port));
+        for request in [
+            &["SET", "k", "v"][..],
+            &["MSET", "a", "v", "b", "v"],
+            &["EVAL", "redis.call('set', 'k', 'v')", "0"],
+            &["EVAL", "return redis.pcall('set', 'k', 'v')", "0"],
+            &["EVAL", "#!lua\nreturn 1", "0"],
+        ] {
+            assert_advises(&client.call(request), "");
+        }
+        let replies = client.pipeline(&[vec!["MULTI"], vec!["SET", "k", "v"], vec!["DISCARD"]]);
+        assert_advises(&replies[1], "");
+    }
+
+    // On the cluster port, CONFIG SET changes only one node.
+    let shrunk = Client::connect(ports[0] + 100).call(&["CONFIG", "SET", "maxmemory", "1mb"]);
+    assert_eq!(shrunk, Value::ok());
+    wait::until("the error has no advice", PATIENCE, || {
+        cache.call(&["SET", "k", "v"]).text() == OOM
+    });
+}
+
 /// Sends requests in one pipeline. Commas separate the requests, and single spaces their arguments.
 fn send(client: &mut Client, requests: &str) {
     let requests: Vec<Vec<_>> = requests.split(", ").map(|it| it.split(' ').collect()).collect();

@@ -1,7 +1,7 @@
 //! Describes the cluster for the status, the dashboard and the metrics. Nothing here changes any state.
 
 pub(super) mod fault_tolerance;
-mod sharding_advice;
+pub(super) mod sharding_advice;
 pub(super) mod status;
 pub(super) mod unsettled;
 mod warnings;

@@ -89,6 +89,8 @@ struct GrantBody {
     suspects: Vec<NodeId>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     unavailable: Vec<NodeId>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    database_to_shard: Option<u8>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -201,9 +203,10 @@ impl ToNode {
             }
             Self::Config(config) => ("CONFIG", json(&config)),
             Self::Migrate(order) => ("MOVE", json(&order)),
-            Self::Grant { sequence, problem, suspects, unavailable } => {
-                ("GRANT", json(&GrantBody { sequence, problem, suspects, unavailable }))
-            }
+            Self::Grant { sequence, problem, suspects, unavailable, database_to_shard } => (
+                "GRANT",
+                json(&GrantBody { sequence, problem, suspects, unavailable, database_to_shard }),
+            ),
             Self::Leaving { refused, stay, evicts_bytes } => {
                 ("LEAVING", json(&LeavingBody { refused, stay, evicts_bytes }))
             }
@@ -234,8 +237,9 @@ impl ToNode {
             b"CONFIG" => Self::Config(parse(verb, body)?),
             b"MOVE" => Self::Migrate(parse(verb, body)?),
             b"GRANT" => {
-                let GrantBody { sequence, problem, suspects, unavailable } = parse(verb, body)?;
-                Self::Grant { sequence, problem, suspects, unavailable }
+                let GrantBody { sequence, problem, suspects, unavailable, database_to_shard } =
+                    parse(verb, body)?;
+                Self::Grant { sequence, problem, suspects, unavailable, database_to_shard }
             }
             b"LEAVING" => {
                 let LeavingBody { refused, stay, evicts_bytes } = parse(verb, body)?;

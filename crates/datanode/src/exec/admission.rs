@@ -10,6 +10,7 @@ use annulet_ring::Slot;
 
 use super::call::{Call, NotRun};
 use super::locked_slots::LockedSlots;
+use super::oom_advice::OomAdvice;
 use super::recall;
 use crate::durability::positions::DiskFault;
 use crate::exec::invoke::Invocation;
@@ -27,7 +28,7 @@ pub(super) enum Refusal {
     /// The command may run later, or on another node.
     NotRun(NotRun),
     /// The client gets `-OOM`.
-    OutOfMemory,
+    OutOfMemory(OomAdvice),
     /// The client gets `-BUSY`: a script has kept the slot for longer than `busy-reply-threshold`.
     BusyScript,
     /// The client gets `-NOREPLICAS`: the slot has fewer in-sync replicas than `min-replicas-to-write`.
@@ -62,7 +63,7 @@ impl Refusal {
     ) -> Result<(), NotRun> {
         reply.error(&match self {
             Self::NotRun(reason) => return Err(reason),
-            Self::OutOfMemory => Error::OutOfMemory,
+            Self::OutOfMemory(advice) => advice.append_to(Error::OutOfMemory),
             Self::BusyScript if call.spec.group == Group::Transactions => exec_abort(&busy_error()),
             Self::BusyScript => busy_error(),
             Self::NoReplicas => no_replicas(),
@@ -286,7 +287,7 @@ fn make_room(
     // Scripts and transactions decide by their own commands and flags, before their first write.
     if is_full && !call.spec.runs_other_commands() && !call.is_blocked {
         node.stats.refusals.add("OOM", 1);
-        return Err(Refusal::OutOfMemory);
+        return Err(Refusal::OutOfMemory(OomAdvice::new(node, call.db)));
     }
     Ok(is_full)
 }

@@ -7,6 +7,7 @@ use annulet_store::{ColdBox, DetachedEntries, KeyChange, OwnedEntries, SpilledVa
 
 use super::accounting::is_out_of_memory;
 use super::call::{Call, NotRun};
+use super::oom_advice::OomAdvice;
 use super::{supervisor, unblock};
 use crate::gated::{Executed, Hold, PUBLISHED_LATER};
 use crate::memory::spill::{self, Readmission};
@@ -255,15 +256,40 @@ impl<'n> Invocation<'n> {
         if call.spec.runs_other_commands() {
             let start = reply.position();
             let outcome = supervisor::run(self, call, context, reply);
-            let is_refusal = |error: &Error| is_out_of_memory(format!("-{error}").as_bytes());
-            if self.is_out_of_memory
-                && (outcome.as_ref().is_err_and(is_refusal) || is_out_of_memory(reply.since(start)))
-            {
-                self.node.stats.refusals.add("OOM", 1);
+            match self.is_out_of_memory {
+                true => self.report_oom(call, outcome, reply, start),
+                false => outcome,
             }
-            outcome
         } else {
             annulet_commands::run(context, call.spec, call.args, reply)
+        }
+    }
+
+    /// Counts a script or a transaction that this full node has refused, and appends advice to the error. That error is either
+    /// `outcome`, or the reply from `start` on. Any other outcome and reply stay as they are.
+    #[cold]
+    fn report_oom(
+        &self,
+        call: &Call<'_>,
+        outcome: Outcome,
+        reply: &mut Reply<'_>,
+        start: usize,
+    ) -> Outcome {
+        let advice = OomAdvice::new(self.node, call.db);
+        match outcome {
+            Err(error) if is_out_of_memory(format!("-{error}").as_bytes()) => {
+                self.node.stats.refusals.add("OOM", 1);
+                Err(advice.append_to(error))
+            }
+            Ok(()) if is_out_of_memory(reply.since(start)) => {
+                self.node.stats.refusals.add("OOM", 1);
+                let line = String::from_utf8_lossy(&reply.since(start)[1..]);
+                let error = Error::Other(line.trim_end_matches("\r\n").to_owned());
+                reply.truncate(start);
+                reply.error(&advice.append_to(error));
+                Ok(())
+            }
+            outcome => outcome,
         }
     }
 

@@ -39,6 +39,8 @@ pub(crate) struct Network {
     pub(crate) unreachable: UnreachablePeers,
     /// The members to which no client should be sent, by the NameNode's latest answer to a heartbeat. `None` before the first answer.
     pub(crate) unavailable: Mutex<Option<Vec<NodeId>>>,
+    /// The database that `-OOM` errors advise to shard, by the NameNode's latest answer to a heartbeat.
+    pub(crate) database_to_shard: Mutex<Option<u8>>,
     /// The replies that other nodes have leased to this one.
     pub(crate) near_cache: NearCache,
 }
@@ -76,6 +78,7 @@ impl Network {
             peers_inbound: AtomicUsize::new(0),
             unreachable: UnreachablePeers::default(),
             unavailable: Mutex::default(),
+            database_to_shard: Mutex::default(),
             near_cache: NearCache::default(),
         }
     }

@@ -106,6 +106,7 @@ pub(crate) async fn run(
         node.network.config_changes.link_lost();
         *node.lifecycle.health.verdict.lock() = None;
         node.network.unreachable.set_suspects(Vec::new());
+        *node.network.database_to_shard.lock() = None;
         let joined = *control_link.borrow() != ControlLinkState::New;
         let state = match ended {
             DisconnectReason::Diverged(_) => ControlLinkState::Diverged,
@@ -569,10 +570,11 @@ impl ControlLink<'_> {
             ToNode::Changed { number, refused } => {
                 self.node.network.config_changes.answer(number, refused)
             }
-            ToNode::Grant { sequence: 1.., problem, suspects, unavailable } => {
+            ToNode::Grant { sequence: 1.., problem, suspects, unavailable, database_to_shard } => {
                 *self.node.lifecycle.health.verdict.lock() = problem;
                 self.node.network.unreachable.set_suspects(suspects);
                 *self.node.network.unavailable.lock() = Some(unavailable);
+                *self.node.network.database_to_shard.lock() = database_to_shard;
             }
             ToNode::Config(_)
             | ToNode::ListRestored

@@ -5,6 +5,7 @@ use annulet_ring::{NodeId, NodeRef};
 use super::health::{is_healthy, record_stall};
 use super::key_counts::record_database_counts;
 use super::links::SUSPECTS_MAX;
+use crate::coordinator::report::sharding_advice::database_to_shard;
 use crate::coordinator::state::{Cluster, Member};
 use crate::message::{Load, ToNode};
 use crate::settings::SENTINEL_CLIENTS;
@@ -91,5 +92,6 @@ pub(crate) fn grant(cluster: &Cluster, id: &NodeId, sequence: u64) -> ToNode {
         }
         false => Vec::new(),
     };
-    ToNode::Grant { sequence, problem, suspects, unavailable }
+    let database_to_shard = member.and_then(|it| database_to_shard(cluster, it));
+    ToNode::Grant { sequence, problem, suspects, unavailable, database_to_shard }
 }

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::NodeId;
 
-use super::sharding_advice::{hidden_key_warnings, sharding_warnings};
+use super::sharding_advice::{database_to_shard, hidden_key_warnings, sharding_warnings};
 use crate::coordinator::leading::demotion::demotion_obstacle;
 use crate::coordinator::members::clocks::clock_warnings;
 use crate::coordinator::requests::refusals::RecentRefusals;
 use crate::coordinator::state::{Cluster, Member};
-use crate::message::{HealthProblem, Load, RecentErrors};
+use crate::message::{HealthProblem, RecentErrors};
 
 /// A warning lists the nodes with the most common value of a setting only if they are at most this many.
 const LISTED_MAJORITY_MAX: usize = 3;
@@ -35,7 +35,7 @@ pub(super) fn warnings(cluster: &Cluster, refusals: &RecentRefusals) -> Vec<Stri
     let has_cluster_port = |member: &Member| !member.info.addresses.cluster.is_empty();
     let serves_cluster_clients = cluster.members.values().any(has_cluster_port);
     for (from, member) in &cluster.members {
-        warnings.extend(load_warnings(from, &member.load, cluster.slots.has_replicas()));
+        warnings.extend(load_warnings(cluster, member));
         if serves_cluster_clients && !has_cluster_port(member) {
             warnings.push(format!(
                 "the cluster port of {from} is off: cluster clients cannot reach its keys"
@@ -117,15 +117,21 @@ fn health_warnings(cluster: &Cluster) -> Vec<String> {
 }
 
 /// Returns the warnings that follow from the last heartbeat of a member.
-fn load_warnings(id: &NodeId, load: &Load, is_replicated: bool) -> impl Iterator<Item = String> {
+fn load_warnings(cluster: &Cluster, member: &Member) -> impl Iterator<Item = String> {
+    let id = &member.node().id;
+    let load = &member.load;
     let full = load.is_full.then(|| {
         format!("{id} is full, or nearly, of keys that are not evicted; remove keys, raise maxmemory or change maxmemory-policy")
     });
     let oom = load.oom_errors.map(|RecentErrors { count, seconds_ago }| {
         let errors = format!("OOM errors: {count}, the latest {seconds_ago} s ago");
-        match is_replicated {
-            true => format!("{id} refused writes because it or a node with its replicas was full ({errors}); compare the memory of the nodes with their maxmemory"),
-            false => format!("{id} was full and refused writes ({errors})"),
+        let advice = database_to_shard(cluster, member).map(|db| {
+            format!("; other nodes have room, so if database {db} is a cache, spread it with \"annulet shard {db}\"")
+        });
+        let advice = advice.unwrap_or_default();
+        match cluster.slots.has_replicas() {
+            true => format!("{id} refused writes because it or a node with its replicas was full ({errors}); compare the memory of the nodes with their maxmemory{advice}"),
+            false => format!("{id} was full and refused writes ({errors}){advice}"),
         }
     });
     let spill = load.spill.as_deref();

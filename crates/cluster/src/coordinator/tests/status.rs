@@ -156,7 +156,8 @@ fn the_list_of_nodes_shows_load_and_age() {
             sequence: 99,
             problem: None,
             suspects: Vec::new(),
-            unavailable: Vec::new()
+            unavailable: Vec::new(),
+            database_to_shard: None,
         })
     );
     let rows = world.coordinator.nodes(world.now_ms + 30);
@@ -266,6 +267,33 @@ fn sharding_is_advised_from_half_of_a_node_on() {
     assert_eq!(notes(&["a", "b"], 500, 0), "");
     assert!(notes(&["a", "b"], 500, 1000).ends_with("cache, spread it with \"annulet shard 1\""));
     assert!(notes(&["a"], 500, 1000).contains("add nodes and spread it"));
+}
+
+#[test]
+fn a_node_is_told_to_advise_sharding_only_if_the_other_nodes_have_room_for_their_shares() {
+    // Each node has a limit of 1000 bytes. The first node has the databases 1, 2 and so on.
+    let advice = |database_bytes: &[u64], used_by_others: &[u64]| {
+        let names = &["a", "b", "c"][..=used_by_others.len()];
+        let mut world = TestCluster::of(names);
+        let load = |memory_bytes| Load { memory_bytes, memory_bytes_max: 1000, ..Load::default() };
+        for (name, used) in names[1..].iter().zip(used_by_others) {
+            world.process(name).load = load(*used);
+        }
+        world.heartbeats();
+        let databases = (1..).zip(database_bytes);
+        let databases = databases.map(|(db, &bytes)| DatabaseLoad { db, keys: 1, bytes }).collect();
+        let load = Load { databases, ..load(1000) };
+        world.send("a", ToNameNode::Heartbeat { sequence: 99, version: 1, load });
+        match world.process("a").inbox.last() {
+            Some(ToNode::Grant { database_to_shard, .. }) => *database_to_shard,
+            other => panic!("no grant: {other:?}"),
+        }
+    };
+    assert_eq!(advice(&[900], &[650, 650]), Some(1));
+    assert_eq!(advice(&[900], &[0, 750]), None);
+    assert_eq!(advice(&[900], &[]), None);
+    assert_eq!(advice(&[200, 400, 300], &[0]), Some(2));
+    assert_eq!(advice(&[400], &[0]), None);
 }
 
 /// Lets a node report one key in each of these slots, and in each of their unsharded databases.

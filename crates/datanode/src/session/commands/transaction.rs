@@ -195,10 +195,10 @@ impl TransactionState {
     /// Queues a request like [`Self::enqueue`], unless it needs memory and the owner of its key is full.
     pub(crate) fn admit(&mut self, connection: &mut Connection, request: Request<'_>) -> BatchFlow {
         let Some(queue) = &mut self.queue else { return BatchFlow::Continue };
-        match queue.memory_check.is_refused(&connection.shared, request) {
+        match queue.memory_check.check(&connection.shared, request) {
             None => return BatchFlow::Hold,
-            Some(true) => self.reject(connection, Some(request.spec), &Error::OutOfMemory),
-            Some(false) => self.enqueue(connection, request),
+            Some(Err(error)) => self.reject(connection, Some(request.spec), &error),
+            Some(Ok(())) => self.enqueue(connection, request),
         }
         BatchFlow::Continue
     }

@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use annulet_commands::{CHECK_MEMORY, Flags, needs_memory};
+use annulet_commands::{CHECK_MEMORY, Flags, Outcome, needs_memory};
 use annulet_net::clock;
 use annulet_resp::{Error, OwnedArgs, Version};
 use annulet_store::Db;
@@ -26,19 +26,19 @@ const ASKING_MS: u64 = 10_000;
 /// The check of the request that a connection is about to queue.
 #[derive(Default)]
 pub(super) struct MemoryCheck {
-    /// Set while the owner is being asked. The cell gets whether the owner is full.
-    answer: Option<Rc<Cell<bool>>>,
+    /// Set while the owner is being asked. The cell gets the owner's error if the owner is full.
+    answer: Option<Rc<Cell<Option<Error>>>>,
 }
 
 impl MemoryCheck {
-    /// Returns whether the request has to be refused. Returns `None` if the request has to be dispatched again, when the owner has answered.
-    pub(super) fn is_refused(
+    /// Returns an error if the request has to be refused. Returns `None` if the request has to be dispatched again, when the owner has answered.
+    pub(super) fn check(
         &mut self,
         shared: &Rc<ConnectionState>,
         request: Request<'_>,
-    ) -> Option<bool> {
+    ) -> Option<Outcome> {
         if let Some(answer) = self.answer.take() {
-            return Some(answer.get());
+            return Some(answer.take().map_or(Ok(()), Err));
         }
         let Request { spec, args, db, .. } = request;
         let node = &shared.node;
@@ -47,12 +47,12 @@ impl MemoryCheck {
             && may_be_full(node, db)
             && needs_memory(&node.scripts.cache, spec, args);
         if !may_be_refused {
-            return Some(false);
+            return Some(Ok(()));
         }
         let key = match spec.keys.first(args) {
             Some(position) => args.at(position),
             None if db.is_unsharded() => b"",
-            None => return Some(false),
+            None => return Some(Ok(())),
         };
         if !shared.is_idle() {
             return None;
@@ -64,7 +64,7 @@ impl MemoryCheck {
             let split = SplitRequest { head, args: args.as_args() };
             let outcome = split::run_parts(shared, &split, 0..1, &RefCell::default()).await;
             // EXEC reports any other problem.
-            answer.set(outcome.is_err_and(|error| error.code() == Error::OutOfMemory.code()));
+            answer.set(outcome.err().filter(|error| error.code() == Error::OutOfMemory.code()));
         });
         None
     }
