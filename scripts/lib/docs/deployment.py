@@ -60,7 +60,7 @@ def _import(cluster):
     print(cluster.shell(f"{check_source.strip()} --duration 1"))
     # The greeting reaches Redis after the snapshot. Job control lets a background process receive SIGINT.
     print(cluster.shell(f"""set -m
-        {start_import.strip()} >import.log 2>&1 &
+        {start_import.strip()} --duration 1 >import.log 2>&1 &
         trap 'cat import.log' EXIT
         until grep -q 'lag ' import.log; do kill -0 $!; sleep 0.2; done
         env -u REDISCLI_AUTH redis-cli -h {redis.address} set greeting imported

@@ -1,4 +1,4 @@
-"""The scenarios of scripts/rdb for `annulet import --check`."""
+"""The scenarios of scripts/rdb for `annulet import --check`, and for the check with which an import begins."""
 import re
 
 from ..processes import free_port
@@ -59,6 +59,29 @@ def sharding_check(setup):
     expect("Recommended" in ended(process, "run the check again"), False)
     source.query("ACL", "SETUSER", "check", "-monitor")
     setup.run("import", "--check", url, fails_with=["refuses MONITOR"])
+
+
+def proposed_modes(setup):
+    """An import proposes modes and changes none. It also runs if it may not use MONITOR."""
+    source = setup.redis()
+    source.query("SET", "{queue}waiting", 1)
+    traffic = [["SELECT", 0], ["EVAL", "return", 2, "a", "b"], ["SELECT", 1], ["GET", "a"]]
+    process = setup.start("import", source.url, "--once", "--duration", 2)
+    process.wait_for("end its check", lambda: source.pipeline(traffic) and "This covers" in process.output(), PATIENCE_S)
+    output = ended(process)
+    expect(re.findall(r"^  (annulet \w+ \d+) +#", output, re.M), ["annulet unshard 0", "annulet shard 1"] * 2)
+    expect(setup.connect().query("CONFIG", "GET", "sharded-databases")[1], b"0")
+
+    # Without options, the check runs too. Ctrl-C during the check ends the import before it deletes any key.
+    process = setup.processes.start([setup.binary, "import", source.url, "--flush", "--node", f"127.0.0.1:{setup.port}"])
+    process.wait_for("watch its source", lambda: "for 10 s" in process.output(), PATIENCE_S)
+    finish(process, "interrupted")
+    expect(setup.connect().query("DBSIZE"), 1)
+
+    expect("MONITOR" in setup.run("import", source.url, "--once", "--flush", "--skip-check"), False)
+    source.query("ACL", "SETUSER", "default", "-monitor")
+    output = setup.run("import", source.url, "--once", "--flush", "--duration", PATIENCE_S)
+    expect(("refuses MONITOR" in output, "imported 1 key" in output), (True, True))
 
 
 def check_cluster(setup, nodes):

@@ -477,6 +477,6 @@ def large_data(setup):
 
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
          databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check,
-         settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences]
+         check.proposed_modes, settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
        failover_during_backup, switched_database, large_data, databases.renumbered_import]

@@ -15,6 +15,7 @@ use annulet_net::clock;
 use annulet_net::tls::TlsOptions;
 use tokio::sync::watch;
 
+use super::import_check;
 use crate::error::{CliError, CliResult};
 use crate::output::{self, ProgressReporter, count, size};
 use crate::transfer::args::ImportArgs;
@@ -73,15 +74,18 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     };
     let source = Source::parse(&args.url, args.source_password.as_deref(), tls)?;
     if args.check {
-        return super::import_check::run(source, args).await;
+        return import_check::run(source, args).await;
     }
     let stop = &StopRequest::listen(deadlines::RESUME_ADVICE)?;
     let node = &args.load.node;
-    let mut target = Target::connect(node, args.load.db.clone().unwrap_or_default()).await?;
-    if !args.load.flush {
-        target.check_empty().await?;
-    }
+    let mut target = connect_target(args).await?;
     let primaries = source.clone().primaries().await?;
+    let mut proposal = None;
+    if !args.skip_check {
+        proposal = import_check::propose_modes(primaries.clone(), args, &target, stop).await?;
+        // During the check, the cluster may have got keys, or may have closed the idle connection.
+        target = connect_target(args).await?;
+    }
     output::announce(&differences::report(&source, &mut target).await?);
     let copied_at = clock::boot_millis();
     let mut upstreams = Vec::new();
@@ -115,7 +119,19 @@ pub(crate) async fn run(args: &ImportArgs) -> CliResult {
     let Import { mut target, report, progress, .. } = import;
     drop(progress);
     let counts = deadlines::resume(node, &mut target, counts).await?;
-    output::print(&(target.summary("imported", &counts) + &load::skipped_note(report.unsupported)))
+    // The user is about to start the application, and the first proposal may be hours old.
+    let summary = proposal.unwrap_or_default() + &target.summary("imported", &counts);
+    output::print(&(summary + &load::skipped_note(report.unsupported)))
+}
+
+/// Connects to the cluster, and checks that the import may write to it.
+async fn connect_target(args: &ImportArgs) -> CliResult<Target> {
+    let databases = args.load.db.clone().unwrap_or_default();
+    let mut target = Target::connect(&args.load.node, databases).await?;
+    if !args.load.flush {
+        target.check_empty().await?;
+    }
+    Ok(target)
 }
 
 /// Waits until all snapshots have arrived.

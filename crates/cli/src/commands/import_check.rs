@@ -1,4 +1,5 @@
 //! `annulet import --check`: watches a running Redis with MONITOR, and reports which databases can be sharded (docs/decisions/0091).
+//! An import begins with a shorter check.
 
 mod classifier;
 mod monitor;
@@ -25,7 +26,12 @@ use crate::output::{self, ProgressReporter, count};
 use crate::transfer::StopRequest;
 use crate::transfer::args::ImportArgs;
 use crate::transfer::source::{SOURCE_TIMEOUT, Source, SourceState};
+use crate::transfer::target::Target;
 
+/// The default duration of `--check`, in seconds.
+const CHECK_S: u64 = 60;
+/// The default duration of the check with which an import begins, in seconds.
+const SHORT_CHECK_S: u64 = 10;
 const POLL_PAUSE: Duration = Duration::from_millis(100);
 const READ_BYTES: usize = 64 * 1024;
 /// The longest reply to MONITOR itself, in bytes.
@@ -33,10 +39,57 @@ const REPLY_BYTES_MAX: u64 = 1024;
 
 pub(crate) async fn run(source: Source, args: &ImportArgs) -> CliResult {
     let stop = StopRequest::listen("nothing was changed")?;
+    let duration_s = args.duration.unwrap_or(CHECK_S);
+    let primaries = source.primaries().await?;
+    let (report, seconds) = observe(primaries, duration_s, &stop, "Ctrl-C ends earlier").await?;
+    output::print(&report.render(&args.load.db.clone().unwrap_or_default(), seconds))
+}
+
+/// Runs the check with which an import begins, and prints its report. Returns the proposed commands, if there are any.
+///
+/// # Errors
+/// Fails only if the user interrupts the check. An import does not depend on MONITOR.
+pub(super) async fn propose_modes(
+    primaries: Vec<Source>,
+    args: &ImportArgs,
+    target: &Target,
+    stop: &StopRequest,
+) -> CliResult<Option<String>> {
+    let duration_s = args.duration.unwrap_or(SHORT_CHECK_S);
+    let outcome = observe(primaries, duration_s, stop, "--skip-check leaves this out").await;
+    stop.check()?;
+    let (report, seconds) = match outcome {
+        Ok(it) => it,
+        Err(error) => {
+            output::announce(&format!(
+                "The import goes on without checking which databases can be sharded: {error}"
+            ));
+            return Ok(None);
+        }
+    };
+    output::announce(&report.render_findings(&target.databases, seconds));
+    let proposal = report.proposal(&target.databases, target.sharded);
+    output::announce(&match &proposal {
+        Some(proposal) => format!(
+            "{proposal}Run them after the import, or press Ctrl-C and run them first. A switch during the import makes the import fail."
+        ),
+        None => "The check has found no reason to shard or unshard a database.".to_owned(),
+    });
+    Ok(proposal)
+}
+
+/// Watches the primaries for `duration_s`, or until `stop`. Returns the report and the seconds that it covers. `hint` tells the user
+/// how to avoid the wait.
+async fn observe(
+    primaries: Vec<Source>,
+    duration_s: u64,
+    stop: &StopRequest,
+    hint: &str,
+) -> CliResult<(TrafficReport, u64)> {
     let report = Arc::new(Mutex::new(TrafficReport::default()));
     let (end, has_ended) = watch::channel(());
     let mut monitors = JoinSet::new();
-    for source in source.primaries().await? {
+    for source in primaries {
         let link = start_monitor(&source, &report).await?;
         let report = Arc::clone(&report);
         let has_ended = has_ended.clone();
@@ -46,21 +99,17 @@ pub(crate) async fn run(source: Source, args: &ImportArgs) -> CliResult {
         });
     }
     output::announce(&format!(
-        "Watching {} for {} s; Ctrl-C ends earlier. MONITOR slows the source, and can halve the throughput of a busy one.",
-        count(monitors.len() as u64, "server"),
-        args.duration
+        "Watching {} for {duration_s} s to find out which databases can be sharded; {hint}. MONITOR slows the source, and can halve the throughput of a busy one.",
+        count(monitors.len() as u64, "server")
     ));
     let began_ms = clock::boot_millis();
     let seconds = || clock::boot_millis().saturating_sub(began_ms) / 1000;
     let mut progress = ProgressReporter::new();
     // A monitor that fails drops its receiver.
     drop(has_ended);
-    while seconds() < args.duration
-        && !stop.is_requested()
-        && end.receiver_count() == monitors.len()
-    {
+    while seconds() < duration_s && !stop.is_requested() && end.receiver_count() == monitors.len() {
         let commands = count(lock(&report).commands(), "command");
-        progress.show(seconds(), args.duration, &format!("{commands} with keys"));
+        progress.show(seconds(), duration_s, &format!("{commands} with keys"));
         tokio::time::sleep(POLL_PAUSE).await;
     }
     drop((progress, end));
@@ -68,7 +117,8 @@ pub(crate) async fn run(source: Source, args: &ImportArgs) -> CliResult {
     for outcome in monitors.join_all().await {
         outcome.map_err(|reason| CliError::Failed(format!("{reason}; run the check again")))?;
     }
-    output::print(&lock(&report).render(&args.load.db.clone().unwrap_or_default(), seconds))
+    let report = std::mem::take(&mut *lock(&report));
+    Ok((report, seconds))
 }
 
 fn lock(report: &Mutex<TrafficReport>) -> MutexGuard<'_, TrafficReport> {

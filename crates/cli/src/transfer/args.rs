@@ -79,9 +79,12 @@ pub(crate) struct ImportArgs {
     /// Copy nothing: watch the source's commands, and report which databases can be sharded. Needs no annulet cluster. Uses MONITOR, which slows the source
     #[arg(long, conflicts_with_all = ["once", "flush"])]
     pub(crate) check: bool,
-    /// How long --check watches; Ctrl-C ends it earlier
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, requires = "check", conflicts_with_all = ["once", "flush"])]
-    pub(crate) duration: u64,
+    /// Begin to copy at once. Otherwise the import first runs a short check, and proposes which databases to shard or unshard
+    #[arg(long, conflicts_with_all = ["check", "duration"])]
+    pub(crate) skip_check: bool,
+    /// How long the check watches the source [default: 10, or 60 with --check]
+    #[arg(long, value_name = "SECONDS")]
+    pub(crate) duration: Option<u64>,
     /// The password of the source, if the URL has none
     #[arg(long, value_name = "PASSWORD", env = "ANNULET_SOURCE_PASSWORD", hide_env_values = true)]
     pub(crate) source_password: Option<String>,

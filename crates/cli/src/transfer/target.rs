@@ -155,7 +155,9 @@ impl Target {
             let Value::Error(error) = reply else { continue };
             let advice = match &*error.code {
                 "OOM" => "; add nodes or raise maxmemory",
-                "CROSSSLOT" => "; import into an unsharded database instead, as with --db 0:1",
+                "CROSSSLOT" => {
+                    "; run \"annulet unshard\" first, or import into an unsharded database, as with --db 0:1"
+                }
                 _ => "",
             };
             let outcome = if error.code == "INDETERMINATE" {

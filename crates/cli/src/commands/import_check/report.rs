@@ -107,6 +107,22 @@ impl DatabaseTraffic {
         self.findings.keys().map(|problem| problem.meaning().0).fold(best, Verdict::max)
     }
 
+    /// Returns the reason for giving the database the other mode, if there is one.
+    fn reason_to_switch(&self, is_sharded: bool) -> Option<&'static str> {
+        let is_queue = self.findings.contains_key(&Problem::JobQueue);
+        Some(match (is_sharded, self.verdict()) {
+            (true, Verdict::Fails) => {
+                "needed, because a sharded database refuses some of its commands"
+            }
+            (true, _) if is_queue => "needed if it holds a job queue, as its blocking pops suggest",
+            (true, Verdict::NotAtomic) => "needed if its transactions must be atomic",
+            (true, Verdict::Unknown) => "unless it is a cache; the check could not tell",
+            (false, Verdict::Runs) => "if it is a cache, so that it can use all nodes",
+            (false, Verdict::NotAtomic) => "if it is a cache whose transactions need not be atomic",
+            (true, Verdict::Runs) | (false, Verdict::Unknown | Verdict::Fails) => return None,
+        })
+    }
+
     fn render(&self) -> String {
         let verdict = match self.verdict() {
             Verdict::Runs => "would run sharded",
@@ -144,41 +160,68 @@ impl TrafficReport {
         self.0.values().map(|traffic| traffic.commands).sum()
     }
 
-    /// Returns the report on the chosen `databases`. Its last line has the recommended modes, by the numbers in annulet.
-    pub(super) fn render(&self, databases: &DatabaseMap, seconds: u64) -> String {
+    /// Returns those of the chosen `databases` that are in use, each with its number in annulet.
+    fn targets(&self, databases: &DatabaseMap) -> impl Iterator<Item = (u8, &DatabaseTraffic)> {
+        let used = self.0.iter().filter(|(_, traffic)| !traffic.is_unused());
+        used.filter_map(|(&db, traffic)| Some((databases.target(db)?, traffic)))
+    }
+
+    /// Returns what was found in each of the chosen `databases`, and the limits of the check.
+    pub(super) fn render_findings(&self, databases: &DatabaseMap, seconds: u64) -> String {
         let mut text = String::from("\n");
-        let mut unchanged = ShardedDatabases::NONE;
-        let mut running = ShardedDatabases::NONE;
         for (&db, traffic) in &self.0 {
             if databases.excludes(db) || traffic.is_unused() {
                 continue;
             }
             text += &format!("database {db}: {}", traffic.render());
-            let Some(target) = databases.target(db) else {
-                text +=
-                    &format!("  annulet has no database {db}; renumber it, as in --db {db}:1\n");
-                continue;
+            text += &match databases.target(db) {
+                None => format!("  annulet has no database {db}; renumber it, as in --db {db}:1\n"),
+                Some(target) if u64::from(target) == db => continue,
+                Some(target) => format!("  it becomes database {target} in annulet\n"),
             };
-            if u64::from(target) != db {
-                text += &format!("  it becomes database {target} in annulet\n");
-            }
-            unchanged = unchanged.with(target, traffic.verdict() == Verdict::Runs);
-            running = running.with(target, traffic.verdict() <= Verdict::NotAtomic);
         }
         if self.commands() == 0 {
             text +=
                 "No command with keys was seen. Run the check again while the application works.\n";
         }
-        text += &format!(
+        text + &format!(
             "\nThis covers only the commands of these {seconds} s. An unsharded database must fit on one node.\n\
-             Keep job queues and locks unsharded: a sharded database orders a pipeline only within each slot, and evicts keys by default.\n\
-             The flag below is for a new cluster. In a running cluster, use `annulet shard` and `annulet unshard`.\n"
-        );
+             Keep job queues and locks unsharded: a sharded database orders a pipeline only within each slot, and evicts keys by default.\n"
+        )
+    }
+
+    /// Returns the report of `--check`. Its last line has the recommended modes, by the numbers in annulet.
+    pub(super) fn render(&self, databases: &DatabaseMap, seconds: u64) -> String {
+        let mut unchanged = ShardedDatabases::NONE;
+        let mut running = ShardedDatabases::NONE;
+        for (db, traffic) in self.targets(databases) {
+            unchanged = unchanged.with(db, traffic.verdict() == Verdict::Runs);
+            running = running.with(db, traffic.verdict() <= Verdict::NotAtomic);
+        }
+        let mut text = self.render_findings(databases, seconds);
+        text += "The flag below is for a new cluster. In a running cluster, use `annulet shard` and `annulet unshard`.\n";
         if running != unchanged {
             text += &format!(
                 "If the split transactions need not be atomic, as in most caches, you can use --sharded-databases {running}\n"
             );
         }
         text + &format!("Recommended: --sharded-databases {unchanged}\n")
+    }
+
+    /// Returns the commands that suit a cluster in which the databases `sharded` are sharded now. Returns `None` if there are none.
+    pub(super) fn proposal(
+        &self,
+        databases: &DatabaseMap,
+        sharded: ShardedDatabases,
+    ) -> Option<String> {
+        let line = |(db, traffic): (u8, &DatabaseTraffic)| {
+            let reason = traffic.reason_to_switch(sharded.contains(db))?;
+            let verb = if sharded.contains(db) { "unshard" } else { "shard" };
+            Some(format!("  {:18}  # {reason}\n", format!("annulet {verb} {db}")))
+        };
+        let lines: String = self.targets(databases).filter_map(line).collect();
+        (!lines.is_empty()).then(|| {
+            format!("The import changes no mode. It proposes these commands, which keep the keys:\n{lines}")
+        })
     }
 }

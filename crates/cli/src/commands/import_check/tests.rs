@@ -125,3 +125,22 @@ fn only_databases_whose_traffic_runs_unchanged_are_recommended() {
     let text = report.render(&"1:0,17:4".parse().unwrap(), 60);
     assert!(text.ends_with("--sharded-databases 4\n") && !text.contains("database 2"), "{text}");
 }
+
+#[test]
+fn a_switch_is_proposed_only_for_a_database_whose_mode_does_not_suit_its_traffic() {
+    let mut report = report(
+        "0 c:1> GET a, 1 c:2> RENAME a b, 2 c:3> MULTI, 2 c:3> INCR a, 2 c:3> INCR b, 2 c:3> EXEC, \
+         3 c:4> BRPOP a 1, 17 c:5> RENAME a b",
+    );
+    report.database(4).keys = 7;
+    let proposed = |databases: &str, sharded: &str| {
+        let text = report.proposal(&databases.parse().unwrap(), sharded.parse().unwrap())?;
+        let commands = text.lines().filter_map(|line| line.split_once('#'));
+        Some(Vec::from_iter(commands.map(|it| it.0.replace("annulet", "").trim().to_owned())))
+    };
+    let all = "0,1,2,3,4,5";
+    assert_eq!(proposed(all, "all").unwrap(), ["unshard 1", "unshard 2", "unshard 3", "unshard 4"]);
+    assert_eq!(proposed(all, "none").unwrap(), ["shard 0", "shard 2"]);
+    assert_eq!(proposed("0:5,17:0", "0").unwrap(), ["shard 5", "unshard 0"]);
+    assert_eq!(proposed("0,1", "0"), None);
+}
