@@ -1,13 +1,15 @@
 """What applications run on. A deployment has `connect` for the environment of an application, `change`, and `panics`."""
 import time
 
-from .. import Failed, programs
+from .. import Failed, programs, require
 from ..resp import Connection
 from ..servers import CLUSTER_OFFSET, Cluster, start_redis
 from .applications import environment
 
 NODES = 3
 REPLICAS = 1
+# The number of keys that database 0 has when it is unsharded.
+KEPT_KEYS = 10_000
 
 
 class SingleValkey:
@@ -36,9 +38,11 @@ class SingleValkey:
 class ResizedCluster(Cluster):
     """A cluster that a node joins and another leaves while an application uses it."""
 
-    def __init__(self, processes, annulet, sharded_databases, cache_db):
-        super().__init__(processes, annulet, NODES, namenode_flags=["--sharded-databases", sharded_databases] if sharded_databases else [])
-        self._cache_db, self._unsharded_db = cache_db, 0 if sharded_databases == "none" else 1
+    def __init__(self, processes, annulet, unshard, cache_db):
+        super().__init__(processes, annulet, NODES)
+        self._cache_db, self._unsharded_db = cache_db, 0 if unshard else 1
+        if unshard:
+            self._unshard_with_keys()
 
     def connect(self, owner=False):
         """Empties the cluster. Returns the environment for a node that stays, or with `owner` for the node that `change` drains."""
@@ -51,6 +55,18 @@ class ResizedCluster(Cluster):
         owner = self._owner()
         self.join()
         self.drain(owner)
+
+    def _unshard_with_keys(self):
+        """Writes keys to database 0, unshards it, and checks that every node finds the keys."""
+        values = {f"kept:{number}": b"%d" % number for number in range(KEPT_KEYS)}
+        Connection(self.port).pipeline([["SET", key, value] for key, value in values.items()])
+        self.admin("unshard", "0", "--yes")
+        for port in self.nodes:
+            # A sharded database would refuse this script.
+            keys = Connection(port).query("EVAL", "return redis.call('dbsize')", 0)
+            require(keys == KEPT_KEYS, f"after annulet unshard 0, port {port} counts {keys} keys instead of {KEPT_KEYS}")
+            found = Connection(port).query("MGET", *values)
+            require(found == list(values.values()), f"after annulet unshard 0, port {port} has wrong values")
 
     def _owner(self):
         """The client port of the owner of the applications' unsharded database."""
@@ -65,8 +81,8 @@ class ResizedCluster(Cluster):
 class FailoverCluster(ResizedCluster):
     """A cluster with replicas that loses a node while an application uses it."""
 
-    def __init__(self, processes, annulet, sharded_databases, cache_db):
-        super().__init__(processes, annulet, sharded_databases, cache_db)
+    def __init__(self, processes, annulet, unshard, cache_db):
+        super().__init__(processes, annulet, unshard, cache_db)
         Connection(self.port).query("CONFIG", "SET", "replicas", REPLICAS)
         self.settle()
 
