@@ -7,7 +7,7 @@ use annulet_store::UnixMillis;
 use annulet_store::value::{AnyCollection, Collection, Stream, StreamId};
 
 use super::read::{DecodedValue, decode};
-use super::{types, write};
+use super::{RdbDialect, stream_write, types, write};
 
 /// The longest payload that is sent with one RESTORE, in bytes. A request must fit into the buffers of a small node.
 const PAYLOAD_BYTES_MAX: usize = 1024 * 1024;
@@ -20,7 +20,7 @@ pub type CommandArgs<'a> = Vec<Cow<'a, [u8]>>;
 type Commands<'a> = Box<dyn Iterator<Item = CommandArgs<'a>> + 'a>;
 
 /// A value, ready to be sent to a server.
-pub struct RestorePlan(Plan);
+pub struct RestorePlan(Plan, RdbDialect);
 
 enum Plan {
     Whole(Vec<u8>),
@@ -39,9 +39,41 @@ impl RestorePlan {
             Some(types::HASH_WITH_DEADLINES_PRE_GA..=types::HASH_LISTPACK_WITH_DEADLINES)
         );
         if has_deadlines || payload.len() > PAYLOAD_BYTES_MAX {
-            return decode(&payload, u64::MAX).map(|value| Self(Plan::InParts(value)));
+            return decode(&payload, u64::MAX)
+                .map(|value| Self(Plan::InParts(value), RdbDialect::Redis));
         }
-        Ok(Self(Plan::Whole(payload)))
+        Ok(Self(Plan::Whole(payload), RdbDialect::Redis))
+    }
+
+    /// Plans the restore of a payload of annulet's DUMP on a server that reads `dialect`.
+    ///
+    /// # Errors
+    /// The error of RESTORE, when the payload is decoded and invalid.
+    pub fn for_dialect(payload: Vec<u8>, dialect: RdbDialect) -> Result<Self, Error> {
+        if payload.first() != Some(&types::STREAM_WITH_ACTIVE_TIMES) {
+            return Self::new(payload).map(|plan| Self(plan.0, dialect));
+        }
+        let plan = match decode(&payload, u64::MAX)? {
+            // A string of an ambiguous length would crash some servers. With XADD, each server encodes it in its own way.
+            DecodedValue::Collection(AnyCollection::Stream(stream))
+                if payload.len() <= PAYLOAD_BYTES_MAX
+                    && !stream_write::has_ambiguous_length(stream.view()) =>
+            {
+                Plan::Whole(write::stream(stream.view(), dialect))
+            }
+            value => Plan::InParts(value),
+        };
+        Ok(Self(plan, dialect))
+    }
+
+    /// Returns whether a payload of annulet's DUMP is a hash.
+    pub fn is_hash(&self) -> bool {
+        match &self.0 {
+            Plan::Whole(payload) => payload.first() == Some(&types::HASH),
+            Plan::InParts(value) => {
+                matches!(value, DecodedValue::Collection(AnyCollection::Hash(_)))
+            }
+        }
     }
 
     /// Checks that a node with enough memory can decode the value. Returns whether it is a collection without elements. Redis and
@@ -85,7 +117,10 @@ impl RestorePlan {
             Plan::InParts(value) => {
                 let expire = expires_at.map(|deadline| command("PEXPIREAT", vec![text(deadline)]));
                 Box::new(
-                    [command("DEL", vec![])].into_iter().chain(parts(key, value)).chain(expire),
+                    [command("DEL", vec![])]
+                        .into_iter()
+                        .chain(parts(key, value, self.1))
+                        .chain(expire),
                 )
             }
         };
@@ -102,7 +137,7 @@ fn text(value: impl ToString) -> Cow<'static, [u8]> {
 }
 
 /// Returns the commands that build a value in a key that does not exist.
-fn parts<'a>(key: &'a [u8], value: &'a DecodedValue) -> Commands<'a> {
+fn parts<'a>(key: &'a [u8], value: &'a DecodedValue, dialect: RdbDialect) -> Commands<'a> {
     let collection = match value {
         DecodedValue::String(string) => {
             return batches("APPEND", key, string.chunks(PART_BYTES_MAX).map(|it| [it.into()]));
@@ -127,15 +162,16 @@ fn parts<'a>(key: &'a [u8], value: &'a DecodedValue) -> Commands<'a> {
             let values = fields().map(|field| [field.name.into(), field.value.into()]);
             Box::new(batches("HSET", key, values).chain(deadlines))
         }
-        AnyCollection::Stream(stream) => stream_parts(key, stream),
+        AnyCollection::Stream(stream) => stream_parts(key, stream, dialect),
     }
 }
 
 /// Restores the consumer groups alone, since no other command sets all their times. Then adds the entries and sets the counters.
-fn stream_parts<'a>(key: &'a [u8], stream: &'a Stream) -> Commands<'a> {
+fn stream_parts<'a>(key: &'a [u8], stream: &'a Stream, dialect: RdbDialect) -> Commands<'a> {
     let stream = stream.view();
     let id = |id: StreamId| text(format!("{}-{}", id.ms, id.seq));
-    let groups = vec![word("RESTORE"), key.into(), word("0"), write::groups_only(stream).into()];
+    let groups =
+        vec![word("RESTORE"), key.into(), word("0"), write::groups_only(stream, dialect).into()];
     let entries = stream.range(StreamId::MIN, StreamId::MAX).map(move |entry| {
         let fields = entry.fields.into_iter().flat_map(|(name, value)| [name.into(), value.into()]);
         [word("XADD"), key.into(), id(entry.id)].into_iter().chain(fields).collect()

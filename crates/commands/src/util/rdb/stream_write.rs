@@ -40,12 +40,17 @@ pub(super) fn write(out: &mut PayloadWriter, stream: StreamView<'_>, dialect: Rd
 }
 
 /// Writes a stream that has the consumer groups of `stream`, and has never had an entry.
-pub(super) fn write_groups_only(out: &mut PayloadWriter, stream: StreamView<'_>) {
-    out.push(types::STREAM_WITH_ACTIVE_TIMES);
+pub(super) fn write_groups_only(
+    out: &mut PayloadWriter,
+    stream: StreamView<'_>,
+    dialect: RdbDialect,
+) {
+    let has_active_times = dialect != RdbDialect::Redis7;
+    out.push(if has_active_times { types::STREAM_WITH_ACTIVE_TIMES } else { types::STREAM });
     // The numbers of nodes and entries, three ids, and the number of entries ever added.
     out.extend([0; 9]);
     write_number(out, stream.groups_len() as u64);
-    stream.groups().for_each(|group| write_group(out, group, true));
+    stream.groups().for_each(|group| write_group(out, group, has_active_times));
 }
 
 /// Returns whether the stream can have the form of Redis 7.0 without being misread there, or losing more than the dialect allows.

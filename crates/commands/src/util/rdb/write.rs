@@ -55,10 +55,17 @@ pub(crate) fn write(value: Value<'_>, now: UnixMillis) -> Vec<u8> {
     out.finish()
 }
 
-/// Returns the payload of a stream that has the consumer groups of `stream`, and has never had an entry.
-pub(super) fn groups_only(stream: StreamView<'_>) -> Vec<u8> {
+/// Returns the payload of a stream in a dialect.
+pub(super) fn stream(stream: StreamView<'_>, dialect: RdbDialect) -> Vec<u8> {
     let mut out = PayloadWriter::new(usize::MAX);
-    stream_write::write_groups_only(&mut out, stream);
+    stream_write::write(&mut out, stream, dialect);
+    out.finish()
+}
+
+/// Returns the payload of a stream that has the consumer groups of `stream`, and has never had an entry.
+pub(super) fn groups_only(stream: StreamView<'_>, dialect: RdbDialect) -> Vec<u8> {
+    let mut out = PayloadWriter::new(usize::MAX);
+    stream_write::write_groups_only(&mut out, stream, dialect);
     out.finish()
 }
 
