@@ -12,7 +12,7 @@ use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
 use self::setting_flags::{ServerArgs, SettingFlags, flags_of};
 use crate::kubernetes::StatefulSetPod;
 use crate::tls::TlsArgs;
-use crate::transfer::args::{BackupArgs, ImportArgs, RestoreArgs};
+use crate::transfer::args::{BackupArgs, ExportArgs, ImportArgs, RestoreArgs};
 
 /// An elastic cache cluster that speaks the Redis protocol.
 #[derive(Debug, Parser)]
@@ -68,6 +68,8 @@ pub(crate) enum Command {
     Restore(RestoreArgs),
     /// Copy a running Redis, Valkey or Redis Cluster, and follow its writes until Ctrl-C
     Import(ImportArgs),
+    /// Copy the running cluster to a Redis, a Valkey or another annulet, and follow its writes until Ctrl-C
+    Export(ExportArgs),
     /// Print a script that completes commands and options in your shell
     #[command(
         after_help = "bash: annulet completions bash > ~/.local/share/bash-completion/completions/annulet\n\

@@ -5,6 +5,7 @@ pub(crate) mod completions;
 pub(crate) mod datanode;
 pub(crate) mod dev;
 pub(crate) mod drain;
+pub(crate) mod export;
 pub(crate) mod forget;
 pub(crate) mod import;
 pub(crate) mod import_check;

@@ -89,6 +89,7 @@ fn run(Cli { command, log_level }: Cli) -> CliResult {
         Command::Backup(args) => on_runtime(commands::backup::run(&args)),
         Command::Restore(args) => on_runtime(commands::restore::run(&args)),
         Command::Import(args) => on_runtime(commands::import::run(&args)),
+        Command::Export(args) => on_runtime(commands::export::run(&args)),
         Command::Completions(args) => commands::completions::run(&args),
         Command::ManPages(args) => commands::man_pages::run(&args),
     }

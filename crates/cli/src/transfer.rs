@@ -1,4 +1,4 @@
-//! What `backup`, `restore` and `import` share. They are clients of one DataNode (docs/decisions/0057).
+//! What `backup`, `restore`, `import` and `export` share. They are clients of one DataNode (docs/decisions/0057).
 
 pub(crate) mod args;
 pub(crate) mod databases;

@@ -6,7 +6,7 @@ import signal
 from .. import resp
 from ..processes import free_port
 from ..servers import CLUSTER_OFFSET, free_node_ports
-from . import check, data, databases, settings
+from . import check, data, databases, export, settings
 from .setup import PATIENCE_S, ended, expect, finish, library, until
 
 MIB = 1024 * 1024
@@ -477,6 +477,8 @@ def large_data(setup):
 
 SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, ambiguous_length, functions, refusals, consistent_backup,
          databases.cache_and_queue, databases.chosen_databases, databases.chosen_import, check.sharding_check,
-         check.proposed_modes, settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences]
+         check.proposed_modes, settings.debian_redis_conf, settings.rewritten_redis_conf, settings.listed_differences,
+         export.live_export, export.followed_changes, export.export_refusals]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
-       failover_during_backup, switched_database, large_data, databases.renumbered_import]
+       failover_during_backup, switched_database, large_data, databases.renumbered_import,
+       export.wrong_copies, export.export_to_annulet, export.large_export]

@@ -1,4 +1,4 @@
-//! The options of `backup`, `restore` and `import`.
+//! The options of `backup`, `restore`, `import` and `export`.
 
 use std::path::PathBuf;
 
@@ -102,6 +102,44 @@ pub(crate) struct ImportArgs {
     pub(crate) source_tls_server_name: Option<String>,
     #[command(flatten)]
     pub(crate) load: LoadArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    /// The target, a Redis or Valkey server or a node of another annulet: redis://USER:PASSWORD@HOST:PORT; only HOST is required. With TLS: rediss://
+    pub(crate) url: String,
+    /// Finish after the first copy, without waiting for Ctrl-C
+    #[arg(long)]
+    pub(crate) once: bool,
+    /// Export only these databases, as in 1 or 0,3, and leave the target's other databases alone. 1:0 copies database 1 into database 0 [default: all]
+    #[arg(long, value_name = "LIST")]
+    pub(crate) db: Option<DatabaseMap>,
+    /// Delete the keys of the target databases first; otherwise they must be empty. Without --db, this deletes the keys of databases 0 to 15, and replaces function libraries of the same name
+    #[arg(long)]
+    pub(crate) flush: bool,
+    /// Export no function libraries
+    #[arg(long)]
+    pub(crate) skip_functions: bool,
+    /// List the keys that the target cannot store, such as hashes with expiring fields on Redis 7.0, and go on without them
+    #[arg(long)]
+    pub(crate) skip_unsupported: bool,
+    /// The password of the target, if the URL has none
+    #[arg(long, value_name = "PASSWORD", env = "ANNULET_TARGET_PASSWORD", hide_env_values = true)]
+    pub(crate) target_password: Option<String>,
+    /// PEM file with the CAs of the target's certificates [default: those of the system]
+    #[arg(long, value_name = "FILE", help_heading = "TLS of the target")]
+    pub(crate) target_tls_ca_cert_file: Option<PathBuf>,
+    /// PEM file with a client certificate for the target
+    #[arg(long, value_name = "FILE", help_heading = "TLS of the target")]
+    pub(crate) target_tls_cert_file: Option<PathBuf>,
+    /// PEM file with the key of that certificate
+    #[arg(long, value_name = "FILE", help_heading = "TLS of the target")]
+    pub(crate) target_tls_key_file: Option<PathBuf>,
+    /// Name for which the certificates of the target's nodes must be valid [default: the host of each]
+    #[arg(long, value_name = "NAME", help_heading = "TLS of the target")]
+    pub(crate) target_tls_server_name: Option<String>,
+    #[command(flatten)]
+    pub(crate) node: NodeArgs,
 }
 
 /// A server that loads RDB files.

@@ -56,6 +56,12 @@ impl DatabaseMap {
         }
     }
 
+    /// Returns the pairs of an export, whose source is annulet.
+    pub(crate) fn annulet_pairs(&self) -> Result<Vec<(u8, u8)>, &'static str> {
+        let pairs = self.pairs().into_iter().map(|(source, target)| Some((valid(source)?, target)));
+        pairs.collect::<Option<_>>().ok_or("annulet has databases 0 to 15")
+    }
+
     /// Returns the numbers in annulet of the databases that are copied.
     pub(crate) fn targets(&self) -> Vec<u8> {
         self.pairs().into_iter().map(|(_, target)| target).collect()

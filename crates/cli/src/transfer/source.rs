@@ -1,4 +1,4 @@
-//! The servers from which `import` copies: their addresses, and what they say about themselves.
+//! The servers from which `import` copies: their addresses, and what they say about themselves. The target of `export` has such an address too.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -26,6 +26,8 @@ pub(crate) struct Source {
     /// The slots of a primary of a cluster, as CLUSTER NODES lists them.
     slots: Option<String>,
     tls: TlsContext,
+    /// `source` or `target`, as in the names of the options.
+    role: &'static str,
 }
 
 /// The state of a source at one moment, which is never within a transaction.
@@ -41,6 +43,16 @@ pub(crate) struct SourceState {
 impl Source {
     /// Reads `redis://USER:PASSWORD@HOST:PORT`, or `rediss://` with TLS. `password` counts if the URL has none.
     pub(crate) fn parse(url: &str, password: Option<&str>, tls: TlsOptions) -> CliResult<Self> {
+        Self::parse_as("source", url, password, tls)
+    }
+
+    /// Reads the URL of a server that errors call `role`.
+    pub(crate) fn parse_as(
+        role: &'static str,
+        url: &str,
+        password: Option<&str>,
+        tls: TlsOptions,
+    ) -> CliResult<Self> {
         // The URL is not repeated, since it may hold a password.
         let wrong = |reason: &str| CliError::Usage(format!("wrong URL: {reason}"));
         let (rest, tls) = match url.split_once("://") {
@@ -48,7 +60,7 @@ impl Source {
                 (rest, TlsContext::default())
             }
             Some(("redis" | "valkey", _)) => {
-                return Err(wrong("the --source-tls options need rediss://"));
+                return Err(wrong(&format!("the --{role}-tls options need rediss://")));
             }
             Some(("rediss" | "valkeys", rest)) => {
                 (rest, TlsContext::client(tls).map_err(|it| CliError::Usage(it.to_string()))?)
@@ -60,7 +72,7 @@ impl Source {
         // The URL of an application often ends with /0. Taking that for --db 0 would leave the other databases behind unnoticed.
         if let Some(db) = host.split_once('/').and_then(|(_, path)| path.parse::<u8>().ok()) {
             return Err(wrong(&format!(
-                "remove /{db} to import all databases, and add --db {db} to import only that one"
+                "remove /{db} to copy all databases, and add --db {db} to copy only that one"
             )));
         }
         let has_port = host.contains(':') && !host.ends_with(']');
@@ -77,7 +89,7 @@ impl Source {
         let credentials = [percent_decode_str(user).collect(), password];
         let credentials =
             credentials.into_iter().filter(|word: &Vec<u8>| !word.is_empty()).collect();
-        Ok(Self { address, credentials, slots: None, tls })
+        Ok(Self { address, credentials, slots: None, tls, role })
     }
 
     /// Opens a connection and authenticates it.
@@ -137,10 +149,13 @@ impl Source {
     }
 
     pub(crate) fn failed(&self, error: &CallError) -> CliError {
+        let role = self.role;
         let advice = match error {
-            CallError::Server(error) if error.code == "NOAUTH" => "; set ANNULET_SOURCE_PASSWORD",
+            CallError::Server(error) if error.code == "NOAUTH" => {
+                &format!("; set ANNULET_{}_PASSWORD", role.to_ascii_uppercase())
+            }
             CallError::Io(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                " (see the --source-tls options)"
+                &format!(" (see the --{role}-tls options)")
             }
             CallError::Io(error)
                 if error.kind() == io::ErrorKind::ConnectionReset && !self.tls.is_enabled() =>
@@ -149,7 +164,7 @@ impl Source {
             }
             _ => "",
         };
-        CliError::Failed(format!("cannot use the source {}: {error}{advice}", self.address))
+        CliError::Failed(format!("cannot use the {role} {}: {error}{advice}", self.address))
     }
 }
 

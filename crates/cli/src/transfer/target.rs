@@ -257,7 +257,7 @@ impl Target {
 }
 
 /// Connects to a port and authenticates. Returns the connection with its reply to INFO, or the reason for a failure.
-pub(super) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, Value), String> {
+pub(crate) async fn open(address: &str, args: &NodeArgs) -> Result<(Connection, Value), String> {
     let tls = args.tls.client_context().map_err(|it| it.to_string())?;
     let mut connection = Connection::connect_with(address, &tls, CONNECT_TIMEOUT)
         .await
