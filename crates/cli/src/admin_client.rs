@@ -74,6 +74,12 @@ impl AdminClient {
         }
     }
 
+    /// Lets replies take any time. The caller has to notice by other means that the NameNode is gone.
+    pub(crate) fn without_timeout(self) -> Self {
+        const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
+        Self { connection: self.connection.with_call_timeout(YEAR), ..self }
+    }
+
     /// Sends a command whose reply is a JSON document, and returns its text.
     ///
     /// # Errors

@@ -54,9 +54,9 @@ pub(crate) enum Command {
     Forget(ForgetArgs),
     /// Migrate slots until every node has the share that its weight says, and move hot slots off overloaded nodes; or show what would migrate
     Rebalance(RebalanceArgs),
-    /// Spread the keys of a database over all nodes, as a cache needs. The database must be empty, unless you add --flush
+    /// Spread the keys of a database over all nodes, as a cache needs. It keeps its keys, and clients stay connected
     Shard(ShardArgs),
-    /// Keep a database on one node, where it behaves like a single Redis. The database must be empty, unless you add --flush
+    /// Keep a database on one node, where it behaves like a single Redis. It keeps its keys, and clients stay connected
     Unshard(ShardArgs),
     /// Print every change of the topology as it happens
     Watch(WatchArgs),
@@ -331,9 +331,15 @@ pub(crate) struct ShardArgs {
     /// Number of the database, 0 to 15
     #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
     pub(crate) db: u8,
-    /// Delete the keys of the database if its mode changes
+    /// Delete the keys of the database if its mode changes, instead of copying them
     #[arg(long)]
     pub(crate) flush: bool,
+    /// Show what would change, and change nothing
+    #[arg(long, conflicts_with = "flush")]
+    pub(crate) dry_run: bool,
+    /// Go on without asking if there are warnings
+    #[arg(long, short)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) admin: AdminArgs,
 }

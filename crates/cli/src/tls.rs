@@ -38,14 +38,6 @@ impl TlsArgs {
         ]
     }
 
-    /// Returns the flags as they are typed, each behind a space: for commands that a banner suggests.
-    pub(crate) fn command_line(&self) -> String {
-        self.settings()
-            .into_iter()
-            .filter_map(|(name, value)| Some(format!(" --{name} {}", value?)))
-            .collect()
-    }
-
     /// Returns the context for connections to the cluster, which is loaded once. It has no TLS if no flag is given.
     ///
     /// # Errors

@@ -75,7 +75,7 @@ pub use self::state::{DRAIN_BACKOFF_MAX_MS, MIGRATION_BACKOFF_FIRST_MS, MIGRATIO
 use crate::message::{Config, ToNameNode};
 use crate::mutant;
 use crate::policy::ClusterPolicy;
-use crate::sharding::ModeSwitch;
+use crate::sharding::{ModeSwitch, SwitchProgress};
 
 /// The state machine of a NameNode: decides about membership, slot ownership and migrations, without I/O.
 #[derive(Debug, Clone, Hash)]
@@ -190,6 +190,7 @@ impl Coordinator {
                 self.answer(request, AdminReply::ResetUsers(result));
             }
             Event::SwitchMode { request, switch } => self.switch_requested(now_ms, request, switch),
+            Event::CancelSwitch { db } => sharding::cancel_switch(cluster, &mut self.switch, db),
             Event::Rebalance { request, weights, dry_run } => {
                 self.rebalances.push(RebalanceRequest { request, weights, dry_run })
             }
@@ -221,7 +222,7 @@ impl Coordinator {
         self.settings_queue.apply(cluster, phase, now_ms);
         if let Some(leader) = &mut phase.leader(cluster) {
             leading::reconcile(leader, now_ms, is_tick);
-            // This comes last, because any other decision of this step aborts a switch.
+            // This comes last, because a decision of this step about a member or a slot aborts a switch.
             sharding::advance_switch(leader, &mut self.switch, now_ms);
         } else if let Some(switch) = self.switch.take() {
             sharding::abandon_switch(cluster, switch);
@@ -454,6 +455,11 @@ impl Coordinator {
     /// Returns the state of the cluster. Unlike a status request, it sends no probes.
     pub fn overview(&self, now_ms: u64) -> Overview {
         status::overview(&self.snapshot(), now_ms)
+    }
+
+    /// Returns how far the switch of a database's mode has come.
+    pub fn switch_progress(&self) -> SwitchProgress {
+        sharding::switch_progress(&self.cluster, &self.switch)
     }
 
     /// Returns every member, by id.

@@ -78,11 +78,17 @@ pub enum Mutant {
     M39,
     /// A replica converts deadlines by the offset that its clock once had, also after the clock was corrected.
     M40,
+    /// A member reports a closed database before it has sent the last changes to the copy.
+    M41,
+    /// A member accepts the copy of a switch before it has deleted the hidden keys of earlier switches. In the model only.
+    M42,
+    /// A member accepts changes for the copy of an earlier attempt to switch a database. In the model only.
+    M43,
 }
 
 impl Mutant {
     /// The mutants that the simulator runs.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::M1,
         Self::M2,
         Self::M3,
@@ -103,6 +109,7 @@ impl Mutant {
         Self::M33,
         Self::M39,
         Self::M40,
+        Self::M41,
     ];
 
     /// Whether the mutant matters only to nodes with a data directory.

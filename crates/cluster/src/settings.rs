@@ -62,12 +62,12 @@ pub const READ_LEASES: &str = "read-leases";
 
 /// The setting with the [`ShardedDatabases`]. Only the NameNode changes it. It is absent in a new cluster with the default modes.
 pub const SHARDED_DATABASES: &str = "sharded-databases";
-/// The setting with the number of the database whose mode is being [switched](crate::sharding), or [`DEFAULT`].
-pub const CLOSED_DATABASE: &str = "closed-database";
-/// The setting with a decimal bit mask of the databases whose mode has ever been switched.
+/// The setting with the [`SwitchState`](crate::sharding::SwitchState) of the switch that is under way, or [`DEFAULT`].
+pub const MODE_SWITCH: &str = "mode-switch";
+/// The setting with a decimal bit mask of the databases in which a switch may have hidden keys.
 pub const SWITCHED_DATABASES: &str = "switched-databases";
 /// The settings that make up the [`Sharding`](crate::sharding::Sharding). They override none of the nodes.
-pub const SHARDING: [&str; 3] = [SHARDED_DATABASES, CLOSED_DATABASE, SWITCHED_DATABASES];
+pub const SHARDING: [&str; 3] = [SHARDED_DATABASES, MODE_SWITCH, SWITCHED_DATABASES];
 
 /// The limit that a change of the settings would exceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]

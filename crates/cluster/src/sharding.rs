@@ -1,53 +1,102 @@
 //! The modes of the databases, and the rules by which a running cluster switches one of them (R30, docs/decisions/0089).
 //!
-//! The store keeps the keys of a sharded database apart from those of the unsharded database with the same number. So a switch moves no
-//! key. It changes which of the two sets of keys the clients reach.
+//! The store keeps the keys of a sharded database apart from those of the unsharded database with the same number. Clients reach the
+//! keys of the database's current mode, and the keys of the other mode are *hidden*. A switch copies the keys into the other mode, and
+//! then changes which keys are hidden.
+//!
+//! The NameNode publishes one [phase](SwitchPhase) after another, each when all members have reported the end of the previous phase.
 //!
 //! ```text
-//! open, old mode --request--> closed --all members have reported--> open, new mode
-//!                               |
-//!                               +--keys, a timeout, or any other change of the cluster--> open, old mode
+//! old mode --request--> measuring --> copying --> pausing --> closed --commit--> new mode
+//!    ^                      |            |           |          |
+//!    +----------------------+------------+-----------+----------+  a failure, or a change of the members or slots
 //! ```
 //!
 //! Invariants
 //! - Members never admit commands in both modes of a database at the same time (K1).
-//! - Keys are deleted only after the commit, so an aborted switch changes no key (K3).
+//! - Only hidden keys are deleted, so an aborted switch changes no visible key (K3).
+
+mod capacity;
+
+use std::fmt;
 
 use annulet_ring::{DATABASES, ShardedDatabases};
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::capacity::check_capacity;
+pub use self::capacity::{CapacityError, Measurement, NodeCapacity, Shortage};
 use crate::mutant::{self, Mutant};
-use crate::settings::{CLOSED_DATABASE, SWITCHED_DATABASES, Settings};
+use crate::settings::{MODE_SWITCH, SWITCHED_DATABASES, Settings};
 
 /// The state of all databases in one configuration of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Sharding {
-    /// The sharded databases. A closed database still has its old mode.
+    /// The sharded databases. A database that is being switched still has its old mode.
     pub sharded: ShardedDatabases,
-    /// The database that is being switched, if any.
-    pub closed: Option<ClosedDatabase>,
-    /// One bit for each database that has ever been switched.
+    /// The switch that is under way, if any.
+    pub switch: Option<SwitchState>,
+    /// One bit for each database in which a switch may have hidden keys.
     pub(crate) switched: u16,
 }
 
-/// A database that admits no command, because it is being switched.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct ClosedDatabase {
+/// A switch that is under way, as the NameNode publishes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SwitchState {
     /// The number that SELECT takes.
     pub db: u8,
-    /// The topology version that has closed the database. It identifies the attempt.
-    pub version: u64,
+    /// Identifies the attempt: the topology version that has begun it.
+    pub attempt: u64,
+    /// What the members have to do now.
+    pub phase: SwitchPhase,
+    /// Whether the keys are copied into the new mode. Otherwise the switch skips [`SwitchPhase::Copying`].
+    pub copies: bool,
 }
 
-/// A member's report that it has stopped using a closed database, with the keys in the slots that it owns.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct ClosedReport {
-    /// The [version](ClosedDatabase::version) of the attempt.
-    pub version: u64,
-    /// The keys that clients could see until the database was closed.
-    pub old_keys: u64,
-    /// The keys that the switch would make visible. They are left over from an earlier switch.
-    pub new_keys: u64,
+/// The phases of a switch, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum SwitchPhase {
+    /// The members delete the hidden keys of earlier switches, and measure the database and their memory.
+    Measuring,
+    /// The owners send their keys, and all later changes, to the owners in the new mode.
+    Copying,
+    /// The members hold back their clients' requests for the database, and finish those that have begun.
+    Pausing,
+    /// The owners admit no command on the database. They send the last changes, and make the copy durable.
+    Closed,
+}
+
+/// A member's report about a switch, which each of its heartbeats repeats.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SwitchReport {
+    /// The [attempt](SwitchState::attempt) that the report is about.
+    pub attempt: u64,
+    /// How far the member has come.
+    pub step: SwitchStep,
+}
+
+/// How far a member has come in a switch.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum SwitchStep {
+    /// The member has finished [`SwitchPhase::Measuring`].
+    Measured(Box<Measurement>),
+    /// The member has sent this many thousandths of its keys.
+    Copying(u16),
+    /// The member has sent all its keys, and keeps up with their changes.
+    Copied,
+    /// The member has finished [`SwitchPhase::Pausing`].
+    Paused,
+    /// The member has finished [`SwitchPhase::Closed`]. The counts cover the slots that it owns.
+    Closed {
+        /// The keys that clients could see until the database was closed.
+        old_keys: u64,
+        /// The hidden keys.
+        new_keys: u64,
+    },
+    /// A flush has made the copy invalid. A new attempt may succeed.
+    Flushed,
+    /// The member has given up, for a reason that says what to do.
+    Failed(String),
 }
 
 /// An administrator's request to switch the mode of a database.
@@ -57,32 +106,86 @@ pub struct ModeSwitch {
     pub db: u8,
     /// The new mode.
     pub is_sharded: bool,
-    /// Whether the keys of the database may be deleted. Otherwise the database has to be empty.
-    pub flush: bool,
+    /// What happens to the keys.
+    pub kind: SwitchKind,
+}
+
+/// What a [`ModeSwitch`] does with the keys of its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum SwitchKind {
+    /// The keys are kept.
+    Copy,
+    /// The keys are deleted.
+    Flush,
+    /// Nothing changes. The answer says what [`Self::Copy`] would do.
+    DryRun,
+}
+
+/// What a switch has done, or what it would do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct SwitchSummary {
+    /// The number of keys in the old mode.
+    pub keys: u64,
+    /// The memory of those keys in bytes, without replicas. It is not measured for a flush.
+    pub bytes: u64,
+    /// The consequences that the administrator should confirm, as sentences.
+    pub warnings: Vec<String>,
+}
+
+/// The document that the NameNode's command `SWITCH` returns.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SwitchProgress {
+    /// The switch that is under way, if any.
+    pub switch: Option<SwitchState>,
+    /// How many thousandths of its keys have been copied.
+    pub copied_permille: u16,
 }
 
 impl Sharding {
     /// Reads the state from the settings of a cluster.
     pub fn of(settings: &Settings) -> Self {
-        let version = settings.version_of(CLOSED_DATABASE);
-        let closed = settings.get(CLOSED_DATABASE).and_then(|text| text.parse().ok());
         Self {
             sharded: settings.sharded_databases(),
-            closed: closed.filter(|db| *db < DATABASES).map(|db| ClosedDatabase { db, version }),
+            switch: settings.get(MODE_SWITCH).and_then(SwitchState::parse),
             switched: settings.get(SWITCHED_DATABASES).and_then(|it| it.parse().ok()).unwrap_or(0),
         }
     }
 
-    /// Returns whether the owner of a slot runs a command that was sent for database `db` in this mode.
-    pub fn admits(self, db: u8, is_sharded: bool) -> bool {
-        let is_open = self.closed.is_none_or(|closed| closed.db != db);
-        is_open && self.sharded.contains(db) == is_sharded || mutant::is(Mutant::M33)
+    /// Returns the database whose requests the members hold back, if any.
+    pub fn paused(self) -> Option<u8> {
+        self.switch.filter(|it| it.phase >= SwitchPhase::Pausing).map(|it| it.db)
     }
 
-    /// Returns whether owners delete the keys that database `db` has in its other mode.
+    /// Returns the database that admits no command, if any.
+    pub fn closed(self) -> Option<u8> {
+        self.switch.filter(|it| it.phase == SwitchPhase::Closed).map(|it| it.db)
+    }
+
+    /// Returns whether the owner of a slot runs a command that was sent for database `db` in this mode.
+    pub fn admits(self, db: u8, is_sharded: bool) -> bool {
+        self.closed() != Some(db) && self.sharded.contains(db) == is_sharded
+            || mutant::is(Mutant::M33)
+    }
+
+    /// Returns whether owners delete the keys that database `db` has in its other mode, unless those are the copy of a running switch.
     ///
-    /// They do so only if a switch of that database has been committed. Otherwise such keys show that the cluster has lost a setting.
+    /// They do so only if a switch of that database has begun to copy or was committed. Otherwise such keys show that the cluster has
+    /// lost a setting.
     pub fn discards_hidden_keys(self, db: u8) -> bool {
         self.switched.unbounded_shr(db.into()) & 1 == 1
+    }
+}
+
+impl SwitchState {
+    /// Reads the value of the setting [`MODE_SWITCH`].
+    fn parse(text: &str) -> Option<Self> {
+        serde_json::from_str(text).ok().filter(|it: &Self| it.db < DATABASES)
+    }
+}
+
+/// Formats the state as the value of the setting [`MODE_SWITCH`].
+impl fmt::Display for SwitchState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(self).map_err(|_| fmt::Error)?)
     }
 }

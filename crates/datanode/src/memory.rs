@@ -17,6 +17,7 @@ pub(crate) mod database_sizes;
 mod expiry;
 mod headroom;
 pub(crate) mod largest_keys;
+mod mode_switch;
 pub(crate) mod replicas;
 mod resident;
 pub(crate) mod spill;
@@ -80,6 +81,8 @@ const USABLE_BYTES_MIN: u64 = 1024 * 1024;
 pub(crate) struct Memory {
     /// The limit in bytes; 0: none.
     max: AtomicU64,
+    /// The most bytes by which the copy of a database may raise the limit: see [`mode_switch`].
+    copy_allowance_max: AtomicU64,
     /// See [`Self::nominal_max`].
     nominal_max: AtomicU64,
     /// The bytes in use below which every write fits.
@@ -193,6 +196,7 @@ impl Memory {
             budget_inputs,
             lazy_free: LazyFree::default(),
             max: AtomicU64::new(max),
+            copy_allowance_max: AtomicU64::new(0),
             nominal_max: AtomicU64::new(nominal_max(config)),
             ample_below: AtomicU64::new(ample_below(max)),
             commands: CommandLimits::new(usable(max)),
@@ -224,8 +228,13 @@ impl Memory {
         memory
     }
 
-    /// Returns the limit in bytes; 0: none.
+    /// Returns the limit that is in effect, in bytes; 0: none. It is higher than `maxmemory` while a database is being copied.
     pub(crate) fn max(&self) -> u64 {
+        self.with_copy_allowance(self.configured_max())
+    }
+
+    /// Returns `maxmemory` in bytes; 0: none.
+    pub(crate) fn configured_max(&self) -> u64 {
         self.max.load(Relaxed)
     }
 
@@ -380,7 +389,7 @@ impl Memory {
     /// Returns whether a command that needs memory in `db` may run without evicting.
     #[inline(always)]
     pub(crate) fn is_below_limit(&self, db: Db, request: Option<Args<'_>>) -> bool {
-        self.max() == 0
+        self.configured_max() == 0
             || self.counted_bytes() < self.ample_below.load(Relaxed)
             || self.fits_near_limit(db, request)
     }

@@ -257,7 +257,13 @@ impl NodeInspector {
     /// Returns whether the node has closed a database for a switch of its mode.
     pub fn has_closed_database(&self) -> bool {
         let view = self.0.upgrade().map(|node| node.topology.view());
-        view.is_some_and(|it| Sharding::of(it.settings()).closed.is_some())
+        view.is_some_and(|it| Sharding::of(it.settings()).closed().is_some())
+    }
+
+    /// Returns whether the node takes part in a switch of a database's mode.
+    pub fn is_switching(&self) -> bool {
+        let view = self.0.upgrade().map(|node| node.topology.view());
+        view.is_some_and(|it| Sharding::of(it.settings()).switch.is_some())
     }
 
     /// Returns the number of keys that the node stores in the other mode of their databases, as an owner or not.

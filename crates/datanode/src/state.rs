@@ -13,6 +13,7 @@ pub(crate) mod lifecycle;
 pub(crate) mod lock_time;
 pub(crate) mod memory_levels;
 pub(crate) mod migration;
+pub(crate) mod mode_switch;
 pub(crate) mod near_cache;
 pub(crate) mod network;
 pub(crate) mod scripts;

@@ -12,7 +12,7 @@
 //! | [`handover`] | control | hands the slots to their replicas before a planned restart |
 //! | [`watchdog`] | control | measures stalls of the disk, the workers and the process |
 //! | [`housekeeping`] | its own | active expiry, reports of accesses, defragmentation, measurements |
-//! | [`mode_switch`] | that of the housekeeping | reports the keys of a database whose mode is being switched, and deletes them afterwards |
+//! | [`mode_switch`] | that of the housekeeping | copies a database whose mode is being switched, and deletes its hidden keys afterwards |
 //!
 //! Tasks use the entries of a slot through `LocalSlots::lock`, for a short step at a time. They skip a busy slot and return later.
 

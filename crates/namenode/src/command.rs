@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use annulet_cluster::coordinator::NameNodeLocation;
 use annulet_cluster::message::{IncompatibleRelease, Registration, ToNameNode, check_protocol};
-use annulet_cluster::sharding::ModeSwitch;
+use annulet_cluster::sharding::{ModeSwitch, SwitchKind};
 use annulet_resp::{Args, Error, Version, parse_integer};
 use annulet_ring::NodeId;
 
@@ -44,8 +44,12 @@ pub(crate) enum Command {
     Forget { id: NodeId },
     /// `RESETUSERS`.
     ResetUsers,
-    /// `SHARD db [FLUSH]` or `UNSHARD db [FLUSH]`.
+    /// `SHARD db [FLUSH | DRYRUN]` or `UNSHARD db [FLUSH | DRYRUN]`.
     SwitchMode(ModeSwitch),
+    /// `SWITCH`.
+    SwitchProgress,
+    /// `CANCELSWITCH db`.
+    CancelSwitch(u8),
     /// `REBALANCE [DRYRUN] [WEIGHT id weight ...]`.
     Rebalance { weights: BTreeMap<NodeId, u32>, dry_run: bool },
     /// `STANDBY json`: a stand-by says where it runs.
@@ -108,6 +112,9 @@ impl Command {
             b"resetusers" => exactly(1, "resetusers").map(|()| Self::ResetUsers)?,
             b"shard" => parse_switch(args, true)?,
             b"unshard" => parse_switch(args, false)?,
+            b"switch" => exactly(1, "switch").map(|()| Self::SwitchProgress)?,
+            b"cancelswitch" => exactly(2, "cancelswitch")
+                .and_then(|()| parse_database(args.at(1)).map(Self::CancelSwitch))?,
             b"rebalance" => parse_rebalance(args)?,
             b"standby" => exactly(2, "standby").and_then(|()| parse_standby(args.at(1)))?,
             b"client" => parse_client(args)?,
@@ -180,6 +187,8 @@ impl Command {
             Self::ResetUsers => "resetusers",
             Self::SwitchMode(ModeSwitch { is_sharded: true, .. }) => "shard",
             Self::SwitchMode(_) => "unshard",
+            Self::SwitchProgress => "switch",
+            Self::CancelSwitch(_) => "cancelswitch",
             Self::Rebalance { .. } => "rebalance",
             Self::Standby(_) => "standby",
             Self::ClientId | Self::ClientName | Self::Accepted => "client",
@@ -264,14 +273,18 @@ fn parse_drain(args: Args<'_>) -> Result<Command, Error> {
 }
 
 fn parse_switch(args: Args<'_>, is_sharded: bool) -> Result<Command, Error> {
-    let flush = match args.len() {
-        2 => false,
-        3 if args.at(2).eq_ignore_ascii_case(b"flush") => true,
+    let kind = match args.len() {
+        2 => SwitchKind::Copy,
+        3 if args.at(2).eq_ignore_ascii_case(b"flush") => SwitchKind::Flush,
+        3 if args.at(2).eq_ignore_ascii_case(b"dryrun") => SwitchKind::DryRun,
         _ => return Err(Error::Syntax),
     };
-    let db = String::from_utf8_lossy(args.at(1)).parse().ok();
-    let db = db.filter(|db| *db < annulet_ring::DATABASES).ok_or(Error::DbIndexOutOfRange)?;
-    Ok(Command::SwitchMode(ModeSwitch { db, is_sharded, flush }))
+    Ok(Command::SwitchMode(ModeSwitch { db: parse_database(args.at(1))?, is_sharded, kind }))
+}
+
+fn parse_database(text: &[u8]) -> Result<u8, Error> {
+    let db = String::from_utf8_lossy(text).parse().ok();
+    db.filter(|db| *db < annulet_ring::DATABASES).ok_or(Error::DbIndexOutOfRange)
 }
 
 fn parse_id(text: &[u8]) -> Result<NodeId, Error> {

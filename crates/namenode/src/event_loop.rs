@@ -15,7 +15,7 @@ use annulet_cluster::coordinator::{
 };
 use annulet_cluster::message::{Registration, ToNode};
 use annulet_cluster::mutant::{self, Mutant};
-use annulet_cluster::sharding::ModeSwitch;
+use annulet_cluster::sharding::{ModeSwitch, SwitchSummary};
 use annulet_net::tls::TlsContext;
 use annulet_net::{Backoff, FrameReader, FrameWriter, LogRateLimiter, Stream, clock, task};
 use annulet_resp::{Limits, write_request};
@@ -50,7 +50,10 @@ pub(crate) enum LoopInput {
     /// Discard the stored users.
     ResetUsers { answer: oneshot::Sender<Result<(), AdminError>> },
     /// Shard or unshard a database.
-    SwitchMode { switch: ModeSwitch, answer: oneshot::Sender<Result<Option<u64>, AdminError>> },
+    SwitchMode {
+        switch: ModeSwitch,
+        answer: oneshot::Sender<Result<Option<SwitchSummary>, AdminError>>,
+    },
     /// Drain a node.
     Drain { id: NodeId, stay: bool, answer: oneshot::Sender<Result<(), AdminError>> },
     /// Computes a new plan, or with `dry_run` only what it would move.
@@ -76,6 +79,8 @@ pub(crate) enum StateQuery {
     Ring,
     /// What the dashboard shows.
     Overview,
+    /// How far the switch of a database's mode has come.
+    Switch,
 }
 
 /// The channel for the reply to an administrator's request.
@@ -84,7 +89,7 @@ enum ReplySender {
     Drain(oneshot::Sender<Result<(), AdminError>>),
     Forget(oneshot::Sender<Result<usize, AdminError>>),
     ResetUsers(oneshot::Sender<Result<(), AdminError>>),
-    SwitchMode(oneshot::Sender<Result<Option<u64>, AdminError>>),
+    SwitchMode(oneshot::Sender<Result<Option<SwitchSummary>, AdminError>>),
     Rebalance(oneshot::Sender<Result<RebalancePlan, AdminError>>),
     Status(oneshot::Sender<Status>),
 }
@@ -390,6 +395,7 @@ impl EventLoop {
                 StateQuery::Nodes => json(&self.coordinator.nodes(now_ms)),
                 StateQuery::Departed => json(&self.coordinator.departed()),
                 StateQuery::Overview => json(&self.coordinator.overview(now_ms)),
+                StateQuery::Switch => json(&self.coordinator.switch_progress()),
                 StateQuery::Ring => ring_json(&self.coordinator),
             };
             let _ = answer.send(document);

@@ -1,5 +1,7 @@
 //! One connection of a client, watcher or administrator.
 
+mod mode_switch;
+
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,6 +57,7 @@ enum SessionAction {
     Continue,
     Close,
     ControlLink(Box<Registration>),
+    SwitchMode(annulet_cluster::sharding::ModeSwitch),
 }
 
 struct Session {
@@ -171,7 +174,8 @@ pub(crate) async fn run(shared: Arc<ServerState>, stream: TcpStream, permit: Per
         }
         match next {
             SessionAction::Continue => {}
-            SessionAction::Close => return,
+            SessionAction::SwitchMode(it) if session.switch_mode(it, reader.next()).await => {}
+            SessionAction::Close | SessionAction::SwitchMode(_) => return,
             SessionAction::ControlLink(registration) => {
                 let Some(leader) = session.shared.leader() else { return };
                 let link = session.shared.next_link();
@@ -349,11 +353,9 @@ impl Session {
             Command::ResetUsers => {
                 self.decide(|answer| LoopInput::ResetUsers { answer }, |it, ()| it.ok()).await
             }
-            Command::SwitchMode(switch) => {
-                let input = |answer| LoopInput::SwitchMode { switch, answer };
-                self.decide(input, |reply, keys| reply.integer(keys.map_or(-1, |it| it as i64)))
-                    .await
-            }
+            Command::SwitchMode(switch) => return SessionAction::SwitchMode(switch),
+            Command::SwitchProgress => self.read(StateQuery::Switch).await,
+            Command::CancelSwitch(db) => self.cancel_switch(db).await,
             Command::Standby(location) => self.note_standby(*location),
             Command::ClientId => {
                 let id = self.id as i64;

@@ -125,6 +125,11 @@ pub fn system_memory_bytes() -> u64 {
     kibibytes("/proc/meminfo", "MemTotal:")
 }
 
+/// Returns the bytes that the machine can still give to its processes without swapping, if that is known.
+pub fn available_memory_bytes() -> Option<u64> {
+    Some(kibibytes("/proc/meminfo", "MemAvailable:")).filter(|bytes| *bytes > 0)
+}
+
 /// Open files that a process needs for other things than clients: its ports and stores, links between nodes, migrations.
 const RESERVED_FILES: u64 = 512;
 

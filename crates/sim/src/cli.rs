@@ -57,7 +57,7 @@ struct Args {
     /// Whether the near cache is on, and clients read hot keys; by default the seed chooses, and with --mutants it is on only for M32.
     #[arg(long)]
     near_cache: Option<bool>,
-    /// Whether an administrator keeps switching the mode of database 15; by default the seed chooses, and with --mutants only M33 has switches.
+    /// Whether an administrator keeps switching the mode of database 15; by default the seed chooses, and with --mutants only M33 and M41 have switches.
     #[arg(long, value_name = "true|false")]
     switches: Option<bool>,
     /// Whether the DataNodes have small, unequal memory limits and are full; by default the seed chooses, and with --mutants only M39 has them.
@@ -105,7 +105,8 @@ pub(crate) fn main() -> ExitCode {
             options.etcd = etcd.or(mutant.map(Mutant::needs_etcd));
             options.spill = spill.or(mutant.map(|_| false));
             options.near_cache = near_cache.or(mutant.map(|it| it == Mutant::M32));
-            options.switches = switches.or(mutant.map(|it| it == Mutant::M33));
+            options.switches =
+                switches.or(mutant.map(|it| matches!(it, Mutant::M33 | Mutant::M41)));
             options.full = full.or(mutant.map(|it| it == Mutant::M39));
             // M4 shows only if an owner loses the NameNode and still reaches its sync replicas, which is rare among all faults.
             if mutant == Some(Mutant::M4) && options.faults == FaultKind::ALL {

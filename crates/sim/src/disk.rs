@@ -196,7 +196,7 @@ impl DiskContent {
             return;
         }
         let before = Sharding::of(&before.settings);
-        if before.closed.is_some() && before.sharded.contains(SWITCHED_DATABASE) != is_sharded {
+        if before.closed().is_some() && before.sharded.contains(SWITCHED_DATABASE) != is_sharded {
             self.modes.commits.push(sim::elapsed());
         } else if self.restores > 0 {
             self.modes.lost_at.get_or_insert(sim::elapsed());

@@ -8,6 +8,7 @@
 
 mod evict;
 mod eviction_threshold;
+mod hidden;
 mod prefetch;
 
 use std::sync::Arc;

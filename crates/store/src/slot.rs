@@ -20,6 +20,7 @@
 
 mod access_report;
 mod checkout;
+mod database_copy;
 mod defrag;
 mod dump;
 mod edit;
@@ -42,6 +43,7 @@ mod watch;
 
 pub use access_report::AccessSweep;
 pub use checkout::OwnedEntries;
+pub use database_copy::{DatabaseFlushed, split_effects, translate_effects};
 pub use dump::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use edit::{CollectionEditor, WrongType};
 pub use entries::Entries;

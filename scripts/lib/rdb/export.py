@@ -144,7 +144,7 @@ def wrong_copies(setup):
     wait_until_ready(process)
     url, target = target.url, resp.Connection(target.port)
     data.assert_equal([setup.port], target.port)
-    setup.cluster.admin("shard", "1")
+    setup.cluster.admin("shard", "1", "--yes")
     until("it begins again", lambda: "cannot use the target" not in process.output().rpartition("Do not switch")[2])
     wait_until_ready(process)
     target.query("DEL", 1)

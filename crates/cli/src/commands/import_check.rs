@@ -71,7 +71,7 @@ pub(super) async fn propose_modes(
     let proposal = report.proposal(&target.databases, target.sharded);
     output::announce(&match &proposal {
         Some(proposal) => format!(
-            "{proposal}Run them after the import, or press Ctrl-C and run them first. A switch during the import makes the import fail."
+            "{proposal}If an unshard is needed, press Ctrl-C and run it first, because a refused write makes the import fail. Run the other commands after the import."
         ),
         None => "The check has found no reason to shard or unshard a database.".to_owned(),
     });

@@ -93,7 +93,7 @@ impl Target {
     ///
     /// # Errors
     /// If the mode of any database has changed since the first connection. Comparing the modes of the chosen databases would not
-    /// be enough: a database that was switched twice has its old mode, but has lost its keys.
+    /// be enough: a database that was switched twice has its old mode, but `--flush` may have deleted its keys.
     pub(crate) async fn checked_info(&mut self) -> CliResult<Value> {
         let info = self.call_words(&INFO.map(str::as_bytes)).await?;
         match info_field(&info, SHARDING_VERSION) == Some(&self.sharding_version) {

@@ -1,6 +1,7 @@
 //! `annulet shard` and `annulet unshard`. Failures during a switch are in the scenarios of the simulator.
 
-use std::process::Command;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use annulet_client::Options;
@@ -36,7 +37,7 @@ fn an_empty_database_is_switched_under_open_connections_and_keeps_its_mode_over_
     let [cache, queue] = &mut both_modes(port).map(Client::connect);
     assert!(call(cache, "MSETNX a 1 b 2").is_crossing());
     assert!(succeeds(&cluster, "unshard 0").contains("database 0 is now unsharded\n"));
-    assert!(succeeds(&cluster, "shard 1 --json").contains(r#""changed":true"#));
+    assert!(succeeds(&cluster, "shard 1 --json --yes").contains(r#""changed":true"#));
     assert_modes(&cluster.ports(), "1");
     assert_eq!(call(cache, "MSETNX a 1 b 2"), Value::Integer(1));
     assert!(call(queue, "MSETNX a 1 b 2").is_crossing());
@@ -47,24 +48,124 @@ fn an_empty_database_is_switched_under_open_connections_and_keeps_its_mode_over_
 }
 
 #[test]
-fn a_database_with_keys_is_refused_and_the_printed_commands_keep_its_keys() {
-    let cluster = Cluster::start_with(2, &[ONE_REPLICA]);
-    let endpoints = both_modes(cluster.ports()[0]);
-    endpoints.into_iter().for_each(|it| fill(it, "k", KEYS));
-    for (line, before, after) in [("shard 1", "0", "0,1"), ("unshard 0", "0,1", "1")] {
-        let refusal = fails(&cluster, line);
-        assert!(refusal.contains(&format!("is not empty (keys: {KEYS})")), "{refusal}");
-        assert_modes(&cluster.ports(), before);
-        let (_, recipe) = refusal.split_once("and run:\n").expect("commands");
-        let output = Command::new("sh")
-            .args(["-c", recipe])
-            .current_dir(cluster.directory.path())
-            .output()
-            .expect("a shell");
-        assert!(output.status.success(), "{recipe}: {}", text(&output));
-        assert_modes(&cluster.ports(), after);
-        endpoints.into_iter().for_each(|it| assert_holds(it, "k", KEYS));
+fn a_switch_keeps_values_of_all_types_with_their_expiry_times_and_consumer_groups() {
+    let mut cluster = Cluster::start_with(2, &[ONE_REPLICA, DATA_DIRS]);
+    let port = cluster.ports()[0];
+    both_modes(port).into_iter().for_each(|it| fill(it, "k", KEYS));
+    let mut client = Client::connect(unsharded(port));
+    let large = format!("RPUSH large {}", ["an-element-of-a-large-list"; 10_000].join(" "));
+    for write in [
+        "SET text a PX 9000000",
+        "SETRANGE long 300000 end",
+        "HSET hash a 1 b 2",
+        "HPEXPIRE hash 9000000 FIELDS 1 a",
+        "SADD set 1 2",
+        "ZADD scores 1 a 2 b",
+        "XADD stream 1 a b",
+        "XGROUP CREATE stream group 0",
+        "XREADGROUP GROUP group worker STREAMS stream >",
+        &large,
+    ] {
+        assert!(!call(&mut client, write).is_error());
     }
+    let read_all = || {
+        let keys = ["text", "long", "hash", "set", "scores", "stream", "large"];
+        let reads =
+            keys.into_iter().flat_map(|it| [format!("DUMP {it}"), format!("PEXPIRETIME {it}")]);
+        let mut client = Client::connect(unsharded(port));
+        Vec::from_iter(reads.map(|read| call(&mut client, &read)))
+    };
+    let before = read_all();
+    for (line, sharded) in [("shard 1 --yes", "0,1"), ("unshard 1", "0")] {
+        assert!(succeeds(&cluster, line).contains("keys kept"));
+        assert!(read_all() == before, "{line}");
+        cluster.restart_all();
+        assert_modes(&cluster.ports(), sharded);
+        assert!(read_all() == before, "{line}, after a restart");
+        both_modes(port).into_iter().for_each(|it| assert_holds(it, "k", KEYS));
+        assert_eq!([0, 1].map(|db| count_keys(port, db)), [KEYS, KEYS + 7]);
+    }
+}
+
+#[test]
+fn clients_get_no_error_and_each_write_runs_once_while_their_database_is_switched() {
+    let cluster = Cluster::start_with(3, &[ONE_REPLICA]);
+    fill(unsharded(cluster.ports()[0]), "k", KEYS);
+    let stop = &AtomicBool::new(false);
+    let write = move |port: u16| {
+        let mut client = Client::connect(unsharded(port));
+        for round in (1..).take_while(|_| !stop.load(Relaxed)) {
+            let mut call = |line: String| call(&mut client, &line);
+            assert_eq!(call(format!("MSET a{port} {round} b{port} {round}")), Value::ok());
+            assert_eq!(call(format!("RPUSH list{port} {round}")), Value::Integer(round));
+            call("MULTI".to_owned());
+            call(format!("INCR count{port}"));
+            call(format!("EXISTS a{port} b{port}"));
+            assert_eq!(call("EXEC".to_owned()).items(), [round, 2].map(Value::Integer));
+        }
+    };
+    std::thread::scope(|scope| {
+        cluster.ports().into_iter().for_each(|port| _ = scope.spawn(move || write(port)));
+        let lines = ["shard", "unshard", "shard", "unshard"];
+        let outputs = lines.map(|verb| cluster.annulet(&[verb, "1", "--yes"]));
+        stop.store(true, Relaxed);
+        outputs.iter().for_each(|it| assert!(it.status.success(), "{}", text(it)));
+    });
+}
+
+#[test]
+fn a_scan_that_spans_a_switch_misses_no_key() {
+    let cluster = Cluster::start(2);
+    let endpoint = unsharded(cluster.ports()[0]);
+    fill(endpoint, "k", KEYS);
+    let mut client = Client::connect(endpoint);
+    for line in ["shard 1 --yes", "unshard 1"] {
+        let mut cursor = "0".to_owned();
+        let mut keys = BTreeSet::new();
+        for page in 0.. {
+            let reply = call(&mut client, &format!("SCAN {cursor} COUNT 1000")).items();
+            cursor = reply[0].text().to_owned();
+            keys.extend(reply[1].clone().items().iter().map(|it| it.text().to_owned()));
+            match page {
+                _ if cursor == "0" => break,
+                1 => _ = succeeds(&cluster, line),
+                _ => {}
+            }
+        }
+        assert_eq!(keys.len(), KEYS, "{line}");
+    }
+}
+
+#[test]
+fn a_switch_needs_a_confirmation_for_evictable_keys_and_for_commands_that_would_fail() {
+    let cluster = Cluster::start(2);
+    let mut client = Client::connect(unsharded(cluster.ports()[0]));
+    call(&mut client, "MSET a 1 b 2");
+    assert_eq!(call(&mut client, "CONFIG SET maxmemory 100mb"), Value::ok());
+    let refusal = fails(&cluster, "shard 1");
+    assert!(refusal.contains("become evictable") && refusal.contains("add --yes"), "{refusal}");
+    assert!(!refusal.contains("CROSSSLOT"), "{refusal}");
+    call(&mut client, "RENAME a c");
+    assert!(succeeds(&cluster, "shard 1 --dry-run").contains("recently sent RENAME"));
+    assert_modes(&cluster.ports(), "0");
+    assert!(succeeds(&cluster, "shard 1 --yes").contains("2 keys kept"));
+}
+
+#[test]
+fn a_full_node_shards_its_database_and_refuses_to_take_back_more_than_fits() {
+    let cluster = Cluster::start(3);
+    let port = cluster.ports()[0];
+    let mut client = Client::connect(unsharded(port));
+    assert_eq!(call(&mut client, "CONFIG SET maxmemory 16mb"), Value::ok());
+    let value = "v".repeat(4000);
+    let mut set = |number: usize| !call(&mut client, &format!("SET {number} {value}")).is_error();
+    let keys = (0..).take_while(|number| set(*number)).count();
+    succeeds(&cluster, "shard 1 --yes");
+    let more = keys + keys / 2;
+    assert!((keys..more).all(set));
+    let refusal = fails(&cluster, "unshard 1 --yes");
+    assert!(refusal.contains("MB for that; raise its maxmemory"), "{refusal}");
+    assert_eq!(count_keys(port, 1), more);
 }
 
 #[test]
@@ -86,18 +187,25 @@ fn flushed_keys_return_neither_after_a_switch_back_nor_from_a_replica() {
 }
 
 #[test]
-fn a_switch_ends_transactions_and_watches_but_no_connection_or_blocked_command() {
+fn a_switch_ends_watches_but_no_connection_or_blocked_command() {
     let cluster = Cluster::start(2);
     let ports = cluster.ports();
-    for (line, port) in [("shard 1", ports[0]), ("unshard 1", ports[0]), ("shard 1", ports[1])] {
+    for (line, port) in
+        [("shard 1 -y", ports[0]), ("unshard 1", ports[0]), ("shard 1 -y", ports[1])]
+    {
         let [queuing, watching, blocked] = &mut [unsharded(port); 3].map(Client::connect);
         call(queuing, "MULTI");
-        call(queuing, "SET a 1");
+        call(queuing, "MSETNX {x}a 1 {x}b 2");
+        call(queuing, if line.starts_with("shard") { "RENAME {x}a a" } else { "DEL {x}a {x}b" });
         call(watching, "WATCH a");
         blocked.send(&request(&["BLPOP", "jobs", "0"])).expect("sent");
         wait::until("the client is blocked", TIMEOUT, || info(port, "blocked_clients") > 0);
         succeeds(&cluster, line);
-        assert!(call(queuing, "EXEC").text().ends_with("the mode of the database was switched."));
+        // A transaction goes on if the new mode allows its commands.
+        match call(queuing, "EXEC") {
+            error if line.starts_with("shard") => assert!(error.text().ends_with("was switched.")),
+            replies => assert_eq!(replies.items(), [1, 2].map(Value::Integer)),
+        }
         call(watching, "MULTI");
         call(watching, "SET a 1");
         assert_eq!(call(watching, "EXEC"), Value::Null);
@@ -117,7 +225,7 @@ fn a_running_script_keeps_its_database_from_being_switched() {
     assert_eq!(call(other, "CONFIG SET busy-reply-threshold 10"), Value::ok());
     script.send(&request(&["EVAL", "while true do end", "0"])).expect("sent");
     wait::until("the script runs", TIMEOUT, || call(other, "GET a").is_error());
-    assert!(fails(&cluster, "shard 1 --flush").contains("has not closed the database in time"));
+    assert!(fails(&cluster, "shard 1 --flush").contains("has not ended in time"));
     assert_eq!(call(other, "SCRIPT KILL"), Value::ok());
     assert!(script.read().expect("a reply").is_error());
     assert_modes(&[port], "0");

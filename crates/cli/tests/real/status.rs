@@ -183,7 +183,7 @@ fn status_names_a_refused_command_and_its_client_even_if_a_remote_script_catches
 fn the_first_refusal_in_each_database_is_logged_and_all_are_counted() {
     let mut cluster = Cluster::start(1);
     let port = cluster.ports()[0];
-    assert!(cluster.annulet(&["shard", "2"]).status.success());
+    assert!(cluster.annulet(&["shard", "2", "--yes"]).status.success());
     let requests = "CLIENT SETNAME app, EVAL redis.pcall('scan',0) 0, RENAME a b, SELECT 1, RENAME a b, SELECT 2, RENAME a b";
     send(&mut Client::connect(port), requests);
     assert_eq!(info(port, "annulet_sharding_refusals"), 3);

@@ -6,7 +6,7 @@ use annulet_ring::{Epoch, NodeId, Slot, SlotSet};
 use serde::{Deserialize, Serialize};
 
 use super::{HealthReport, SpillStats, Traffic, Workload};
-use crate::sharding::ClosedReport;
+use crate::sharding::SwitchReport;
 
 /// The load of a node, sent with each heartbeat. `NODES` shows all of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -109,9 +109,9 @@ pub struct Load {
     /// Whether clients get `-LOADING`, or find the ports not open yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_loading: bool,
-    /// The node's report about the database that is being switched, once it has stopped using that database.
+    /// The node's report about the database that is being switched.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub closed_database: Option<ClosedReport>,
+    pub mode_switch: Option<SwitchReport>,
     /// The databases of which the node serves keys in the other mode, and does not delete them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub hidden_databases: Vec<u8>,

@@ -3,6 +3,8 @@
 //! The coordinator, its store, the views and [`Sharding`] are those of the product. The key has another owner in each mode, and the
 //! other node is its synchronous replica. Configurations and heartbeats arrive late. An owner may get a command for either mode at any
 //! time, which covers all senders with an outdated view. The model only distinguishes whether the key exists.
+//! A part of a copy may arrive at any later time, also after its attempt has ended. The pause of clients is left out, because safety
+//! must not depend on it.
 //!
 //! Invariants
 //! - K1: members never admit or run commands in both modes at the same time.
@@ -14,12 +16,12 @@ mod name_node;
 
 use std::collections::VecDeque;
 
-use self::name_node::{Heartbeat, Input, ModelNameNode, Topology};
+use self::name_node::{Heartbeat, Input, ModelNameNode, Report, Topology};
 use super::control_link::{ActionLog, HashedRc};
 use super::explore::{SearchReport, TransitionSystem};
 use super::tests::{assert_no_violation, search_from};
 use crate::mutant::{self, Mutant};
-use crate::sharding::{ClosedReport, ModeSwitch, Sharding};
+use crate::sharding::{ModeSwitch, Sharding, SwitchKind, SwitchPhase, SwitchState};
 
 const STATES_MAX: usize = 3_000_000;
 const NODES: usize = 2;
@@ -43,17 +45,30 @@ struct Write {
     sets: bool,
 }
 
+/// A part of a copy that is on its way to the owner in the new mode.
+#[derive(Debug, Clone, Copy, Hash)]
+struct CopyBatch {
+    attempt: u64,
+    write: Write,
+}
+
 /// The numbers are those of nodes.
 #[derive(Debug, Clone, Copy)]
 enum Action {
-    Request { flush: bool },
+    Request {
+        flush: bool,
+    },
     Timeout,
     Fail(usize),
     RestartNameNode,
     BeginWrite(usize, Write),
     EndWrite(usize),
     ApplyConfig(usize),
-    Count(usize),
+    /// A node finishes the present phase of a switch.
+    Report(usize),
+    SendCopy(usize),
+    /// The number is an index of the batches.
+    DeliverCopy(usize),
     DeliverHeartbeat(usize),
     Discard(usize),
 }
@@ -65,8 +80,11 @@ struct ModelDataNode {
     configs: VecDeque<Topology>,
     /// The heartbeats on their way to the NameNode.
     heartbeats: VecDeque<Heartbeat>,
-    has_reported: bool,
+    /// The node's report about the present attempt.
+    report: Option<Report>,
     running: Option<Write>,
+    /// Whether the key exists, according to what this node has sent in the present attempt.
+    has_sent_key: bool,
 }
 
 #[derive(Debug, Clone, Hash)]
@@ -77,6 +95,7 @@ struct SwitchWorld {
     nodes: [Option<ModelDataNode>; NODES],
     /// Whether the key is stored in each mode.
     stored: [bool; 2],
+    batches: Vec<CopyBatch>,
     /// Whether a single Redis would have the key.
     expected: bool,
     /// The switch whose administrator waits for an answer.
@@ -92,7 +111,8 @@ impl SwitchWorld {
             topology: name_node.latest,
             configs: VecDeque::new(),
             heartbeats: VecDeque::new(),
-            has_reported: false,
+            report: None,
+            has_sent_key: false,
             running: None,
         };
         Self {
@@ -100,6 +120,7 @@ impl SwitchWorld {
             name_node,
             nodes: [Some(node.clone()), Some(node)],
             stored: [false; 2],
+            batches: Vec::new(),
             expected: false,
             request: None,
             has_wrong_answer: false,
@@ -127,7 +148,7 @@ impl SwitchWorld {
             self.node(n).configs.push_back(topology);
         }
         let is_sharded = self.name_node.latest.is_sharded();
-        if is_sharded != was_sharded && self.request.is_some_and(|it| it.flush) {
+        if is_sharded != was_sharded && self.is_flush_requested() {
             self.expected = false;
         }
         if let Some(has_switched) = output.answer {
@@ -136,31 +157,94 @@ impl SwitchWorld {
         }
     }
 
+    fn is_flush_requested(&self) -> bool {
+        self.request.is_some_and(|it| it.kind == SwitchKind::Flush)
+    }
+
     fn apply_config(&mut self, n: usize) {
         let node = self.node(n);
         let topology = node.configs.pop_front().expect("a configuration is on its way");
-        node.has_reported &= topology.version == node.topology.version;
+        let attempt = |it: Topology| it.sharding.switch.map(|it| it.attempt);
+        if attempt(topology) != attempt(node.topology) {
+            (node.report, node.has_sent_key) = (None, false);
+        }
         node.topology = topology;
-        if topology.sharding.closed.is_none() {
+        if topology.sharding.switch.is_none() {
             node.heartbeats.push_back(Heartbeat { version: topology.version, report: None });
         } else if mutant::is(Mutant::M35)
-            && self.request.is_some_and(|it| it.flush)
+            && self.is_flush_requested()
+            && topology.sharding.closed().is_some()
             && topology.is_owner(n, topology.is_sharded())
         {
             self.stored[usize::from(topology.is_sharded())] = false;
         }
     }
 
-    fn count(&mut self, n: usize) {
+    fn report(&mut self, n: usize) {
         let topology = self.node(n).topology;
-        let keys = |mode| u64::from(topology.is_owner(n, mode) && self.has_key(mode));
-        let report = topology.sharding.closed.map(|closed| ClosedReport {
-            version: closed.version,
-            old_keys: keys(topology.is_sharded()),
-            new_keys: keys(!topology.is_sharded()),
-        });
-        self.node(n).has_reported = true;
+        let SwitchState { attempt, phase, .. } = topology.sharding.switch.expect("a switch");
+        let modes = [topology.is_sharded(), !topology.is_sharded()];
+        let counts = modes
+            .map(|it| phase == SwitchPhase::Closed && topology.is_owner(n, it) && self.has_key(it));
+        let report = Some(Report { attempt, phase, counts });
+        self.node(n).report = report;
         self.node(n).heartbeats.push_back(Heartbeat { version: topology.version, report });
+    }
+
+    fn send_copy(&mut self, n: usize) {
+        let topology = self.node(n).topology;
+        let attempt = topology.sharding.switch.expect("a switch").attempt;
+        let sets = self.has_key(topology.is_sharded());
+        self.node(n).has_sent_key = sets;
+        let write = Write { is_sharded: !topology.is_sharded(), sets };
+        self.batches.push(CopyBatch { attempt, write });
+    }
+
+    fn deliver_copy(&mut self, index: usize) {
+        let CopyBatch { attempt, write } = self.batches.remove(index);
+        let accepts = |(n, node): (usize, &ModelDataNode)| {
+            node.topology.is_owner(n, write.is_sharded)
+                && node.report.is_some_and(|it| it.attempt == attempt || mutant::is(Mutant::M43))
+        };
+        if self.members().any(accepts) {
+            self.stored[usize::from(write.is_sharded)] = write.sets;
+        }
+    }
+
+    /// Returns whether a node may send the next part of its copy, and whether it may report the end of the present phase.
+    fn switch_work(&self, n: usize, node: &ModelDataNode) -> (bool, bool) {
+        let Some(switch) = node.topology.sharding.switch else { return (false, false) };
+        let mode = node.topology.is_sharded();
+        let is_source = switch.copies && node.topology.is_owner(n, mode);
+        let has_changes = is_source && node.has_sent_key != self.has_key(mode);
+        let is_sending = is_source && self.batches.iter().any(|it| it.attempt == switch.attempt);
+        let is_finished = match switch.phase {
+            // A flush does not rely on this wait, because the NameNode checks the hidden keys at the end.
+            SwitchPhase::Measuring => {
+                !switch.copies || !self.may_discard(n, node) || mutant::is(Mutant::M42)
+            }
+            SwitchPhase::Copying | SwitchPhase::Pausing => true,
+            SwitchPhase::Closed => {
+                (node.running.is_none() || mutant::is(Mutant::M34))
+                    && (!has_changes && !is_sending || mutant::is(Mutant::M41))
+            }
+        };
+        let reported = node.report.map(|it| it.phase);
+        let may_send = has_changes && !is_sending && switch.phase >= SwitchPhase::Copying;
+        (
+            may_send && reported != Some(SwitchPhase::Closed),
+            is_finished && reported < Some(switch.phase),
+        )
+    }
+
+    fn may_discard(&self, n: usize, node: &ModelDataNode) -> bool {
+        let sharding: Sharding = node.topology.sharding;
+        let mode = node.topology.is_sharded();
+        sharding.discards_hidden_keys(DB)
+            && sharding.admits(DB, mode)
+            && node.report.is_none()
+            && node.topology.is_owner(n, !mode)
+            && self.has_key(!mode)
     }
 
     fn perform(&mut self, action: Action) {
@@ -168,7 +252,8 @@ impl SwitchWorld {
             Action::Request { flush } => {
                 self.budget.switches -= 1;
                 let is_sharded = !self.name_node.latest.is_sharded();
-                let switch = ModeSwitch { db: DB, is_sharded, flush };
+                let kind = if flush { SwitchKind::Flush } else { SwitchKind::Copy };
+                let switch = ModeSwitch { db: DB, is_sharded, kind };
                 self.request = Some(switch);
                 self.step_name_node(Input::Switch(switch));
             }
@@ -187,8 +272,6 @@ impl SwitchWorld {
                 for node in self.nodes.iter_mut().flatten() {
                     node.configs.clear();
                     node.heartbeats.clear();
-                    // The node repeats its report on the new link.
-                    node.has_reported = false;
                 }
                 self.step_name_node(Input::Restart);
             }
@@ -199,7 +282,9 @@ impl SwitchWorld {
                 self.expected = write.sets;
             }
             Action::ApplyConfig(n) => self.apply_config(n),
-            Action::Count(n) => self.count(n),
+            Action::Report(n) => self.report(n),
+            Action::SendCopy(n) => self.send_copy(n),
+            Action::DeliverCopy(index) => self.deliver_copy(index),
             Action::DeliverHeartbeat(n) => {
                 let heartbeat = self.node(n).heartbeats.pop_front().expect("one is on its way");
                 self.step_name_node(Input::Heartbeat(n, heartbeat));
@@ -213,22 +298,19 @@ impl SwitchWorld {
 
     /// Returns the actions that happen sooner or later without any client or fault.
     fn pending_work(&self) -> impl Iterator<Item = Action> {
-        self.members().flat_map(|(n, node)| {
-            let sharding: Sharding = node.topology.sharding;
-            let mode = node.topology.is_sharded();
-            let is_idle = node.running.is_none() || mutant::is(Mutant::M34);
-            let discards = sharding.discards_hidden_keys(DB)
-                && sharding.admits(DB, mode)
-                && node.topology.is_owner(n, !mode);
+        let of_nodes = self.members().flat_map(|(n, node)| {
+            let (may_send, may_report) = self.switch_work(n, node);
             let possible = [
                 (Action::EndWrite(n), node.running.is_some()),
                 (Action::ApplyConfig(n), !node.configs.is_empty()),
-                (Action::Count(n), sharding.closed.is_some() && !node.has_reported && is_idle),
+                (Action::SendCopy(n), may_send),
+                (Action::Report(n), may_report),
                 (Action::DeliverHeartbeat(n), !node.heartbeats.is_empty()),
-                (Action::Discard(n), discards && self.has_key(!mode)),
+                (Action::Discard(n), self.may_discard(n, node)),
             ];
             possible.into_iter().filter(|it| it.1).map(|it| it.0)
-        })
+        });
+        of_nodes.chain((0..self.batches.len()).map(Action::DeliverCopy))
     }
 }
 
@@ -272,7 +354,7 @@ impl TransitionSystem for SwitchWorld {
                 && self.members().any(|(n, node)| node.topology.serves(n, mode))
         };
         let latest = self.name_node.latest;
-        let is_open = latest.sharding.closed.is_none();
+        let is_open = latest.sharding.closed().is_none();
         let fault = if MODES.into_iter().all(is_used) {
             "K1: both modes are in use"
         } else if MODES.into_iter().any(is_misread) {
@@ -332,6 +414,13 @@ fn assert_clean(budget: Budget) {
 #[test]
 #[cfg_attr(not(annulet_few_slots), ignore = "scripts/model runs it with few slots")]
 fn switches_keep_the_key_linearizable_in_every_order_of_events() {
+    assert_clean(Budget { switches: 2, faults: 1 });
+    assert_clean(Budget { switches: 1, faults: 2 });
+}
+
+#[test]
+#[ignore = "scripts/model --long runs it"]
+fn more_switches_and_faults_keep_the_key_linearizable_too() {
     assert_clean(Budget { switches: 3, faults: 1 });
     assert_clean(Budget { switches: 2, faults: 2 });
 }
@@ -343,11 +432,14 @@ fn every_mutant_of_the_switch_is_found() {
     // Each mutant gets the smallest budget that shows it.
     let mutants = [
         (M33, 0, 0, "K1"),
-        (M34, 1, 0, "K3"),
+        (M34, 1, 0, "K1"),
         (M35, 1, 1, "K3"),
         (M36, 1, 1, "K3"),
         (M37, 2, 0, "K2"),
         (M38, 2, 0, "K2"),
+        (M41, 1, 0, "K3"),
+        (M42, 2, 0, "K2"),
+        (M43, 2, 1, "K"),
     ];
     for (mutant, switches, faults, rule) in mutants {
         let found = search(Budget { switches, faults }, Some(mutant)).fault;

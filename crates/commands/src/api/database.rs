@@ -13,7 +13,8 @@ use crate::api::spec::Spec;
 
 /// One node's copy of which databases are sharded, and which are open. Readers take no lock.
 ///
-/// The low 32 bits say for each [code](Db::code) whether it is open. The 16 bits above them are the sharded databases.
+/// The low 32 bits say for each [code](Db::code) whether it is open. The 16 bits above them are the sharded databases, and
+/// the highest 16 bits are the databases whose requests are paused for a switch.
 #[derive(Debug)]
 pub struct DatabaseModes(AtomicU64);
 
@@ -40,10 +41,24 @@ impl DatabaseModes {
         ShardedDatabases::from_bits((self.0.load(SeqCst) >> 32) as u16)
     }
 
-    /// Replaces the modes. `is_open` says for each database of both kinds whether it admits commands.
-    pub fn set(&self, sharded: ShardedDatabases, is_open: impl Fn(Db) -> bool) {
+    /// Replaces the modes. `is_open` says for each database of both kinds whether it admits commands. `paused` is the number of the
+    /// database whose new requests have to wait, if any.
+    pub fn set(&self, sharded: ShardedDatabases, paused: Option<u8>, is_open: impl Fn(Db) -> bool) {
         let open: u64 = Db::all().filter(|db| is_open(*db)).map(|db| 1 << db.code()).sum();
-        self.0.store(u64::from(sharded.bits()) << 32 | open, SeqCst);
+        let paused = paused.map_or(0, |db| 1 << (48 + db));
+        self.0.store(paused | u64::from(sharded.bits()) << 32 | open, SeqCst);
+    }
+
+    /// Returns the number of the database whose new requests have to wait for a switch, if any.
+    #[inline]
+    pub fn paused(&self) -> Option<u8> {
+        let paused = self.0.load(SeqCst) >> 48;
+        (paused != 0).then(|| paused.trailing_zeros() as u8)
+    }
+
+    /// Returns whether some database is closed.
+    pub fn is_any_closed(&self) -> bool {
+        Db::all().any(|db| self.access(db) == DatabaseAccess::Closed)
     }
 
     /// Returns whether a command may use `db`. An answer of `Open` holds for a slot while that slot is locked or checked out.

@@ -9,7 +9,7 @@ use crate::api::database::check_nested_flushall;
 use crate::api::group::Group;
 use crate::api::partial_result::PartialResult;
 use crate::api::spec::{BlockingSpec, Outcome, PubSub, Run, Spec};
-use crate::families::key::scan::{ScanArgs, ScanCursor, ScanPage};
+use crate::families::key::scan::{ScanArgs, ScanPage};
 use crate::util::glob::Glob;
 
 /// Bytes of keys that are compared at a time.
@@ -162,10 +162,8 @@ fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>
     let scan = ScanArgs::parse(args)?;
     let db = cx.db();
     let only = db.slot().ok_or_else(|| needs_all_slots(spec, db))?;
-    let mut scanned = ScanPage::at(match scan.cursor {
-        Some(ScanCursor::START) => Some(ScanCursor::at(only)),
-        cursor => cursor.filter(|cursor| cursor.slot() == only),
-    });
+    let start = scan.cursor.map(|cursor| cursor.resume_in(db));
+    let mut scanned = ScanPage::at(start.filter(|cursor| cursor.slot() == only));
     while !scan.is_done(&scanned) {
         let slot = cx.whole_database(0).ok_or_else(|| needs_all_slots(spec, db))?;
         scan.step(&slot, &mut scanned);
@@ -175,7 +173,7 @@ fn scan(cx: &mut Context<'_>, spec: &Spec, args: Args<'_>, reply: &mut Reply<'_>
         cx.nested()?.check()?;
         scanned.next = scanned.next.filter(|cursor| cursor.slot() == only);
     }
-    scanned.write(reply);
+    scanned.write(db, reply);
     Ok(())
 }
 

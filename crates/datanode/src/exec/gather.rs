@@ -1,5 +1,6 @@
 //! Runs a cluster-wide command on the slots of this node.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use annulet_commands::{Flags, PartialResult, Run, SlotSelection};
@@ -38,6 +39,16 @@ pub(crate) struct PartialGather {
 }
 
 impl PartialGather {
+    /// Notes that the command has to wait for a slot, unless another node owns that slot.
+    fn note_refusal(&mut self, slot: Slot, refusal: Refusal) {
+        if refusal != Refusal::NotRun(NotRun::NotOwner) {
+            self.closed.insert(slot);
+        }
+        if let Refusal::NotRun(NotRun::Stalled(stall)) = refusal {
+            self.stall = Some(stall);
+        }
+    }
+
     /// Marks the slots for which a sampled slot stands as done, or adds them to `to_visit` if the sample has yielded no item.
     fn end_sample(&mut self, represented: &SlotSet, to_visit: &mut SlotSet) {
         let slots = if self.gather.items_len() > 0 { &mut self.done } else { to_visit };
@@ -117,6 +128,19 @@ impl Drop for FlushGuard<'_> {
     }
 }
 
+/// Keeps FLUSHALL apart from a switch of a database's mode, because it deletes hidden keys too. Must be called with the slot locked.
+///
+/// FLUSHALL aborts the switch. Once a database is closed, this node may have reported its part already, so FLUSHALL waits instead.
+fn check_flush_of_all_databases(node: &Node, call: &Call<'_>) -> Result<(), Refusal> {
+    if call.spec.is_flush() && call.spec.flags.contains(Flags::ALL_DATABASES) {
+        if node.memory.commands.databases.is_any_closed() {
+            return Err(Refusal::NotRun(NotRun::Stalled(Stall::ModeSwitch)));
+        }
+        node.migration.mode_switch.accepted_attempt.store(0, Relaxed);
+    }
+    Ok(())
+}
+
 /// Runs a cluster-wide command on those of `slots` that this node may use, with pauses for other work. `progress` takes
 /// partial results from time to time; the rest is returned.
 ///
@@ -150,11 +174,13 @@ pub(crate) async fn gather_local(
         while let Some(position) = next {
             let mut invocation = Invocation::new(node);
             let stepped = admit(&mut invocation, call, &[slot], |locked| {
-                locked.step(call, position, random, |it| {
+                check_flush_of_all_databases(node, call)?;
+                Ok(locked.step(call, position, random, |it| {
                     it.represented_keys = represented_keys;
                     run(it, call.args, &mut part.gather)
-                })
-            });
+                }))
+            })
+            .flatten();
             hold.merge(&invocation.finish());
             match stepped.or_else(|refusal| {
                 let is_irrelevant = !call.spec.flags.contains(Flags::ALL_DATABASES)
@@ -177,12 +203,7 @@ pub(crate) async fn gather_local(
                 Err(Refusal::ModeSwitched) => return Err(switched_error(call)),
                 Err(Refusal::Disk(fault)) => return Err(fault.error()),
                 Err(refusal) => {
-                    if refusal != Refusal::NotRun(NotRun::NotOwner) {
-                        part.closed.insert(slot);
-                    }
-                    if let Refusal::NotRun(NotRun::Stalled(stall)) = refusal {
-                        part.stall = Some(stall);
-                    }
+                    part.note_refusal(slot, refusal);
                     // The slot is repeated from its beginning, here or at another owner.
                     part.gather.truncate(mark);
                     next = None;

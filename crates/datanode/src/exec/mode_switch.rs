@@ -1,17 +1,109 @@
-//! The owner's part of a [switch](annulet_cluster::sharding) of a database's mode: counts its keys before the commit, and deletes them
-//! afterwards.
+//! The owner's part of a [switch](annulet_cluster::sharding) of a database's mode: stores the copy, counts the keys before the commit,
+//! and deletes the hidden keys afterwards.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use annulet_cluster::gate::{NotAcknowledged, Ticket};
 use annulet_commands::{PartialResult, Run, resolve};
-use annulet_resp::{OwnedArgs, Version};
-use annulet_ring::Slot;
-use annulet_store::Db;
+use annulet_net::clock;
+use annulet_resp::{Error, OwnedArgs, Version};
+use annulet_ring::{Slot, SlotSet};
+use annulet_store::{Db, SpilledValue, UnixMillis, split_effects};
 
 use super::admission::admit;
 use super::call::{Call, RequestHead};
 use super::invoke::Invocation;
+use super::wait::count_acknowledgements;
+use crate::memory::spill;
 use crate::node::Node;
+use crate::state::slots::SlotLock;
 use crate::util::time_slice::TimeSlice;
+
+/// About this many bytes of a copy are applied under one lock.
+const PART_BYTES_MAX: usize = 16 * 1024;
+/// The spilled values that one such part changes may take this many bytes in memory.
+const PINNED_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// How long a switch waits for the replicas, in milliseconds.
+const REPLICAS_TIMEOUT_MS: u64 = 20_000;
+/// The code of the error with which a node refuses the copy of an attempt that has ended for it.
+pub(crate) const ATTEMPT_ENDED: &str = "ENDED";
+
+/// Locks a slot as soon as no slow command runs on it.
+///
+/// # Errors
+/// `-BUSY`.
+pub(crate) async fn lock_when_free(node: &Node, slot: Slot) -> Result<SlotLock<'_>, Error> {
+    loop {
+        if let Some(guard) = node.slots.lock(slot) {
+            return Ok(guard);
+        }
+        node.slots.until_not_busy(slot).await?;
+    }
+}
+
+/// Applies a part of the copy of a switch to the hidden database `db`, and waits until all replicas have it. That wait keeps the sender
+/// from outrunning the replicas, and makes the copy survive a failover in async mode too.
+///
+/// # Errors
+/// When the attempt has ended, or this node cannot store the copy. Some effects may have been applied.
+pub(crate) async fn apply_copy(
+    node: &Node,
+    attempt: u64,
+    db: Db,
+    mut effects: &[u8],
+) -> Result<(), Error> {
+    let failed = |reason: &str| Error::Other(format!("ERR {reason}"));
+    if let Some(log) = node.durability.log() {
+        node.slots.wait_while(|| log.has_backpressure() && log.fault().is_none()).await;
+        log.fault().map_or(Ok(()), |fault| Err(fault.error()))?;
+    }
+    spill::until_room_for_import(&node.memory).await;
+    let mut written = SlotSet::new();
+    let mut time_slice = TimeSlice::new();
+    let mut pins = Vec::new();
+    while !effects.is_empty() {
+        let (slot, part, _) = split_effects(db, effects, PART_BYTES_MAX)
+            .ok_or_else(|| failed("the copy is malformed"))?;
+        let mut guard = lock_when_free(node, slot).await?;
+        // Read under the slot's lock: a late part must not return after the hidden keys were deleted, or be applied after a FLUSHALL.
+        if node.migration.mode_switch.accepted_attempt.load(Relaxed) != attempt {
+            return Err(Error::Other(format!("{ATTEMPT_ENDED} the switch has ended")));
+        }
+        if !guard.companion().may_write() {
+            return Err(failed("a slot has changed its owner"));
+        }
+        let inputs = guard.entries().spilled_for_effects(part, PINNED_BYTES_MAX);
+        let Some(pinned): Option<Vec<_>> =
+            inputs.values.iter().map(SpilledValue::try_pin).collect()
+        else {
+            drop(guard);
+            pins = spill::pin(&node.memory, inputs.values).await;
+            continue;
+        };
+        let (part, rest) = effects.split_at(inputs.effect_bytes);
+        let applied = guard.entries().apply_copy(part, UnixMillis(clock::unix_millis()));
+        let garbage = guard.take_garbage();
+        drop((guard, pinned));
+        pins.clear();
+        node.memory.free_large(garbage);
+        applied.map_err(|error| failed(&format!("the copy is damaged: {error}")))?;
+        written.insert(slot);
+        effects = rest;
+        time_slice.step().await;
+    }
+    await_replicas(node, &written).await
+}
+
+/// Waits until all replicas of `slots` have all writes so far.
+///
+/// # Errors
+/// When a replica fails or is too slow.
+pub(crate) async fn await_replicas(node: &Node, slots: &SlotSet) -> Result<(), Error> {
+    match count_acknowledgements(node, slots, u64::MAX, REPLICAS_TIMEOUT_MS).await.is_complete {
+        true => Ok(()),
+        false => Err(Error::Other("ERR a replica has not confirmed the copy".to_owned())),
+    }
+}
 
 /// Prepares `slots` for a switch of the closed database `old`, and returns their numbers of keys in the old and in the new mode. It waits
 /// until this node serves each slot, and until the slot has no running command and no read lease in any database.
@@ -92,6 +184,8 @@ pub(crate) async fn discard_hidden_keys(
         node.memory.free_large(result.garbage);
         let Ok(stepped) = stepped else { return false };
         next = stepped;
+        // Otherwise the deletions would queue up before the writes of clients. A replica that fails is removed in the usual way.
+        let _ = await_replicas(node, &SlotSet::from_iter([slot])).await;
         time_slice.step().await;
     }
     true

@@ -57,8 +57,10 @@ impl Memory {
                 self.resident.set_wasted(0);
                 continue;
             }
-            // Growth during a long pause, an import or loading is no measure of the write rate.
-            if is_idle | self.has_imported.swap(false, Relaxed) | lifecycle.is_loading() {
+            // Growth during a long pause, an import, the copy of a database or loading is no measure of the write rate.
+            let has_imported =
+                self.has_imported.swap(false, Relaxed) || max != self.configured_max();
+            if is_idle || has_imported || lifecycle.is_loading() {
                 headroom = EvictionHeadroom::default();
             }
             self.check_resident_memory(resident_bytes, max);

@@ -62,7 +62,9 @@ impl Memory {
             if figures.serves {
                 let hidden = unexpected.iter().filter(|db| figures.database(**db).keys > 0);
                 served.hidden_databases.extend(hidden.map(|db| db.number()));
-                served.keys += figures.keys;
+                let visible = Db::all()
+                    .filter(|db| sharding.sharded.contains(db.number()) != db.is_unsharded());
+                served.keys += visible.map(|db| figures.database(db).keys).sum::<u64>();
                 served.bytes += figures.bytes;
                 served.content_bytes += figures.content_bytes;
                 content_sizes.push((slot, figures.content_bytes));

@@ -19,7 +19,7 @@ pub(crate) mod scripts;
 mod status;
 
 pub(crate) use self::disk::DiskRequest;
-pub(crate) use self::keyspace::{CountDatabases, Gather, GatherPart, Scan};
+pub(crate) use self::keyspace::{ApplyCopy, CountDatabases, Gather, GatherPart, Scan};
 pub(crate) use self::peers::{AskError, OwnerRequests, Peers};
 pub(crate) use self::read_leases::{AcquireLeases, LeasedRead, RecallLeases, RenewLeases};
 pub(crate) use self::request::PeerRequest;

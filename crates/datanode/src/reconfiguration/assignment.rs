@@ -266,10 +266,10 @@ pub(crate) fn configure(
     // Before any slot opens, because forwarded calls do not wait for the view.
     settings::apply_functions(node, view.settings());
     let sharding = Sharding::of(view.settings());
-    node.memory
-        .commands
-        .databases
-        .set(sharding.sharded, |db| sharding.admits(db.number(), !db.is_unsharded()));
+    node.memory.set_modes(sharding);
+    if node.settings.start_version.get().is_none() {
+        node.memory.allow_for_loaded_copies(sharding);
+    }
     let mut changed = before.settings().clone().learn(view.settings());
     changed.retain(|(name, _)| {
         !matches!(*name, ACL_RECOVERED | READ_LEASES) && !SHARDING.contains(name)

@@ -160,7 +160,7 @@ pub(crate) fn current_values(node: &Node, kind: DbKind) -> Vec<(&'static str, St
             .map(|_| REDACTED.to_owned().into()),
         threads: node.workers.count(),
         maxclients: node.clients.max(),
-        maxmemory: node.memory.max().to_string(),
+        maxmemory: node.memory.configured_max().to_string(),
         maxmemory_clients: node.clients.buffer_bytes_max() as u64,
         maxmemory_policy: node.memory.policy(kind).name().to_owned(),
         ..node.settings.current.lock().clone()

@@ -50,6 +50,10 @@ where
     // The flag is set before the task exists, so the loop already sees it at the next request of the same batch.
     shared.barrier.is_running.set(true);
     shared.barrier.is_writing.set(head.spec.is_write());
+    shared.barrier.uses_keys.set(!matches!(
+        head.spec.run,
+        Run::Session(_) | Run::Node(..) | Run::PubSub(_) | Run::Blocking(_)
+    ));
     shared.set_barrier_bytes(command.args.memory_bytes());
     shared.count();
     let shared = Rc::clone(shared);
@@ -96,6 +100,7 @@ where
         shared.replies.borrow_mut().fill(reply_index, &out);
         shared.barrier.is_running.set(false);
         shared.barrier.is_writing.set(false);
+        shared.barrier.uses_keys.set(false);
         shared.set_barrier_bytes(0);
         shared.count();
         shared.wake.raise();

@@ -111,11 +111,13 @@ impl ConnectionLoop {
         }
         let now_micros = clock::unix_micros();
         let node = Arc::clone(&self.connection.shared.node);
+        // The pause is read before the mode, because the commit of a switch changes both at once.
+        let is_paused = node.memory.commands.databases.paused().is_some();
         // The connection keeps its database number when the mode is switched. A new connection learns the mode in the same way.
         let db = node.memory.commands.databases.current(self.connection.session.db);
         if db != self.connection.session.db {
             self.connection.session.db = db;
-            self.dispatcher.transaction.note_mode_switch();
+            self.dispatcher.transaction.note_mode_switch(&self.connection);
         }
         // The input buffer is taken out, because the requests borrow it while the rest of the connection changes.
         let mut input = std::mem::take(&mut self.connection.socket.input);
@@ -127,7 +129,8 @@ impl ConnectionLoop {
         let unsent_bytes = self.connection.socket.unsent_bytes();
         // The choice of path holds for the whole batch, because a request that changes the user ends its batch.
         let authenticated = self.connection.session.authenticated;
-        self.is_fast_path = self.dispatcher.allows_fast_path(&self.connection, &node, now_micros);
+        self.is_fast_path =
+            !is_paused && self.dispatcher.allows_fast_path(&self.connection, &node, now_micros);
         let first_pop = if self.is_reset { skip_reads(&mut buffers.requests) } else { None };
         let runnable = &buffers.requests[..first_pop.unwrap_or(buffers.requests.len())];
         for (index, request) in runnable.iter().enumerate() {

@@ -12,6 +12,7 @@ pub(super) mod functions;
 pub(super) mod info;
 pub(super) mod keyless;
 pub(super) mod local;
+pub(super) mod mode_switch;
 pub(super) mod monitor;
 pub(super) mod persistence;
 pub(super) mod scan;

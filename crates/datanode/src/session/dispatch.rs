@@ -11,8 +11,8 @@ use super::commands::subscriptions::Subscriber;
 use super::commands::tracking::ReadTracker;
 use super::commands::transaction::TransactionState;
 use super::commands::{
-    acl, blocking, client_pause, cross_db_move, cross_slot, keyless, local, monitor, scan,
-    scatter_gather, scripts, subscriptions, tracking, transaction,
+    acl, blocking, client_pause, cross_db_move, cross_slot, keyless, local, mode_switch, monitor,
+    scan, scatter_gather, scripts, subscriptions, tracking, transaction,
 };
 use super::connection::Connection;
 use super::connection::request::{BatchFlow, Request};
@@ -52,7 +52,7 @@ impl RequestDispatcher {
     }
 
     /// Runs the steps that most requests do not need, and then dispatches the request. The steps are the permission check,
-    /// CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
+    /// the pause for a switch of a database's mode, CLIENT PAUSE, MONITOR and CLIENT TRACKING, in this order.
     #[inline(never)]
     pub(super) fn dispatch_slow_path(
         &mut self,
@@ -72,7 +72,8 @@ impl RequestDispatcher {
             return BatchFlow::Continue;
         }
         let is_shown_later = self.transaction.includes(spec);
-        if client_pause::holds(connection, queue, node, request)
+        if mode_switch::holds(connection, node, request)
+            || client_pause::holds(connection, queue, node, request)
             || self.monitor_feed.show(connection, node, request, is_shown_later) == BatchFlow::Hold
         {
             return BatchFlow::Hold;
@@ -157,6 +158,9 @@ impl RequestDispatcher {
             && subscriptions::waits_for_messages(connection, request)
         {
             return BatchFlow::Hold;
+        }
+        if db.is_unsharded() && !spec.keys.is_single() {
+            node.migration.mode_switch.note_request(db, spec, args, request.now_micros);
         }
         let timeout = blocking::timeout(spec, args);
         match spec.run {

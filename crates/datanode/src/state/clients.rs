@@ -287,9 +287,9 @@ impl Clients {
         self.open.lock().clients.values().for_each(|client| client.wake());
     }
 
-    /// Returns whether all connections [have confirmed](Client::has_confirmed_pause) a pause.
-    pub(crate) fn have_confirmed_pause(&self, generation: u32) -> bool {
-        self.open.lock().clients.values().all(|client| client.has_confirmed_pause(generation))
+    /// Returns a connection that has not [confirmed](Client::has_confirmed_pause) a pause yet, if there is one.
+    pub(crate) fn find_unconfirmed(&self, generation: u32) -> Option<Arc<Client>> {
+        self.open.lock().clients.values().find(|it| !it.has_confirmed_pause(generation)).cloned()
     }
 
     /// Returns the connection with this id, if it is open.

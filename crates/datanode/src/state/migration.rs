@@ -10,6 +10,7 @@ use annulet_ring::{NodeRef, SlotSet};
 use parking_lot::Mutex;
 
 use self::recently_migrated::RecentlyMigrated;
+use super::mode_switch::LocalSwitch;
 use crate::util::rate_limiter::RateLimiter;
 use crate::util::socket_pool::SocketPool;
 
@@ -17,6 +18,8 @@ use crate::util::socket_pool::SocketPool;
 #[derive(Default)]
 pub(crate) struct SharedMigrationState {
     pub(crate) sockets: SocketPool,
+    /// The migration of a database into its other mode.
+    pub(crate) mode_switch: LocalSwitch,
     /// The sequence number in this node's script cache up to which each target has received the scripts.
     pub(crate) scripts_sent: Mutex<BTreeMap<NodeRef, u64>>,
     pub(crate) recently_migrated: RecentlyMigrated,

@@ -21,7 +21,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use annulet_cluster::activity::LargestKeys;
 use annulet_cluster::message::{DatabaseLoad, Traffic, Workload};
-use annulet_cluster::sharding::ClosedReport;
 use annulet_ring::Slot;
 use annulet_store::Db;
 
@@ -136,8 +135,6 @@ pub(crate) struct Stats {
     pub(crate) content_bytes: AtomicU64,
     pub(crate) used_bytes_peak: AtomicU64,
     pub(crate) served: parking_lot::Mutex<ServedKeys>,
-    /// This node's report about the database whose mode is being switched.
-    pub(crate) closed_database: parking_lot::Mutex<Option<ClosedReport>>,
     /// The databases that had keys in their other mode at the last measurement, although no switch has hidden them.
     pub(crate) hidden_databases: parking_lot::Mutex<Vec<u8>>,
     /// The unsharded databases of this node at the last measurement. Heartbeats read this, since they wait for no slot.

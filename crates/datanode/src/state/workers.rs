@@ -35,6 +35,11 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
+    /// Creates the state for a thread that serves no clients, but needs links to other nodes.
+    pub(crate) fn without_clients() -> Rc<Self> {
+        Rc::new(Self { index: 0, locals: RefCell::default() })
+    }
+
     /// Returns this worker's value of type `T`, such as its links or buffers. A `thread_local!` would not do: in the simulator
     /// all workers share one thread.
     pub(crate) fn local<T: Any + Default>(&self) -> Rc<T> {

@@ -501,7 +501,7 @@ impl ControlLink<'_> {
                 .is_some_and(|it| it.has_unsynced_topology()),
             is_loading: node.lifecycle.is_loading()
                 || !node.lifecycle.has_opened_ports.load(Relaxed),
-            closed_database: *node.stats.closed_database.lock(),
+            mode_switch: node.migration.mode_switch.report.lock().clone(),
             hidden_databases: node.stats.hidden_databases.lock().clone(),
             spill: memory::spill::heartbeat_stats(&node.memory),
             unreachable: node.network.unreachable.ids(&node.topology.view()),

@@ -1,86 +1,290 @@
 //! Follows the [switches](annulet_cluster::sharding) of the databases' modes.
+//!
+//! One task runs the switches and deletes hidden keys. It does one thing at a time, so it never deletes the copy of a running switch.
 
+mod copy;
+
+use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use annulet_cluster::sharding::{ClosedDatabase, ClosedReport, Sharding};
+use annulet_cluster::mutant::{self, Mutant};
+use annulet_cluster::sharding::{
+    Measurement, Sharding, SwitchPhase, SwitchReport, SwitchState, SwitchStep,
+};
 use annulet_cluster::view::View;
-use annulet_ring::{DATABASES, Slot};
+use annulet_net::clock;
+use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot};
 use annulet_store::Db;
 
-use crate::exec::mode_switch::{discard_hidden_keys, prepare_switch};
+use self::copy::{DatabaseCopy, SlotExports, failure};
+use crate::exec::mode_switch::{discard_hidden_keys, lock_when_free, prepare_switch};
 use crate::node::Node;
+use crate::peer::requests::Peers;
+use crate::state::workers::Worker;
 use crate::util::time_slice::TimeSlice;
 
 /// The pause after a search for hidden keys. Each search locks all slots of this node, and the topology may change often.
 const DISCARD_PAUSE: Duration = Duration::from_millis(200);
+/// How long a switch waits for the hidden keys of earlier switches to be deleted, in milliseconds.
+const DISCARD_TIMEOUT_MS: u64 = 60_000;
+/// The pause between two rounds of a copy that has caught up.
+const ROUND_PAUSE: Duration = Duration::from_millis(10);
+/// How often the copy on this node is checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the requests that have begun may take while a database is paused, in milliseconds. The NameNode waits longer.
+const PAUSE_TIMEOUT_MS: u64 = 1500;
 
 /// Runs until the node stops. It waits for slot locks, so it must not run on the control thread.
 pub(crate) async fn run(node: Arc<Node>) {
+    let worker = Worker::without_clients();
     let mut stop = node.lifecycle.stop.subscribe();
+    let work = async {
+        loop {
+            let switch = tokio::select! {
+                biased;
+                switch = until(&node, |switch| switch) => switch,
+                never = keep_discarding(&node) => match never {},
+            };
+            take_part(&node, Peers::new(&node, &worker), switch).await;
+        }
+    };
     tokio::select! {
         biased;
         _ = stop.wait_for(|stop| *stop) => {}
-        () = report_closed_databases(&node) => {}
-        () = discard_after_switches(&node) => {}
+        () = work => {}
     }
 }
 
-/// Reports each database that the NameNode closes. Any later topology has committed or aborted that switch.
-async fn report_closed_databases(node: &Node) {
-    loop {
-        let view = node.topology.view();
-        if let Some(closed) = Sharding::of(view.settings()).closed {
-            tokio::select! {
-                biased;
-                () = next_topology(node, &view) => {}
-                () = report(node, &view, closed) => {}
+/// Does this node's part of one attempt, until the NameNode has committed or aborted it.
+async fn take_part(node: &Node, peers: Peers<'_>, switch: SwitchState) {
+    let local = &node.migration.mode_switch;
+    let mut exports = SlotExports::default();
+    let work = async {
+        // A process that has missed the beginning is no member of this attempt. It must not delete the copy that its disk may have.
+        if switch.phase == SwitchPhase::Measuring {
+            let Err(failed) = run_phases(node, peers, switch, &mut exports).await;
+            report(node, switch, failed);
+        }
+        pending::<()>().await
+    };
+    let has_ended = |now: Option<SwitchState>| now.is_none_or(|it| it.attempt != switch.attempt);
+    tokio::select! {
+        biased;
+        () = until(node, |now| has_ended(now).then_some(())) => {}
+        () = work => {}
+    }
+    local.accepted_attempt.store(0, Relaxed);
+    *local.report.lock() = None;
+    node.slots.keyspace().count_copy_into(None);
+    exports.stop(node).await;
+}
+
+/// Runs the phases of a switch, and reports the end of each. Returns only if the switch has failed.
+async fn run_phases(
+    node: &Node,
+    peers: Peers<'_>,
+    switch: SwitchState,
+    exports: &mut SlotExports,
+) -> Result<Infallible, SwitchStep> {
+    // The NameNode aborts the switch if an owner or a replica changes, so this view holds for all phases.
+    let view = node.topology.view();
+    let old = Db::select(switch.db, view.settings().sharded_databases()).expect("a database");
+    let accepted = &node.migration.mode_switch.accepted_attempt;
+    let until_phase = |phase| until(node, move |now| now.filter(|it| it.phase >= phase));
+
+    let deadline = clock::boot_millis() + DISCARD_TIMEOUT_MS;
+    while !discard_once(node, &view).await {
+        if clock::boot_millis() >= deadline {
+            return Err(failure(
+                "the hidden keys of an earlier switch are not deleted yet; check the replicas and disks, and try again",
+            ));
+        }
+        tokio::time::sleep(CHECK_INTERVAL).await;
+    }
+    let mut measured = Measurement::default();
+    if switch.copies {
+        measured = measure(node, &view, old).await?;
+        accepted.store(switch.attempt, Relaxed);
+    }
+    report(node, switch, SwitchStep::Measured(Box::new(measured.clone())));
+    let copies = until_phase(SwitchPhase::Copying).await.copies;
+    let check_copy = || match copies {
+        true if accepted.load(Relaxed) != switch.attempt => Err(SwitchStep::Flushed),
+        true if node.slots.keyspace().copy_bytes() > measured.capacity.room_bytes => {
+            Err(failure("the copy has grown beyond the memory of the machine; give it more memory"))
+        }
+        _ => Ok(()),
+    };
+
+    let mut copy = DatabaseCopy::new(node, peers, &view, switch, &measured, exports);
+    let copying = async {
+        if copies {
+            copy.catch_up().await?;
+            report(node, switch, SwitchStep::Copied);
+            while tokio::time::timeout(ROUND_PAUSE, until_phase(SwitchPhase::Closed)).await.is_err()
+            {
+                copy.send_round().await?;
             }
         }
-        next_topology(node, &view).await;
-        *node.stats.closed_database.lock() = None;
+        until_phase(SwitchPhase::Closed).await;
+        // A node applies the modes of a configuration before it publishes the view, so no command on the database begins any more.
+        let counted = prepare_switch(node, old, owned_slots(node, &view)).await;
+        let [old_keys, new_keys] =
+            counted.map_err(|_| failure("a replica or the disk has failed; try again"))?;
+        if copies {
+            // The keys cannot change any more, so one complete round sends the rest.
+            while !mutant::is(Mutant::M41) && !copy.send_round().await? {}
+            copy.make_durable().await?;
+        }
+        // `prepare_switch` has locked each slot since the close, so this check sees every FLUSHALL that has not waited.
+        check_copy()?;
+        report(node, switch, SwitchStep::Closed { old_keys, new_keys });
+        pending().await
+    };
+    let pausing = async {
+        until_phase(SwitchPhase::Pausing).await;
+        finish_requests(node).await?;
+        report(node, switch, SwitchStep::Paused);
+        pending().await
+    };
+    let checking = async {
+        loop {
+            check_copy()?;
+            node.memory.update_budget_for_copy();
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        failed = checking => failed,
+        failed = pausing => failed,
+        failed = copying => failed,
     }
 }
 
-/// Counts the keys of a closed database for the heartbeats. If that fails, the NameNode aborts the switch at its timeout.
-async fn report(node: &Node, view: &View, ClosedDatabase { db, version }: ClosedDatabase) {
-    let Some(old) = Db::select(db, view.settings().sharded_databases()) else { return };
-    // Admission got the close before the view did, so no command on the database begins any more.
-    let counts = prepare_switch(node, old, owned_slots(node, view)).await;
-    if let Ok([old_keys, new_keys]) = counts {
-        *node.stats.closed_database.lock() = Some(ClosedReport { version, old_keys, new_keys });
-        node.network.heartbeat_requested.notify_one();
+/// Makes `step` this node's report, and sends a heartbeat with it now.
+fn report(node: &Node, switch: SwitchState, step: SwitchStep) {
+    *node.migration.mode_switch.report.lock() =
+        Some(SwitchReport { attempt: switch.attempt, step });
+    node.network.heartbeat_requested.notify_one();
+}
+
+/// Measures this node's keys of the database `old`, and its memory. From now on, a copy of that database may exceed `maxmemory`.
+async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, SwitchStep> {
+    let new = old.in_other_mode();
+    let mut measured = Measurement::default();
+    let mut old_bytes = vec![0; SLOT_COUNT];
+    let mut new_bytes = vec![0; SLOT_COUNT];
+    let mut time_slice = TimeSlice::new();
+    for slot in owned_slots(node, view) {
+        let stats = node.slots.stats(slot);
+        measured.has_hidden_keys |= stats.database(new).keys > 0;
+        measured.keys += stats.database(old).keys;
+        let mut next = Some(0).filter(|_| stats.database(old).keys > 0);
+        while let Some(position) = next {
+            let mut guard = lock_when_free(node, slot).await.map_err(failure)?;
+            next = guard.entries().measure(old, position, |key, bytes| {
+                old_bytes[slot.index()] += bytes;
+                new_bytes[new.slot_of(key).index()] += bytes;
+            });
+            drop(guard);
+            time_slice.step().await;
+        }
+        time_slice.step().await;
     }
+    let by_node = |bytes: &[u64]| {
+        let mut sums = std::collections::BTreeMap::<NodeId, u64>::new();
+        for slot in Slot::all().filter(|slot| bytes[slot.index()] > 0) {
+            for holder in view.owner(slot).into_iter().chain(view.replicas(slot)) {
+                *sums.entry(holder.id.clone()).or_default() += bytes[slot.index()];
+            }
+        }
+        sums
+    };
+    if old.is_unsharded() {
+        let (command, has_run_scripts) =
+            node.migration.mode_switch.recent_usage(old.number(), clock::unix_millis() / 1000);
+        // The name of an internal command, such as that of a transaction, begins with a star.
+        measured.cross_slot_command = command.map(|it| it.trim_start_matches('*').to_uppercase());
+        measured.has_run_scripts = has_run_scripts;
+    }
+    Ok(Measurement {
+        bytes: old_bytes.iter().sum(),
+        old_bytes: by_node(&old_bytes),
+        new_bytes: by_node(&new_bytes),
+        evicting_policy: node.memory.more_evicting_policy(old).map(str::to_owned),
+        capacity: node.memory.begin_copy(old),
+        ..measured
+    })
+}
+
+/// Waits until the requests that this node's clients began before the pause have ended, apart from blocked commands.
+async fn finish_requests(node: &Node) -> Result<(), SwitchStep> {
+    // A node applies the pause before it publishes the view. So a connection that confirms this generation holds its later requests back.
+    let generation = node.clients.pause.request_confirmations(&node.clients);
+    let deadline = clock::boot_millis() + PAUSE_TIMEOUT_MS;
+    while let Some(client) = node.clients.find_unconfirmed(generation) {
+        if clock::boot_millis() >= deadline {
+            return Err(failure(format!(
+                "a request of the client {} has not ended in time; look for a long script, or a client that does not read its replies, and try again",
+                client.session().remote
+            )));
+        }
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+    Ok(())
 }
 
 /// Deletes the keys that switches have hidden. It searches after every change of the topology, because a slot may bring such keys
 /// from a replica, a disk or a migration.
-async fn discard_after_switches(node: &Node) {
+async fn keep_discarding(node: &Node) -> Infallible {
     loop {
         let view = node.topology.view();
-        let sharding = Sharding::of(view.settings());
-        let switched = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
-        let switched: Vec<Db> =
-            switched.filter_map(|db| Db::select(db, sharding.sharded)).collect();
-        let mut is_complete = true;
-        if !switched.is_empty() {
-            let mut time_slice = TimeSlice::new();
-            for slot in owned_slots(node, &view) {
-                let stats = node.slots.stats(slot);
-                // A promoted replica may still apply records before it serves.
-                is_complete &= stats.serves;
-                for &db in switched.iter().filter(|db| stats.database(db.in_other_mode()).keys > 0)
-                {
-                    is_complete &= discard_hidden_keys(node, db, slot, &mut time_slice).await;
-                }
-                time_slice.step().await;
-            }
-            tokio::time::sleep(DISCARD_PAUSE).await;
-        }
+        let is_complete = discard_once(node, &view).await;
+        tokio::time::sleep(DISCARD_PAUSE).await;
         if is_complete {
-            next_topology(node, &view).await;
+            let mut changes = node.slots.state_changes();
+            while node.topology.view().version() == view.version() {
+                // The sender lives as long as the node.
+                let _ = changes.changed().await;
+            }
         }
     }
+}
+
+/// Searches this node's slots for hidden keys, and deletes them. Returns false if some may be left.
+async fn discard_once(node: &Node, view: &View) -> bool {
+    if !node.slots.has_keyspace() {
+        return true;
+    }
+    let sharding = Sharding::of(view.settings());
+    let switched = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
+    let switched: Vec<Db> = switched.filter_map(|db| Db::select(db, sharding.sharded)).collect();
+    let me = node.topology.me();
+    // The limit stays raised until the owners of this node's replicas have deleted their hidden keys too.
+    let awaits_owners = node.slots.keyspace().copy_bytes() > 0;
+    let mut is_complete = true;
+    let mut time_slice = TimeSlice::new();
+    for slot in Slot::all().filter(|_| !switched.is_empty()) {
+        let is_owner = view.owner(slot) == Some(&me);
+        if !is_owner && !awaits_owners {
+            continue;
+        }
+        let stats = node.slots.stats(slot);
+        // A promoted replica may still apply records before it serves.
+        is_complete &= stats.serves || !is_owner;
+        for &db in switched.iter().filter(|db| stats.database(db.in_other_mode()).keys > 0) {
+            is_complete &= is_owner && discard_hidden_keys(node, db, slot, &mut time_slice).await;
+        }
+        time_slice.step().await;
+    }
+    if is_complete {
+        node.memory.end_copy();
+    }
+    is_complete
 }
 
 fn owned_slots(node: &Node, view: &View) -> impl Iterator<Item = Slot> {
@@ -88,8 +292,14 @@ fn owned_slots(node: &Node, view: &View) -> impl Iterator<Item = Slot> {
     Slot::all().filter(move |slot| view.owner(*slot) == Some(&me))
 }
 
-/// Waits until the node has applied a later topology than `view`.
-async fn next_topology(node: &Node, view: &View) {
+/// Waits until `find` returns a value for the switch in this node's view.
+async fn until<T>(node: &Node, find: impl Fn(Option<SwitchState>) -> Option<T>) -> T {
     let mut changes = node.slots.state_changes();
-    while node.topology.view().version() == view.version() && changes.changed().await.is_ok() {}
+    loop {
+        if let Some(found) = find(Sharding::of(node.topology.view().settings()).switch) {
+            return found;
+        }
+        // The sender lives as long as the node.
+        let _ = changes.changed().await;
+    }
 }

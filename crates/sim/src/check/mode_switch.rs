@@ -25,8 +25,8 @@ pub(super) fn ran(world: &SimCluster, ran: &ExecutedCommand, violations: &mut Vi
         return;
     }
     let is_current = modes.is_sharded != Some(db.is_unsharded());
-    // No client sends FLUSHDB to this database.
-    let (rule, what) = match (ran.args[0] == b"FLUSHDB", is_current) {
+    // No client sends FLUSHDB without an option to this database.
+    let (rule, what) = match (ran.args[0] == b"FLUSHDB" && ran.args[1].is_empty(), is_current) {
         (false, false) => ("K1", "runs a command in the former mode"),
         (true, true) => ("K3", "discards keys in the present mode"),
         _ => return,
@@ -34,10 +34,10 @@ pub(super) fn ran(world: &SimCluster, ran: &ExecutedCommand, violations: &mut Vi
     violations.add(format!("{rule}: at {at:?} {node} {what} of database {db}, in slot {slot}"));
 }
 
-/// Whether no node has a closed database or a hidden key, not even as a replica. The loss of a commit excuses hidden keys.
+/// Whether no node is in a switch or has a hidden key, not even as a replica. The loss of a commit excuses hidden keys.
 pub(crate) fn are_switches_complete(world: &SimCluster) -> bool {
     let may_hide_keys = world.disk.content().modes.lost_at.is_some();
     let processes = world.processes.borrow();
     let mut nodes = processes.values().filter_map(|it| it.inspector.as_ref());
-    nodes.all(|node| !node.has_closed_database() && (may_hide_keys || node.hidden_keys() == 0))
+    nodes.all(|node| !node.is_switching() && (may_hide_keys || node.hidden_keys() == 0))
 }

@@ -14,9 +14,9 @@ use crate::world::{SimCluster, node_name};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The longest pause between two switches, in milliseconds.
 const SWITCH_PAUSE_MS_MAX: u64 = 300;
-const FLUSH_PERCENT: u64 = 60;
+const FLUSH_PERCENT: u64 = 20;
 /// The error codes that promise that a switch has changed nothing.
-const SWITCH_REFUSALS: [&str; 3] = ["NOTEMPTY", "ABORTED", "TRYAGAIN"];
+const SWITCH_REFUSALS: [&str; 2] = ["ABORTED", "TRYAGAIN"];
 
 /// Asks the NameNode to drain a node, until it has answered.
 pub(crate) async fn drain(world: Rc<SimCluster>, host: u32, index: usize) -> turmoil::Result {

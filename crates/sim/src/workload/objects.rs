@@ -19,9 +19,6 @@ const CONTENTION_PERIOD_MS: u64 = 100;
 const CONTENTION_PERCENT: u64 = 60;
 /// The stream of random numbers for the preferred objects.
 const CONTENTION_STREAM: u64 = 0xc0_7e57;
-/// Percentage of seconds in which clients only read the switched database, and the stream of random numbers that chooses them.
-const READ_ONLY_PERCENT: u64 = 30;
-const READ_ONLY_STREAM: u64 = 0x4e_ad01;
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Runs the clients until the run stops them.
@@ -92,7 +89,6 @@ async fn session(
         let [first, second] =
             [value, value + 1].map(|value| Command::random(object.kind, random, holder, value));
         let commands = match random.below(10) {
-            _ if object.is_switched() && is_read_only(world) => vec![read],
             0..3 => vec![first],
             // These reads are coalesced.
             3 => vec![Command::read(object.kind), read],
@@ -105,11 +101,6 @@ async fn session(
         think(random, 40).await;
     }
     Ok(())
-}
-
-/// Whether clients only read the switched database at present. It then stays empty after a flush, and can be switched without one.
-fn is_read_only(world: &SimCluster) -> bool {
-    Random::new(world.seed ^ READ_ONLY_STREAM, sim::elapsed().as_secs()).percent(READ_ONLY_PERCENT)
 }
 
 /// The connection of one client, which selects the database of each object that it uses.
@@ -154,12 +145,7 @@ impl ObjectClient {
                 }
             }
             let answer = connection.receive().await;
-            // A switch may fail the commands that are under way, even without any fault.
-            if !(object.is_switched()
-                && matches!(&answer, Ok(RawReply::Error(it)) if it.contains("was switched")))
-            {
-                world.note_answer(connection, &answer);
-            }
+            world.note_answer(connection, &answer);
             let reply = answer?;
             world.objects.borrow_mut().end(id, reply.clone(), sim::elapsed());
             replies.push(reply);

@@ -232,7 +232,12 @@ impl Evictor {
         if round.evicted.is_exhausted {
             (self.slots_without_eviction, self.slots_without_candidate) = (0, 0);
             round.evicted.are_all_pinned = std::mem::take(&mut self.has_met_pinned);
-            round.evicted.has_skipped |= round.evicted.are_all_pinned;
+            // A database is hidden in both modes only for the last moment of a switch.
+            let is_closed = |db: Db| {
+                keyspace.shared.is_hidden(db) && keyspace.shared.is_hidden(db.in_other_mode())
+            };
+            round.evicted.has_skipped |=
+                round.evicted.are_all_pinned || self.kind.databases().any(is_closed);
         }
         self.heat_tuner.adjust(keyspace.shared.heat(self.kind));
         round.evicted
@@ -295,7 +300,7 @@ impl Evictor {
         let skipped =
             if rule.skips_spilled { count(slot.metadata.stub_counts(self.kind)) } else { 0 };
         let mut keys = 0;
-        self.kind.databases().any(|db| {
+        self.kind.databases().filter(|db| !slot.shared.is_hidden(*db)).any(|db| {
             keys += count(slot.metadata.count(db));
             keys > skipped
         })
@@ -313,7 +318,7 @@ impl Evictor {
         let EvictionRound { rule, now, .. } = *round;
         round.entries += 1;
         let is_candidate = match &self.spills {
-            None => entry.db().kind() == self.kind,
+            None => entry.db().kind() == self.kind && !slot.shared.is_hidden(entry.db()),
             Some(resident) => slot.may_spill(entry) && !resident.contains(entry.db(), entry.key()),
         };
         if !is_candidate {

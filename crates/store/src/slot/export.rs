@@ -30,6 +30,9 @@ pub(crate) const SEGMENT_BYTES_MAX: usize = 64 * 1024;
 /// Largest segment of a value with a long key. Every segment repeats the key, so segments are at least as long as the key.
 const SEGMENT_OF_LONG_KEY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
+/// A chunk of the export of one database ends after this many blocks, which may hold only keys of other databases.
+const FILTERED_BLOCKS_MAX: usize = 128;
+
 pub(crate) fn segment_bytes(key: &[u8]) -> usize {
     key.len().clamp(SEGMENT_BYTES_MAX, SEGMENT_OF_LONG_KEY_BYTES_MAX)
 }
@@ -48,6 +51,8 @@ pub enum ExportProgress {
 pub(crate) struct ExportState {
     /// Unique in the keyspace.
     id: u64,
+    /// The one database that is exported, if the export does not cover the whole slot.
+    only: Option<Db>,
     /// Scan position of the next entry to send.
     cursor: u64,
     log: Backlog,
@@ -121,6 +126,16 @@ impl Entries<'_> {
         self.start_export();
         if let Some(mut export) = self.metadata.take_export() {
             export.cursor = SCAN_POSITIONS;
+            self.metadata.set_export(export);
+        }
+    }
+
+    /// Starts an export of the keys of one database. Its chunks may also have the flushes of other databases.
+    pub fn start_export_of(&mut self, db: Db) {
+        self.start_export();
+        if let Some(mut export) = self.metadata.take_export() {
+            export.only = Some(db);
+            export.cursor = if self.len(db) == 0 { SCAN_POSITIONS } else { 0 };
             self.metadata.set_export(export);
         }
     }
@@ -280,6 +295,7 @@ impl Entries<'_> {
     fn write_entries(&self, export: &mut ExportState, chunk: &mut ChunkWriter<'_>) -> bool {
         // Effects are about as long as the allocations of their entries.
         if export.cursor == 0
+            && export.only.is_none_or(|db| self.len(db) == self.total_len())
             && self.spilled_bytes() == 0
             && self.metadata.entry_bytes <= chunk.room_bytes() as u64
         {
@@ -292,9 +308,18 @@ impl Entries<'_> {
             }
             chunk.out.truncate(start);
         }
+        let mut blocks = 0;
         while export.cursor < SCAN_POSITIONS && export.partials.is_empty() {
+            blocks += 1;
+            if export.only.is_some() && blocks > FILTERED_BLOCKS_MAX {
+                return false;
+            }
             let mut block = Vec::new();
-            let end = self.block(export.cursor, |position, index, _| block.push((position, index)));
+            let end = self.block(export.cursor, |position, index, entry| {
+                if export.only.is_none_or(|db| db == entry.db()) {
+                    block.push((position, index));
+                }
+            });
             block.sort_unstable();
             let mut last = None;
             let mut effects = Vec::new();
@@ -518,6 +543,7 @@ impl Entries<'_> {
     fn is_sent(&self, export: &ExportState, identity: Option<(Db, &[u8])>) -> bool {
         match (export.cursor, identity) {
             (0, _) => false,
+            (_, Some((db, _))) if export.only.is_some_and(|only| only != db) => false,
             (SCAN_POSITIONS, _) | (_, None) => true,
             (cursor, Some((db, key))) => self.position_of(db, key) < cursor,
         }

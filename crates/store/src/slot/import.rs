@@ -1,5 +1,7 @@
 //! Applies the effects that another node sends, on a migration target or a replica.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use crate::entry::{Entry, EntryHeader};
 use crate::log::{CorruptEffects, Effect};
 use crate::primitives::access_stats::AccessStats;
@@ -28,8 +30,22 @@ impl Entries<'_> {
     pub fn apply(&mut self, effects: &[u8], now: UnixMillis) -> Result<usize, CorruptEffects> {
         // A dump that began while this node was the owner would miss these changes.
         self.stop_dump();
+        self.apply_counted(effects, now)
+    }
+
+    /// Applies effects, and counts their memory if they belong to the [copy of a database](super::database_copy).
+    pub(super) fn apply_counted(
+        &mut self,
+        effects: &[u8],
+        now: UnixMillis,
+    ) -> Result<usize, CorruptEffects> {
+        let bytes_before = self.is_copy(effects).then(|| self.used_bytes());
+        let applied = self.apply_all(effects, now);
+        if let Some(before) = bytes_before {
+            self.shared.copy_bytes.fetch_add(self.used_bytes() as i64 - before as i64, Relaxed);
+        }
         // A log that contains an effect which does not fit could not be loaded.
-        self.apply_all(effects, now).inspect_err(|_| drop(self.output.record.take()))
+        applied.inspect_err(|_| drop(self.output.record.take()))
     }
 
     fn apply_all(&mut self, effects: &[u8], now: UnixMillis) -> Result<usize, CorruptEffects> {

@@ -1,13 +1,15 @@
 //! State that all slots of a keyspace share: used memory, the backlogs of exports and the eviction rule.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicBool, AtomicI64, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed,
+};
 
 use crate::entry::SpillArea;
 use crate::log::ChangeSink;
 use crate::log::backlog::SlotLogBudget;
-use crate::primitives::DbKind;
 use crate::primitives::eviction_scorer::EvictionScorer;
+use crate::primitives::{Db, DbKind};
 use crate::slot::dump::DumpUsage;
 use crate::slot::expiry::EarliestDeadlines;
 use crate::slot::key_counters::KeyCounters;
@@ -42,9 +44,21 @@ pub(crate) struct SharedState {
     pub(crate) evicted_keys: [AtomicU64; 2],
     /// Number of random numbers drawn so far.
     pub(crate) draws: AtomicU64,
+    /// One bit for the [code](Db::code) of each database that clients cannot use now.
+    pub(crate) hidden_databases: AtomicU32,
+    /// One bit for the code of the database that receives a copy, if any.
+    pub(crate) copy_target: AtomicU32,
+    /// By how many bytes such copies have grown the slots.
+    pub(crate) copy_bytes: AtomicI64,
 }
 
 impl SharedState {
+    /// Returns whether a database is [hidden](crate::Keyspace::hide_databases).
+    #[inline]
+    pub(crate) fn is_hidden(&self, db: Db) -> bool {
+        self.hidden_databases.load(Relaxed) >> db.code() & 1 == 1
+    }
+
     /// Returns the eviction rule of one kind of databases.
     #[inline]
     pub(crate) fn heat(&self, kind: DbKind) -> &EvictionScorer {

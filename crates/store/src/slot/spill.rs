@@ -39,6 +39,11 @@ impl SpilledEntries {
         Ok(())
     }
 
+    /// Returns the values that [`Self::append_to`] reads. It does not wait for the disk if they are pinned.
+    pub fn values(&self) -> Vec<SpilledValue> {
+        self.stubs.iter().filter_map(Entry::spilled).cloned().collect()
+    }
+
     /// Returns roughly the length of the effects, in bytes.
     pub(super) fn bytes(&self) -> usize {
         self.bytes

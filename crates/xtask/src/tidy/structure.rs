@@ -13,7 +13,7 @@ const FOLDER_ORDERS: &[(&str, &str)] = &[
         "session",
         "parking accept|batch|large_request dispatch commands routing barrier connection retry",
     ),
-    ("tasks", "control drain|migration|persistence|replication"),
+    ("tasks", "control drain|migration|mode_switch|persistence|replication"),
     ("peer", "server forwarded requests link"),
     ("durability", "replica|replication gate|log_queue positions"),
     ("state", "migration|network|slots lifecycle clients stats topology"),

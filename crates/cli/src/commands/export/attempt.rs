@@ -1,6 +1,7 @@
 //! One attempt of an export: a copy that begins with an empty target, and lasts while neither side loses anything.
 
 use annulet_client::Value;
+use annulet_net::clock;
 
 use super::changes::ChangeTracker;
 use super::keys::{BATCH_KEYS, KeyCopier};
@@ -9,6 +10,9 @@ use super::link::{ExportResult, Link};
 use super::servers::{InfoBaseline, Servers, check_clocks};
 use crate::output::count;
 use crate::transfer::target::KeyCounts;
+
+/// How often both sides are checked during a scan, in milliseconds. That also keeps all connections from being closed as idle.
+const CHECK_INTERVAL_MS: u64 = 5000;
 
 /// Copies the keys in steps.
 ///
@@ -27,6 +31,8 @@ pub(super) struct Attempt<'s, 'a> {
     source_baseline: InfoBaseline,
     target_baseline: InfoBaseline,
     target_nodes: Vec<(Link, InfoBaseline)>,
+    /// When both sides were last checked for losses, in boot milliseconds.
+    checked_at_ms: u64,
 }
 
 impl<'s, 'a> Attempt<'s, 'a> {
@@ -41,13 +47,7 @@ impl<'s, 'a> Attempt<'s, 'a> {
         for (db, _) in &servers.databases {
             source.key_count(*db).await?;
         }
-        if std::mem::replace(&mut servers.has_written, true) || servers.args.flush {
-            for (_, db) in &servers.databases {
-                if target.try_select(*db).await? {
-                    target.call(&["FLUSHDB"]).await?;
-                }
-            }
-        }
+        servers.empty_target(&mut target).await?;
         let target_baseline = InfoBaseline::read(&mut target).await?;
         let target_nodes = servers.connect_target_nodes(&target_baseline).await?;
         Ok(Self {
@@ -60,13 +60,15 @@ impl<'s, 'a> Attempt<'s, 'a> {
             source_baseline,
             target_baseline,
             target_nodes,
+            checked_at_ms: 0,
         })
     }
 
     /// Copies the next keys of a scan, or else the changed keys. If the copy is complete then, returns the moment before which it
     /// has all writes, in boot milliseconds.
     pub(super) async fn step(&mut self) -> ExportResult<Option<u64>> {
-        if !self.scans.is_empty() && !self.changes.is_urgent() {
+        let is_check_due = clock::boot_millis() >= self.checked_at_ms + CHECK_INTERVAL_MS;
+        if !self.scans.is_empty() && !self.changes.is_urgent() && !is_check_due {
             return self.scan().await.map(|()| None);
         }
         let (names, complete_at) = self.changes.take()?;
@@ -84,6 +86,7 @@ impl<'s, 'a> Attempt<'s, 'a> {
         }
         self.copy_functions().await?;
         self.check_losses().await?;
+        self.checked_at_ms = clock::boot_millis();
         if self.scans.is_empty() {
             return Ok(Some(complete_at));
         }

@@ -46,6 +46,8 @@ pub(super) struct Servers<'a> {
     /// Whether the export may have changed the target.
     pub(super) has_written: bool,
     target: Source,
+    /// The id of the target's cluster or process to which the export has written.
+    target_id: Option<String>,
     cluster_id: String,
     /// The client addresses of the cluster's nodes, in case `--node` fails.
     members: Vec<String>,
@@ -80,21 +82,50 @@ impl<'a> Servers<'a> {
             libraries: ExportedLibraries::default(),
             has_written: false,
             target,
+            target_id: None,
             cluster_id: info_field(&info, CLUSTER_ID).unwrap_or_default().to_owned(),
             members: member_addresses(&info),
         };
         let (mut link, _) = servers.connect_target().await?;
+        servers.connect_target_nodes(&InfoBaseline::read(&mut link).await?).await?;
+        if !args.flush {
+            servers.check_empty(&mut link).await?;
+        }
+        Ok(servers)
+    }
+
+    /// Deletes the keys that an earlier attempt has written to the target. With `--flush`, it deletes any keys.
+    ///
+    /// Fails instead if the target has keys that may not be from this export, because another server answers at its address now.
+    pub(super) async fn empty_target(&mut self, target: &mut Link) -> ExportResult {
+        let InfoBaseline(info) = InfoBaseline::read(target).await?;
+        let id = info_field(&info, CLUSTER_ID).or(info_field(&info, "run_id")).map(str::to_owned);
+        if self.args.flush || id.is_some() && id == self.target_id {
+            self.has_written = true;
+            for (_, db) in &self.databases {
+                if target.try_select(*db).await? {
+                    target.call(&["FLUSHDB"]).await?;
+                }
+            }
+        } else {
+            self.check_empty(target).await?;
+        }
+        (self.has_written, self.target_id) = (true, id);
+        Ok(())
+    }
+
+    async fn check_empty(&self, target: &mut Link) -> ExportResult {
         let mut used = Vec::new();
-        for (_, db) in servers.databases.iter().filter(|_| !args.flush) {
-            let keys = link.key_count(*db).await?;
+        for (_, db) in &self.databases {
+            let keys = target.key_count(*db).await?;
             used.extend((keys > 0).then(|| format!("database {db} has {}", count(keys, "key"))));
         }
         if used.is_empty() {
-            return Ok(servers);
+            return Ok(());
         }
-        Err(CliError::Failed(format!(
+        Err(ExportError::fatal(format!(
             "at {}, {}; choose empty databases with --db, or add --flush to delete these keys first",
-            link.address,
+            target.address,
             used.join(", ")
         )))
     }

@@ -40,12 +40,14 @@ pub enum AdminError {
     /// A database cannot be switched while the cluster changes, for this reason.
     #[error("the cluster is not settled: {0}; try again when \"annulet status\" shows that it is")]
     NotSettled(String),
-    /// A database that is to be switched without a flush has keys.
-    #[error("database {db} is not empty (keys: {keys})")]
-    NotEmpty {
+    /// A database cannot be copied into its other mode, because it has keys there that the cluster does not know.
+    #[error(
+        "database {db} has {keys} visible keys, and hidden keys in its other mode; follow the warning in \"annulet status\""
+    )]
+    KeysInBothModes {
         /// The number of the database.
         db: u8,
-        /// The number of its keys.
+        /// The number of its visible keys.
         keys: u64,
     },
     /// This database cannot be switched back yet.
@@ -54,10 +56,20 @@ pub enum AdminError {
     )]
     StillDiscarding(u8),
     /// Another decision has aborted a switch.
-    #[error(
-        "the members, slots or settings of the cluster have changed during the switch; try again"
-    )]
+    #[error("the members or slots of the cluster have changed during the switch; try again")]
     SwitchInterrupted,
+    /// A flush has aborted a switch.
+    #[error("a client has flushed the database during the switch; try again")]
+    FlushedDuringSwitch,
+    /// The administrator has aborted a switch.
+    #[error("the switch was cancelled")]
+    SwitchCancelled,
+    /// A database does not fit into its other mode.
+    #[error(transparent)]
+    SwitchCapacity(#[from] crate::sharding::CapacityError),
+    /// This node has given up a switch, for a reason that says what to do.
+    #[error("on {0}, {1}")]
+    SwitchFailed(NodeId, String),
     /// This node has not reported in time during a switch.
     #[error(
         "{0} has not closed the database in time; look for a long script, a slow disk or a slow replica there, and try again"
@@ -75,9 +87,14 @@ impl AdminError {
     /// Returns the first word of the error reply. A refused switch has its own codes, since `ERR` may also mean an unknown outcome.
     pub fn code(&self) -> &'static str {
         match self {
-            Self::NotEmpty { .. } => "NOTEMPTY",
-            Self::StillDiscarding(_) | Self::SwitchInterrupted => "TRYAGAIN",
-            Self::NotSettled(_) | Self::SwitchTimeout(_) => "ABORTED",
+            Self::StillDiscarding(_) | Self::FlushedDuringSwitch => "TRYAGAIN",
+            Self::NotSettled(_)
+            | Self::KeysInBothModes { .. }
+            | Self::SwitchInterrupted
+            | Self::SwitchCancelled
+            | Self::SwitchCapacity(_)
+            | Self::SwitchFailed(..)
+            | Self::SwitchTimeout(_) => "ABORTED",
             _ => "ERR",
         }
     }

@@ -10,7 +10,7 @@ use super::fault_tolerance::NameNodeLocation;
 use super::rebalance::RebalancePlan;
 use super::status::Status;
 use crate::message::{Config, Registration, ToNameNode, ToNode};
-use crate::sharding::ModeSwitch;
+use crate::sharding::{ModeSwitch, SwitchSummary};
 
 /// The number of a control link, assigned by the NameNode; never used twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -96,6 +96,11 @@ pub enum Event {
         /// The database and its new mode.
         switch: ModeSwitch,
     },
+    /// An administrator wants to abort the switch of a database's mode. The request for that switch gets the answer.
+    CancelSwitch {
+        /// The number of the database.
+        db: u8,
+    },
     /// An administrator asks for a new plan, perhaps with other weights.
     Rebalance {
         /// Answered with [`AdminReply::Rebalance`].
@@ -175,8 +180,8 @@ pub enum AdminReply {
     Forget(Result<usize, AdminError>),
     /// The reason why the users stay, if they do.
     ResetUsers(Result<(), AdminError>),
-    /// The number of keys that the switch deletes, `None` if the database had that mode already, or the reason why nothing has changed.
-    SwitchMode(Result<Option<u64>, AdminError>),
+    /// What the switch has done, `None` if the database had that mode already, or the reason why nothing has changed.
+    SwitchMode(Result<Option<SwitchSummary>, AdminError>),
     /// What moves, or would move, or the reason why nothing does.
     Rebalance(Result<RebalancePlan, AdminError>),
     /// Whether the cluster is settled.

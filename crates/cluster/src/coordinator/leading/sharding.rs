@@ -1,33 +1,35 @@
 //! Decides which databases are sharded: when the cluster begins, and in a [switch](crate::sharding) (R30).
 
-use annulet_ring::{SLOT_COUNT, ShardedDatabases};
+use std::collections::BTreeMap;
+
+use annulet_ring::{NodeId, SLOT_COUNT, ShardedDatabases};
 
 use crate::coordinator::api::{AdminError, AdminReply, Effect, RequestId};
 use crate::coordinator::state::{BootstrapState, Cluster, Leader};
 use crate::mutant::{self, Mutant};
-use crate::settings::{CLOSED_DATABASE, DEFAULT, SHARDED_DATABASES, SWITCHED_DATABASES};
-use crate::sharding::{ModeSwitch, Sharding};
+use crate::settings::{DEFAULT, MODE_SWITCH, SHARDED_DATABASES, SWITCHED_DATABASES};
+use crate::sharding::{
+    Measurement, ModeSwitch, Sharding, SwitchKind, SwitchPhase, SwitchProgress, SwitchState,
+    SwitchStep, SwitchSummary, check_capacity,
+};
 
-/// How long a switch waits for the members, in milliseconds. Commands on the database wait for as long.
-const SWITCH_TIMEOUT_MS: u64 = 2000;
+/// How long a phase in which clients wait may last, in milliseconds. The other phases have no time limit.
+const PAUSE_TIMEOUT_MS: u64 = 2000;
 
 /// A switch that has not been answered yet. It is not stored, so a NameNode that restarts before the commit aborts it.
-#[derive(Debug, Clone, Copy, Hash)]
+#[derive(Debug, Clone, Hash)]
 pub(crate) struct PendingSwitch {
     request: RequestId,
     switch: ModeSwitch,
-    phase: SwitchPhase,
-    /// The topology version that has begun the phase.
-    version: u64,
-    deadline_ms: u64,
-}
-
-#[derive(Debug, Clone, Copy, Hash)]
-enum SwitchPhase {
-    /// The database is closed, and the members count its keys.
-    Closed,
-    /// The new mode is decided. The answer waits for the members to apply it, so that the administrator's next command finds it everywhere.
-    Committed { deleted_keys: u64 },
+    state: SwitchState,
+    /// The topology version of the commit. From then on, the answer only waits for the members to apply the new mode, so that the
+    /// administrator's next command finds that mode everywhere.
+    committed: Option<u64>,
+    /// When the present phase began, in milliseconds.
+    since_ms: u64,
+    summary: SwitchSummary,
+    /// The bytes that each member has to copy.
+    bytes_to_copy: BTreeMap<NodeId, u64>,
 }
 
 /// Stores the modes of a new cluster. This happens with its first member, so that a rebuild can learn them from any node (R10).
@@ -51,7 +53,7 @@ pub(crate) fn log_ignored_modes(cluster: &mut Cluster) {
     }
 }
 
-/// Begins a switch by closing its database. `unsettled` is a reason why the cluster is not settled, if there is one.
+/// Begins a switch. `unsettled` is a reason why the cluster is not settled, if there is one.
 pub(crate) fn switch_requested(
     leader: &mut Leader<'_>,
     current: &mut Option<PendingSwitch>,
@@ -60,9 +62,9 @@ pub(crate) fn switch_requested(
     switch: ModeSwitch,
     unsettled: Option<String>,
 ) {
-    let Sharding { sharded, closed, .. } = Sharding::of(&leader.cluster.settings);
-    let is_known = leader.cluster.bootstrap == BootstrapState::Done && closed.is_none();
-    if is_known && sharded.contains(switch.db) == switch.is_sharded {
+    let sharding = Sharding::of(&leader.cluster.settings);
+    let is_known = leader.cluster.bootstrap == BootstrapState::Done && sharding.switch.is_none();
+    if is_known && sharding.sharded.contains(switch.db) == switch.is_sharded {
         return answer_switch(leader.cluster, request, Ok(None));
     }
     if let Some(reason) = unsettled {
@@ -70,129 +72,218 @@ pub(crate) fn switch_requested(
     }
     // The bootstrap and another switch are among the reasons.
     debug_assert!(is_known && current.is_none());
-    store_setting(leader.cluster, CLOSED_DATABASE, switch.db);
+    let state = SwitchState {
+        db: switch.db,
+        attempt: leader.cluster.version + 1,
+        phase: SwitchPhase::Measuring,
+        copies: switch.kind != SwitchKind::Flush,
+    };
+    store_setting(leader.cluster, MODE_SWITCH, state);
+    let (summary, bytes_to_copy) = Default::default();
     *current = Some(PendingSwitch {
         request,
         switch,
-        phase: SwitchPhase::Closed,
-        version: leader.cluster.version + 1,
-        deadline_ms: now_ms + SWITCH_TIMEOUT_MS,
+        state,
+        committed: None,
+        since_ms: now_ms,
+        summary,
+        bytes_to_copy,
     });
 }
 
-/// Commits, aborts or answers the switch that is under way. Reopens a database that no switch needs closed any more.
+/// Aborts the switch of database `db` at the administrator's request, unless that switch is committed.
+pub(crate) fn cancel_switch(cluster: &mut Cluster, current: &mut Option<PendingSwitch>, db: u8) {
+    if let Some(pending) = current.take_if(|it| it.switch.db == db && it.committed.is_none()) {
+        answer_switch(cluster, pending.request, Err(AdminError::SwitchCancelled));
+    }
+}
+
+/// Takes the switch that is under way to its next phase, or ends it. Lets the members know if no switch is under way any more.
 pub(crate) fn advance_switch(
     leader: &mut Leader<'_>,
     current: &mut Option<PendingSwitch>,
     now_ms: u64,
 ) {
-    // The step that begins a phase has not published it yet.
-    if let Some(pending) = current.take_if(|it| it.version <= leader.cluster.version) {
-        let is_late = now_ms >= pending.deadline_ms;
-        match pending.phase {
-            SwitchPhase::Closed => match check_reports(leader.cluster, pending, is_late) {
-                Ok(None) => *current = Some(pending),
-                Ok(Some(keys)) => commit_switch(leader.cluster, current, now_ms, pending, keys),
-                Err(error) => answer_switch(leader.cluster, pending.request, Err(error)),
-            },
-            SwitchPhase::Committed { deleted_keys } => {
-                if is_late
-                    || leader.cluster.members.values().all(|it| it.acknowledged >= pending.version)
-                {
-                    answer_switch(leader.cluster, pending.request, Ok(Some(deleted_keys)));
-                } else {
-                    *current = Some(pending);
-                }
-            }
-        }
-    }
-    if current.is_none()
-        && let Some(closed) = Sharding::of(&leader.cluster.settings).closed
+    if let Some(pending) = current
+        && let Some(outcome) = pending.advance(leader, now_ms).transpose()
     {
-        store_setting(leader.cluster, CLOSED_DATABASE, DEFAULT);
-        leader.cluster.log_info(format!(
-            "database {}: its switch is aborted, and it keeps its mode",
-            closed.db
-        ));
+        if let Err(error) = &outcome
+            && pending.switch.kind != SwitchKind::DryRun
+        {
+            let db = pending.switch.db;
+            leader.cluster.log_warning(format!("database {db} keeps its mode: {error}"));
+        }
+        answer_switch(leader.cluster, pending.request, outcome.map(Some));
+        *current = None;
+    }
+    if current.is_none() && Sharding::of(&leader.cluster.settings).switch.is_some() {
+        store_setting(leader.cluster, MODE_SWITCH, DEFAULT);
     }
 }
 
 /// Answers the switch of a NameNode that has stopped leading.
 pub(crate) fn abandon_switch(cluster: &mut Cluster, pending: PendingSwitch) {
-    let result = match pending.phase {
-        SwitchPhase::Closed => Err(AdminError::SwitchInterrupted),
-        SwitchPhase::Committed { deleted_keys } => Ok(Some(deleted_keys)),
+    let result = match pending.committed {
+        None => Err(AdminError::SwitchInterrupted),
+        Some(_) => Ok(Some(pending.summary)),
     };
     answer_switch(cluster, pending.request, result);
 }
 
-/// Returns the number of keys in the closed database if the switch can be committed, or `None` while reports are missing.
-fn check_reports(
-    cluster: &Cluster,
-    pending: PendingSwitch,
-    is_late: bool,
-) -> Result<Option<u64>, AdminError> {
-    // The reports cover all keys only if each slot has had one and the same owner since the database was closed.
-    let has_changed = cluster.version > pending.version
-        || cluster.output.is_topology_change()
-        || cluster.slots.assigned() < SLOT_COUNT;
-    if has_changed && !mutant::is(Mutant::M36) {
-        return Err(AdminError::SwitchInterrupted);
-    }
-    let mut old_keys: u64 = 0;
-    let mut has_new_keys = false;
-    for (id, member) in &cluster.members {
-        let report = member
-            .load
-            .closed_database
-            .filter(|it| it.version == pending.version || mutant::is(Mutant::M37));
-        let Some(report) = report else {
-            return if is_late { Err(AdminError::SwitchTimeout(id.clone())) } else { Ok(None) };
+impl PendingSwitch {
+    /// Acts on the members' reports. Returns the answer to the administrator if the switch has ended.
+    fn advance(
+        &mut self,
+        leader: &mut Leader<'_>,
+        now_ms: u64,
+    ) -> Result<Option<SwitchSummary>, AdminError> {
+        let cluster = &mut *leader.cluster;
+        let is_late = now_ms >= self.since_ms + PAUSE_TIMEOUT_MS;
+        if let Some(version) = self.committed {
+            let is_applied = cluster.members.values().all(|it| it.acknowledged >= version);
+            return Ok((is_applied || is_late).then(|| self.summary.clone()));
+        }
+        // The copy and the reports cover all keys only if each slot has had the same owner and replicas since the switch began. This
+        // runs at the end of every step, so it sees every change.
+        let has_changed = cluster.output.changes_members_or_slots()
+            || !leader.migrations.under_way.is_empty()
+            || cluster.slots.assigned() < SLOT_COUNT;
+        if has_changed && !mutant::is(Mutant::M36) {
+            return Err(AdminError::SwitchInterrupted);
+        }
+        let mut measurements = BTreeMap::new();
+        let mut counts = [0_u64; 2];
+        let mut awaited = None;
+        for id in cluster.members.keys() {
+            match (self.step_of(cluster, id), self.state.phase) {
+                (Some(SwitchStep::Flushed), _) => return Err(AdminError::FlushedDuringSwitch),
+                (Some(SwitchStep::Failed(reason)), _) => {
+                    return Err(AdminError::SwitchFailed(id.clone(), reason.clone()));
+                }
+                (Some(SwitchStep::Measured(measured)), SwitchPhase::Measuring) => {
+                    measurements.insert(id, &**measured);
+                }
+                (Some(SwitchStep::Copied), SwitchPhase::Copying)
+                | (Some(SwitchStep::Paused), SwitchPhase::Pausing) => {}
+                (Some(SwitchStep::Closed { old_keys, new_keys }), SwitchPhase::Closed) => {
+                    counts =
+                        [counts[0].saturating_add(*old_keys), counts[1].saturating_add(*new_keys)];
+                }
+                _ => awaited = awaited.or(Some(id)),
+            }
+        }
+        self.state.phase = match (self.state.phase, awaited) {
+            (SwitchPhase::Pausing | SwitchPhase::Closed, Some(id)) if is_late => {
+                return Err(AdminError::SwitchTimeout(id.clone()));
+            }
+            (_, Some(_)) => return Ok(None),
+            (SwitchPhase::Measuring, None) => {
+                self.plan(&measurements)?;
+                if self.switch.kind == SwitchKind::DryRun {
+                    return Ok(Some(self.summary.clone()));
+                }
+                if self.state.copies {
+                    self.allow_discards(cluster);
+                }
+                if self.state.copies { SwitchPhase::Copying } else { SwitchPhase::Pausing }
+            }
+            (SwitchPhase::Copying, None) => SwitchPhase::Pausing,
+            (SwitchPhase::Pausing, None) => SwitchPhase::Closed,
+            (SwitchPhase::Closed, None) => return self.commit(cluster, now_ms, counts),
         };
-        old_keys = old_keys.saturating_add(report.old_keys);
-        has_new_keys |= report.new_keys > 0 && !mutant::is(Mutant::M38);
+        self.since_ms = now_ms;
+        store_setting(cluster, MODE_SWITCH, self.state);
+        Ok(None)
     }
-    let ModeSwitch { db, flush, .. } = pending.switch;
-    if old_keys > 0 && !flush {
-        return Err(AdminError::NotEmpty { db, keys: old_keys });
+
+    /// Returns what a member has last reported about this attempt.
+    fn step_of<'c>(&self, cluster: &'c Cluster, id: &NodeId) -> Option<&'c SwitchStep> {
+        let report = cluster.members.get(id)?.load.mode_switch.as_ref()?;
+        (report.attempt == self.state.attempt || mutant::is(Mutant::M37)).then_some(&report.step)
     }
-    // Hidden keys that no switch has deleted become visible again. That is how an operator recovers them.
-    if has_new_keys && Sharding::of(&cluster.settings).discards_hidden_keys(db) {
-        return Err(AdminError::StillDiscarding(db));
+
+    /// Decides from the measurements whether the keys can be copied.
+    fn plan(&mut self, members: &BTreeMap<&NodeId, &Measurement>) -> Result<(), AdminError> {
+        if self.switch.kind == SwitchKind::Flush {
+            return Ok(());
+        }
+        self.summary = check_capacity(self.switch, members)?;
+        self.bytes_to_copy = members.iter().map(|(id, it)| ((*id).clone(), it.bytes)).collect();
+        // Hidden keys that no switch may delete become visible again. That is how an operator recovers them.
+        self.state.copies = !members.values().any(|it| it.has_hidden_keys);
+        self.check_kept(self.summary.keys)
     }
-    Ok(Some(old_keys))
+
+    /// Fails if the switch would lose these visible keys.
+    fn check_kept(&self, keys: u64) -> Result<(), AdminError> {
+        if keys > 0 && !self.state.copies && self.switch.kind != SwitchKind::Flush {
+            return Err(AdminError::KeysInBothModes { db: self.switch.db, keys });
+        }
+        Ok(())
+    }
+
+    /// Lets the owners delete the hidden keys of the database once this switch has ended, however it ends.
+    fn allow_discards(&self, cluster: &mut Cluster) {
+        let switched = Sharding::of(&cluster.settings).switched | 1 << self.switch.db;
+        store_setting(cluster, SWITCHED_DATABASES, switched);
+    }
+
+    /// Opens the database in its new mode. The durable write of this step is the commit point.
+    fn commit(
+        &mut self,
+        cluster: &mut Cluster,
+        now_ms: u64,
+        [old_keys, new_keys]: [u64; 2],
+    ) -> Result<Option<SwitchSummary>, AdminError> {
+        let ModeSwitch { db, is_sharded, kind } = self.switch;
+        let sharding = Sharding::of(&cluster.settings);
+        self.check_kept(old_keys)?;
+        let has_leftovers = new_keys > 0 && !self.state.copies && sharding.discards_hidden_keys(db);
+        if has_leftovers && !mutant::is(Mutant::M38) {
+            return Err(AdminError::StillDiscarding(db));
+        }
+        self.allow_discards(cluster);
+        store_setting(cluster, SHARDED_DATABASES, sharding.sharded.with(db, is_sharded));
+        store_setting(cluster, MODE_SWITCH, DEFAULT);
+        let mode = if is_sharded { "sharded" } else { "unsharded" };
+        let fate = if kind == SwitchKind::Flush { "deleted" } else { "kept" };
+        cluster.log_info(format!("database {db} is now {mode}; {fate} keys: {old_keys}"));
+        self.summary.keys = old_keys;
+        (self.committed, self.since_ms) = (Some(cluster.version + 1), now_ms);
+        Ok(None)
+    }
+
+    /// Returns how many thousandths of the database have been copied.
+    fn copied_permille(&self, cluster: &Cluster) -> u16 {
+        let copied = |(id, bytes): (&NodeId, &u64)| {
+            let permille = match self.step_of(cluster, id) {
+                Some(SwitchStep::Copying(permille)) => (*permille).min(1000),
+                Some(SwitchStep::Copied | SwitchStep::Paused | SwitchStep::Closed { .. }) => 1000,
+                _ => 0,
+            };
+            u128::from(*bytes) * u128::from(permille)
+        };
+        let total: u128 = self.bytes_to_copy.values().copied().map(u128::from).sum();
+        (self.bytes_to_copy.iter().map(copied).sum::<u128>() / total.max(1)) as u16
+    }
 }
 
-/// Opens the database in its new mode. The durable write of this step is the commit point.
-fn commit_switch(
-    cluster: &mut Cluster,
-    current: &mut Option<PendingSwitch>,
-    now_ms: u64,
-    pending: PendingSwitch,
-    deleted_keys: u64,
-) {
-    let ModeSwitch { db, is_sharded, .. } = pending.switch;
-    let Sharding { sharded, switched, .. } = Sharding::of(&cluster.settings);
-    let version = cluster.version + 1;
-    cluster.settings.set_reserved(SHARDED_DATABASES, sharded.with(db, is_sharded), version);
-    cluster.settings.set_reserved(SWITCHED_DATABASES, switched | 1 << db, version);
-    store_setting(cluster, CLOSED_DATABASE, DEFAULT);
-    let mode = if is_sharded { "sharded" } else { "unsharded" };
-    cluster.log_info(format!("database {db} is now {mode}; deleted keys: {deleted_keys}"));
-    let phase = SwitchPhase::Committed { deleted_keys };
-    *current =
-        Some(PendingSwitch { phase, version, deadline_ms: now_ms + SWITCH_TIMEOUT_MS, ..pending });
+/// Returns how far a switch has come.
+pub(crate) fn switch_progress(
+    cluster: &Cluster,
+    current: &Option<PendingSwitch>,
+) -> SwitchProgress {
+    let copied_permille = current.as_ref().map_or(0, |it| it.copied_permille(cluster));
+    SwitchProgress { switch: Sharding::of(&cluster.settings).switch, copied_permille }
 }
 
 /// Stops the deletion of hidden keys in a database that a rebuild has found closed. The lost store may have committed that switch,
 /// and the hidden keys would then be the current ones.
 pub(crate) fn keep_hidden_keys_of_closed_database(cluster: &mut Cluster) {
-    if let Sharding { closed: Some(closed), switched, .. } = Sharding::of(&cluster.settings) {
-        cluster.settings.set_reserved(
-            SWITCHED_DATABASES,
-            switched & !(1 << closed.db),
-            cluster.version + 1,
-        );
+    let sharding = Sharding::of(&cluster.settings);
+    if let Some(db) = sharding.closed() {
+        let switched = sharding.switched & !(1 << db);
+        cluster.settings.set_reserved(SWITCHED_DATABASES, switched, cluster.version + 1);
     }
 }
 
@@ -205,7 +296,7 @@ fn store_setting(cluster: &mut Cluster, name: &str, value: impl std::fmt::Displa
 fn answer_switch(
     cluster: &mut Cluster,
     request: RequestId,
-    result: Result<Option<u64>, AdminError>,
+    result: Result<Option<SwitchSummary>, AdminError>,
 ) {
     cluster.then(Effect::AdminReply { request, answer: AdminReply::SwitchMode(result) });
 }
@@ -215,7 +306,8 @@ pub(crate) fn switch_unsettled_reason(
     cluster: &Cluster,
     current: &Option<PendingSwitch>,
 ) -> Option<String> {
-    let closed = Sharding::of(&cluster.settings).closed.map(|it| it.db);
-    let db = closed.or(current.map(|it| it.switch.db))?;
-    Some(format!("the mode of database {db} is being switched"))
+    let SwitchProgress { switch, copied_permille } = switch_progress(cluster, current);
+    let db = switch.map(|it| it.db).or(current.as_ref().map(|it| it.switch.db))?;
+    let percent = copied_permille / 10;
+    Some(format!("the mode of database {db} is being switched, and {percent} % of it is copied"))
 }

@@ -248,12 +248,16 @@ pub(crate) fn finish_rebuild(
 
 /// Decides anew what the nodes have reported, and publishes it.
 fn adopt_reports(leader: &mut Leader<'_>, Rebuild { known, settings, timelines, .. }: Rebuild) {
+    // A process that is connected has reported its own settings.
+    let mut has_all_owners = true;
     leader.skip_epochs(EPOCHS_SKIPPED_BY_REBUILD);
     for (slot, mut record) in known {
         let lives = |node: &NodeRef| {
             leader.cluster.members.get(&node.id).is_some_and(|it| it.node() == node)
         };
         record.owner.take_if(|owner| !lives(owner));
+        has_all_owners &=
+            record.owner.as_ref().is_some_and(|it| leader.cluster.members[&it.id].link.is_some());
         record.replicas.retain(lives);
         let has_copy = record.holders().next().is_some();
         match has_copy {
@@ -266,15 +270,18 @@ fn adopt_reports(leader: &mut Leader<'_>, Rebuild { known, settings, timelines, 
     leader.set_ring(Ring::of_owners(first_holder));
     leader.cluster.timelines.merge(&timelines);
     leader.cluster.publish_timelines();
-    recover_settings(leader.cluster, &settings);
+    recover_settings(leader.cluster, &settings, has_all_owners);
     leader.cluster.publish_all();
 }
 
 /// Adopts the settings that the nodes have reported in a rebuild (R10). All settings count as decided now,
 /// so that every node applies the same ones.
-fn recover_settings(cluster: &mut Cluster, reported: &Settings) {
+fn recover_settings(cluster: &mut Cluster, reported: &Settings, has_all_owners: bool) {
     cluster.settings.learn(reported);
-    keep_hidden_keys_of_closed_database(cluster);
+    // If no owner has heard of the commit of a switch, none has acted on it, and the switch can be aborted as usual.
+    if !has_all_owners {
+        keep_hidden_keys_of_closed_database(cluster);
+    }
     if !cluster.settings.is_empty() {
         cluster.settings.decide_anew(cluster.version + 1);
         cluster.publish_settings();

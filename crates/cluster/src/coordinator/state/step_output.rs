@@ -35,8 +35,12 @@ impl StepOutput {
 
     /// Whether the step leads to a new topology version.
     pub(crate) fn is_topology_change(&self) -> bool {
+        self.settings_changed || self.changes_members_or_slots()
+    }
+
+    /// Returns whether the step has changed the topology in more than its settings.
+    pub(crate) fn changes_members_or_slots(&self) -> bool {
         !self.changed_members.is_empty()
-            || self.settings_changed
             || self.timelines_changed
             || self.publishes_all
             || !self.before.is_empty()

@@ -128,10 +128,9 @@ fn all_to_name_node() -> Vec<ToNameNode> {
             version: 2,
             load: Load {
                 keys: u64::MAX,
-                closed_database: Some(crate::sharding::ClosedReport {
-                    version: 2,
-                    old_keys: 3,
-                    new_keys: 4,
+                mode_switch: Some(crate::sharding::SwitchReport {
+                    attempt: 7,
+                    step: crate::sharding::SwitchStep::Measured(Box::default()),
                 }),
                 hidden_databases: vec![15],
                 ..Load::default()

@@ -15,7 +15,7 @@ use crate::message::{Config, Load, ToNameNode, ToNode};
 use crate::model::control_link::HashedRc;
 use crate::model::world::ModelCluster;
 use crate::policy::ClusterPolicy;
-use crate::sharding::{ClosedReport, ModeSwitch, Sharding};
+use crate::sharding::{ModeSwitch, Sharding, SwitchPhase, SwitchReport, SwitchStep};
 use crate::view::View;
 
 /// The length of a step of a long wait: too short for a process stall.
@@ -58,7 +58,29 @@ impl Topology {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Heartbeat {
     pub(super) version: u64,
-    pub(super) report: Option<ClosedReport>,
+    pub(super) report: Option<Report>,
+}
+
+/// A node's report that it has finished a phase of a switch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) struct Report {
+    pub(super) attempt: u64,
+    pub(super) phase: SwitchPhase,
+    /// Whether the node has counted the key in the old and in the new mode of a closed database.
+    pub(super) counts: [bool; 2],
+}
+
+impl Report {
+    fn encode(self) -> SwitchReport {
+        let [old_keys, new_keys] = self.counts.map(u64::from);
+        let step = match self.phase {
+            SwitchPhase::Measuring => SwitchStep::Measured(Box::default()),
+            SwitchPhase::Copying => SwitchStep::Copied,
+            SwitchPhase::Pausing => SwitchStep::Paused,
+            SwitchPhase::Closed => SwitchStep::Closed { old_keys, new_keys },
+        };
+        SwitchReport { attempt: self.attempt, step }
+    }
 }
 
 /// An input of the NameNode, which may stand for several events. Nodes are numbers.
@@ -66,6 +88,7 @@ pub(super) struct Heartbeat {
 pub(super) enum Input {
     Switch(ModeSwitch),
     Heartbeat(usize, Heartbeat),
+    /// Time passes, and the administrator cancels a switch that has not timed out.
     Timeout,
     /// A node fails its health check.
     Fail(usize),
@@ -162,7 +185,10 @@ impl ModelNameNode {
                 self.heartbeats[n] = Some(heartbeat);
                 self.receive_heartbeat(n);
             }
-            Input::Timeout => (0..TIMEOUT_STEPS).for_each(|_| self.pass(WAIT_STEP_MS)),
+            Input::Timeout => {
+                (0..TIMEOUT_STEPS).for_each(|_| self.pass(WAIT_STEP_MS));
+                self.step(Event::CancelSwitch { db: DB });
+            }
             Input::Fail(n) => {
                 self.heartbeats[n] = None;
                 self.step(Event::LinkLost { link: LinkId(n as u64) });
@@ -197,8 +223,11 @@ impl ModelNameNode {
 
     fn receive_heartbeat(&mut self, n: usize) {
         let Some(Heartbeat { version, report }) = self.heartbeats[n] else { return };
-        let load =
-            Load { closed_database: report, replicates_synchronously: true, ..Load::default() };
+        let load = Load {
+            mode_switch: report.map(Report::encode),
+            replicates_synchronously: true,
+            ..Load::default()
+        };
         let message = ToNameNode::Heartbeat { sequence: 1, version, load };
         self.step(Event::Message { link: LinkId(n as u64), message });
     }

@@ -64,7 +64,9 @@ pub(super) const ANNULET: &[MetricRow] = &[
     MetricRow::gauge("annulet_sharded_evicted_keys", |it| evicted_keys(it, DbKind::Sharded)),
     MetricRow::gauge("annulet_unsharded_evicted_keys", |it| evicted_keys(it, DbKind::Unsharded)),
     MetricRow::gauge("annulet_sharded_keys", |it| {
-        it.slots().sharded.iter().map(|db| db.keys).sum()
+        let sharded = it.node.memory.commands.databases.sharded();
+        let databases = (0..).zip(&it.slots().sharded).filter(|(db, _)| sharded.contains(*db));
+        databases.map(|(_, counts)| counts.keys).sum()
     }),
     MetricRow::gauge("annulet_unsharded_keys", |it| {
         it.slots().unsharded.0.iter().flatten().map(|db| db.keys).sum()

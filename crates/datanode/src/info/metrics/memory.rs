@@ -61,11 +61,11 @@ pub(super) const MEMORY: &[MetricRow] = &[
     }),
     MetricRow::gauge("used_memory_scripts", script_bytes),
     MetricRow::text("used_memory_scripts_human", |it| human(script_bytes(it))),
-    MetricRow::gauge("maxmemory", |it| it.node.memory.max())
+    MetricRow::gauge("maxmemory", |it| it.node.memory.configured_max())
         .exported("redis_memory_max_bytes", "The memory limit; 0 is none"),
-    MetricRow::unlisted(|it| it.node.memory.max() as f64)
+    MetricRow::unlisted(|it| it.node.memory.configured_max() as f64)
         .exported("redis_config_maxmemory", "The setting maxmemory in bytes"),
-    MetricRow::text("maxmemory_human", |it| human(it.node.memory.max())),
+    MetricRow::text("maxmemory_human", |it| human(it.node.memory.configured_max())),
     MetricRow::text("maxmemory_policy", |it| it.node.memory.policy(it.db.kind()).name().to_owned()),
     MetricRow::ratio("allocator_frag_ratio", |it| ratio(active(it), allocated(it)))
         .exported("redis_allocator_frag_ratio", "Active to allocated memory"),

@@ -10,6 +10,7 @@ use super::codec;
 use super::request::PeerRequest;
 use crate::exec::call::{OwnedCall, RequestHead};
 use crate::exec::gather::{PartialGather, gather_local};
+use crate::exec::mode_switch::apply_copy;
 use crate::exec::scan::scan_local;
 use crate::memory::database_sizes::UnshardedDbSizes;
 use crate::node::Node;
@@ -118,6 +119,29 @@ impl PeerRequest for CountDatabases {
         let mut counts = UnshardedDbSizes::default();
         counts.count_local(&node.memory);
         Ok(counts)
+    }
+}
+
+/// Gives a node the next part of the copy that a switch of a database's mode makes. The response means that the node and its replicas
+/// have applied that part.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ApplyCopy {
+    pub(crate) attempt: u64,
+    /// The database in its new mode.
+    #[serde(with = "codec::db")]
+    pub(crate) db: Db,
+    /// Encoded effects on keys of the receiving node.
+    #[serde(with = "codec::byte_string")]
+    pub(crate) effects: Vec<u8>,
+}
+
+impl PeerRequest for ApplyCopy {
+    const NAME: &'static str = "ApplyCopy";
+    const MAY_WAIT: bool = true;
+    type Response = ();
+
+    async fn handle(self, node: &Node, _: impl FnMut(())) -> Result<(), Error> {
+        apply_copy(node, self.attempt, self.db, &self.effects).await
     }
 }
 

@@ -12,8 +12,8 @@ use crate::peer::requests::scripts::{
     FlushScripts, GetScripts, KillScripts, ListScripts, LongestFunction, StoreScript,
 };
 use crate::peer::requests::{
-    AcquireLeases, AppliedVersion, CountDatabases, CountReplicas, DiskRequest, Gather, PeerRequest,
-    RecallLeases, RenewLeases, Scan, codec,
+    AcquireLeases, AppliedVersion, ApplyCopy, CountDatabases, CountReplicas, DiskRequest, Gather,
+    PeerRequest, RecallLeases, RenewLeases, Scan, codec,
 };
 
 /// Decodes a request that another node has sent in a `CALL` message, and starts its handler. Returns `None` if the type of the request
@@ -30,6 +30,7 @@ pub(super) fn serve(
     let serve = match call.name {
         AcquireLeases::NAME => serve_as::<AcquireLeases>,
         AppliedVersion::NAME => serve_as::<AppliedVersion>,
+        ApplyCopy::NAME => serve_as::<ApplyCopy>,
         CountDatabases::NAME => serve_as::<CountDatabases>,
         CountReplicas::NAME => serve_as::<CountReplicas>,
         DiskRequest::NAME => serve_as::<DiskRequest>,

@@ -28,7 +28,8 @@ use crate::state::clients::pause::{StoredPause, extended};
 const SLEEP_MS_MAX: u64 = 1000;
 
 /// Records that this connection has finished all writes that began before the latest CLIENT PAUSE, which replies only when every
-/// connection has done so. Returns false and records nothing if such a write is still in progress.
+/// connection has done so. Returns false and records nothing if such a write is still in progress. While a database is paused for a
+/// [switch](super::mode_switch), reads count too.
 #[inline]
 pub(crate) fn confirm(connection: &Connection) -> bool {
     let shared = &connection.shared;
@@ -38,10 +39,13 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
     }
     let is_writing = connection.has_written && shared.has_any_queued()
         || shared.barrier.is_writing.get() && !shared.blocking.is_blocked.get();
-    if !is_writing {
+    let delays_switch = shared.node.memory.commands.databases.paused().is_some()
+        && (shared.has_any_queued() || shared.barrier.uses_keys.get());
+    let is_finished = !is_writing && !delays_switch;
+    if is_finished {
         connection.record.confirm_pause(generation);
     }
-    !is_writing
+    is_finished
 }
 
 /// Returns whether CLIENT PAUSE keeps a request from starting now. If so, it also arranges for the connection to be woken when the

@@ -24,22 +24,18 @@ use crate::session::retry::{Retry, WaitReason};
 /// Starts a task that runs one call of SCAN. The connection's later requests wait until the task ends.
 pub(crate) fn spawn(shared: &Rc<ConnectionState>, request: Request<'_>) {
     barrier::spawn(shared, request, async |shared, command, out| {
-        run(shared, command).await?.write(&mut Reply::new(out, command.head.version));
+        let page = run(shared, command).await?;
+        page.write(command.head.db, &mut Reply::new(out, command.head.version));
         Ok(())
     });
 }
 
 async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanPage, Error> {
     let scan = ScanArgs::parse(command.args.as_args())?;
-    let mut scanned = ScanPage::at(scan.cursor);
+    let start = scan.cursor.map(|cursor| cursor.resume_in(command.head.db));
+    let mut scanned = ScanPage::at(start);
     // An unsharded database is in one slot.
-    let only = command.head.db.slot();
-    if let Some(slot) = only
-        && scan.cursor == Some(ScanCursor::START)
-    {
-        scanned.next = Some(ScanCursor::at(slot));
-    }
-    let last = only.unwrap_or(Slot::LAST);
+    let last = command.head.db.slot().unwrap_or(Slot::LAST);
     let mut retry = Retry::new(&shared.node);
     while let Some(cursor) = scanned.next
         && !scan.is_done(&scanned)
@@ -56,7 +52,7 @@ async fn run(shared: &ConnectionState, command: &BarrierCommand) -> Result<ScanP
         if scanned.next != Some(cursor) {
             continue;
         }
-        if scan.cursor != Some(cursor) {
+        if start != Some(cursor) {
             break;
         }
         retry.wait(cursor.slot(), &wait_reason).await?;

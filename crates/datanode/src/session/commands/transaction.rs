@@ -175,13 +175,14 @@ impl TransactionState {
         connection.reply_error(spec, error);
     }
 
-    /// Makes an open transaction fail at EXEC, because its commands were checked for the previous mode of its database.
+    /// Prepares an open transaction for the new mode of its database. It fails at EXEC if that mode refuses one of its commands.
     #[cold]
-    pub(crate) fn note_mode_switch(&mut self) {
+    pub(crate) fn note_mode_switch(&mut self, connection: &Connection) {
         if let Some(queue) = &mut self.queue {
-            queue.is_aborted = true;
-            queue.has_seen_mode_switch = true;
             queue.memory_check = MemoryCheck::default();
+            if queue.queue_again(connection).is_err() {
+                (queue.is_aborted, queue.has_seen_mode_switch) = (true, true);
+            }
         }
     }
 
@@ -257,6 +258,10 @@ impl TransactionState {
         }
         let watched = watch::take(&connection.shared);
         let args = queue.take_request(node, &watched);
+        if request.db.is_unsharded() {
+            let switch = &node.migration.mode_switch;
+            switch.note_request(request.db, &PARTS, args.as_args(), request.now_micros);
+        }
         if !is_exclusive {
             let request = Request { spec: &PARTS, args: args.as_args(), encoded: None, ..request };
             let slots = slots_of(&PARTS, request.db, request.args);

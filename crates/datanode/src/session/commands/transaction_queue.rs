@@ -18,6 +18,7 @@ use super::watch::WatchRegistration;
 use crate::exec::call::slots_of;
 use crate::node::Node;
 use crate::peer::wire::parse_request;
+use crate::session::connection::Connection;
 use crate::session::connection::request::Request;
 use crate::session::connection::state::ConnectionState;
 
@@ -43,7 +44,7 @@ pub(crate) struct TransactionQueue {
     pub(super) bytes: usize,
     /// True if a command was refused instead of being queued. EXEC then fails.
     pub(super) is_aborted: bool,
-    /// True if the transaction is aborted because its database has got the other mode.
+    /// True if the transaction is aborted because the new mode of its database refuses one of its commands.
     pub(super) has_seen_mode_switch: bool,
     /// The scripts that the queued commands will add to the script cache, by their SHA1.
     pub(super) new_scripts: BTreeMap<Sha1, Vec<u8>>,
@@ -179,6 +180,27 @@ impl TransactionQueue {
             None => {}
         }
         queued(request, shared)
+    }
+
+    /// Checks and splits the queued commands again, for the mode that the connection's database has now.
+    ///
+    /// # Errors
+    /// The error with which that mode refuses a command.
+    pub(super) fn queue_again(&mut self, connection: &Connection) -> Result<(), Error> {
+        let Session { db, version, .. } = connection.session;
+        // The parts of a command that is already split run in either mode.
+        for command in &mut self.commands {
+            let QueuedCommand::Keys { request, .. } = command else { continue };
+            let args = parse_request(request).ok_or(Error::Syntax)?;
+            let args = args.as_args();
+            let spec = resolve(args)?;
+            let request =
+                Request { spec, args, encoded: None, db, version, now_micros: 0, is_remote: false };
+            let again = queued(request, &connection.shared)?;
+            self.bytes = self.bytes - command.memory_bytes() + again.memory_bytes();
+            *command = again;
+        }
+        Ok(())
     }
 
     /// Checks the queued commands against the user's current ACL permissions. A command that is now denied is replaced by its error.

@@ -2,6 +2,7 @@
 
 use annulet_commands::{CrossDbTransfer, Group, Spec};
 use annulet_resp::{Args, Version, write_request};
+use annulet_ring::ShardedDatabases;
 use annulet_store::Db;
 use bytes::BytesMut;
 
@@ -40,6 +41,11 @@ impl Request<'_> {
             Some(encoded) => out.extend_from_slice(encoded),
             None => write_request(out, self.args.iter()),
         }
+    }
+
+    /// Returns whether the request is a MOVE or COPY into another database, in any mode.
+    pub(crate) fn names_other_database(&self) -> bool {
+        CrossDbTransfer::parse(self.spec, self.args, self.db, ShardedDatabases::NONE).is_some()
     }
 
     /// Returns whether the request is a MOVE or COPY from or to an unsharded database. The two keys may then be on different nodes.

@@ -55,7 +55,7 @@ pub(crate) struct PauseState {
     until_ms: AtomicU64,
     /// The end in `current` on the boot clock, which is never set back.
     until_boot_ms: AtomicU64,
-    /// Rises after each change.
+    /// Rises after each change, and when a database is paused for a switch of its mode.
     generation: AtomicU32,
     /// The last [`StoredPause::unpauses`] that was applied.
     unpauses: AtomicU64,
@@ -76,7 +76,7 @@ impl PauseState {
 
     /// Returns whether the writes that began before the pause have ended, or there is no pause.
     pub(crate) fn is_confirmed(&self, clients: &Clients) -> bool {
-        !self.is_on(clock::unix_millis()) || clients.have_confirmed_pause(self.generation())
+        !self.is_on(clock::unix_millis()) || clients.find_unconfirmed(self.generation()).is_none()
     }
 
     /// Applies a new value of the cluster setting.
@@ -107,7 +107,13 @@ impl PauseState {
             let left_ms = pause.until_ms.saturating_sub(clock::unix_millis());
             self.until_boot_ms.store(clock::boot_millis().saturating_add(left_ms), SeqCst);
         });
-        self.generation.fetch_add(1, SeqCst);
+        self.request_confirmations(clients);
+    }
+
+    /// Wakes the connections, so that they confirm a new generation. Returns that generation.
+    pub(crate) fn request_confirmations(&self, clients: &Clients) -> u32 {
+        let generation = self.generation.fetch_add(1, SeqCst) + 1;
         clients.wake_all();
+        generation
     }
 }

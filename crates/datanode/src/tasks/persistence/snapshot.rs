@@ -404,7 +404,7 @@ impl FileWriter<'_> {
                     node.slots.busy.await_for_migration(slot);
                     polls += 1;
                     if polls == POLLS_UNTIL_WARNING {
-                        tracing::warn!(%slot, "the snapshot waits for a slot that is busy or migrates; the log grows meanwhile");
+                        tracing::warn!(%slot, "the snapshot waits for a slot that is busy, migrates, or is copied by \"annulet shard\" or \"annulet unshard\"; the log grows meanwhile");
                     }
                     tokio::time::sleep(SLOT_POLL_INTERVAL).await;
                 }

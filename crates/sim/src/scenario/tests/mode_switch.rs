@@ -30,11 +30,11 @@ fn inspector(node: Node) -> NodeInspector {
     runner::with(|it| it.world.processes.borrow()[&node.host()].inspector.clone()).expect("it runs")
 }
 
-/// Begins a switch with a flush, of which `late` does not hear. Returns when all other nodes have closed the database.
+/// Begins a switch with a flush, of whose last phase `late` does not hear. Returns when all other nodes have closed the database.
 #[track_caller]
 fn begin_without(late: Node) -> (Connection, HeldFrame) {
     let mut admin = NAMENODE.connect();
-    let trap = Trap::set(NAMENODE, late, "CONFIG");
+    let trap = Trap::set_after(2, NAMENODE, late, "CONFIG");
     admin.send("SHARD 15 FLUSH");
     let frame = trap.wait();
     wait_until("the database is closed", || {
@@ -47,7 +47,7 @@ fn begin_without(late: Node) -> (Connection, HeldFrame) {
 #[track_caller]
 fn commit_without(late: Node) -> (Connection, HeldFrame) {
     let mut admin = NAMENODE.connect();
-    let trap = Trap::set_after(1, NAMENODE, late, "CONFIG");
+    let trap = Trap::set_after(3, NAMENODE, late, "CONFIG");
     admin.send("SHARD 15 FLUSH");
     (admin, trap.wait())
 }
@@ -100,17 +100,119 @@ fn a_namenode_that_dies_after_the_commit_publishes_the_new_mode() {
     assert_flushed();
 }
 
+/// Lets `fault` happen to the owner of the unsharded database or to another node, when that node is about to hear of each phase of a
+/// switch that keeps the keys, and of its commit. A client writes before each switch and after the fault.
+fn keeps_all_keys_at_each_step(fault: impl Fn(Node)) {
+    let mut is_sharded = false;
+    let mut writes = 0;
+    fill_database(cluster::nodes()[0]);
+    for (configs, hits_owner) in (0..5).flat_map(|it| [(it, true), (it, false)]) {
+        let (owner, other) = owner_and_other();
+        let [victim, survivor] = if hits_owner { [owner, other] } else { [other, owner] };
+        writes += 1;
+        client(survivor).call("INCR count").is(writes);
+        let mut admin = NAMENODE.connect();
+        let trap = Trap::set_after(configs, NAMENODE, victim, "CONFIG");
+        admin.send(if is_sharded { "UNSHARD 15" } else { "SHARD 15" });
+        let frame = trap.wait();
+        fault(victim);
+        frame.cut();
+        is_sharded ^= configs == 4;
+        assert_ends_with(if is_sharded { "0,15" } else { "0" }, KEYS + 1);
+        client(survivor).call("GET count").is(&*writes.to_string());
+    }
+}
+
 #[test]
-fn a_failover_before_the_commit_aborts_the_switch_and_keeps_all_keys() {
-    let [_, _, _] = cluster::with().replicas(1).start();
-    let (owner, other) = owner_and_other();
-    fill_database(other);
-    let (mut admin, frame) = begin_without(owner);
-    client(owner).call("SET late v").ok();
-    owner.kill();
-    frame.cut();
+fn a_failover_at_any_step_keeps_all_keys_even_with_async_replicas() {
+    let [_, _, _] = cluster::with().replicas(1).async_replication().start();
+    keeps_all_keys_at_each_step(|victim| {
+        victim.kill();
+        cluster::settle();
+        victim.start();
+    });
+}
+
+#[test]
+fn a_restart_of_the_namenode_at_any_step_keeps_all_keys() {
+    let [_, _] = cluster::start();
+    keeps_all_keys_at_each_step(|_| {
+        NAMENODE.kill();
+        NAMENODE.start();
+    });
+}
+
+#[test]
+fn the_copy_survives_a_power_loss_right_after_the_commit() {
+    let nodes: [Node; 3] = cluster::with().data_dirs().start();
+    fill_database(nodes[0]);
+    for (switch, sharded) in [("SHARD 15", "0,15"), ("UNSHARD 15", "0")] {
+        NAMENODE.call(switch).is(KEYS as i64);
+        nodes.iter().for_each(|it| it.lose_power());
+        nodes.iter().for_each(|it| it.start());
+        assert_ends_with(sharded, KEYS);
+    }
+}
+
+/// Runs a switch that keeps the keys until `late` is about to hear of the pause. The keys are copied by then.
+#[track_caller]
+fn copy_without_pausing(late: Node) -> (Connection, HeldFrame) {
+    let mut admin = NAMENODE.connect();
+    let trap = Trap::set_after(2, NAMENODE, late, "CONFIG");
+    admin.send("SHARD 15");
+    (admin, trap.wait())
+}
+
+#[test]
+fn a_flush_or_a_cancellation_aborts_the_copy_and_no_key_returns() {
+    let [_, _] = cluster::start();
+    let (owner, _) = owner_and_other();
+    for (flush, code, keys) in [("FLUSHDB SYNC", "TRYAGAIN", 0), ("", "ABORTED", KEYS)] {
+        fill_database(owner);
+        let (mut admin, frame) = copy_without_pausing(owner);
+        match flush {
+            "" => NAMENODE.call("CANCELSWITCH 15").ok(),
+            flush => client(owner).call(flush).ok(),
+        }
+        frame.release();
+        admin.read().fails(code);
+        assert_ends_with("0", keys);
+    }
+    let (mut admin, frame) = copy_without_pausing(owner);
+    client(owner).call("FLUSHALL").ok();
+    frame.release();
     admin.read().fails("TRYAGAIN");
-    assert_ends_with("0", KEYS + 1);
+    NAMENODE.call("SHARD 15").is(0);
+    assert_ends_with("0,15", 0);
+}
+
+#[test]
+fn a_switch_is_aborted_when_its_administrator_is_gone() {
+    let [_, _] = cluster::start();
+    let (owner, _) = owner_and_other();
+    fill_database(owner);
+    let (admin, frame) = copy_without_pausing(owner);
+    drop(admin);
+    wait_until("it is aborted", || NAMENODE.call("SWITCH").text().contains(r#""switch":null"#));
+    frame.release();
+    assert_ends_with("0", KEYS);
+}
+
+#[test]
+fn a_copy_does_not_expire_before_it_has_all_changes() {
+    let [_, _] = cluster::start();
+    let (owner, other) = owner_and_other();
+    let key = &other.key();
+    client(owner).call(["SET", key, "v", "PX", "200"]).ok();
+    let (mut admin, frame) = copy_without_pausing(owner);
+    let trap = Trap::set(owner, other, "CALL");
+    client(owner).call(["PERSIST", key]).is(1);
+    let batch = trap.wait();
+    run_for(Duration::from_millis(600));
+    batch.release();
+    frame.release();
+    admin.read().is(1);
+    client(other).call(["GET", key]).is("v");
 }
 
 #[test]
@@ -135,7 +237,7 @@ fn the_deletion_goes_on_after_a_power_loss() {
     run_for(Duration::from_secs(2));
     // The first node loses deletions that it has not synced. The second one has not begun to delete.
     let mut admin = NAMENODE.connect();
-    let trap = Trap::set_after(1, NAMENODE, nodes[1], "CONFIG");
+    let trap = Trap::set_after(3, NAMENODE, nodes[1], "CONFIG");
     admin.send("UNSHARD 15 FLUSH");
     let frame = trap.wait();
     step_until("the deletion has begun", || {
@@ -163,8 +265,8 @@ fn a_silent_node_makes_a_switch_time_out_and_no_client_gets_an_error() {
     blocked.send("BLPOP queue 0");
     let mut transaction = client(other);
     transaction.multi(["INCR count"]);
-    silent.pause();
     let (mut admin, frame) = begin_without(silent);
+    silent.pause();
     frame.release();
     let requests = ["INCR count", "GET k:0", "DBSIZE", "SCAN 0", "BLPOP none 0.1"];
     let mut waiting = Vec::new();
@@ -217,10 +319,10 @@ fn no_near_cache_answers_with_a_key_that_a_switch_has_flushed() {
     writer.call(&*get).is(NIL);
     reader.send(&*get);
     cluster::heal();
-    reader.read().fails("TRYAGAIN");
+    run_for(Duration::from_millis(100));
     frame.release();
     admin.read().is(1);
-    reader.call(&*get).is(NIL);
+    reader.read().is(NIL);
     assert_flushed();
     reader.call(&*get).is(NIL);
 }
@@ -301,10 +403,10 @@ fn a_switch_there_and_back_ends_the_watches_of_its_database_only() {
     unrelated.multi(["INCR k"]);
     unrelated.call("EXEC").is([1]);
 
-    // A refused switch is no change.
+    // A dry run is no change.
     switched.call("SET k 1").ok();
     switched.call("WATCH k").ok();
-    NAMENODE.call("SHARD 15").fails_with("not empty");
+    assert!(NAMENODE.call("SHARD 15 DRYRUN").text().contains(r#""keys":1,"#));
     switched.multi(["INCR k"]);
     switched.call("EXEC").is([2]);
 }
@@ -342,9 +444,9 @@ fn a_blocked_command_that_has_waited_for_a_switch_survives_a_later_failover() {
     let victim = nodes.into_iter().find(|it| ![owner, other].contains(it)).unwrap();
     let key = &victim.key();
     let mut blocked = client(other);
-    let (mut admin, frame) = begin_without(victim);
     blocked.send(["BLPOP", key, "0"]);
     wait_until("the client is blocked", || other.info("blocked_clients") == 1);
+    let (mut admin, frame) = begin_without(victim);
     frame.release();
     admin.read().is(0);
     // This is longer than the timeout for retries, and shorter than one long poll.

@@ -1,8 +1,11 @@
 //! The cursor of a scan, and its number in requests and replies.
 
 use annulet_ring::Slot;
-use annulet_store::ScanStep;
+use annulet_store::{Db, ScanStep};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+/// Marks the cursors that clients get in an unsharded database. Scans stop only between blocks of positions, so this bit is free.
+const UNSHARDED: u64 = 1;
 
 /// The position of a scan: a slot, and a position in it that the store defines.
 ///
@@ -36,6 +39,20 @@ impl ScanCursor {
     /// Returns where to continue when there is nothing more in this slot. `None` after the last slot.
     pub fn next_slot(self) -> Option<Self> {
         Slot::new(self.slot.get() + 1).map(Self::at)
+    }
+
+    /// Returns the cursor that a client of `db` gets for this position.
+    pub(super) fn for_client(self, db: Db) -> Self {
+        Self { position: self.position | if db.is_unsharded() { UNSHARDED } else { 0 }, ..self }
+    }
+
+    /// Returns where a scan of `db` continues with the cursor that a client has sent. A scan that began in the other mode of the
+    /// database begins again, because the keys have another order now.
+    pub fn resume_in(self, db: Db) -> Self {
+        match (self.position & UNSHARDED != 0) == db.is_unsharded() {
+            true => Self { position: self.position & !UNSHARDED, ..self },
+            false => db.slot().map_or(Self::START, Self::at),
+        }
     }
 
     /// Returns the number that stands for the cursor in replies.

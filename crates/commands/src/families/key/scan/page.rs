@@ -1,6 +1,7 @@
 //! The progress of a call of SCAN, which one node can pass to another.
 
 use annulet_resp::{Args, OwnedArgs, Reply};
+use annulet_store::Db;
 use serde::{Deserialize, Serialize};
 
 use super::{ScanArgs, ScanCursor};
@@ -28,7 +29,7 @@ impl ScanPage {
     pub fn rest(&self, scan: &ScanArgs<'_>, args: Args<'_>) -> OwnedArgs {
         let count = (scan.count as i64).saturating_sub(self.gather.count);
         let mut words: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
-        words[1] = self.number().to_string().into_bytes();
+        words[1] = self.next.map_or(0, ScanCursor::encode).to_string().into_bytes();
         // The last COUNT of a request is used.
         words.push(b"COUNT".to_vec());
         words.push(count.to_string().into_bytes());
@@ -47,16 +48,13 @@ impl ScanPage {
         ahead
     }
 
-    /// Writes the reply: the next cursor, 0 when there is none, and the keys.
-    pub fn write(&self, reply: &mut Reply<'_>) {
+    /// Writes the reply to a client of `db`: the next cursor, 0 when there is none, and the keys.
+    pub fn write(&self, db: Db, reply: &mut Reply<'_>) {
+        let cursor = self.next.map_or(0, |next| next.for_client(db).encode());
         reply.array(2);
-        reply.bulk(itoa::Buffer::new().format(self.number()).as_bytes());
+        reply.bulk(itoa::Buffer::new().format(cursor).as_bytes());
         reply.array(self.gather.items_len());
         self.gather.items().for_each(|key| reply.bulk(key));
-    }
-
-    fn number(&self) -> u64 {
-        self.next.map_or(0, ScanCursor::encode)
     }
 }
 
@@ -77,7 +75,7 @@ mod tests {
 
     fn written(page: &ScanPage) -> String {
         let mut out = BytesMut::new();
-        page.write(&mut Reply::new(&mut out, Version::Resp3));
+        page.write(Db::default(), &mut Reply::new(&mut out, Version::Resp3));
         String::from_utf8(out.to_vec()).unwrap()
     }
 

@@ -1,0 +1,114 @@
+//! The memory of a node while the [mode of a database is switched](annulet_cluster::sharding).
+//!
+//! The node holds its part of the database in both modes then. The limit rises by the size of the copy, so the copy neither evicts a key
+//! nor makes a write fail. The limit falls again when the hidden keys are deleted.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use annulet_cluster::sharding::{NodeCapacity, Sharding};
+use annulet_net::process;
+use annulet_ring::{DATABASES, Slot};
+use annulet_store::{Db, EvictionRule};
+
+use super::capacity::ImportCapacity;
+use super::{Memory, spill};
+use crate::state::memory_levels as levels;
+
+impl Memory {
+    /// Puts the modes of a configuration into effect. Each slot follows them from its next lock on.
+    pub(crate) fn set_modes(&self, sharding: Sharding) {
+        let is_open = |db: Db| sharding.admits(db.number(), !db.is_unsharded());
+        self.slots.keyspace().hide_databases(|db| !is_open(db));
+        self.commands.databases.set(sharding.sharded, sharding.paused(), is_open);
+    }
+
+    /// Returns the limit `max`, raised for the copy.
+    #[inline]
+    pub(super) fn with_copy_allowance(&self, max: u64) -> u64 {
+        let allowed = self.copy_allowance_max.load(Relaxed);
+        if allowed == 0 || max == 0 {
+            return max;
+        }
+        // A node begins to evict or to spill at 15/16 of its limit. The copy must not bring it closer to that level.
+        let copy_bytes = self.slots.keyspace().copy_bytes().min(allowed);
+        let system_limit = levels::SYSTEM_LIMIT.of(process::memory_limit_bytes());
+        max.saturating_add(copy_bytes + copy_bytes / 15).min(system_limit.max(max))
+    }
+
+    /// Raises the limit for the hidden keys that this process has loaded from its disk, if a switch is going to delete them. Locks all
+    /// slots, one after another.
+    pub(crate) fn allow_for_loaded_copies(&self, sharding: Sharding) {
+        let numbers = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
+        let mut bytes = 0;
+        for hidden in
+            numbers.filter_map(|db| Db::select(db, sharding.sharded)).map(Db::in_other_mode)
+        {
+            for mut guard in Slot::all().filter_map(|slot| self.slots.lock(slot)) {
+                let mut next = Some(0);
+                while let Some(position) = next {
+                    next = guard.entries().measure(hidden, position, |_, it| bytes += it);
+                }
+            }
+        }
+        self.slots.keyspace().set_copy_bytes(bytes);
+        self.copy_allowance_max.store(bytes, Relaxed);
+    }
+
+    /// Lets a copy of the database `old` raise the limit, as far as the machine has room. Returns the node's capacity before the copy.
+    /// Must not be called with a locked slot.
+    pub(crate) fn begin_copy(&self, old: Db) -> NodeCapacity {
+        let capacity = ImportCapacity::of(self);
+        let used_bytes = self.content_bytes();
+        // The unsharded databases cannot use the reserve of the sharded ones.
+        let reserve = if old.is_unsharded() { 0 } else { levels::RESERVE.of(self.max()) };
+        let limit_bytes = capacity.limit_bytes(0).saturating_sub(reserve);
+        let process_room = levels::SYSTEM_LIMIT
+            .of(process::memory_limit_bytes())
+            .saturating_sub(process::resident_bytes());
+        let machine_room = process::available_memory_bytes().map_or(u64::MAX, |bytes| {
+            levels::SYSTEM_LIMIT.of(bytes) / self.nodes_on_this_machine()
+        });
+        let memory_room = process_room.min(machine_room);
+        let disk_room = spill::capacity_bytes(self).saturating_sub(spill::spilled_bytes(self));
+        self.copy_allowance_max.store(memory_room, Relaxed);
+        self.slots.keyspace().count_copy_into(Some(old.in_other_mode()));
+        // The node may use its `maxmemory` in any case.
+        let free_bytes = if self.max() > 0 { limit_bytes.saturating_sub(used_bytes) } else { 0 };
+        NodeCapacity {
+            used_bytes,
+            limit_bytes,
+            unevictable_bytes: capacity.used_bytes(),
+            is_database_unevictable: self.max() == 0 || self.eviction_reach(old) == 0,
+            room_bytes: memory_room.saturating_add(disk_room).max(free_bytes),
+        }
+    }
+
+    /// Takes the memory of the copy from the budget for buffers. To be called regularly while the copy grows.
+    pub(crate) fn update_budget_for_copy(&self) {
+        self.update_budget(|inputs| inputs.maxmemory = self.max());
+    }
+
+    /// Lowers the limit to `maxmemory` again.
+    pub(crate) fn end_copy(&self) {
+        self.slots.keyspace().set_copy_bytes(0);
+        if self.copy_allowance_max.swap(0, Relaxed) > 0 {
+            self.update_budget_for_copy();
+        }
+    }
+
+    /// Returns the name of the eviction policy for the other mode of `old`, if it evicts keys that the present policy keeps.
+    pub(crate) fn more_evicting_policy(&self, old: Db) -> Option<&'static str> {
+        let new = old.in_other_mode();
+        (self.max() > 0 && self.eviction_reach(new) > self.eviction_reach(old))
+            .then(|| self.policy(new.kind()).name())
+    }
+
+    /// Returns which keys of a database may be evicted: 0 for none, 1 for those with a TTL, and 2 for all.
+    fn eviction_reach(&self, db: Db) -> u8 {
+        match self.policy(db.kind()).rule() {
+            None => 0,
+            Some(EvictionRule { volatile_only: true, .. }) => 1,
+            Some(_) => 2,
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The commands that begin and cancel the switch of a database's mode.
+
+use annulet_cluster::coordinator::Event;
+use annulet_cluster::sharding::{ModeSwitch, SwitchKind};
+use annulet_resp::Error;
+use tokio::sync::oneshot;
+
+use super::{READING_TIMEOUT, Session};
+use crate::event_loop::LoopInput;
+use crate::publisher::json;
+
+impl Session {
+    /// Runs SHARD or UNSHARD, and sends the reply when the switch has ended. There is no time limit, because the copy of a large database
+    /// takes long. The switch is cancelled if `input` ends first, as it does when the client is killed. Returns whether the session goes on.
+    pub(super) async fn switch_mode(&mut self, switch: ModeSwitch, input: impl Future) -> bool {
+        let (answer, decided) = oneshot::channel();
+        // If the input is not delivered, `decided` fails too.
+        self.send(LoopInput::SwitchMode { switch, answer }).await;
+        let decided = tokio::select! {
+            biased;
+            decided = decided => Some(decided),
+            _ = input => None,
+        };
+        let mut reply = self.reply();
+        match decided {
+            Some(Ok(Ok(summary))) if switch.kind == SwitchKind::DryRun => {
+                reply.bulk(&json(&summary))
+            }
+            Some(Ok(Ok(summary))) => reply.integer(summary.map_or(-1, |it| it.keys as i64)),
+            Some(Ok(Err(it))) => reply.error(&Error::Other(format!("{} {it}", it.code()))),
+            Some(Err(_)) => reply.error(&Error::Other("ERR the NameNode is shutting down".into())),
+            None => {
+                self.send(LoopInput::Event(Event::CancelSwitch { db: switch.db })).await;
+                return false;
+            }
+        }
+        matches!(tokio::time::timeout(READING_TIMEOUT, self.flush()).await, Ok(Ok(())))
+    }
+
+    /// Answers CANCELSWITCH. The reply to SHARD or UNSHARD tells whether the cancellation has come in time.
+    pub(super) async fn cancel_switch(&mut self, db: u8) {
+        self.send(LoopInput::Event(Event::CancelSwitch { db })).await;
+        self.reply().ok();
+    }
+
+    /// Gives an input to the event loop. A NameNode that has stopped leading drops it, and has aborted its switch anyway.
+    async fn send(&mut self, input: LoopInput) {
+        if let Some(leader) = self.shared.leader() {
+            let _ = leader.inbox.send(input).await;
+        }
+    }
+}
