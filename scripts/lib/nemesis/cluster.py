@@ -60,6 +60,8 @@ class Settings:
     etcd: bool = False
     # The eviction policy of the sharded database on nodes that are kept full, or None for nodes with plenty of memory.
     full: str = None
+    # The databases whose modes are switched during the run.
+    switched: tuple = ()
     # Whether the wall clocks of the DataNodes and NameNodes can be set.
     has_clocks: bool = False
     # The number of further DataNodes, which are not started.
@@ -258,6 +260,11 @@ class Cluster:
         except Failed:
             return False
         return len(counts) == len(self.started_nodes()) and all(counts.values())
+
+    def is_switching(self):
+        """Returns whether the mode of a database is being switched."""
+        status = self.status()
+        return bool(status) and any("is being switched" in reason for reason in status["reasons"])
 
     def is_stuck_for_memory(self):
         """Returns whether every started DataNode is a member and every slot is served, and only memory keeps slots from their places."""

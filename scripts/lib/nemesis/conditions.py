@@ -5,7 +5,7 @@ from ..resp import slot_of
 from .history import SHARDED_DATABASE
 
 # The slots of the first unsharded databases, by number, as in crates/ring/src/database.rs.
-DATABASE_SLOTS = {1: 13728, 2: 8160, 3: 11936}
+DATABASE_SLOTS = {0: 512, 1: 13728, 2: 8160, 3: 11936}
 # The workloads whose keys have an expiry time.
 VOLATILE_WORKLOADS = {"lock", "expiry", "deadline", "cache"}
 
@@ -19,9 +19,9 @@ def slot_of_key(key):
     return slot_of(key.name.encode()) if key.database == SHARDED_DATABASE else DATABASE_SLOTS[key.database]
 
 
-def is_evictable(policy, workload, database):
-    """Returns whether a full node may evict the keys of a workload in a database. `policy` is that of the sharded database."""
-    if database != SHARDED_DATABASE:
+def is_evictable(policy, workload, database, switched):
+    """Returns whether a full node may evict the keys of a workload in a database. The other arguments are as in `Conditions`."""
+    if database not in (SHARDED_DATABASE, *switched):
         return False
     return policy == "allkeys-lru" or (policy == "volatile-lru" and workload in VOLATILE_WORKLOADS)
 
@@ -31,10 +31,12 @@ class Conditions:
 
     `policy` is the eviction policy of the sharded database, or None if no node is full.
     `wrong_clocks` and `tenures` have a list of `WrongClock` and of `Tenure` for each DataNode, by its id.
+    `switched` has the databases that may have had either mode at any time.
     """
 
-    def __init__(self, policy=None, wrong_clocks=None, tenures=None):
+    def __init__(self, policy=None, wrong_clocks=None, tenures=None, switched=()):
         self.policy = policy
+        self._switched = switched
         # Pairs of the slots that a node may have owned while its clock was wrong, and that time.
         self._wrong_owners = []
         for node, periods in (wrong_clocks or {}).items():
@@ -46,9 +48,11 @@ class Conditions:
 
     def of_key(self, workload, key):
         """Returns the `KeyConditions` of one key."""
-        bit = 1 << slot_of_key(key)
-        periods = [period for slots, period in self._wrong_owners if slots & bit]
-        return KeyConditions(is_evictable(self.policy, workload, key.database), periods)
+        bits = 1 << slot_of_key(key)
+        if key.database in self._switched:
+            bits = 1 << slot_of(key.name.encode()) | 1 << DATABASE_SLOTS[key.database]
+        periods = [period for slots, period in self._wrong_owners if slots & bits]
+        return KeyConditions(is_evictable(self.policy, workload, key.database, self._switched), periods)
 
 
 class KeyConditions(collections.namedtuple("KeyConditions", "is_evictable wrong_clocks")):

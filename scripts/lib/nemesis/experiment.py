@@ -45,7 +45,7 @@ class Experiment:
         self._filler = Filler(cluster, seed) if cluster.settings.full else None
         self._owners = owners.Owners()
         self._is_stuck = False
-        self._idle_database = next(it for it in DATABASES if not is_evictable(cluster.settings.full, "idle", it))
+        self._idle_database = next(it for it in DATABASES if not is_evictable(cluster.settings.full, "idle", it, cluster.settings.switched))
 
     def run(self, inject_faults):
         """Starts the cluster and the load, calls `inject_faults(self)`, and checks the history and the healing."""
@@ -198,6 +198,7 @@ class Experiment:
         require(node, "no DataNode runs")
         self._load.read_final_states(node)
         wrong_clocks = {it.name: it.clock.periods for it in self.cluster.nodes if it.clock}
-        self.anomalies = checker.check(history, Conditions(self.cluster.settings.full, wrong_clocks, self._owners.tenures))
+        settings = self.cluster.settings
+        self.anomalies = checker.check(history, Conditions(settings.full, wrong_clocks, self._owners.tenures, settings.switched))
         wrong, errors = self.read_idle_keys(node)
         self.expect(not wrong and not errors, f"of {IDLE_KEYS} idle keys, {wrong} are lost or wrong and {errors} cannot be read")

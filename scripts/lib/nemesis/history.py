@@ -6,7 +6,7 @@ import math
 from .. import Failed
 from ..resp import decode
 
-# The cluster has the default modes, so all other databases are unsharded.
+# The cluster begins with the default modes, so all other databases are unsharded.
 SHARDED_DATABASE = 0
 
 # The outcomes of an operation.

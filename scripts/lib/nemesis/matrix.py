@@ -39,6 +39,8 @@ MATRIX = dict(enumerate((
     "--full volatile-lru --storage memory --faults jump-clock,boot-with-wrong-clock,join-with-wrong-clock,drain,isolate,pause",
     "--full allkeys-lru --nodes 5 --zones 3 --faults isolate-zone,jump-clock,kill,lose-directory,join,drain",
     "--full noeviction --etcd --zones 2 --faults jump-clock,jump-namenode-clock,kill-namenode,isolate-zone,kill,join,drain",
+    "--switches --full no --near-cache",
+    "--switches --full volatile-lru --storage disk",
 ), 1))
 
 

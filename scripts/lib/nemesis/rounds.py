@@ -13,6 +13,11 @@ from .faults import Faults
 
 # The time within which the faults of a round begin.
 ROUND_S = 12
+# A switch begins only in a settled cluster. So a run with switches has short rounds, and each waits this long for a switch.
+SWITCH_ROUND_S = 2
+SWITCH_PATIENCE_S = 20
+# The first fault of such a round begins within this time, so that it meets any phase of that switch or of the next ones.
+SWITCH_DELAY_MAX_S = 2
 # The durations lie around the timeouts of the cluster. After the longest partitions, TCP retransmits many seconds after the repair.
 DURATIONS_S = (0.1, 0.7, 1.5, 2.5, 2.5, 4, 4, 7, 14)
 GAPS_S = (0, 0.3, 0.6, 1.2, 2, 3)
@@ -74,7 +79,12 @@ class Rounds:
         return not self._faults.is_draining() and self._cluster.is_whole()
 
     def _play_round(self, number):
-        last_begin = min(now() + ROUND_S, self._end - CALM_END_S)
+        round_s = ROUND_S
+        if self._cluster.settings.switched:
+            round_s = SWITCH_ROUND_S
+            self._poll(self._cluster.is_switching, SWITCH_PATIENCE_S)
+            time.sleep(random.Random(f"{self._experiment.seed} {number}").uniform(0, SWITCH_DELAY_MAX_S))
+        last_begin = min(now() + round_s, self._end - CALM_END_S)
         next_begin = now()
         attempts = itertools.count()
         while now() < last_begin or self._active:

@@ -230,7 +230,8 @@ class Client:
         def is_usable(database):
             if self._port == CLUSTER_PORT and database != SHARDED_DATABASE:
                 return False
-            return workload in EVICTION_TOLERANT or not is_evictable(self._load.cluster.settings.full, workload, database)
+            settings = self._load.cluster.settings
+            return workload in EVICTION_TOLERANT or not is_evictable(settings.full, workload, database, settings.switched)
 
         indexes = [index for index, database in enumerate(KEY_DATABASES) if is_usable(database)]
         if not indexes:
