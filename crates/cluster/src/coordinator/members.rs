@@ -5,5 +5,6 @@ pub(super) mod failure_detector;
 pub(super) mod health;
 pub(super) mod heartbeat;
 pub(super) mod key_counts;
+pub(super) mod large_databases;
 pub(super) mod links;
 pub(super) mod node_losses;

@@ -46,7 +46,7 @@ pub struct NodeCapacity {
 }
 
 /// Why a database does not fit into its other mode.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum CapacityError {
     /// A node could not hold its part of the database after the switch.
     #[error(
@@ -63,7 +63,7 @@ pub enum CapacityError {
 }
 
 /// The memory that a node lacks for a switch.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Shortage {
     node: NodeId,
     needed_mb: u64,

@@ -115,7 +115,7 @@ impl Harness {
                 let mut guards: Vec<_> =
                     slots.iter().map(|slot| self.keyspace.lock(*slot)).collect();
                 let limits = annulet_commands::CommandLimits::new(self.maxmemory);
-                limits.databases.set(ShardedDatabases::ALL, |db| !db.is_unsharded());
+                limits.databases.set(ShardedDatabases::ALL, None, |db| !db.is_unsharded());
                 // A write begins without credit, so every test also shows that a declined attempt has no effect.
                 let mut credit =
                     if spec.is_write() && !spec.runs_other_commands() { 0 } else { usize::MAX };
@@ -169,7 +169,7 @@ impl Harness {
                 Ok(())
             }
             Run::Scan => {
-                self.scan(args)?.write(reply);
+                self.scan(args)?.write(self.session.db, reply);
                 Ok(())
             }
         }
@@ -178,7 +178,7 @@ impl Harness {
     /// Runs one call of SCAN.
     pub(crate) fn scan(&mut self, args: Args<'_>) -> Result<ScanPage, Error> {
         let scan = ScanArgs::parse(args)?;
-        let mut scanned = ScanPage::at(scan.cursor);
+        let mut scanned = ScanPage::at(scan.cursor.map(|it| it.resume_in(self.session.db)));
         while let Some(cursor) = scanned.next
             && !scan.is_done(&scanned)
         {

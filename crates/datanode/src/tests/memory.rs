@@ -132,7 +132,7 @@ async fn reads_that_have_waited_for_a_slot_run_as_fast_as_the_client_takes_their
 async fn nothing_changes_for_a_reply_that_is_refused() {
     let member = Member::new();
     let db = Db::unsharded(0).expect("a database");
-    member.node.memory.commands.databases.set(ShardedDatabases::NONE, Db::is_unsharded);
+    member.node.memory.commands.databases.set(ShardedDatabases::NONE, None, Db::is_unsharded);
     let slot = db.slot_of(b"");
     let value = "v".repeat(2000);
     // Returns the reply, and whether anything has changed.

@@ -4,8 +4,8 @@ use annulet_ring::{NodeId, NodeRef};
 
 use super::health::{is_healthy, record_stall};
 use super::key_counts::record_database_counts;
+use super::large_databases::database_to_shard;
 use super::links::SUSPECTS_MAX;
-use crate::coordinator::report::sharding_advice::database_to_shard;
 use crate::coordinator::state::{Cluster, Member};
 use crate::message::{Load, ToNode};
 use crate::settings::SENTINEL_CLIENTS;

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use annulet_ring::NodeId;
 
-use super::sharding_advice::{database_to_shard, hidden_key_warnings, sharding_warnings};
+use super::sharding_advice::{hidden_key_warnings, sharding_warnings};
 use crate::coordinator::leading::demotion::demotion_obstacle;
 use crate::coordinator::members::clocks::clock_warnings;
+use crate::coordinator::members::large_databases::database_to_shard;
 use crate::coordinator::requests::refusals::RecentRefusals;
 use crate::coordinator::state::{Cluster, Member};
 use crate::message::{HealthProblem, RecentErrors};
