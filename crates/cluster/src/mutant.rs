@@ -70,8 +70,6 @@ pub enum Mutant {
     M35,
     /// A switch of a database's mode goes on after a failover. In the model only.
     M36,
-    /// The NameNode accepts a report about an earlier attempt to switch a database. In the model only.
-    M37,
     /// The NameNode switches a database back before the keys from the previous switch are deleted. In the model only.
     M38,
     /// A policy for keys with a time to live evicts the other keys too.

@@ -199,7 +199,7 @@ impl PendingSwitch {
     /// Returns what a member has last reported about this attempt.
     fn step_of<'c>(&self, cluster: &'c Cluster, id: &NodeId) -> Option<&'c SwitchStep> {
         let report = cluster.members.get(id)?.load.mode_switch.as_ref()?;
-        (report.attempt == self.state.attempt || mutant::is(Mutant::M37)).then_some(&report.step)
+        (report.attempt == self.state.attempt).then_some(&report.step)
     }
 
     /// Decides from the measurements whether the keys can be copied.
