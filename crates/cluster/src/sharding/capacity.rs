@@ -117,7 +117,9 @@ pub(crate) fn check_capacity(
         if new > capacity.room_bytes {
             return Err(CapacityError::Machine(shortage(new - capacity.room_bytes)));
         }
-        let evicted = gain.saturating_sub(capacity.limit_bytes.saturating_sub(capacity.used_bytes));
+        // A node begins to evict a little below its limit.
+        let free = (capacity.limit_bytes / 32 * 31).saturating_sub(capacity.used_bytes);
+        let evicted = gain.saturating_sub(free);
         if new > 0 && needed > capacity.limit_bytes && !is_sharded {
             warnings.push(format!(
                 "Database {db} would fill {id}. Writes would then fail with OOM, unless unsharded-maxmemory-policy evicts keys."
@@ -171,7 +173,7 @@ mod tests {
         assert_eq!(shard(45 * MB, empty), Ok(Vec::new()));
         assert!(shard(40 * MB, empty).unwrap_err().contains("its machine lacks 5 MB"));
         let cache = NodeCapacity { used_bytes: 70 * MB, ..empty };
-        assert!(shard(45 * MB, cache).unwrap()[0].starts_with("b would evict about 15 MB"));
+        assert!(shard(45 * MB, cache).unwrap()[0].starts_with("b would evict about 19 MB"));
         let queue = NodeCapacity { unevictable_bytes: 70 * MB, ..cache };
         assert!(shard(45 * MB, queue).unwrap_err().contains("lacks 15 MB for that"));
     }

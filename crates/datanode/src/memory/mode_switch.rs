@@ -88,6 +88,16 @@ impl Memory {
         self.update_budget(|inputs| inputs.maxmemory = self.max());
     }
 
+    /// Returns whether the deletion of hidden keys may have fragmented enough memory to count towards `maxmemory`.
+    pub(crate) fn has_copy_left_holes(&self) -> bool {
+        let max = self.configured_max();
+        let measures_waste = !self.settings.initial.shares_process && process::resident_bytes() > 0;
+        max > 0
+            && self.slots.keyspace().copy_bytes() > levels::DEFRAG_GAIN_MIN.of(max)
+            && self.counted_bytes() >= levels::WASTE_MEASURED.of(max)
+            && measures_waste
+    }
+
     /// Lowers the limit to `maxmemory` again.
     pub(crate) fn end_copy(&self) {
         self.slots.keyspace().set_copy_bytes(0);

@@ -210,7 +210,9 @@ impl Memory {
         let may_waste =
             !self.settings.initial.shares_process && used >= levels::WASTE_MEASURED.of(max);
         let now = if may_waste { now } else { 0 };
-        let has_backlogs = self.durability.resync_backlogs.bytes() > 0;
+        // The copy of a database is as temporary as a backlog, and leaves the same holes.
+        let has_backlogs =
+            self.durability.resync_backlogs.bytes() > 0 || max != self.configured_max();
         let has_recent_backlogs = resident.has_recent_backlogs(has_backlogs, clock::boot_millis());
         if !has_recent_backlogs && !self.slots.busy.has_temporary_memory() {
             resident.add_sample(resident.waste(now, used, max, process::fragmentation_bytes));

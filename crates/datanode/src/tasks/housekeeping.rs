@@ -280,6 +280,12 @@ fn defrag_if_due(node: &Arc<Node>) {
     if stats::get(&node.migration.slots_leaving) > 0 || !is_sparse && !node.memory.is_defrag_due() {
         return;
     }
+    drop(start_defrag(node));
+}
+
+/// Defragments all entries in the background. The receiver is closed when that has ended.
+pub(super) fn start_defrag(node: &Arc<Node>) -> tokio::sync::oneshot::Receiver<()> {
+    let (running, ended) = tokio::sync::oneshot::channel();
     node.migration.entries_dropped.store(0, Relaxed);
     // Prevents a second run while this one is under way.
     node.memory.resident.record_defrag(clock::boot_millis(), DEFRAG_MS_MAX, true);
@@ -299,7 +305,9 @@ fn defrag_if_due(node: &Arc<Node>) {
             let freed_mb = freed / 1_000_000;
             tracing::info!("defragmented {entries} keys, which freed {freed_mb} MB");
         }
+        drop(running);
     });
+    ended
 }
 
 fn defrag(node: &Arc<Node>) -> usize {

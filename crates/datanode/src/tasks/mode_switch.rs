@@ -20,6 +20,7 @@ use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot};
 use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
+use super::housekeeping::start_defrag;
 use crate::exec::mode_switch::{discard_hidden_keys, lock_when_free, prepare_switch};
 use crate::node::Node;
 use crate::peer::requests::Peers;
@@ -30,6 +31,8 @@ use crate::util::time_slice::TimeSlice;
 const DISCARD_PAUSE: Duration = Duration::from_millis(200);
 /// How long a switch waits for the hidden keys of earlier switches to be deleted, in milliseconds.
 const DISCARD_TIMEOUT_MS: u64 = 60_000;
+/// What the table of a slot takes besides the share of its keys, in bytes. A sharded database has thousands of tables.
+const SLOT_TABLE_BYTES: u64 = 32;
 /// The pause between two rounds of a copy that has caught up.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// How often the copy on this node is checked.
@@ -59,7 +62,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Does this node's part of one attempt, until the NameNode has committed or aborted it.
-async fn take_part(node: &Node, peers: Peers<'_>, switch: SwitchState) {
+async fn take_part(node: &Arc<Node>, peers: Peers<'_>, switch: SwitchState) {
     let local = &node.migration.mode_switch;
     let mut exports = SlotExports::default();
     let work = async {
@@ -84,7 +87,7 @@ async fn take_part(node: &Node, peers: Peers<'_>, switch: SwitchState) {
 
 /// Runs the phases of a switch, and reports the end of each. Returns only if the switch has failed.
 async fn run_phases(
-    node: &Node,
+    node: &Arc<Node>,
     peers: Peers<'_>,
     switch: SwitchState,
     exports: &mut SlotExports,
@@ -195,6 +198,9 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         }
         time_slice.step().await;
     }
+    if old.is_unsharded() {
+        new_bytes.iter_mut().filter(|it| **it > 0).for_each(|it| *it += SLOT_TABLE_BYTES);
+    }
     let by_node = |bytes: &[u64]| {
         let mut sums = std::collections::BTreeMap::<NodeId, u64>::new();
         for slot in Slot::all().filter(|slot| bytes[slot.index()] > 0) {
@@ -240,7 +246,7 @@ async fn finish_requests(node: &Node) -> Result<(), SwitchStep> {
 
 /// Deletes the keys that switches have hidden. It searches after every change of the topology, because a slot may bring such keys
 /// from a replica, a disk or a migration.
-async fn keep_discarding(node: &Node) -> Infallible {
+async fn keep_discarding(node: &Arc<Node>) -> Infallible {
     loop {
         let view = node.topology.view();
         let is_complete = discard_once(node, &view).await;
@@ -256,7 +262,7 @@ async fn keep_discarding(node: &Node) -> Infallible {
 }
 
 /// Searches this node's slots for hidden keys, and deletes them. Returns false if some may be left.
-async fn discard_once(node: &Node, view: &View) -> bool {
+async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     if !node.slots.has_keyspace() {
         return true;
     }
@@ -282,6 +288,10 @@ async fn discard_once(node: &Node, view: &View) -> bool {
         time_slice.step().await;
     }
     if is_complete {
+        // Under the lower limit, keys would be evicted for the holes that the deleted keys have left between them.
+        if node.memory.has_copy_left_holes() {
+            let _ = start_defrag(node).await;
+        }
         node.memory.end_copy();
     }
     is_complete
