@@ -101,7 +101,7 @@ async fn a_queue_displaces_the_cache_down_to_its_reserve_and_never_fails_its_wri
 async fn two_kinds_of_databases_that_evict_share_the_memory_and_refuse_nothing() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let node = &member.node;
-    let unsharded = Db::unsharded(0).expect("a database");
+    let unsharded = Db::unsharded(1).expect("a database");
     node.memory.set_policy(DbKind::Unsharded, "allkeys-lru");
     assert_eq!(overfill(node, unsharded) + overfill(node, Db::default()), 0);
     assert!(matches!(shares(node), [48..=51, 48..=51]), "{:?}", shares(node));
@@ -188,7 +188,7 @@ async fn nothing_changes_for_a_reply_that_is_refused() {
 async fn a_busy_database_that_evicts_neither_displaces_the_cache_nor_refuses_writes() {
     let member = Member::with(Config { maxmemory: LIMIT.to_string(), ..Config::default() });
     let node = &member.node;
-    let db = Db::unsharded(0).expect("a database");
+    let db = Db::unsharded(1).expect("a database");
     node.memory.set_policy(DbKind::Unsharded, "allkeys-lru");
     let put = |db: Db, key: &[u8], bytes: u64| {
         let mut guard = node.slots.keyspace().lock(db.slot_of(key));
@@ -350,7 +350,7 @@ async fn expired_keys_and_fields_make_room_before_a_key_is_evicted_or_a_write_is
         });
         member.thaw();
         let node = &member.node;
-        let db = Db::unsharded(0).expect("a database");
+        let db = Db::unsharded(1).expect("a database");
         let lock = || node.slots.keyspace().lock(db.slot_of(b""));
         let mut live_keys = 0_u32;
         while node.slots.keyspace().used_bytes() < LIMIT / 100 * 90 {
@@ -388,7 +388,7 @@ async fn the_search_for_expired_keys_rests_after_a_round_that_has_freed_little()
         let member = Member::with(Config { maxmemory: "0".to_owned(), ..Config::default() });
         member.thaw();
         let node = &member.node;
-        let db = Db::unsharded(0).expect("a database");
+        let db = Db::unsharded(1).expect("a database");
         let lock = || node.slots.keyspace().lock(db.slot_of(b""));
         for key in 0..KEYS {
             let deadline = (key % expired_share == 0).then_some(UnixMillis(2));
