@@ -291,6 +291,8 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
         // Under the lower limit, keys would be evicted for the holes that the deleted keys have left between them.
         if node.memory.has_copy_left_holes() {
             let _ = start_defrag(node).await;
+            // A measurement from a long deletion would otherwise count for some more seconds.
+            node.memory.resident.set_wasted(0);
         }
         node.memory.end_copy();
     }
