@@ -360,6 +360,9 @@ fn metrics_show_leader_and_standbys_and_no_namenode_is_ready_without_etcd() {
     let metrics = cluster.namenodes.map(|it| it + 1);
     for (port, metrics) in cluster.namenodes.into_iter().zip(metrics) {
         cluster.start_namenode(port, &["--metrics-listen", &address(metrics)]);
+        wait::until("the metrics port is open", ELECTION_TIMEOUT, || {
+            std::net::TcpStream::connect(address(metrics)).is_ok()
+        });
         cluster.leader();
     }
     wait::until("one leads, and both are ready", ELECTION_TIMEOUT, || {
