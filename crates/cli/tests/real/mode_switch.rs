@@ -169,6 +169,21 @@ fn a_full_node_shards_its_database_and_refuses_to_take_back_more_than_fits() {
 }
 
 #[test]
+fn a_switch_warns_if_the_tables_of_a_sharded_database_would_not_fit() {
+    let cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    let mut client = Client::connect(unsharded(port));
+    let value = "v".repeat(1000);
+    (0..20_000).for_each(|number| _ = call(&mut client, &format!("SET {number} {value}")));
+    // In one table for each slot, these keys take 520 KB more. Eviction may begin at 31/32 of the limit.
+    let used = info(port, "used_memory_dataset");
+    let limit = format!("CONFIG SET maxmemory {}", (used + 450_000) / 31 * 32);
+    assert_eq!(call(&mut client, &limit), Value::ok());
+    let output = succeeds(&cluster, "shard 1 --dry-run");
+    assert!(output.contains("would evict about 1 MB"), "{output}");
+}
+
+#[test]
 fn flushed_keys_return_neither_after_a_switch_back_nor_from_a_replica() {
     let mut cluster = Cluster::start_with(2, &[ONE_REPLICA]);
     let ports = cluster.ports();

@@ -118,9 +118,9 @@ pub(crate) fn check_capacity(
             return Err(CapacityError::Machine(shortage(new - capacity.room_bytes)));
         }
         // A node begins to evict a little below its limit.
-        let free = (capacity.limit_bytes / 32 * 31).saturating_sub(capacity.used_bytes);
-        let evicted = gain.saturating_sub(free);
-        if new > 0 && needed > capacity.limit_bytes && !is_sharded {
+        let full = capacity.limit_bytes / 32 * 31;
+        let evicted = gain.saturating_sub(full.saturating_sub(capacity.used_bytes));
+        if new > 0 && needed > full && !is_sharded {
             warnings.push(format!(
                 "Database {db} would fill {id}. Writes would then fail with OOM, unless unsharded-maxmemory-policy evicts keys."
             ));

@@ -31,8 +31,8 @@ use crate::util::time_slice::TimeSlice;
 const DISCARD_PAUSE: Duration = Duration::from_millis(200);
 /// How long a switch waits for the hidden keys of earlier switches to be deleted, in milliseconds.
 const DISCARD_TIMEOUT_MS: u64 = 60_000;
-/// What the table of a slot takes besides the share of its keys, in bytes. A sharded database has thousands of tables.
-const SLOT_TABLE_BYTES: u64 = 32;
+/// The size of the smallest table, in bytes. A sharded database has a table in each slot that has keys.
+const SLOT_TABLE_BYTES: u64 = 64;
 /// The pause between two rounds of a copy that has caught up.
 const ROUND_PAUSE: Duration = Duration::from_millis(10);
 /// How often the copy on this node is checked.
