@@ -172,6 +172,20 @@ def wrong_copies(setup):
     ended(process, "has evicted keys")
 
 
+def replaced_target(setup):
+    """An export leaves the keys of another server alone that has taken over the target's address."""
+    source, target = setup.connect(), setup.redis()
+    source.query("SET", "exported", 1)
+    process = follow(setup, target.url)
+    process.send_signal(signal.SIGSTOP)
+    setup.processes.stop(target.process)
+    setup.processes.restart(target.process).wait_for_port(target.port)
+    resp.Connection(target.port).query("SET", "foreign", 1)
+    process.send_signal(signal.SIGCONT)
+    ended(process, "database 0 has 1 key")
+    expect(keys_of(target.port), "0:foreign")
+
+
 def export_to_annulet(setup):
     """Another cluster with other modes gets all keys. The evictions of each of its nodes are noticed."""
     other = Cluster(setup.processes, setup.binary, 2, namenode_flags=["--sharded-databases", "1,15", *start_together(2)])
