@@ -110,11 +110,11 @@ async fn serve_until_idle(
         return Some(main_loop.park());
     }
     let connection = &mut main_loop.connection;
-    let id = connection.session.id;
+    client_pause::note_end(connection);
     connection.shared.abandon();
     main_loop.dispatcher.reset(connection);
-    acceptor.node.clients.forget(id);
-    acceptor.node.pubsub.broker.remove_client(id);
+    acceptor.node.clients.forget(connection.session.id);
+    acceptor.node.pubsub.broker.remove_client(connection.session.id);
     None
 }
 

@@ -37,15 +37,28 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
     if connection.record.has_confirmed_pause(generation) {
         return true;
     }
-    let is_writing = connection.has_written && shared.has_any_queued()
-        || shared.barrier.is_writing.get() && !shared.blocking.is_blocked.get();
     let delays_switch = shared.node.memory.commands.databases.paused().is_some()
         && (shared.has_any_queued() || shared.barrier.uses_keys.get());
-    let is_finished = !is_writing && !delays_switch;
+    let is_finished = !is_writing(connection) && !delays_switch;
     if is_finished {
         connection.record.confirm_pause(generation);
     }
     is_finished
+}
+
+/// Makes pauses wait for the writes that go on after this connection has ended. To be called before it leaves the registry of clients.
+pub(crate) fn note_end(connection: &Connection) {
+    if is_writing(connection) {
+        let shared = &connection.shared;
+        shared.hold_until_dropped(shared.node.clients.pause.note_abandoned_writes());
+    }
+}
+
+#[inline]
+fn is_writing(connection: &Connection) -> bool {
+    let shared = &connection.shared;
+    connection.has_written && shared.has_any_queued()
+        || shared.barrier.is_writing.get() && !shared.blocking.is_blocked.get()
 }
 
 /// Returns whether CLIENT PAUSE keeps a request from starting now. If so, it also arranges for the connection to be woken when the
