@@ -21,7 +21,8 @@ use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
 use super::housekeeping::start_defrag;
-use crate::exec::mode_switch::{discard_hidden_keys, lock_when_free, prepare_switch};
+use crate::exec::mode_switch::{discard_hidden_keys, prepare_switch};
+use crate::memory::mode_switch::hidden_databases;
 use crate::node::Node;
 use crate::peer::requests::Peers;
 use crate::state::workers::Worker;
@@ -188,7 +189,7 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         measured.keys += stats.database(old).keys;
         let mut next = Some(0).filter(|_| stats.database(old).keys > 0);
         while let Some(position) = next {
-            let mut guard = lock_when_free(node, slot).await.map_err(failure)?;
+            let mut guard = copy::lock(node, slot).await?;
             next = guard.entries().measure(old, position, |key, bytes| {
                 old_bytes[slot.index()] += bytes;
                 new_bytes[new.slot_of(key).index()] += bytes;

@@ -19,6 +19,7 @@ use crate::exec::mode_switch::{ATTEMPT_ENDED, await_replicas, lock_when_free};
 use crate::memory::spill;
 use crate::node::Node;
 use crate::peer::requests::{ApplyCopy, AskError, DiskRequest, PeerRequest, Peers};
+use crate::state::slots::SlotLock;
 use crate::util::time_slice::TimeSlice;
 
 /// The bytes that are read from a slot under one lock.
@@ -43,6 +44,15 @@ const SLOT_MOVED: &str = "a slot has begun to migrate; try again";
 /// Returns the report that aborts a switch for this reason.
 pub(super) fn failure(reason: impl ToString) -> SwitchStep {
     SwitchStep::Failed(reason.to_string())
+}
+
+/// Locks a slot as soon as no slow command runs on it.
+pub(super) async fn lock(node: &Node, slot: Slot) -> Result<SlotLock<'_>, SwitchStep> {
+    lock_when_free(node, slot).await.map_err(|_| {
+        failure(format!(
+            "a slow command or script keeps slot {slot} busy; try again when it has ended"
+        ))
+    })
 }
 
 /// The exports that a copy has begun, each with its slot and its id. They outlive the copy, because stopping them may have to wait.
@@ -168,7 +178,7 @@ impl<'a> DatabaseCopy<'a> {
 
     /// Begins the export of a slot. Returns false, after a pause, if a snapshot exports the slot now.
     async fn begin_export(&mut self, slot: Slot) -> Result<bool, SwitchStep> {
-        let mut guard = lock_when_free(self.node, slot).await.map_err(failure)?;
+        let mut guard = lock(self.node, slot).await?;
         // A migration would take an export of one database for its own, and lose the other databases.
         if !matches!(guard.companion().state(), SlotState::Owner) {
             return Err(failure(SLOT_MOVED));
@@ -188,7 +198,7 @@ impl<'a> DatabaseCopy<'a> {
     async fn send_chunk(&mut self, (slot, id): (Slot, u64)) -> Result<ExportProgress, SwitchStep> {
         let mut chunk = Vec::new();
         let mut spilled = SpilledEntries::default();
-        let mut guard = lock_when_free(self.node, slot).await.map_err(failure)?;
+        let mut guard = lock(self.node, slot).await?;
         if guard.entries().export_id() != Some(id) {
             return Err(failure(SLOT_MOVED));
         }
@@ -245,7 +255,9 @@ impl<'a> DatabaseCopy<'a> {
     pub(super) async fn make_durable(&self) -> Result<(), SwitchStep> {
         // A replica syncs only what it has received, so the replicas come first.
         let owned = owned_slots(self.node, self.view).collect();
-        await_replicas(self.node, &owned).await.map_err(failure)?;
+        await_replicas(self.node, &owned).await.map_err(|_| {
+            failure("a replica has not confirmed the copy; check \"annulet status\", and try again")
+        })?;
         let members = Vec::from_iter(self.view.members().iter().filter(|it| it.is_persistent));
         let deadline = clock::boot_millis() + RESPONSE_TIMEOUT_MS;
         let responses = self.peers.ask_members(&members, DiskRequest::Sync, deadline).await;
