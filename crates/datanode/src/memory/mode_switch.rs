@@ -1,7 +1,7 @@
 //! The memory of a node while the [mode of a database is switched](annulet_cluster::sharding).
 //!
 //! The node holds its part of the database in both modes then. The limit rises by the size of the copy, so the copy neither evicts a key
-//! nor makes a write fail. The limit falls again when the hidden keys are deleted.
+//! nor makes a write fail. The limit falls again when the node has no hidden keys left.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,6 +13,11 @@ use annulet_store::{Db, EvictionRule};
 use super::capacity::ImportCapacity;
 use super::{Memory, spill};
 use crate::state::memory_levels as levels;
+
+/// Returns each database in the mode that clients do not use.
+pub(crate) fn hidden_databases(sharding: Sharding) -> impl Iterator<Item = Db> {
+    (0..DATABASES).filter_map(move |db| Db::select(db, sharding.sharded)).map(Db::in_other_mode)
+}
 
 impl Memory {
     /// Puts the modes of a configuration into effect. Each slot follows them from its next lock on.
@@ -35,15 +40,12 @@ impl Memory {
         max.saturating_add(copy_bytes + copy_bytes / 15).min(system_limit.max(max))
     }
 
-    /// Raises the limit for the hidden keys that this process has loaded from its disk, if a switch is going to delete them. Locks all
-    /// slots, one after another.
+    /// Raises the limit for the hidden keys that this process has loaded from its disk. Locks all slots, one after another.
     pub(crate) fn allow_for_loaded_copies(&self, sharding: Sharding) {
-        let numbers = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
+        let hidden: Vec<Db> = hidden_databases(sharding).collect();
         let mut bytes = 0;
-        for hidden in
-            numbers.filter_map(|db| Db::select(db, sharding.sharded)).map(Db::in_other_mode)
-        {
-            for mut guard in Slot::all().filter_map(|slot| self.slots.lock(slot)) {
+        for mut guard in Slot::all().filter_map(|slot| self.slots.lock(slot)) {
+            for &hidden in &hidden {
                 let mut next = Some(0);
                 while let Some(position) = next {
                     next = guard.entries().measure(hidden, position, |_, it| bytes += it);

@@ -16,7 +16,7 @@ use annulet_cluster::sharding::{
 };
 use annulet_cluster::view::View;
 use annulet_net::clock;
-use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot};
+use annulet_ring::{NodeId, SLOT_COUNT, Slot};
 use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
@@ -261,33 +261,41 @@ async fn keep_discarding(node: &Arc<Node>) -> Infallible {
     }
 }
 
-/// Searches this node's slots for hidden keys, and deletes them. Returns false if some may be left.
+/// Searches this node's slots for hidden keys, and deletes those that a switch has left. Returns false if some of them may remain.
+/// Lowers the memory limit again if the node has no hidden keys at all, not even in its replicas.
 async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     if !node.slots.has_keyspace() {
         return true;
     }
     let sharding = Sharding::of(view.settings());
-    let switched = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
-    let switched: Vec<Db> = switched.filter_map(|db| Db::select(db, sharding.sharded)).collect();
+    let is_limit_raised = node.slots.keyspace().copy_bytes() > 0;
+    let discards = |hidden: &Db| sharding.discards_hidden_keys(hidden.number());
+    let hidden =
+        Vec::from_iter(hidden_databases(sharding).filter(|it| is_limit_raised || discards(it)));
     let me = node.topology.me();
-    // The limit stays raised until the owners of this node's replicas have deleted their hidden keys too.
-    let awaits_owners = node.slots.keyspace().copy_bytes() > 0;
     let mut is_complete = true;
+    let mut keeps_hidden_keys = false;
     let mut time_slice = TimeSlice::new();
-    for slot in Slot::all().filter(|_| !switched.is_empty()) {
+    for slot in Slot::all().filter(|_| !hidden.is_empty()) {
         let is_owner = view.owner(slot) == Some(&me);
-        if !is_owner && !awaits_owners {
+        if !is_owner && !is_limit_raised {
             continue;
         }
         let stats = node.slots.stats(slot);
         // A promoted replica may still apply records before it serves.
         is_complete &= stats.serves || !is_owner;
-        for &db in switched.iter().filter(|db| stats.database(db.in_other_mode()).keys > 0) {
-            is_complete &= is_owner && discard_hidden_keys(node, db, slot, &mut time_slice).await;
+        for db in hidden.iter().filter(|db| stats.database(**db).keys > 0) {
+            if discards(db) {
+                let visible = db.in_other_mode();
+                is_complete &=
+                    is_owner && discard_hidden_keys(node, visible, slot, &mut time_slice).await;
+            } else {
+                keeps_hidden_keys = true;
+            }
         }
         time_slice.step().await;
     }
-    if is_complete {
+    if is_complete && !keeps_hidden_keys {
         // Under the lower limit, keys would be evicted for the holes that the deleted keys have left between them.
         if node.memory.has_copy_left_holes() {
             let _ = start_defrag(node).await;
