@@ -198,6 +198,77 @@ fn a_switch_is_aborted_when_its_administrator_is_gone() {
     assert_ends_with("0", KEYS);
 }
 
+/// Starts three nodes, and fills most of one node with the database, whose keys are evictable. Returns the number of keys.
+fn start_full_cache(options: cluster::ClusterBuilder) -> usize {
+    let options = options.setting("unsharded-maxmemory-policy", "allkeys-lru");
+    let [_, _, _] = options.setting("maxmemory", "2mb").start();
+    let (owner, _) = owner_and_other();
+    let mut client = client(owner);
+    let value = "x".repeat(4000);
+    let numbers = (0..).take_while(|_| owner.info("used_memory_dataset") < 1_850_000);
+    numbers.map(|number| client.call(["SET", &format!("k:{number}"), &value]).ok()).count()
+}
+
+#[test]
+fn a_full_node_that_restarts_with_a_copy_evicts_no_key() {
+    let keys = start_full_cache(cluster::with().data_dirs());
+    let (owner, _) = owner_and_other();
+    let (_admin, frame) = copy_without_pausing(owner);
+    // Within this time `everysec` syncs the copy.
+    run_for(Duration::from_millis(1200));
+    assert!(owner.info("used_memory_dataset") > 2_200_000);
+    owner.kill();
+    frame.cut();
+    owner.start();
+    assert_ends_with("0", keys);
+}
+
+#[test]
+fn a_full_node_evicts_no_key_for_a_copy_that_it_has_to_keep() {
+    let keys = start_full_cache(cluster::with());
+    let (owner, lost) = owner_and_other();
+    let mut admin = NAMENODE.connect();
+    let trap = Trap::set_after(3, NAMENODE, lost, "CONFIG");
+    admin.send("SHARD 15");
+    let frame = trap.wait();
+    wait_until("the database is closed", || inspector(owner).has_closed_database());
+    NAMENODE.kill();
+    lost.kill();
+    frame.cut();
+    runner::with(|it| it.world.disk.content().restore_backup(None));
+    let id = lost.id();
+    NAMENODE.restart();
+    wait_until("the lost node is forgotten", || {
+        NAMENODE.call(["FORGET", &id]).error_code().is_none()
+    });
+    wait_until("STATUS warns", || cluster::status().to_string().contains("clients cannot see"));
+    run_for(Duration::from_secs(2));
+    client(owner).call("DBSIZE").is(keys as i64);
+}
+
+#[test]
+fn a_switch_waits_for_the_mset_of_a_client_that_has_disconnected() {
+    let [a, b] = cluster::with().sharded_databases("0,15").start();
+    let trap = Trap::set(a, b, "MSET");
+    let mut writer = client(a);
+    // The unread reply makes the client reset its connection, and the pop makes the node end it at once.
+    writer.send_all([
+        "PING".to_owned(),
+        format!("MSET {} v {} v", a.key(), b.key()),
+        format!("LPOP {{{}}}list", b.key()),
+    ]);
+    let frame = trap.wait();
+    let clients = a.info("connected_clients");
+    drop(writer);
+    a.wait_for_info("connected_clients", clients - 1);
+    let mut admin = NAMENODE.connect();
+    admin.send("UNSHARD 15 FLUSH");
+    admin.read().fails_with("a client that has disconnected");
+    frame.release();
+    wait_until("the MSET has ended", || client(a).call("DBSIZE").integer() == 2);
+    NAMENODE.call("UNSHARD 15").is(2);
+}
+
 #[test]
 fn a_copy_does_not_expire_before_it_has_all_changes() {
     let [_, _] = cluster::start();
