@@ -71,6 +71,7 @@ where
             () = shared.abandoned(), if !must_complete => None,
             outcome = run(&shared, &command, &mut out) => Some(outcome),
         };
+        shared.barrier.is_writing.set(false);
         let is_blocking = matches!(head.spec.run, Run::Blocking(_));
         if is_blocking && outcome.is_none() {
             return;
@@ -99,7 +100,6 @@ where
         // There is no `.await` from here on, so the loop sees the reply and the end of the barrier together.
         shared.replies.borrow_mut().fill(reply_index, &out);
         shared.barrier.is_running.set(false);
-        shared.barrier.is_writing.set(false);
         shared.barrier.uses_keys.set(false);
         shared.set_barrier_bytes(0);
         shared.count();

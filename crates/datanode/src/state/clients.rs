@@ -158,6 +158,8 @@ pub(crate) struct Clients {
 #[derive(Debug, Default)]
 struct OpenClients {
     clients: BTreeMap<u64, Arc<Client>>,
+    /// The connections that have ended, but whose writes still run. Only pauses look at them.
+    abandoned: BTreeMap<u64, Arc<Client>>,
     /// The node stops: new connections end at once.
     closing: bool,
     /// New connections from these addresses are [held](graceful_close::ClientHold).
@@ -289,7 +291,21 @@ impl Clients {
 
     /// Returns a connection that has not [confirmed](Client::has_confirmed_pause) a pause yet, if there is one.
     pub(crate) fn find_unconfirmed(&self, generation: u32) -> Option<Arc<Client>> {
-        self.open.lock().clients.values().find(|it| !it.has_confirmed_pause(generation)).cloned()
+        let open = self.open.lock();
+        let mut clients = open.clients.values().chain(open.abandoned.values());
+        clients.find(|it| !it.has_confirmed_pause(generation)).cloned()
+    }
+
+    /// Makes pauses wait for an open connection even after it is [forgotten](Self::forget).
+    pub(crate) fn begin_abandoned_writes(&self, id: u64) {
+        let mut open = self.open.lock();
+        let client = open.clients.get(&id).cloned();
+        open.abandoned.extend(client.map(|it| (id, it)));
+    }
+
+    /// Undoes [`Self::begin_abandoned_writes`].
+    pub(crate) fn end_abandoned_writes(&self, id: u64) {
+        self.open.lock().abandoned.remove(&id);
     }
 
     /// Returns the connection with this id, if it is open.

@@ -233,10 +233,11 @@ async fn finish_requests(node: &Node) -> Result<(), SwitchStep> {
     // A node applies the pause before it publishes the view. So a connection that confirms this generation holds its later requests back.
     let generation = node.clients.pause.request_confirmations(&node.clients);
     let deadline = clock::boot_millis() + PAUSE_TIMEOUT_MS;
-    while let Some(client) = node.clients.pause.find_unfinished(&node.clients, generation) {
+    while let Some(client) = node.clients.find_unconfirmed(generation) {
         if clock::boot_millis() >= deadline {
             return Err(failure(format!(
-                "a request of {client} has not ended in time; look for a long script, or a client that does not read its replies, and try again"
+                "a request of the client {} has not ended in time; look for a long script, or a client that does not read its replies, and try again",
+                client.session().remote
             )));
         }
         tokio::time::sleep(Duration::from_millis(1)).await;

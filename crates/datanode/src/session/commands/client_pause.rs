@@ -4,6 +4,8 @@
 //! each connection confirms that generation as soon as its earlier writes have finished. CLIENT PAUSE replies only when all
 //! connections have confirmed, so no write completes after that reply.
 
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use annulet_cluster::settings::CLIENT_PAUSE;
@@ -26,6 +28,8 @@ use crate::state::clients::pause::{StoredPause, extended};
 /// During CLIENT PAUSE, a waiting connection checks the time at least this often, in milliseconds. The pause ends at a wall-clock
 /// time, and that clock may be adjusted meanwhile.
 const SLEEP_MS_MAX: u64 = 1000;
+/// How often the writes of a connection that has ended are checked.
+const ABANDONED_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Records that this connection has finished all writes that began before the latest CLIENT PAUSE, which replies only when every
 /// connection has done so. Returns false and records nothing if such a write is still in progress. While a database is paused for a
@@ -48,10 +52,21 @@ pub(crate) fn confirm(connection: &Connection) -> bool {
 
 /// Makes pauses wait for the writes that go on after this connection has ended. To be called before it leaves the registry of clients.
 pub(crate) fn note_end(connection: &Connection) {
-    if is_writing(connection) {
-        let shared = &connection.shared;
-        shared.hold_until_dropped(shared.node.clients.pause.note_abandoned_writes());
+    if !is_writing(connection) {
+        return;
     }
+    let id = connection.session.id;
+    let clients = Arc::clone(&connection.shared.node.clients);
+    clients.begin_abandoned_writes(id);
+    // Without a task of its own, a command that is still queued never runs.
+    let shared = Rc::downgrade(&connection.shared);
+    tokio::task::spawn_local(async move {
+        while shared.upgrade().is_some_and(|it| it.has_any_queued() || it.barrier.is_writing.get())
+        {
+            tokio::time::sleep(ABANDONED_CHECK_INTERVAL).await;
+        }
+        clients.end_abandoned_writes(id);
+    });
 }
 
 #[inline]

@@ -15,7 +15,6 @@ use super::replies::ReplyBuffers;
 use super::reply_sizes::ReplySizes;
 use super::routes::RouteTable;
 use crate::peer::PeerLink;
-use crate::state::clients::pause::AbandonedWrites;
 use crate::util::notify::Signal;
 use crate::util::pool::Pool;
 
@@ -193,6 +192,4 @@ pub(super) struct ClosingState {
     pub(super) is_abandoned: Cell<bool>,
     /// Wakes the tasks that wait for the end of the connection.
     pub(super) abandoned: Notify,
-    /// Set if the connection has ended while it was writing. The last task of the connection drops it.
-    pub(super) abandoned_writes: Cell<Option<AbandonedWrites>>,
 }

@@ -32,7 +32,6 @@ use crate::peer::PeerLink;
 use crate::peer::requests::Peers;
 use crate::session::retry::WaitReason;
 use crate::state::clients::Client;
-use crate::state::clients::pause::AbandonedWrites;
 use crate::state::clients::reply_credit::{ALLOWANCE_BYTES_MIN, LARGE_REPLY_BYTES};
 use crate::state::stall::Stall;
 use crate::state::stats;
@@ -246,11 +245,6 @@ impl ConnectionState {
         self.release_reservation();
         self.closing.abandoned.notify_waiters();
         self.routing.stalled.raise();
-    }
-
-    /// Keeps `writes` until the connection and all of its tasks have ended.
-    pub(crate) fn hold_until_dropped(&self, writes: AbandonedWrites) {
-        self.closing.abandoned_writes.set(Some(writes));
     }
 
     /// Returns whether the connection has ended.

@@ -1,6 +1,5 @@
 //! The state of CLIENT PAUSE on a node, and as a cluster setting (decision 0064).
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
@@ -60,13 +59,6 @@ pub(crate) struct PauseState {
     generation: AtomicU32,
     /// The last [`StoredPause::unpauses`] that was applied.
     unpauses: AtomicU64,
-    /// Each [`AbandonedWrites`] has a reference to this.
-    abandoned_writes: Arc<()>,
-}
-
-/// Exists while the writes of a connection go on after its end. A pause is not confirmed meanwhile.
-pub(crate) struct AbandonedWrites {
-    _reference: Arc<()>,
 }
 
 impl PauseState {
@@ -84,23 +76,7 @@ impl PauseState {
 
     /// Returns whether the writes that began before the pause have ended, or there is no pause.
     pub(crate) fn is_confirmed(&self, clients: &Clients) -> bool {
-        !self.is_on(clock::unix_millis())
-            || self.find_unfinished(clients, self.generation()).is_none()
-    }
-
-    /// Describes a client that has not finished the requests which it began before `generation`, if there is one.
-    pub(crate) fn find_unfinished(&self, clients: &Clients, generation: u32) -> Option<String> {
-        if let Some(client) = clients.find_unconfirmed(generation) {
-            return Some(format!("the client {}", client.session().remote));
-        }
-        // This is read last, because a connection takes its reference before it leaves the registry.
-        let has_any = Arc::strong_count(&self.abandoned_writes) > 1;
-        has_any.then(|| "a client that has disconnected".to_owned())
-    }
-
-    /// Keeps pauses from being confirmed until the result is dropped.
-    pub(crate) fn note_abandoned_writes(&self) -> AbandonedWrites {
-        AbandonedWrites { _reference: Arc::clone(&self.abandoned_writes) }
+        !self.is_on(clock::unix_millis()) || clients.find_unconfirmed(self.generation()).is_none()
     }
 
     /// Applies a new value of the cluster setting.

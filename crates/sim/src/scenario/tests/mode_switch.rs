@@ -263,7 +263,7 @@ fn a_switch_waits_for_the_mset_of_a_client_that_has_disconnected() {
     a.wait_for_info("connected_clients", clients - 1);
     let mut admin = NAMENODE.connect();
     admin.send("UNSHARD 15 FLUSH");
-    admin.read().fails_with("a client that has disconnected");
+    admin.read().fails_with("has not ended in time");
     frame.release();
     wait_until("the MSET has ended", || client(a).call("DBSIZE").integer() == 2);
     NAMENODE.call("UNSHARD 15").is(2);
