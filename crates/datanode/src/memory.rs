@@ -17,7 +17,7 @@ pub(crate) mod database_sizes;
 mod expiry;
 mod headroom;
 pub(crate) mod largest_keys;
-pub(crate) mod mode_switch;
+mod mode_switch;
 pub(crate) mod replicas;
 mod resident;
 pub(crate) mod spill;

@@ -1,7 +1,7 @@
 //! The memory of a node while the [mode of a database is switched](annulet_cluster::sharding).
 //!
 //! The node holds its part of the database in both modes then. The limit rises by the size of the copy, so the copy neither evicts a key
-//! nor makes a write fail. The limit falls again when the node has no hidden keys left.
+//! nor makes a write fail. Between switches, and after a restart, the limit is raised by the size of the hidden keys that the node still has.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,11 +13,6 @@ use annulet_store::{Db, EvictionRule};
 use super::capacity::ImportCapacity;
 use super::{Memory, spill};
 use crate::state::memory_levels as levels;
-
-/// Returns each database in the mode that clients do not use.
-pub(crate) fn hidden_databases(sharding: Sharding) -> impl Iterator<Item = Db> {
-    (0..DATABASES).filter_map(move |db| Db::select(db, sharding.sharded)).map(Db::in_other_mode)
-}
 
 impl Memory {
     /// Puts the modes of a configuration into effect. Each slot follows them from its next lock on.
@@ -40,20 +35,34 @@ impl Memory {
         max.saturating_add(copy_bytes + copy_bytes / 15).min(system_limit.max(max))
     }
 
-    /// Raises the limit for the hidden keys that this process has loaded from its disk. Locks all slots, one after another.
-    pub(crate) fn allow_for_loaded_copies(&self, sharding: Sharding) {
-        let hidden: Vec<Db> = hidden_databases(sharding).collect();
+    /// Returns the memory of the node's hidden keys in bytes. Locks all slots, one after another.
+    pub(crate) fn hidden_bytes(&self, sharding: Sharding) -> u64 {
+        let visible = (0..DATABASES).filter_map(|db| Db::select(db, sharding.sharded));
+        let hidden: Vec<Db> = visible.map(Db::in_other_mode).collect();
         let mut bytes = 0;
-        for mut guard in Slot::all().filter_map(|slot| self.slots.lock(slot)) {
-            for &hidden in &hidden {
+        for slot in Slot::all() {
+            let stats = self.slots.stats(slot);
+            for &db in hidden.iter().filter(|db| stats.database(**db).keys > 0) {
                 let mut next = Some(0);
                 while let Some(position) = next {
-                    next = guard.entries().measure(hidden, position, |_, it| bytes += it);
+                    let Some(mut guard) = self.slots.lock(slot) else {
+                        // A busy slot counts as a whole, because too low a limit would evict keys.
+                        bytes += stats.content_bytes;
+                        break;
+                    };
+                    next = guard.entries().measure(db, position, |_, it| bytes += it);
                 }
             }
         }
+        bytes
+    }
+
+    /// Raises the limit for hidden keys of this many `bytes`, and for nothing else. With 0, the limit is `maxmemory` again.
+    pub(crate) fn allow_for_hidden_keys(&self, bytes: u64) {
         self.slots.keyspace().set_copy_bytes(bytes);
-        self.copy_allowance_max.store(bytes, Relaxed);
+        if self.copy_allowance_max.swap(bytes, Relaxed) != bytes {
+            self.update_budget_for_copy();
+        }
     }
 
     /// Lets a copy of the database `old` raise the limit, as far as the machine has room. Returns the node's capacity before the copy.
@@ -72,7 +81,8 @@ impl Memory {
         });
         let memory_room = process_room.min(machine_room);
         let disk_room = spill::capacity_bytes(self).saturating_sub(spill::spilled_bytes(self));
-        self.copy_allowance_max.store(memory_room, Relaxed);
+        let kept_bytes = self.slots.keyspace().copy_bytes();
+        self.copy_allowance_max.store(kept_bytes.saturating_add(memory_room), Relaxed);
         self.slots.keyspace().count_copy_into(Some(old.in_other_mode()));
         // The node may use its `maxmemory` in any case.
         let free_bytes = if self.max() > 0 { limit_bytes.saturating_sub(used_bytes) } else { 0 };
@@ -90,22 +100,15 @@ impl Memory {
         self.update_budget(|inputs| inputs.maxmemory = self.max());
     }
 
-    /// Returns whether the deletion of hidden keys may have fragmented enough memory to count towards `maxmemory`.
-    pub(crate) fn has_copy_left_holes(&self) -> bool {
+    /// Returns whether the deletion of hidden keys may have fragmented enough memory to count towards `maxmemory`. The hidden keys that are
+    /// left take `kept_bytes`.
+    pub(crate) fn has_copy_left_holes(&self, kept_bytes: u64) -> bool {
         let max = self.configured_max();
         let measures_waste = !self.settings.initial.shares_process && process::resident_bytes() > 0;
         max > 0
-            && self.slots.keyspace().copy_bytes() > levels::DEFRAG_GAIN_MIN.of(max)
+            && self.slots.keyspace().copy_bytes() > kept_bytes + levels::DEFRAG_GAIN_MIN.of(max)
             && self.counted_bytes() >= levels::WASTE_MEASURED.of(max)
             && measures_waste
-    }
-
-    /// Lowers the limit to `maxmemory` again.
-    pub(crate) fn end_copy(&self) {
-        self.slots.keyspace().set_copy_bytes(0);
-        if self.copy_allowance_max.swap(0, Relaxed) > 0 {
-            self.update_budget_for_copy();
-        }
     }
 
     /// Returns the name of the eviction policy for the other mode of `old`, if it evicts keys that the present policy keeps.

@@ -268,7 +268,7 @@ pub(crate) fn configure(
     let sharding = Sharding::of(view.settings());
     node.memory.set_modes(sharding);
     if node.settings.start_version.get().is_none() {
-        node.memory.allow_for_loaded_copies(sharding);
+        node.memory.allow_for_hidden_keys(node.memory.hidden_bytes(sharding));
     }
     let mut changed = before.settings().clone().learn(view.settings());
     changed.retain(|(name, _)| {

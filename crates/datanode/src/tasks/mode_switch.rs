@@ -16,13 +16,12 @@ use annulet_cluster::sharding::{
 };
 use annulet_cluster::view::View;
 use annulet_net::clock;
-use annulet_ring::{NodeId, SLOT_COUNT, Slot};
+use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot};
 use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
 use super::housekeeping::start_defrag;
 use crate::exec::mode_switch::{discard_hidden_keys, prepare_switch};
-use crate::memory::mode_switch::hidden_databases;
 use crate::node::Node;
 use crate::peer::requests::Peers;
 use crate::state::workers::Worker;
@@ -30,6 +29,8 @@ use crate::util::time_slice::TimeSlice;
 
 /// The pause after a search for hidden keys. Each search locks all slots of this node, and the topology may change often.
 const DISCARD_PAUSE: Duration = Duration::from_millis(200);
+/// How often the hidden keys that no switch may delete are measured again. A FLUSHALL deletes them without a change of the topology.
+const KEPT_KEYS_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a switch waits for the hidden keys of earlier switches to be deleted, in milliseconds.
 const DISCARD_TIMEOUT_MS: u64 = 60_000;
 /// The size of the smallest table, in bytes. A sharded database has a table in each slot that has keys.
@@ -108,6 +109,7 @@ async fn run_phases(
         }
         tokio::time::sleep(CHECK_INTERVAL).await;
     }
+    let kept_bytes = node.slots.keyspace().copy_bytes();
     let mut measured = Measurement::default();
     if switch.copies {
         measured = measure(node, &view, old).await?;
@@ -117,7 +119,9 @@ async fn run_phases(
     let copies = until_phase(SwitchPhase::Copying).await.copies;
     let check_copy = || match copies {
         true if accepted.load(Relaxed) != switch.attempt => Err(SwitchStep::Flushed),
-        true if node.slots.keyspace().copy_bytes() > measured.capacity.room_bytes => {
+        true if node.slots.keyspace().copy_bytes().saturating_sub(kept_bytes)
+            > measured.capacity.room_bytes =>
+        {
             Err(failure("the copy has grown beyond the memory of the machine; give it more memory"))
         }
         _ => Ok(()),
@@ -254,30 +258,34 @@ async fn keep_discarding(node: &Arc<Node>) -> Infallible {
         tokio::time::sleep(DISCARD_PAUSE).await;
         if is_complete {
             let mut changes = node.slots.state_changes();
+            let has_kept_keys = node.slots.has_keyspace() && node.slots.keyspace().copy_bytes() > 0;
             while node.topology.view().version() == view.version() {
-                // The sender lives as long as the node.
-                let _ = changes.changed().await;
+                tokio::select! {
+                    biased;
+                    // The sender lives as long as the node.
+                    _ = changes.changed() => {}
+                    () = tokio::time::sleep(KEPT_KEYS_INTERVAL), if has_kept_keys => break,
+                }
             }
         }
     }
 }
 
-/// Searches this node's slots for hidden keys, and deletes those that a switch has left. Returns false if some of them may remain.
-/// Lowers the memory limit again if the node has no hidden keys at all, not even in its replicas.
+/// Searches this node's slots for the hidden keys that switches have left, and deletes them. Returns false if some may be left.
+/// Otherwise it lowers the memory limit again.
 async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     if !node.slots.has_keyspace() {
         return true;
     }
     let sharding = Sharding::of(view.settings());
-    let is_limit_raised = node.slots.keyspace().copy_bytes() > 0;
-    let discards = |hidden: &Db| sharding.discards_hidden_keys(hidden.number());
-    let hidden =
-        Vec::from_iter(hidden_databases(sharding).filter(|it| is_limit_raised || discards(it)));
+    let switched = (0..DATABASES).filter(|db| sharding.discards_hidden_keys(*db));
+    let switched: Vec<Db> = switched.filter_map(|db| Db::select(db, sharding.sharded)).collect();
     let me = node.topology.me();
+    // The limit stays raised until the owners of this node's replicas have deleted their hidden keys too.
+    let is_limit_raised = node.slots.keyspace().copy_bytes() > 0;
     let mut is_complete = true;
-    let mut keeps_hidden_keys = false;
     let mut time_slice = TimeSlice::new();
-    for slot in Slot::all().filter(|_| !hidden.is_empty()) {
+    for slot in Slot::all().filter(|_| !switched.is_empty()) {
         let is_owner = view.owner(slot) == Some(&me);
         if !is_owner && !is_limit_raised {
             continue;
@@ -285,25 +293,21 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
         let stats = node.slots.stats(slot);
         // A promoted replica may still apply records before it serves.
         is_complete &= stats.serves || !is_owner;
-        for db in hidden.iter().filter(|db| stats.database(**db).keys > 0) {
-            if discards(db) {
-                let visible = db.in_other_mode();
-                is_complete &=
-                    is_owner && discard_hidden_keys(node, visible, slot, &mut time_slice).await;
-            } else {
-                keeps_hidden_keys = true;
-            }
+        for &db in switched.iter().filter(|db| stats.database(db.in_other_mode()).keys > 0) {
+            is_complete &= is_owner && discard_hidden_keys(node, db, slot, &mut time_slice).await;
         }
         time_slice.step().await;
     }
-    if is_complete && !keeps_hidden_keys {
+    if is_complete {
+        // Hidden keys are left only if the cluster has lost the record of their switch.
+        let kept_bytes = if is_limit_raised { node.memory.hidden_bytes(sharding) } else { 0 };
         // Under the lower limit, keys would be evicted for the holes that the deleted keys have left between them.
-        if node.memory.has_copy_left_holes() {
+        if node.memory.has_copy_left_holes(kept_bytes) {
             let _ = start_defrag(node).await;
             // A measurement from a long deletion would otherwise count for some more seconds.
             node.memory.resident.set_wasted(0);
         }
-        node.memory.end_copy();
+        node.memory.allow_for_hidden_keys(kept_bytes);
     }
     is_complete
 }

@@ -244,6 +244,13 @@ fn a_full_node_evicts_no_key_for_a_copy_that_it_has_to_keep() {
     wait_until("STATUS warns", || cluster::status().to_string().contains("clients cannot see"));
     run_for(Duration::from_secs(2));
     client(owner).call("DBSIZE").is(keys as i64);
+    cluster::settle();
+    owner.call("FLUSHALL").ok();
+    run_for(Duration::from_secs(60));
+    let limit = || {
+        NAMENODE.call("NODES").json().to_string().matches(r#""memory_bytes_max":2097152"#).count()
+    };
+    wait_until("the limits fall", || limit() == cluster::nodes().len());
 }
 
 #[test]
