@@ -90,6 +90,10 @@ def followed_changes(setup):
     expect("exported 3 keys" in finish(process), True)
     data.assert_equal([setup.port], target.port)
     expect(results(), {"b": 2, "own": 0})
+    process = follow(setup, target.url, "--flush")
+    target.query("FUNCTION", "FLUSH")
+    finish(process)
+    expect(results(), {"b": 2})
 
 
 def shift_clock(port):
@@ -150,8 +154,11 @@ def wrong_copies(setup):
     target.query("DEL", 1)
     finish(process, "should have 500 keys and has 499")
 
-    with data.writing([setup.port], lambda: [["INCR", "counter"]]):
-        finish(follow(setup, url, "--flush"), "still in use")
+    # The expiry of a field is no write, but that must not hide the writes to other hashes.
+    source.pipeline([["HSET", "expiring", "field", 1], ["HEXPIRE", "expiring", 1000, "FIELDS", 1, "field"]])
+    with data.writing([setup.port], lambda: [["HINCRBY", "counter", "field", 1]]):
+        finish(follow(setup, url, "--flush", "--skip-unsupported"), "still in use")
+    source.query("DEL", "expiring")
 
     # A node that hangs at the end may have changes that it has not reported.
     process, other = follow(setup, url, "--flush"), list(setup.cluster.nodes.values())[1]
@@ -173,10 +180,10 @@ def wrong_copies(setup):
 
 
 def replaced_target(setup):
-    """An export leaves the keys of another server alone that has taken over the target's address."""
+    """An export leaves the keys of another server alone that has taken over the target's address, even with --flush."""
     source, target = setup.connect(), setup.redis()
     source.query("SET", "exported", 1)
-    process = follow(setup, target.url)
+    process = follow(setup, target.url, "--flush")
     process.send_signal(signal.SIGSTOP)
     setup.processes.stop(target.process)
     setup.processes.restart(target.process).wait_for_port(target.port)
@@ -184,6 +191,18 @@ def replaced_target(setup):
     process.send_signal(signal.SIGCONT)
     ended(process, "database 0 has 1 key")
     expect(keys_of(target.port), "0:foreign")
+
+
+def too_large_request(setup):
+    """An export names the key for which the target closes the connection, and goes on when the limit is raised."""
+    source, target = setup.connect(), setup.redis("--proto-max-bulk-len", "1mb")
+    source.query("HSET", "large", "field", random.Random(1).randbytes(2 * MIB))
+    process = setup.start("export", target.url)
+    process.wait_for("name the key", lambda: "the key 'large' needs a request" in process.output())
+    target.query("CONFIG", "SET", "proto-max-bulk-len", "10mb")
+    wait_until_ready(process)
+    finish(process)
+    data.assert_equal([setup.port], target.port)
 
 
 def export_to_annulet(setup):

@@ -481,4 +481,4 @@ SHORT = [restore_and_backup, live_import, late_persist, unstopped_application, a
          export.live_export, export.followed_changes, export.export_refusals]
 ALL = [*SHORT, failed_imports, full_target, lost_keys, skipped_keys, late_deadlines, consumer_groups, cluster_import,
        failover_during_backup, switched_database, large_data, databases.renumbered_import,
-       export.wrong_copies, export.replaced_target, export.export_to_annulet, export.large_export]
+       export.wrong_copies, export.replaced_target, export.too_large_request, export.export_to_annulet, export.large_export]

@@ -145,6 +145,7 @@ impl Export<'_> {
 
     /// Copies the last writes. Fails if the application still writes, or if the numbers of keys differ.
     async fn finish(&self, attempt: &mut Attempt<'_, '_>) -> ExportResult {
+        attempt.forget_functions();
         self.catch_up(attempt, clock::boot_millis() + 1).await?;
         let mut problem = String::new();
         for _ in 0..IDLE_PERIODS_MAX {

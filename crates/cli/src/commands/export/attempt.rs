@@ -115,6 +115,11 @@ impl<'s, 'a> Attempt<'s, 'a> {
         Ok(())
     }
 
+    /// Makes the next step compare the functions with those of the target, where another client may have deleted some.
+    pub(super) fn forget_functions(&mut self) {
+        self.functions.clear();
+    }
+
     async fn copy_functions(&mut self) -> ExportResult {
         let Servers { args, libraries: exported, .. } = &mut *self.servers;
         if args.skip_functions {

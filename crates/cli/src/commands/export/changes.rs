@@ -117,7 +117,7 @@ impl ChangedNames {
     /// Adds the keys of an invalidation. Fails if it is for all keys, or if the names take too much memory.
     fn add(&mut self, push: &[Value]) -> Result<(), &'static str> {
         let keys = push.get(1).and_then(Value::as_elements).ok_or(
-            "the cluster has invalidated all keys, as it does after a flush or a change of its nodes",
+            "the cluster has invalidated all keys, as it does after a flush, a change of its nodes, or a large burst of writes",
         )?;
         for key in keys.iter().filter_map(Value::as_bytes) {
             if self.names.insert(key.to_vec()) {

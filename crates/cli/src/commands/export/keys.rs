@@ -1,6 +1,7 @@
 //! Copies keys by name: gives a key of the target the present value of the cluster's key, or deletes it.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use annulet_client::{ServerError, Value};
 use annulet_commands::{
@@ -8,6 +9,7 @@ use annulet_commands::{
 };
 
 use super::link::{ExportError, ExportResult, Link};
+use crate::output::size;
 use crate::transfer::target::KeyCounts;
 
 /// The most keys that are read together, and the most commands that are sent to the target together.
@@ -18,6 +20,7 @@ const BATCH_BYTES: usize = 1024 * 1024;
 const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The memory of such a key besides its name and its reason.
 const SKIPPED_KEY_BYTES: usize = 128;
+const FILTER_CELLS: usize = 1 << 22;
 
 /// Reads keys from the cluster, and writes them to the target.
 pub(super) struct KeyCopier {
@@ -31,7 +34,8 @@ pub(super) struct KeyCopier {
     pub(super) writes: u64,
     /// For each database of the cluster, how often a value was copied that can expire.
     pub(super) expiring: KeyCounts,
-    has_field_deadlines: bool,
+    /// A Bloom filter of the keys that have had expiring fields, with one hash function.
+    had_field_deadlines: Vec<bool>,
 }
 
 /// The keys that the target lacks, because it cannot store their present values.
@@ -62,7 +66,7 @@ impl KeyCopier {
             copies: 0,
             writes: 0,
             expiring: KeyCounts::default(),
-            has_field_deadlines: false,
+            had_field_deadlines: vec![false; FILTER_CELLS],
         }
     }
 
@@ -130,10 +134,12 @@ impl KeyCopier {
                 ExportError::fatal(format!("cannot read the {}: {error}", what()))
             })?;
             let has_field_deadlines = plan.field_deadlines().next().is_some();
-            self.has_field_deadlines |= has_field_deadlines;
+            let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key);
+            let had_field_deadlines = &mut self.had_field_deadlines[hash as usize % FILTER_CELLS];
+            *had_field_deadlines |= has_field_deadlines;
             self.copies += 1;
             // A hash also changes when a field expires.
-            self.writes += u64::from(!(self.has_field_deadlines && plan.is_hash()));
+            self.writes += u64::from(!(*had_field_deadlines && plan.is_hash()));
             self.expiring[usize::from(db)] += u64::from(has_field_deadlines || deadline.is_some());
             let mut deadlines = plan.field_deadlines().chain(deadline.map(i64::unsigned_abs));
             if deadlines.any(|deadline| SUSPENDED_DEADLINES.contains(&deadline)) {
@@ -167,7 +173,20 @@ impl<'k> WriteBatch<'k> {
         let commands = std::mem::take(&mut self.commands);
         let keys = std::mem::take(&mut self.keys);
         self.bytes = 0;
-        let replies = target.pipeline(&commands).await?;
+        let replies = target.pipeline(&commands).await.map_err(|error| {
+            // A server closes the connection for too large a request. Only the last command of a batch can be that large.
+            let bytes = commands.last().map_or(0, |it| it.iter().map(Vec::len).sum());
+            match (error, keys.last()) {
+                (ExportError::Transient(reason), Some(key)) if bytes >= BATCH_BYTES => {
+                    ExportError::Transient(format!(
+                        "{reason}; if this repeats, the key '{}' needs a request of {}, so raise proto-max-bulk-len and client-query-buffer-limit on the target",
+                        printable(key),
+                        size(bytes as u64)
+                    ))
+                }
+                (error, _) => error,
+            }
+        })?;
         for ((key, command), reply) in keys.into_iter().zip(&commands).zip(replies) {
             let Value::Error(error) = reply else { continue };
             let name = String::from_utf8_lossy(&command[0]);

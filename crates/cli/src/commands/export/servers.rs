@@ -24,7 +24,8 @@ const STABLE_FIELDS: [(&str, &str); 5] = [
     ("annulet_sharding_version", "has sharded or unsharded a database"),
 ];
 /// The further fields of INFO that must not change on the target, which has no tracker.
-const STABLE_TARGET_FIELDS: [(&str, &str); 4] = [
+const STABLE_TARGET_FIELDS: [(&str, &str); 5] = [
+    ("master_replid", "may have been a replica"),
     ("annulet_member_addresses", "has gained or lost a node"),
     ("cmdstat_flushall", "was flushed"),
     ("cmdstat_flushdb", "was flushed"),
@@ -94,13 +95,13 @@ impl<'a> Servers<'a> {
         Ok(servers)
     }
 
-    /// Deletes the keys that an earlier attempt has written to the target. With `--flush`, it deletes any keys.
+    /// Deletes the keys that an earlier attempt has written to the target. With `--flush`, the first attempt deletes any keys.
     ///
     /// Fails instead if the target has keys that may not be from this export, because another server answers at its address now.
     pub(super) async fn empty_target(&mut self, target: &mut Link) -> ExportResult {
         let InfoBaseline(info) = InfoBaseline::read(target).await?;
         let id = info_field(&info, CLUSTER_ID).or(info_field(&info, "run_id")).map(str::to_owned);
-        if self.args.flush || id.is_some() && id == self.target_id {
+        if self.args.flush && !self.has_written || id.is_some() && id == self.target_id {
             self.has_written = true;
             for (_, db) in &self.databases {
                 if target.try_select(*db).await? {
@@ -123,11 +124,11 @@ impl<'a> Servers<'a> {
         if used.is_empty() {
             return Ok(());
         }
-        Err(ExportError::fatal(format!(
-            "at {}, {}; choose empty databases with --db, or add --flush to delete these keys first",
-            target.address,
-            used.join(", ")
-        )))
+        let remedy = match self.has_written {
+            true => "it has restarted or is another server, so check that you may delete these keys",
+            false => "choose empty databases with --db, or add --flush to delete these keys first",
+        };
+        Err(ExportError::fatal(format!("at {}, {}; {remedy}", target.address, used.join(", "))))
     }
 
     /// Opens two connections to one node of the cluster. Tracking covers only the reads that go through the tracker's node.
