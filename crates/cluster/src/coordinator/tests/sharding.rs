@@ -112,6 +112,21 @@ fn only_a_new_cluster_takes_its_modes_from_the_options() {
 }
 
 #[test]
+fn a_change_of_maxmemory_is_published_after_the_switch_and_does_not_abort_it() {
+    let mut world = TestCluster::of(&["a", "b"]);
+    begin(&mut world, SwitchPhase::Copying);
+    ["a", "b"].into_iter().for_each(|name| world.process(name).load.maxmemory = 200 << 20);
+    world.run(5000);
+    assert_eq!(answer(&mut world), None);
+    while state(&world).is_some() {
+        ["a", "b"].into_iter().for_each(|name| report(&mut world, name, 0, 0));
+    }
+    world.heartbeats();
+    assert_open(&world, "0,3");
+    assert!(world.stored.members.values().all(|it| it.info.maxmemory == 200 << 20));
+}
+
+#[test]
 fn a_switch_goes_on_after_all_reports_and_is_answered_when_all_nodes_have_the_new_mode() {
     let mut world = TestCluster::of(&["a", "b"]);
     assert_eq!(request(&mut world, SHARD), None);
