@@ -95,6 +95,13 @@ impl Memory {
         }
     }
 
+    /// Raises the limit for at least this many `bytes` of hidden keys, as far as the machine had room when the copy began.
+    pub(crate) fn allow_at_least(&self, bytes: u64) {
+        if bytes > self.slots.keyspace().copy_bytes() {
+            self.slots.keyspace().set_copy_bytes(bytes);
+        }
+    }
+
     /// Takes the memory of the copy from the budget for buffers. To be called regularly while the copy grows.
     pub(crate) fn update_budget_for_copy(&self) {
         self.update_budget(|inputs| inputs.maxmemory = self.max());

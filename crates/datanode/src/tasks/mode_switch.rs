@@ -70,8 +70,8 @@ async fn take_part(node: &Arc<Node>, peers: Peers<'_>, switch: SwitchState) {
     let work = async {
         // A process that has missed the beginning is no member of this attempt. It must not delete the copy that its disk may have.
         if switch.phase == SwitchPhase::Measuring {
-            let Err(failed) = run_phases(node, peers, switch, &mut exports).await;
-            report(node, switch, failed);
+            let (Ok(last) | Err(last)) = run_phases(node, peers, switch, &mut exports).await;
+            report(node, switch, last);
         }
         pending::<()>().await
     };
@@ -87,13 +87,13 @@ async fn take_part(node: &Arc<Node>, peers: Peers<'_>, switch: SwitchState) {
     exports.stop(node).await;
 }
 
-/// Runs the phases of a switch, and reports the end of each. Returns only if the switch has failed.
+/// Runs the phases of a switch, and reports the end of each. Returns the report for the last phase, or for a failure.
 async fn run_phases(
     node: &Arc<Node>,
     peers: Peers<'_>,
     switch: SwitchState,
     exports: &mut SlotExports,
-) -> Result<Infallible, SwitchStep> {
+) -> Result<SwitchStep, SwitchStep> {
     // The NameNode aborts the switch if an owner or a replica changes, so this view holds for all phases.
     let view = node.topology.view();
     let old = Db::select(switch.db, view.settings().sharded_databases()).expect("a database");
@@ -149,8 +149,10 @@ async fn run_phases(
         }
         // `prepare_switch` has locked each slot since the close, so this check sees every FLUSHALL that has not waited.
         check_copy()?;
-        report(node, switch, SwitchStep::Closed { old_keys, new_keys });
-        pending().await
+        // The commit hides the old keys. A node that has held them all must not stay full until they are deleted.
+        let old_bytes = old.slot().map_or(0, |slot| node.slots.stats(slot).bytes);
+        node.memory.allow_at_least(if copies { kept_bytes + old_bytes } else { 0 });
+        Ok(SwitchStep::Closed { old_keys, new_keys })
     };
     let pausing = async {
         until_phase(SwitchPhase::Pausing).await;
@@ -169,7 +171,7 @@ async fn run_phases(
         biased;
         failed = checking => failed,
         failed = pausing => failed,
-        failed = copying => failed,
+        last = copying => last,
     }
 }
 
