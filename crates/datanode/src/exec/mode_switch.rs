@@ -184,9 +184,16 @@ pub(crate) async fn discard_hidden_keys(
         node.memory.free_large(result.garbage);
         let Ok(stepped) = stepped else { return false };
         next = stepped;
-        // Otherwise the deletions would queue up before the writes of clients. A replica that fails is removed in the usual way.
-        let _ = await_replicas(node, &SlotSet::from_iter([slot])).await;
+        if next.is_some() {
+            pace_deletions(node, &SlotSet::from_iter([slot])).await;
+        }
         time_slice.step().await;
     }
     true
+}
+
+/// Waits for the replicas of `slots`. Otherwise the deletions of hidden keys would queue up before the writes of clients.
+pub(crate) async fn pace_deletions(node: &Node, slots: &SlotSet) {
+    // A replica that fails is removed in the usual way.
+    let _ = await_replicas(node, slots).await;
 }

@@ -16,12 +16,12 @@ use annulet_cluster::sharding::{
 };
 use annulet_cluster::view::View;
 use annulet_net::clock;
-use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot};
+use annulet_ring::{DATABASES, NodeId, SLOT_COUNT, Slot, SlotSet};
 use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
 use super::housekeeping::start_defrag;
-use crate::exec::mode_switch::{discard_hidden_keys, prepare_switch};
+use crate::exec::mode_switch::{discard_hidden_keys, pace_deletions, prepare_switch};
 use crate::node::Node;
 use crate::peer::requests::Peers;
 use crate::state::workers::Worker;
@@ -31,6 +31,8 @@ use crate::util::time_slice::TimeSlice;
 const DISCARD_PAUSE: Duration = Duration::from_millis(200);
 /// How often the hidden keys that no switch may delete are measured again. A FLUSHALL deletes them without a change of the topology.
 const KEPT_KEYS_INTERVAL: Duration = Duration::from_secs(60);
+/// The deletion of hidden keys waits for the replicas after about this many keys.
+const UNCONFIRMED_KEYS_MAX: u64 = 1000;
 /// How long a switch waits for the hidden keys of earlier switches to be deleted, in milliseconds.
 const DISCARD_TIMEOUT_MS: u64 = 60_000;
 /// The size of the smallest table, in bytes. A sharded database has a table in each slot that has keys.
@@ -286,6 +288,8 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     // The limit stays raised until the owners of this node's replicas have deleted their hidden keys too.
     let is_limit_raised = node.slots.keyspace().copy_bytes() > 0;
     let mut is_complete = true;
+    let mut unconfirmed_slots = SlotSet::new();
+    let mut unconfirmed_keys = 0;
     let mut time_slice = TimeSlice::new();
     for slot in Slot::all().filter(|_| !switched.is_empty()) {
         let is_owner = view.owner(slot) == Some(&me);
@@ -297,6 +301,14 @@ async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
         is_complete &= stats.serves || !is_owner;
         for &db in switched.iter().filter(|db| stats.database(db.in_other_mode()).keys > 0) {
             is_complete &= is_owner && discard_hidden_keys(node, db, slot, &mut time_slice).await;
+            if is_owner {
+                unconfirmed_slots.insert(slot);
+                unconfirmed_keys += stats.database(db.in_other_mode()).keys;
+            }
+        }
+        if unconfirmed_keys >= UNCONFIRMED_KEYS_MAX {
+            pace_deletions(node, &std::mem::take(&mut unconfirmed_slots)).await;
+            unconfirmed_keys = 0;
         }
         time_slice.step().await;
     }
