@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use annulet_client::Options;
+use rustix::process::Signal;
 
 use crate::database_modes::{assert_modes, call, count_keys};
 use crate::support::cluster::{DATA_DIRS, ONE_REPLICA, assert_holds, fill, info, text};
@@ -243,6 +244,28 @@ fn a_running_script_keeps_its_database_from_being_switched() {
     assert!(fails(&cluster, "shard 1 --flush").contains("has not ended in time"));
     assert_eq!(call(other, "SCRIPT KILL"), Value::ok());
     assert!(script.read().expect("a reply").is_error());
+    assert_modes(&[port], "0");
+}
+
+#[test]
+fn a_switch_shows_its_plan_and_its_progress_and_ctrl_c_aborts_it() {
+    let mut cluster = Cluster::start(1);
+    let port = cluster.ports()[0];
+    call(&mut Client::connect(unsharded(port)), "EVAL redis.call('SET','key','v') 0");
+    // The copy has to wait for this script, which runs in the key's new slot.
+    let mut script = Client::connect(port);
+    assert_eq!(call(&mut script, "CONFIG SET busy-reply-threshold 600000"), Value::ok());
+    let endless = "redis.log(redis.LOG_WARNING, 'endless') while true do end";
+    script.send(&request(&["EVAL", endless, "1", "key"])).expect("sent");
+    wait::until("the script runs", TIMEOUT, || cluster.node(port).log().contains("endless"));
+    let mut command = cluster.start_subcommand(&["shard", "1", "--yes"]);
+    wait::until("it shows progress", TIMEOUT, || command.log().contains("copied 0 %"));
+    command.signal(Signal::INT);
+    assert!(!command.wait_for_exit(TIMEOUT).success());
+    let output = command.log();
+    for part in ["it keeps its 1 key", "recently run scripts", "nothing was changed"] {
+        assert!(output.contains(part), "{output}");
+    }
     assert_modes(&[port], "0");
 }
 

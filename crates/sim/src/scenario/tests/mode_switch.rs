@@ -187,6 +187,27 @@ fn a_flush_or_a_cancellation_aborts_the_copy_and_no_key_returns() {
 }
 
 #[test]
+fn writes_that_outrun_the_copy_abort_the_switch() {
+    let [_, _] = cluster::start();
+    let (owner, other) = owner_and_other();
+    fill_database(owner);
+    owner.delay_link_to(other, Duration::from_millis(200));
+    let mut writer = client(owner);
+    let write = format!("SET {} {}", other.key(), "x".repeat(600_000));
+    let is_switching = || !NAMENODE.call("SWITCH").text().contains(r#""switch":null"#);
+    writer.call(&*write).ok();
+    let mut admin = NAMENODE.connect();
+    admin.send("SHARD 15");
+    wait_until("the switch has begun", is_switching);
+    while is_switching() {
+        writer.call(&*write).ok();
+        run_for(Duration::from_millis(100));
+    }
+    admin.read().fails_with("faster than it can be copied");
+    assert_ends_with("0", KEYS + 1);
+}
+
+#[test]
 fn a_switch_is_aborted_when_its_administrator_is_gone() {
     let [_, _] = cluster::start();
     let (owner, _) = owner_and_other();
@@ -221,6 +242,23 @@ fn a_full_node_that_restarts_with_a_copy_evicts_no_key() {
     frame.cut();
     owner.start();
     assert_ends_with("0", keys);
+}
+
+#[test]
+fn a_full_node_has_room_for_writes_before_the_keys_of_the_old_mode_are_deleted() {
+    let keys = start_full_cache(cluster::with().replicas(1));
+    let [owner, replica] = cluster::holders(Slot::of_database(DB).unwrap())[..] else { panic!() };
+    let mut admin = NAMENODE.connect();
+    let trap = Trap::set_after(4, NAMENODE, owner, "CONFIG");
+    admin.send("SHARD 15");
+    let frame = trap.wait();
+    let mut writer = client(replica);
+    let tag = replica.key();
+    for number in 0..120 {
+        writer.call(["SET", &format!("{{{tag}}}{number}"), &"x".repeat(4000)]).ok();
+    }
+    frame.release();
+    assert_ends_with("0,15", keys + 120);
 }
 
 #[test]
