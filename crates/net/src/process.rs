@@ -111,12 +111,22 @@ pub fn allocator() -> Option<AllocatorStats> {
 
 /// Returns the resident memory of the process in bytes; 0 when it is unknown.
 pub fn resident_bytes() -> u64 {
+    statm_bytes(1)
+}
+
+/// Returns the resident memory without mapped files, which the system can take back, in bytes.
+pub fn anonymous_bytes() -> u64 {
+    statm_bytes(1).saturating_sub(statm_bytes(2))
+}
+
+fn statm_bytes(field: usize) -> u64 {
     // The memory of the simulator says nothing about its hosts.
     if cfg!(annulet_sim) {
         return 0;
     }
     let statm = read_line("/proc/self/statm").unwrap_or_default();
-    let pages = statm.split_ascii_whitespace().nth(1).and_then(|pages| pages.parse::<u64>().ok());
+    let pages =
+        statm.split_ascii_whitespace().nth(field).and_then(|pages| pages.parse::<u64>().ok());
     pages.map_or(0, |pages| pages * rustix::param::page_size() as u64)
 }
 

@@ -40,6 +40,6 @@ pub use slot::{
     ExportProgress, KeyChange, OwnedEntries, ScanRun, ScanStep, ServedCounts, SlotGuard,
     SlotOwnership, SpilledEntries, WatchToken, WrongType,
 };
-pub use slot::{DatabaseFlushed, split_effects, translate_effects};
+pub use slot::{DatabaseFlushed, KeySize, split_effects, translate_effects};
 pub use slot::{DumpAborted, DumpDecoder, DumpedEntry};
 pub use table::DetachedEntries;

@@ -16,8 +16,12 @@ pub struct Measurement {
     pub bytes: u64,
     /// How many of those bytes each node holds in the old mode, as an owner or a replica.
     pub old_bytes: BTreeMap<NodeId, u64>,
-    /// How many of those bytes each node would hold in the new mode, as an owner or a replica.
+    /// The part of `old_bytes` that is in memory, and can be spilled.
+    pub spillable_bytes: BTreeMap<NodeId, u64>,
+    /// How many of the keys' bytes each node would hold in the new mode, as an owner or a replica.
     pub new_bytes: BTreeMap<NodeId, u64>,
+    /// The part of `new_bytes` that cannot be spilled.
+    pub unspillable_bytes: BTreeMap<NodeId, u64>,
     /// Whether the database has hidden keys that no switch may delete.
     pub has_hidden_keys: bool,
     /// The member's eviction policy for the new mode, if it evicts keys that the policy for the old mode keeps.
@@ -41,8 +45,17 @@ pub struct NodeCapacity {
     pub unevictable_bytes: u64,
     /// Whether the whole database that is switched counts towards `unevictable_bytes`.
     pub is_database_unevictable: bool,
-    /// What the machine has free for a copy, which may exceed `limit_bytes`.
-    pub room_bytes: u64,
+    /// The memory that the machine has free for a copy, which may exceed `limit_bytes`. It is negative if the node takes too much already.
+    pub memory_room_bytes: i64,
+    /// The values that still fit into the spill file.
+    pub disk_room_bytes: u64,
+}
+
+impl NodeCapacity {
+    /// Returns the size of the largest copy that can fit.
+    pub fn room_bytes(self) -> u64 {
+        self.disk_room_bytes.saturating_add_signed(self.memory_room_bytes.max(0))
+    }
 }
 
 /// Why a database does not fit into its other mode.
@@ -56,7 +69,7 @@ pub enum CapacityError {
     Maxmemory(Shortage),
     /// A node could not hold the database in both modes during the switch.
     #[error(
-        "{} needs {} MB for its copy of the database during the switch, and its machine lacks {} MB of that; give it more memory, delete some keys, or use --flush to delete all keys of the database",
+        "{} needs {} MB for its copy of the database during the switch, and its machine lacks {} MB of memory for that; free memory there, restart the node with more, delete some keys, or use --flush to delete all keys of the database",
         .0.node, .0.needed_mb, .0.missing_mb
     )]
     Machine(Shortage),
@@ -107,22 +120,33 @@ pub(crate) fn check_capacity(
             missing_mb: megabytes(missing),
         };
         let own_part = if capacity.is_database_unevictable { old } else { 0 };
-        let needed = capacity.unevictable_bytes.saturating_sub(own_part).saturating_add(new);
         // A node that gains nothing is no fuller than before.
         let gain = new.saturating_sub(old);
+        let needed = capacity.unevictable_bytes.saturating_sub(own_part).saturating_add(new);
+        // The measured sizes are too high for small keys, but their difference is not.
+        let needed = needed.min(capacity.used_bytes.saturating_add(gain));
         if gain > 0 && needed > capacity.limit_bytes {
             let missing = needed - capacity.limit_bytes;
             return Err(CapacityError::Maxmemory(shortage(missing)));
         }
-        if new > capacity.room_bytes {
-            return Err(CapacityError::Machine(shortage(new - capacity.room_bytes)));
+        let unspillable = sum(&|it| it.unspillable_bytes.get(*id).copied().unwrap_or(0));
+        let spillable = sum(&|it| it.spillable_bytes.get(*id).copied().unwrap_or(0));
+        // A node that spills makes room for the copy by spilling more of the old values.
+        let in_memory =
+            new.saturating_sub(capacity.disk_room_bytes).max(unspillable.saturating_sub(spillable));
+        let missing = in_memory.saturating_sub_signed(capacity.memory_room_bytes);
+        if in_memory > 0 && missing > 0 {
+            // A node leaves a tenth of its memory alone, and half of the rest if it spills.
+            let missing =
+                missing.saturating_mul(if capacity.disk_room_bytes > 0 { 20 } else { 10 }) / 9;
+            return Err(CapacityError::Machine(shortage(missing)));
         }
         // A node begins to evict a little below its limit.
         let full = capacity.limit_bytes / 32 * 31;
         let evicted = gain.saturating_sub(full.saturating_sub(capacity.used_bytes));
         if new > 0 && needed > full && !is_sharded {
             warnings.push(format!(
-                "Database {db} would fill {id}. Writes would then fail with OOM, unless unsharded-maxmemory-policy evicts keys."
+                "Database {db} would fill {id}. That node would then evict keys or refuse writes with OOM, depending on unsharded-maxmemory-policy."
             ));
         } else if evicted > 0 {
             warnings.push(format!(
@@ -145,18 +169,21 @@ mod tests {
 
     const MB: u64 = 1_000_000;
 
-    /// Checks the sharding of 90 MB from node `a`, which is full, onto `a` and `b`.
-    fn shard(room_of_a: u64, b: NodeCapacity) -> Result<Vec<String>, String> {
+    /// Checks the sharding of 90 MB from node `a`, which is full, onto `a` and `b`. The copy on `a` needs 20 MB of memory besides its disk, and has `room_of_a` MB.
+    fn shard(room_of_a: i64, b: NodeCapacity) -> Result<Vec<String>, String> {
         let [id_a, id_b] = ["a", "b"].map(|it| NodeId::new(it).unwrap());
         let a = Measurement {
             old_bytes: [(id_a.clone(), 90 * MB)].into(),
             new_bytes: [(id_a.clone(), 45 * MB), (id_b.clone(), 45 * MB)].into(),
+            spillable_bytes: [(id_a.clone(), 5 * MB)].into(),
+            unspillable_bytes: [(id_a.clone(), 25 * MB)].into(),
             capacity: NodeCapacity {
                 used_bytes: 100 * MB,
                 limit_bytes: 100 * MB,
                 unevictable_bytes: 100 * MB,
                 is_database_unevictable: true,
-                room_bytes: room_of_a,
+                memory_room_bytes: room_of_a * MB as i64,
+                disk_room_bytes: 30 * MB,
             },
             ..Measurement::default()
         };
@@ -168,13 +195,17 @@ mod tests {
 
     #[test]
     fn a_refusal_or_a_warning_says_how_much_memory_is_missing() {
-        let empty =
-            NodeCapacity { limit_bytes: 100 * MB, room_bytes: 100 * MB, ..Default::default() };
-        assert_eq!(shard(45 * MB, empty), Ok(Vec::new()));
-        assert!(shard(40 * MB, empty).unwrap_err().contains("its machine lacks 5 MB"));
+        let empty = NodeCapacity {
+            limit_bytes: 100 * MB,
+            memory_room_bytes: 100_000_000,
+            ..Default::default()
+        };
+        assert_eq!(shard(20, empty), Ok(Vec::new()));
+        assert!(shard(11, empty).unwrap_err().contains("its machine lacks 20 MB"));
+        assert!(shard(-7, empty).unwrap_err().contains("its machine lacks 60 MB"));
         let cache = NodeCapacity { used_bytes: 70 * MB, ..empty };
-        assert!(shard(45 * MB, cache).unwrap()[0].starts_with("b would evict about 19 MB"));
+        assert!(shard(20, cache).unwrap()[0].starts_with("b would evict about 19 MB"));
         let queue = NodeCapacity { unevictable_bytes: 70 * MB, ..cache };
-        assert!(shard(45 * MB, queue).unwrap_err().contains("lacks 15 MB for that"));
+        assert!(shard(20, queue).unwrap_err().contains("lacks 15 MB for that"));
     }
 }

@@ -50,7 +50,7 @@ impl Memory {
                         bytes += stats.content_bytes;
                         break;
                     };
-                    next = guard.entries().measure(db, position, |_, it| bytes += it);
+                    next = guard.entries().measure(db, position, |_, it| bytes += it.bytes);
                 }
             }
         }
@@ -73,26 +73,40 @@ impl Memory {
         // The unsharded databases cannot use the reserve of the sharded ones.
         let reserve = if old.is_unsharded() { 0 } else { levels::RESERVE.of(self.max()) };
         let limit_bytes = capacity.limit_bytes(0).saturating_sub(reserve);
-        let process_room = levels::SYSTEM_LIMIT
-            .of(process::memory_limit_bytes())
-            .saturating_sub(process::resident_bytes());
+        let signed = |bytes| i64::try_from(bytes).unwrap_or(i64::MAX);
+        let process_room = signed(levels::SYSTEM_LIMIT.of(process::memory_limit_bytes()))
+            - signed(process::resident_bytes());
         let machine_room = process::available_memory_bytes().map_or(u64::MAX, |bytes| {
             levels::SYSTEM_LIMIT.of(bytes) / self.nodes_on_this_machine()
         });
-        let memory_room = process_room.min(machine_room);
-        let disk_room = spill::capacity_bytes(self).saturating_sub(spill::spilled_bytes(self));
-        let kept_bytes = self.slots.keyspace().copy_bytes();
-        self.copy_allowance_max.store(kept_bytes.saturating_add(memory_room), Relaxed);
-        self.slots.keyspace().count_copy_into(Some(old.in_other_mode()));
+        let mut room = process_room.min(signed(machine_room));
+        if spill::is_active(self) {
+            // The other half is for the holes that spilled values leave in memory.
+            room = room.min(room / 2);
+        }
+        let keyspace = self.slots.keyspace();
+        let allowance = keyspace.copy_bytes().saturating_add(room.max(0).unsigned_abs());
+        self.copy_allowance_max.store(allowance, Relaxed);
+        keyspace.count_copy_into(Some(old.in_other_mode()));
         // The node may use its `maxmemory` in any case.
-        let free_bytes = if self.max() > 0 { limit_bytes.saturating_sub(used_bytes) } else { 0 };
+        let disk_bytes = spill::capacity_bytes(self);
+        let free_bytes = limit_bytes.saturating_sub(disk_bytes + keyspace.used_bytes());
+        let has_free = self.max() > 0 && free_bytes > 0;
         NodeCapacity {
             used_bytes,
             limit_bytes,
             unevictable_bytes: capacity.used_bytes(),
             is_database_unevictable: self.max() == 0 || self.eviction_reach(old) == 0,
-            room_bytes: memory_room.saturating_add(disk_room).max(free_bytes),
+            memory_room_bytes: if has_free { room.max(signed(free_bytes)) } else { room },
+            disk_room_bytes: disk_bytes.saturating_sub(spill::spilled_bytes(self)),
         }
+    }
+
+    /// Returns whether a copy has brought the process so close to the limit of its container or machine that the system may kill it.
+    pub(crate) fn has_copy_exhausted_system(&self) -> bool {
+        self.slots.keyspace().copy_bytes() > 0
+            && process::anonymous_bytes()
+                > levels::SYSTEM_EXHAUSTED.of(process::memory_limit_bytes())
     }
 
     /// Raises the limit for at least this many `bytes` of hidden keys, as far as the machine had room when the copy began.

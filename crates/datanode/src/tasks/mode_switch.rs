@@ -21,7 +21,9 @@ use annulet_store::Db;
 
 use self::copy::{DatabaseCopy, SlotExports, failure};
 use super::housekeeping::start_defrag;
-use crate::exec::mode_switch::{discard_hidden_keys, pace_deletions, prepare_switch};
+use crate::exec::mode_switch::{
+    COPY_TOO_LARGE, discard_hidden_keys, pace_deletions, prepare_switch,
+};
 use crate::node::Node;
 use crate::peer::requests::Peers;
 use crate::state::workers::Worker;
@@ -119,14 +121,17 @@ async fn run_phases(
     }
     report(node, switch, SwitchStep::Measured(Box::new(measured.clone())));
     let copies = until_phase(SwitchPhase::Copying).await.copies;
-    let check_copy = || match copies {
-        true if accepted.load(Relaxed) != switch.attempt => Err(SwitchStep::Flushed),
-        true if node.slots.keyspace().copy_bytes().saturating_sub(kept_bytes)
-            > measured.capacity.room_bytes =>
-        {
-            Err(failure("the copy has grown beyond the memory of the machine; give it more memory"))
+    let check_copy = || {
+        let copy_bytes = node.slots.keyspace().copy_bytes().saturating_sub(kept_bytes);
+        match copies {
+            true if accepted.load(Relaxed) != switch.attempt => Err(SwitchStep::Flushed),
+            true if copy_bytes > measured.capacity.room_bytes()
+                || node.memory.has_copy_exhausted_system() =>
+            {
+                Err(failure(COPY_TOO_LARGE))
+            }
+            _ => Ok(()),
         }
-        _ => Ok(()),
     };
 
     let mut copy = DatabaseCopy::new(node, peers, &view, switch, &measured, exports);
@@ -190,6 +195,8 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
     let mut measured = Measurement::default();
     let mut old_bytes = vec![0; SLOT_COUNT];
     let mut new_bytes = vec![0; SLOT_COUNT];
+    let mut unspillable_bytes = vec![0; SLOT_COUNT];
+    let mut spillable_bytes = vec![0; SLOT_COUNT];
     let mut time_slice = TimeSlice::new();
     for slot in owned_slots(node, view) {
         let stats = node.slots.stats(slot);
@@ -198,9 +205,12 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         let mut next = Some(0).filter(|_| stats.database(old).keys > 0);
         while let Some(position) = next {
             let mut guard = copy::lock(node, slot).await?;
-            next = guard.entries().measure(old, position, |key, bytes| {
-                old_bytes[slot.index()] += bytes;
-                new_bytes[new.slot_of(key).index()] += bytes;
+            next = guard.entries().measure(old, position, |key, size| {
+                let new_slot = new.slot_of(key).index();
+                old_bytes[slot.index()] += size.bytes;
+                spillable_bytes[slot.index()] += size.spillable_bytes;
+                new_bytes[new_slot] += size.bytes;
+                unspillable_bytes[new_slot] += size.unspillable_bytes;
             });
             drop(guard);
             time_slice.step().await;
@@ -208,7 +218,8 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
         time_slice.step().await;
     }
     if old.is_unsharded() {
-        new_bytes.iter_mut().filter(|it| **it > 0).for_each(|it| *it += SLOT_TABLE_BYTES);
+        let sizes = new_bytes.iter_mut().chain(&mut unspillable_bytes);
+        sizes.filter(|it| **it > 0).for_each(|it| *it += SLOT_TABLE_BYTES);
     }
     let by_node = |bytes: &[u64]| {
         let mut sums = std::collections::BTreeMap::<NodeId, u64>::new();
@@ -229,7 +240,9 @@ async fn measure(node: &Node, view: &View, old: Db) -> Result<Measurement, Switc
     Ok(Measurement {
         bytes: old_bytes.iter().sum(),
         old_bytes: by_node(&old_bytes),
+        spillable_bytes: by_node(&spillable_bytes),
         new_bytes: by_node(&new_bytes),
+        unspillable_bytes: by_node(&unspillable_bytes),
         evicting_policy: node.memory.more_evicting_policy(old).map(str::to_owned),
         capacity: node.memory.begin_copy(old),
         ..measured

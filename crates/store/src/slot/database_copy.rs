@@ -16,6 +16,8 @@ use crate::table::scan_position::SCAN_POSITIONS;
 
 /// What a key takes in its table on average, in bytes.
 const TABLE_BYTES_PER_KEY: u64 = 16;
+/// What the stub of a spilled value takes besides its key, in bytes.
+const STUB_BYTES: u64 = 128;
 /// The number of blocks that one step of a measurement visits. A block has about a dozen entries.
 const BLOCKS_PER_STEP: usize = 64;
 
@@ -23,14 +25,25 @@ const BLOCKS_PER_STEP: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DatabaseFlushed;
 
+/// The memory of a key, with its share of the table.
+#[derive(Clone, Copy, Debug)]
+pub struct KeySize {
+    /// The bytes that the key takes while its value is in memory.
+    pub bytes: u64,
+    /// The part of `bytes` that cannot be spilled.
+    pub unspillable_bytes: u64,
+    /// The memory that spilling the value now would free.
+    pub spillable_bytes: u64,
+}
+
 impl Entries<'_> {
-    /// Calls `visit` with some keys of `db` and their memory in bytes, which includes a spilled value. `position` is 0 in the first
+    /// Calls `visit` with some keys of `db` and their sizes. `position` is 0 in the first
     /// call, and then the result of the previous call. Returns `None` after the last key.
     pub fn measure(
         &self,
         db: Db,
         mut position: u64,
-        mut visit: impl FnMut(&[u8], u64),
+        mut visit: impl FnMut(&[u8], KeySize),
     ) -> Option<u64> {
         for _ in 0..BLOCKS_PER_STEP {
             if self.len(db) == 0 || position >= SCAN_POSITIONS {
@@ -39,7 +52,14 @@ impl Entries<'_> {
             position = self.block(position, |_, _, entry| {
                 if entry.db() == db {
                     let spilled = entry.spilled().map_or(0, SpilledValue::bytes);
-                    visit(entry.key(), entry.allocated_bytes() + spilled + TABLE_BYTES_PER_KEY);
+                    let in_memory = entry.allocated_bytes() + TABLE_BYTES_PER_KEY;
+                    let stub = entry.key().len() as u64 + STUB_BYTES + TABLE_BYTES_PER_KEY;
+                    let unspillable_bytes = if self.may_spill(entry) { stub } else { in_memory };
+                    let spillable_bytes = in_memory.saturating_sub(unspillable_bytes);
+                    visit(
+                        entry.key(),
+                        KeySize { bytes: in_memory + spilled, unspillable_bytes, spillable_bytes },
+                    );
                 }
             });
         }

@@ -125,7 +125,9 @@ impl<'a> Servers<'a> {
             return Ok(());
         }
         let remedy = match self.has_written {
-            true => "it has restarted or is another server, so check that you may delete these keys",
+            true => {
+                "it has restarted or is another server, so check that you may delete these keys"
+            }
             false => "choose empty databases with --db, or add --flush to delete these keys first",
         };
         Err(ExportError::fatal(format!("at {}, {}; {remedy}", target.address, used.join(", "))))

@@ -32,7 +32,7 @@ const ROUND_BYTES_MAX: u64 = 8 * 1024 * 1024;
 const CAUGHT_UP_MS_MAX: u64 = 200;
 /// The copy gives up if it has not caught up after sending its keys this many times, and [`OUTRUN_BYTES_MIN`] more.
 const OUTRUN_FACTOR: u64 = 8;
-const OUTRUN_BYTES_MIN: u64 = 1024 * 1024 * 1024;
+const OUTRUN_BYTES_MIN: u64 = if cfg!(annulet_sim) { 4 << 20 } else { 1 << 30 };
 /// How long a receiver may take for a batch or a sync, in milliseconds.
 const RESPONSE_TIMEOUT_MS: u64 = 30_000;
 /// The pause before the next attempt to use a slot that a snapshot exports, or that is busy.
