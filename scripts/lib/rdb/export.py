@@ -142,6 +142,8 @@ def wrong_copies(setup):
     process = follow(setup, target.url)
     target.query("FLUSHALL")
     wait_until_ready(process, "the target was flushed")
+    target.pipeline([["MULTI"], ["REPLICAOF", "127.0.0.1", 1], ["REPLICAOF", "NO", "ONE"], ["EXEC"]])
+    wait_until_ready(process, "has been a replica")
     setup.processes.stop(target.process)
     process.wait_for("try to connect", lambda: "cannot use the target" in process.output())
     setup.processes.restart(target.process).wait_for_port(target.port)

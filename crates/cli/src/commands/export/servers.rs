@@ -25,7 +25,7 @@ const STABLE_FIELDS: [(&str, &str); 5] = [
 ];
 /// The further fields of INFO that must not change on the target, which has no tracker.
 const STABLE_TARGET_FIELDS: [(&str, &str); 5] = [
-    ("master_replid", "may have been a replica"),
+    ("master_replid2", "has been a replica"),
     ("annulet_member_addresses", "has gained or lost a node"),
     ("cmdstat_flushall", "was flushed"),
     ("cmdstat_flushdb", "was flushed"),
@@ -102,7 +102,8 @@ impl<'a> Servers<'a> {
         let InfoBaseline(info) = InfoBaseline::read(target).await?;
         let id = info_field(&info, CLUSTER_ID).or(info_field(&info, "run_id")).map(str::to_owned);
         if self.args.flush && !self.has_written || id.is_some() && id == self.target_id {
-            self.has_written = true;
+            // Noted first, so that the next attempt goes on if a flush fails.
+            (self.has_written, self.target_id) = (true, id);
             for (_, db) in &self.databases {
                 if target.try_select(*db).await? {
                     target.call(&["FLUSHDB"]).await?;
@@ -110,8 +111,8 @@ impl<'a> Servers<'a> {
             }
         } else {
             self.check_empty(target).await?;
+            (self.has_written, self.target_id) = (true, id);
         }
-        (self.has_written, self.target_id) = (true, id);
         Ok(())
     }
 
