@@ -1,7 +1,7 @@
 //! The memory of a node while the [mode of a database is switched](annulet_cluster::sharding).
 //!
 //! The node holds its part of the database in both modes then. The limit rises by the size of the copy, so the copy neither evicts a key
-//! nor makes a write fail. Between switches, and after a restart, the limit is raised by the size of the hidden keys that the node still has.
+//! nor makes a write fail. After a restart, and after it has deleted hidden keys, a node keeps the limit raised by the size of those that are left.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -35,7 +35,7 @@ impl Memory {
         max.saturating_add(copy_bytes + copy_bytes / 15).min(system_limit.max(max))
     }
 
-    /// Returns the memory of the node's hidden keys in bytes. Locks all slots, one after another.
+    /// Returns the memory of the node's hidden keys in bytes, without their spilled values. Locks all slots, one after another.
     pub(crate) fn hidden_bytes(&self, sharding: Sharding) -> u64 {
         let visible = (0..DATABASES).filter_map(|db| Db::select(db, sharding.sharded));
         let hidden: Vec<Db> = visible.map(Db::in_other_mode).collect();
@@ -47,10 +47,12 @@ impl Memory {
                 while let Some(position) = next {
                     let Some(mut guard) = self.slots.lock(slot) else {
                         // A busy slot counts as a whole, because too low a limit would evict keys.
-                        bytes += stats.content_bytes;
+                        bytes += stats.bytes;
                         break;
                     };
-                    next = guard.entries().measure(db, position, |_, it| bytes += it.bytes);
+                    next = guard.entries().measure(db, position, |_, it| {
+                        bytes += it.spillable_bytes + it.unspillable_bytes
+                    });
                 }
             }
         }
@@ -113,6 +115,7 @@ impl Memory {
     pub(crate) fn allow_at_least(&self, bytes: u64) {
         if bytes > self.slots.keyspace().copy_bytes() {
             self.slots.keyspace().set_copy_bytes(bytes);
+            self.update_budget_for_copy();
         }
     }
 

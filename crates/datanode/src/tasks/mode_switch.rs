@@ -276,20 +276,21 @@ async fn keep_discarding(node: &Arc<Node>) -> Infallible {
         if is_complete {
             let mut changes = node.slots.state_changes();
             let has_kept_keys = node.slots.has_keyspace() && node.slots.keyspace().copy_bytes() > 0;
+            let due = tokio::time::Instant::now() + KEPT_KEYS_INTERVAL;
             while node.topology.view().version() == view.version() {
                 tokio::select! {
                     biased;
                     // The sender lives as long as the node.
                     _ = changes.changed() => {}
-                    () = tokio::time::sleep(KEPT_KEYS_INTERVAL), if has_kept_keys => break,
+                    () = tokio::time::sleep_until(due), if has_kept_keys => break,
                 }
             }
         }
     }
 }
 
-/// Searches this node's slots for the hidden keys that switches have left, and deletes them. Returns false if some may be left.
-/// Otherwise it lowers the memory limit again.
+/// Searches this node's slots for the hidden keys that switches have left, and deletes them. If none of them is left, it lowers the
+/// memory limit and returns true.
 async fn discard_once(node: &Arc<Node>, view: &View) -> bool {
     if !node.slots.has_keyspace() {
         return true;
