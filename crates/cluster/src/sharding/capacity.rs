@@ -47,7 +47,7 @@ pub struct NodeCapacity {
     pub is_database_unevictable: bool,
     /// The memory that the machine has free for a copy, which may exceed `limit_bytes`. It is negative if the node takes too much already.
     pub memory_room_bytes: i64,
-    /// The values that still fit into the spill file.
+    /// The free space in the spill file.
     pub disk_room_bytes: u64,
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn check_capacity(
         // A node that gains nothing is no fuller than before.
         let gain = new.saturating_sub(old);
         let needed = capacity.unevictable_bytes.saturating_sub(own_part).saturating_add(new);
-        // The measured sizes are too high for small keys, but their difference is not.
+        // `old` and `new` overestimate small keys equally, so `gain` is more exact.
         let needed = needed.min(capacity.used_bytes.saturating_add(gain));
         if gain > 0 && needed > capacity.limit_bytes {
             let missing = needed - capacity.limit_bytes;

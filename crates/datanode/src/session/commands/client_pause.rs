@@ -58,7 +58,7 @@ pub(crate) fn note_end(connection: &Connection) {
     let id = connection.session.id;
     let clients = Arc::clone(&connection.shared.node.clients);
     clients.begin_abandoned_writes(id);
-    // Without a task of its own, a command that is still queued never runs.
+    // The reference is weak, because a queued command never runs once no task holds the connection's state.
     let shared = Rc::downgrade(&connection.shared);
     tokio::task::spawn_local(async move {
         while shared.upgrade().is_some_and(|it| it.has_any_queued() || it.barrier.is_writing.get())
